@@ -48,12 +48,12 @@ void arena_close(struct arena *arena)
 
 void *arena_allocate(struct arena *arena, size_t bytes)
 {
-    size_t room = arena->limit_bytes - arena->used_bytes;
+    size_t capacity = arena->limit_bytes - arena->used_bytes;
     if (bytes == 0) bytes = 1;
-    if (bytes > room) return NULL; /* checked before the size is rounded up, which could overflow */
+    if (bytes > capacity) return NULL; /* checked before the size is rounded up, which could overflow */
     uint8_t *piece = arena->memory + arena->used_bytes;
     arena->used_bytes += aligned(bytes);
-    /* room is a multiple of ARENA_ALIGNMENT, so the rounded size fits too */
+    /* space is a multiple of ARENA_ALIGNMENT, so the rounded size fits too */
     lk_assert(arena->used_bytes <= arena->limit_bytes);
     ASAN_UNPOISON_MEMORY_REGION(piece, bytes);
     return piece;

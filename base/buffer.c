@@ -35,8 +35,8 @@ size_t buffer_count(const struct buffer *buffer)
     return buffer->end - buffer->first;
 }
 
-/* Make room for count bytes after the end, regardless of limit_bytes. */
-static uint8_t *buffer_make_room(struct buffer *buffer, size_t count)
+/* Make space for count bytes after the end, regardless of limit_bytes. */
+static uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
 {
     size_t held = buffer_count(buffer);
     if (buffer->memory != NULL && count <= buffer->capacity_bytes - buffer->end) return buffer->memory + buffer->end;
@@ -61,7 +61,7 @@ static uint8_t *buffer_make_room(struct buffer *buffer, size_t count)
 
 uint8_t *buffer_claim(struct buffer *buffer, size_t count)
 {
-    return count <= buffer->limit_bytes - buffer_count(buffer) ? buffer_make_room(buffer, count) : NULL;
+    return count <= buffer->limit_bytes - buffer_count(buffer) ? buffer_make_space(buffer, count) : NULL;
 }
 
 void buffer_commit(struct buffer *buffer, size_t count)
@@ -97,7 +97,7 @@ bool buffer_print(struct buffer *buffer, const char *format, ...)
     size_t count = (size_t)length;
     if (count > buffer->limit_bytes - buffer_count(buffer)) return buffer_refuse(buffer);
     /* one byte more for the NUL that vsnprintf writes; the NUL is not committed */
-    uint8_t *at = buffer_make_room(buffer, count + 1);
+    uint8_t *at = buffer_make_space(buffer, count + 1);
     if (at == NULL) return buffer_refuse(buffer);
     va_start(arguments, format);
     vsnprintf((char *)at, count + 1, format, arguments);

@@ -32,7 +32,7 @@ size_t buffer_count(const struct buffer *buffer);
 bool buffer_append(struct buffer *buffer, const void *bytes, size_t count);
 bool buffer_print(struct buffer *buffer, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* Add bytes without a copy: claim room for count bytes, write to it (with read(2), for example), then call
+/* Add bytes without a copy: claim space for count bytes, write to it (with read(2), for example), then call
  * buffer_commit() with the number of bytes written.
  * ret  NULL: over the limit, or no memory. May allocate. */
 uint8_t *buffer_claim(struct buffer *buffer, size_t count);

@@ -173,12 +173,12 @@ static void skip_lines(struct parser *p)
     }
 }
 
-static int expect_line_end(struct parser *p, const char *behind)
+static int expect_line_end(struct parser *p, const char *after)
 {
     skip_blanks(p);
     skip_comment(p);
     if (p->at == p->end || *p->at == '\n') return 0;
-    return fail(p, "unexpected text after %s; begin a new line, or write # before a comment", behind);
+    return fail(p, "unexpected text after %s; begin a new line, or write # before a comment", after);
 }
 
 static int new_value(struct parser *p, enum config_type type, struct config_place place, struct config_value **ret)
@@ -601,12 +601,12 @@ int config_parse(const char *name, const char *text, size_t bytes, struct config
     return 0;
 }
 
-/* Read up to `room` bytes of the file. */
-static int read_whole_file(int fd, char *to, size_t room, size_t *ret_bytes)
+/* Read up to `capacity` bytes of the file. */
+static int read_whole_file(int fd, char *to, size_t capacity, size_t *ret_bytes)
 {
     size_t bytes = 0;
-    while (bytes < room) {
-        ssize_t got = read(fd, to + bytes, room - bytes);
+    while (bytes < capacity) {
+        ssize_t got = read(fd, to + bytes, capacity - bytes);
         if (got == 0) break;
         if (got < 0 && errno == EINTR) continue;
         if (got < 0) return LOCKSTEP_EIO;
@@ -620,13 +620,13 @@ int config_read(const char *path, struct config **ret, struct config_error *erro
 {
     int rc = LOCKSTEP_EIO;
     /* one byte more than allowed, so that config_parse() notices and refuses a longer file */
-    size_t room = CONFIG_BYTES_MAX + 1, bytes = 0;
+    size_t capacity = CONFIG_BYTES_MAX + 1, bytes = 0;
     char *text = NULL;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) goto fail_errno;
-    text = malloc(room);
+    text = malloc(capacity);
     if (text == NULL) goto fail_errno;
-    rc = read_whole_file(fd, text, room, &bytes);
+    rc = read_whole_file(fd, text, capacity, &bytes);
     if (rc != 0) goto fail_errno;
     rc = config_parse(path, text, bytes, ret, error);
     goto out;

@@ -34,7 +34,7 @@ int fds_send(int socket, const void *bytes, size_t count, const int *fds, unsign
 {
     union {
         struct cmsghdr header; /* gives the buffer the alignment of a cmsghdr */
-        char room[CMSG_SPACE(FDS_MAX * sizeof(int))];
+        char bytes[CMSG_SPACE(FDS_MAX * sizeof(int))];
     } control;
     /* iov_base is not const, but sendmsg() only reads */
     struct iovec iov = {.iov_base = (void *)(size_t)bytes, .iov_len = count};
@@ -43,7 +43,7 @@ int fds_send(int socket, const void *bytes, size_t count, const int *fds, unsign
     lk_assert(count > 0);
     if (fd_count > 0) {
         memset(&control, 0, sizeof control);
-        message.msg_control = control.room;
+        message.msg_control = control.bytes;
         message.msg_controllen = CMSG_SPACE(fd_count * sizeof(int));
         struct cmsghdr *header = CMSG_FIRSTHDR(&message);
         header->cmsg_level = SOL_SOCKET;
@@ -72,18 +72,18 @@ static unsigned received_fds(struct msghdr *message, int ret[RECEIVED_MAX])
     return count;
 }
 
-ssize_t fds_receive(int socket, void *to, size_t room, int *ret_fds, unsigned fd_count)
+ssize_t fds_receive(int socket, void *to, size_t capacity, int *ret_fds, unsigned fd_count)
 {
     union {
         struct cmsghdr header;
-        char room[CMSG_SPACE(RECEIVED_MAX * sizeof(int))];
+        char bytes[CMSG_SPACE(RECEIVED_MAX * sizeof(int))];
     } control;
     int fds[RECEIVED_MAX];
-    struct iovec iov = {.iov_base = to, .iov_len = room};
+    struct iovec iov = {.iov_base = to, .iov_len = capacity};
     struct msghdr message = {.msg_iov = &iov, .msg_iovlen = 1};
     if (fd_count > 0) { /* without a control buffer, the kernel itself drops all descriptors */
-        message.msg_control = control.room;
-        message.msg_controllen = sizeof control.room;
+        message.msg_control = control.bytes;
+        message.msg_controllen = sizeof control.bytes;
     }
     lk_assert(fd_count <= FDS_MAX);
     ssize_t got;
@@ -94,7 +94,7 @@ ssize_t fds_receive(int socket, void *to, size_t room, int *ret_fds, unsigned fd
     unsigned count = received_fds(&message, fds);
     /* the kernel has closed the descriptors that it cut off */
     bool cut_off = (message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0;
-    /* The kernel cut off descriptors although the buffer had room: this process may not open more. */
+    /* The kernel cut off descriptors although the buffer had space: this process may not open more. */
     bool no_descriptor = fd_count > 0 && (message.msg_flags & MSG_CTRUNC) != 0 && count < RECEIVED_MAX;
     if (got > 0 && !cut_off && count == fd_count) {
         if (fd_count > 0) memcpy(ret_fds, fds, fd_count * sizeof(int));

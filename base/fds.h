@@ -20,16 +20,16 @@ enum { FDS_MAX = 4 }; /* descriptors in one packet */
  *      gone; ETOOBIG; EIO: any other error. */
 int fds_send(int socket, const void *bytes, size_t count, const int *fds, unsigned fd_count);
 
-/* Receive a packet of at most `room` bytes, with exactly fd_count descriptors (0..FDS_MAX).
+/* Receive a packet of at most `capacity` bytes, with exactly fd_count descriptors (0..FDS_MAX).
  * ret_fds  the descriptors, close-on-exec, owned by the caller; unchanged if the packet is refused
  * ret      the packet's size, at least 1, or an error:
  *          EUNAVAILABLE  there is no packet now
  *          ECLOSED       the other process is gone, or sent an empty packet
- *          EPROTO        the packet has more than `room` bytes, or a different number of descriptors
+ *          EPROTO        the packet has more than `capacity` bytes, or a different number of descriptors
  *          ENOMEM        this process may not open more descriptors (RLIMIT_NOFILE); the packet is lost, and its
  *                        descriptors are closed
  *          EIO           any other error */
-ssize_t fds_receive(int socket, void *to, size_t room, int *ret_fds, unsigned fd_count);
+ssize_t fds_receive(int socket, void *to, size_t capacity, int *ret_fds, unsigned fd_count);
 
 /* Whether this id, as the kernel reports it, names one user. In a user namespace, all unmapped users have the same id,
  * usually 65534. Reads /proc. Source: user_namespaces(7). */

@@ -53,7 +53,7 @@ static uint8_t *spsc_record(const struct spsc *queue, uint64_t number)
     return queue->records + (number & (queue->capacity - 1)) * queue->record_bytes;
 }
 
-uint64_t spsc_room(struct spsc *queue)
+uint64_t spsc_space(struct spsc *queue)
 {
     /* relaxed: only this thread writes pushed */
     uint64_t pushed = atomic_load_explicit(&queue->pushed, memory_order_relaxed);
@@ -68,7 +68,7 @@ bool spsc_try_push(struct spsc *queue, const void *record)
 {
     /* relaxed: only this thread writes pushed */
     uint64_t pushed = atomic_load_explicit(&queue->pushed, memory_order_relaxed);
-    if (pushed - queue->popped_seen == queue->capacity && spsc_room(queue) == 0) return false;
+    if (pushed - queue->popped_seen == queue->capacity && spsc_space(queue) == 0) return false;
     memcpy(spsc_record(queue, pushed), record, queue->record_bytes);
     /* release: pairs with the acquire in spsc_try_pop(). The record must be visible before the counter. */
     atomic_store_explicit(&queue->pushed, pushed + 1, memory_order_release);
@@ -85,7 +85,7 @@ bool spsc_try_pop(struct spsc *queue, void *ret_record)
         if (popped == queue->pushed_seen) return false;
     }
     memcpy(ret_record, spsc_record(queue, popped), queue->record_bytes);
-    /* release: pairs with the acquire in spsc_room(). The record is copied before its place may be overwritten. */
+    /* release: pairs with the acquire in spsc_space(). The record is copied before its place may be overwritten. */
     atomic_store_explicit(&queue->popped, popped + 1, memory_order_release);
     return true;
 }

@@ -3,7 +3,7 @@
  * the queue is full, a push returns false and changes nothing.
  * Thread: struct spsc has one producer and one consumer. struct mpsc has any number of producers and one consumer.
  * Owns: the records' memory (capacity * record size, rounded up), allocated at open.
- * Rules, worded in README.md: Q1 popped once and in order; Q2 never wait, never allocate; Q3 spsc room stays reserved.
+ * Rules, worded in README.md: Q1 popped once and in order; Q2 never wait, never allocate; Q3 spsc space stays reserved.
  * A push does not wake the consumer: wake a sleeping consumer after the push (eventfd, uv_async_send).
  * Source: Lamport's single-producer ring with cached counters (as in DPDK and Aeron); Vyukov's bounded MPMC queue,
  * simplified for a single consumer. */
@@ -30,7 +30,7 @@ struct spsc {
     uint8_t gap_before_consumer[QUEUE_CACHE_LINE_BYTES];
     _Atomic uint64_t popped;
     uint64_t pushed_seen; /* the consumer's copy of pushed */
-    uint8_t gap_behind[QUEUE_CACHE_LINE_BYTES];
+    uint8_t gap_after[QUEUE_CACHE_LINE_BYTES];
 };
 
 struct mpsc {
@@ -41,7 +41,7 @@ struct mpsc {
     _Atomic uint64_t claimed; /* the number of the next slot to fill */
     uint8_t gap_before_consumer[QUEUE_CACHE_LINE_BYTES];
     uint64_t popped;
-    uint8_t gap_behind[QUEUE_CACHE_LINE_BYTES];
+    uint8_t gap_after[QUEUE_CACHE_LINE_BYTES];
 };
 
 /* capacity      1..2^31, rounded up to a power of two
@@ -67,7 +67,7 @@ bool spsc_try_pop(struct spsc *queue, void *ret_record);
 bool mpsc_try_pop(struct mpsc *queue, void *ret_record);
 
 /* How many pushes are certain to succeed now (Q3). Thread: the producer. */
-uint64_t spsc_room(struct spsc *queue);
+uint64_t spsc_space(struct spsc *queue);
 
 /* How many records are in the queue. The number may be slightly out of date; use it for metrics, or to decide when to
  * start work. Any thread. */

@@ -32,7 +32,7 @@ static const struct unit durations[] = {
     {"d", UINT64_C(86400) * 1000000000},
 };
 
-/* Parse the digits at the front of text; ret_rest points behind them. */
+/* Parse the digits at the start of text; ret_rest points after them. */
 static bool parse_digits(const char *text, uint64_t *ret, const char **ret_rest)
 {
     uint64_t number = 0;
@@ -187,29 +187,29 @@ const char *text_nearest(const char *word, const char *const *words, size_t coun
     return nearest;
 }
 
-void text_printable(char *to, size_t room, const void *bytes, size_t count)
+void text_printable(char *to, size_t capacity, const void *bytes, size_t count)
 {
-    if (count >= room) count = room - 1;
+    if (count >= capacity) count = capacity - 1;
     memmove(to, bytes, count);
     to[count] = 0;
     for (size_t i = 0; i < count; i++)
         if (to[i] < ' ' || to[i] > '~') to[i] = '?';
 }
 
-void text_append(char *text, size_t room, const char *format, ...)
+void text_append(char *text, size_t capacity, const char *format, ...)
 {
     size_t used = strlen(text);
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(text + used, room - used, format, arguments);
+    vsnprintf(text + used, capacity - used, format, arguments);
     va_end(arguments);
 }
 
-int text_fail(int error, char *why, size_t why_room, const char *format, ...)
+int text_fail(int error, char *why, size_t why_capacity, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(why, why_room, format, arguments);
+    vsnprintf(why, why_capacity, format, arguments);
     va_end(arguments);
     return error;
 }
@@ -227,11 +227,11 @@ struct text_error text_split_error(const char *text)
     return (struct text_error){at, "", ""};
 }
 
-size_t text_utf8_bytes(const uint8_t *at, size_t room)
+size_t text_utf8_bytes(const uint8_t *at, size_t capacity)
 {
     if (at[0] < 0x80) return 1;
     size_t length = at[0] >= 0xf0 ? 4 : at[0] >= 0xe0 ? 3 : 2;
-    if (at[0] < 0xc2 || at[0] > 0xf4 || room < length) return 0;
+    if (at[0] < 0xc2 || at[0] > 0xf4 || capacity < length) return 0;
     for (size_t i = 1; i < length; i++) {
         if ((at[i] & 0xc0) != 0x80) return 0;
     }

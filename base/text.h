@@ -40,14 +40,14 @@ struct text_bytes text_about_duration(uint64_t ms);
 /* Whether the text may name a cluster or a node. Such a name needs no quotes in files, metric labels and log lines. */
 bool text_is_name(const char *text);
 
-/* Copy `count` untrusted bytes as a text for people: cut to `room` with the final 0, and '?' for each byte that is not
+/* Copy `count` untrusted bytes as a text for people: cut to `capacity` with the final 0, and '?' for each byte that is not
  * printable ASCII. */
-void text_printable(char *to, size_t room, const void *bytes, size_t count);
-/* Add to the end of a text; the part without room is cut off. */
-void text_append(char *text, size_t room, const char *format, ...) __attribute__((format(printf, 3, 4)));
+void text_printable(char *to, size_t capacity, const void *bytes, size_t count);
+/* Add to the end of a text; the part without space is cut off. */
+void text_append(char *text, size_t capacity, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
 /* Write the sentence for an error to `why`, and return `error`. */
-int text_fail(int error, char *why, size_t why_room, const char *format, ...) __attribute__((format(printf, 4, 5)));
+int text_fail(int error, char *why, size_t why_capacity, const char *format, ...) __attribute__((format(printf, 4, 5)));
 
 /* Inside the program an error is one line, "problem; advice". People see two lines, with this break between them. */
 #define TEXT_ADVICE_BREAK "\n  "
@@ -59,8 +59,8 @@ struct text_error {
 /* Split at the first "; " outside of double quotes and parentheses. */
 struct text_error text_split_error(const char *text);
 
-/* The size of the UTF-8 character that begins these bytes; 0 = they are not UTF-8. room > 0. */
-size_t text_utf8_bytes(const uint8_t *at, size_t room);
+/* The size of the UTF-8 character that begins these bytes; 0 = they are not UTF-8. capacity > 0. */
+size_t text_utf8_bytes(const uint8_t *at, size_t capacity);
 /* Write a code point as UTF-8, and return its size: 1 to 4 bytes. */
 size_t text_utf8_write(char *to, uint32_t code);
 

@@ -59,7 +59,7 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
     printf("holds     all committed blocks up to %" PRIu64 ", position %" PRIu64 ", %s\n", head->last,
            s->base.next_position - 1, offline_time(s->base.time_ns));
     if (head->snapshot.base.index != 0)
-        printf("          a snapshot of block %" PRIu64 ", %s, and the %" PRIu64 " blocks behind it\n",
+        printf("          a snapshot of block %" PRIu64 ", %s, and the %" PRIu64 " blocks after it\n",
                head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->blocks);
     else
         printf("          the whole log, %" PRIu64 " blocks\n", s->blocks);
@@ -105,7 +105,7 @@ static int create_online(const struct cli *cli, const struct backup_target *targ
     char why[BACKUP_WHY_BYTES];
     int code = backup_link_open(&link, cli, isatty(STDERR_FILENO));
     if (code != EXIT_OK) return code;
-    struct backup_fetch fetch = {.client = &link.face, .why = why, .why_room = sizeof why};
+    struct backup_fetch fetch = {.client = &link.face, .why = why, .why_capacity = sizeof why};
     int rc = backup_fetch_create(&fetch, cli->values[CREATE_STALE] != NULL, target, ret);
     backup_link_close(&link);
     if (rc == LOCKSTEP_EUNAVAILABLE && fetch.cluster_id == 0 && cli->values[CREATE_STALE] == NULL)

@@ -34,23 +34,24 @@ static void link_progress(void *context, const struct backup_summary *summary, u
     }
 }
 
-static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest *request, char *why, size_t why_room)
+static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest *request, char *why,
+                     size_t why_capacity)
 {
     struct admin_failure failure;
     if (link->meanwhile != NULL && !link->meanwhile(link->context))
-        return text_fail(LOCKSTEP_ECLOSED, why, why_room, "stopped");
+        return text_fail(LOCKSTEP_ECLOSED, why, why_capacity, "stopped");
     admin_free(link->response);
     link->response = admin_ask(link->is_quiet || link->shown_ns != 0 ? NULL : link->cli, link->client, RPC_BACKUP,
                                &request->base, &lockstep__v1__backup_response__descriptor, &failure);
     link->has_failed = link->response == NULL;
-    if (link->has_failed) return text_fail(failure.error, why, why_room, "%s", failure.text);
+    if (link->has_failed) return text_fail(failure.error, why, why_capacity, "%s", failure.text);
     for (size_t i = 0; i < link->response->n_members && i < LOCKSTEP_MEMBERS_MAX; i++)
         client_endpoint_learn(link->client, link->response->members[i]);
     return 0;
 }
 
 static int link_ask(void *context, const struct backup_request *request, struct backup_answer *ret, char *why,
-                    size_t why_room)
+                    size_t why_capacity)
 {
     struct backup_link *link = context;
     struct version_id id = request->sha256;
@@ -67,7 +68,7 @@ static int link_ask(void *context, const struct backup_request *request, struct 
     if (request->part == BACKUP_FILE) message.sha256 = (ProtobufCBinaryData){sizeof id.sha256, id.sha256};
     bool is_gone = false;
     for (uint32_t refusals = 0;;) {
-        int rc = link_call(link, &message, why, why_room);
+        int rc = link_call(link, &message, why, why_capacity);
         if (rc != 0) return rc;
         const Lockstep__V1__BackupResponse *r = link->response;
         *ret =

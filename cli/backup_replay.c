@@ -138,7 +138,7 @@ static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
         int rc = expand_work(r->stream, &in, &out, &has_ended);
         if (rc != 0) return rc;
         if (!guest_put_state(r->guest, expanded, out.done)) break;
-        is_full = out.done == out.room;
+        is_full = out.done == out.capacity;
     }
     return replay_check(r, r->guest);
 }
@@ -185,7 +185,7 @@ static int replay_on_entry(void *context, const uint8_t *entry, const struct blo
 }
 
 int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct backup_replay *ret, char *why,
-                  size_t why_room)
+                  size_t why_capacity)
 {
     static struct replay r; /* large */
     const struct backup_sink plan = {
@@ -193,17 +193,17 @@ int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct b
     const struct backup_sink run = {
         .context = &r, .piece = replay_on_chunk, .snapshot_end = replay_on_snapshot_end, .block = replay_on_entry};
     r = (struct replay){.call_timeout_ns = call_timeout_ns};
-    snprintf(why, why_room, "not enough memory");
+    snprintf(why, why_capacity, "not enough memory");
     int rc = expand_open(&r.stream);
-    if (rc == 0) rc = backup_plan_read(backup, &plan, why, why_room);
+    if (rc == 0) rc = backup_plan_read(backup, &plan, why, why_capacity);
     if (rc == 0) rc = replay_start_version(&r, &r.writer);
-    if (rc == 0) rc = backup_plan_read(backup, &run, why, why_room);
+    if (rc == 0) rc = backup_plan_read(backup, &run, why, why_capacity);
     if (rc == 0 && !guest_work(r.guest)) rc = replay_check(&r, r.guest);
     if (rc == 0)
         *ret =
             (struct backup_replay){r.result.compared_hash, r.result.commands + r.guest->status.commands,
                                    r.guest->status.skipped - r.skipped_before, (unsigned)r.next, r.guest->state.hash};
-    if (r.error != 0) snprintf(why, why_room, "%s", r.why);
+    if (r.error != 0) snprintf(why, why_capacity, "%s", r.why);
     for (size_t i = 0; i < 2; i++) guest_stop(&r.guests[i]);
     for (size_t i = 0; i < ITEM_COUNT(struct version_file, r.files); i++)
         free(ITEMS(struct version_file, r.files)[i].bytes);

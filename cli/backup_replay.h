@@ -19,6 +19,6 @@ struct backup_replay {
  * ECORRUPT: the machine fails; EABI: a version's file cannot be loaded on this computer; the errors of backup_plan_read().
  * `why` has a sentence for the user. */
 int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct backup_replay *ret, char *why,
-                  size_t why_room);
+                  size_t why_capacity);
 
 #endif

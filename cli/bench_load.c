@@ -44,7 +44,7 @@ struct connection {
     uint64_t *sent_ns;      /* for streams: send time by tag */
     uint64_t next_tag;      /* the next message to send */
     uint64_t answered_tags; /* the next message to be answered */
-    uint8_t *commands;      /* room for a batch; each message overwrites the previous one */
+    uint8_t *commands;      /* space for a batch; each message overwrites the previous one */
     struct lockstep_proposal *proposals;
 };
 
@@ -57,7 +57,7 @@ struct load {
     struct connection *connections;
     int last_error;
     char *why;
-    size_t why_room;
+    size_t why_capacity;
 };
 
 /* --- commands --- */
@@ -116,7 +116,7 @@ static void next_key(struct connection *connection, uint32_t at)
 
 static void count_failed(struct load *load, const struct lockstep_result *result)
 {
-    if (load->last_error == 0) snprintf(load->why, load->why_room, "%s", result->text);
+    if (load->last_error == 0) snprintf(load->why, load->why_capacity, "%s", result->text);
     load->last_error = result->error;
     if (load->phase == PHASE_DRAINING) return;
     if (result->fate == LOCKSTEP_UNKNOWN)
@@ -172,7 +172,7 @@ static void propose_next(struct slot *slot)
 static void fill_stream(struct connection *connection)
 {
     const struct bench_options *o = connection->load->options;
-    while (lockstep_stream_room(connection->stream) > 0) {
+    while (lockstep_stream_capacity(connection->stream) > 0) {
         for (uint32_t i = 0; i < o->batch; i++) next_key(connection, i);
         connection->sent_ns[connection->next_tag % LOAD_STREAM_MESSAGES_MAX] = cli_now_ns();
         if (lockstep_stream_send(connection->stream, connection->proposals, o->batch, connection->next_tag) != 0)
@@ -203,7 +203,7 @@ static void stream_lost(void *context, int error, const char *text)
 {
     struct connection *connection = context;
     struct load *load = connection->load;
-    if (load->last_error == 0) snprintf(load->why, load->why_room, "%s", text);
+    if (load->last_error == 0) snprintf(load->why, load->why_capacity, "%s", text);
     load->last_error = error;
 }
 
@@ -218,7 +218,7 @@ static int open_connection(struct load *load, struct connection *connection, uin
                                               .endpoints = o->endpoints,
                                               .operations_max = o->inflight + 16,
                                               .no_session = o->no_session};
-    int rc = lockstep_client_open(&options, &connection->client, load->why, load->why_room);
+    int rc = lockstep_client_open(&options, &connection->client, load->why, load->why_capacity);
     if (rc == 0) rc = make_commands(connection);
     if (rc != 0) return rc;
     /* Connect now, before the clock starts: hundreds of handshakes at once would outlast their dials. */
@@ -342,12 +342,12 @@ static int load_run(struct load *load, int epoll_fd)
     }
 }
 
-int bench_load(const struct bench_options *options, struct bench_result *ret, char *why, size_t why_room)
+int bench_load(const struct bench_options *options, struct bench_result *ret, char *why, size_t why_capacity)
 {
     memset(ret, 0, sizeof *ret);
     histogram_clear(&ret->latency);
-    snprintf(why, why_room, "nothing was answered");
-    struct load load = {.options = options, .result = ret, .why = why, .why_room = why_room};
+    snprintf(why, why_capacity, "nothing was answered");
+    struct load load = {.options = options, .result = ret, .why = why, .why_capacity = why_capacity};
     int rc = LOCKSTEP_ENOMEM, epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     load.connections = calloc(options->connections, sizeof load.connections[0]);
     if (load.connections == NULL || epoll_fd < 0) goto done;

@@ -11,7 +11,7 @@
 #include "base/histogram.h"
 
 enum {
-    BENCH_BYTES_MIN = 20, /* `put b1023-09999 x`, and some room */
+    BENCH_BYTES_MIN = 20, /* `put b1023-09999 x`, and some space */
     BENCH_BATCH_MAX = 4096,
     BENCH_WINDOW = 1024, /* commands that a session may have in flight */
     BENCH_KEYS = 10000,  /* keys that each connection overwrites in turn */
@@ -45,6 +45,6 @@ struct bench_result {
 /* Run the load. Ends early when cluster_interrupted().
  * ret  0, even if no command was applied: `why` then has the client library's last error. Else EUNREACHABLE, ENOMEM,
  * EHANDSHAKE, EDENIED, EIO. Allocates at the start. */
-int bench_load(const struct bench_options *options, struct bench_result *ret, char *why, size_t why_room);
+int bench_load(const struct bench_options *options, struct bench_result *ret, char *why, size_t why_capacity);
 
 #endif

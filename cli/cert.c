@@ -132,7 +132,7 @@ static const struct config_value *cert_setting(const struct config_value *table,
 
 /* List a node's hosts: that of the client address in the file, and those of --host or of the certificate at `path`. */
 static int cert_hosts(const struct cli *cli, const struct config_value *root, const char *path, char *hosts,
-                      size_t room)
+                      size_t capacity)
 {
     const struct config_value *node =
         cert_setting(cert_setting(root, "node", CONFIG_TABLE), cli->words[0], CONFIG_TABLE);
@@ -140,11 +140,11 @@ static int cert_hosts(const struct cli *cli, const struct config_value *root, co
     struct certificate_file previous;
     char host[256], port[8], why[TLS_WHY_BYTES_MAX];
     if (address != NULL && tcp_address_split(address->as.string.text, host, port))
-        text_append(hosts, room, "%s,", host);
+        text_append(hosts, capacity, "%s,", host);
     if (cli->values[HOST] != NULL)
-        text_append(hosts, room, "%s", cli->values[HOST]);
+        text_append(hosts, capacity, "%s", cli->values[HOST]);
     else if (certificate_file_read(path, &previous, why) == 0)
-        text_append(hosts, room, "%s", previous.hosts);
+        text_append(hosts, capacity, "%s", previous.hosts);
     if (hosts[0] != 0) return EXIT_OK;
     return cli_fail(cli, EXIT_USAGE, cli->command->name, "say --host HOST, or --config with a file that lists the node",
                     "the address of node %.64s is not known", cli->words[0]);

@@ -139,7 +139,7 @@ extern const struct command *const cli_commands[];
 /* --- errors --- */
 
 /* Write `lockstep: what: why` to standard error, and the advice indented on a second line.
- * advice  what the user can do; NULL or "" = the part of `why` behind its first "; ", if any */
+ * advice  what the user can do; NULL or "" = the part of `why` after its first "; ", if any */
 void cli_complain(const char *what, const char *why, const char *advice);
 /* The same, and with -o json also an object {"error", "text", "exit"} to standard output.
  * ret  code */

@@ -49,7 +49,7 @@ static const char *completion_given(const struct completion *c, const char *flag
     return otherwise;
 }
 
-/* The rest of a command's name behind the first `count` words. NULL: the name begins with other words. */
+/* The rest of a command's name after the first `count` words. NULL: the name begins with other words. */
 static const char *completion_rest(const struct completion *c, int count, const char *name)
 {
     for (int i = 0; i < count; i++) {

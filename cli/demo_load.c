@@ -38,7 +38,7 @@ struct demo_stream {
 };
 
 struct demo_load {
-    uint64_t room; /* commands per stream */
+    uint64_t capacity; /* commands per stream */
     struct demo_counts counts;
     bool marked;
     uint64_t marked_ns;
@@ -139,7 +139,7 @@ static void demo_stream_lost(void *context, int error, const char *text)
 
 static void demo_stream_send(struct demo_stream *stream)
 {
-    while (lockstep_stream_room(stream->stream) > 0 && stream->next + DEMO_BATCH <= stream->load->room) {
+    while (lockstep_stream_capacity(stream->stream) > 0 && stream->next + DEMO_BATCH <= stream->load->capacity) {
         char commands[DEMO_BATCH][COMMAND_BYTES];
         struct lockstep_proposal proposals[DEMO_BATCH];
         for (uint32_t i = 0; i < DEMO_BATCH; i++) {
@@ -176,17 +176,17 @@ int demo_load_open(const char *endpoints, uint64_t total, struct demo_load **ret
     struct demo_load *load = calloc(1, sizeof *load);
     if (load == NULL) return LOCKSTEP_ENOMEM;
     /* A stream may send more than its share, and some commands are lost during the outage. */
-    load->room = (2 * total / DEMO_BATCH + 1) * DEMO_BATCH;
+    load->capacity = (2 * total / DEMO_BATCH + 1) * DEMO_BATCH;
     int rc = LOCKSTEP_ENOMEM;
     for (uint32_t i = 0; i < DEMO_STREAMS; i++) {
         struct demo_stream *stream = &load->streams[i];
         stream->load = load;
         stream->number = i;
         stream->newest = UINT64_MAX;
-        stream->said = calloc(load->room, sizeof stream->said[0]);
-        stream->found = calloc(load->room, sizeof stream->found[0]);
-        stream->names = calloc(load->room, sizeof stream->names[0]);
-        stream->seen = calloc(load->room, sizeof stream->seen[0]);
+        stream->said = calloc(load->capacity, sizeof stream->said[0]);
+        stream->found = calloc(load->capacity, sizeof stream->found[0]);
+        stream->names = calloc(load->capacity, sizeof stream->names[0]);
+        stream->seen = calloc(load->capacity, sizeof stream->seen[0]);
         if (stream->said == NULL || stream->found == NULL || stream->names == NULL || stream->seen == NULL) goto fail;
         struct lockstep_client_options options = {
             .size = sizeof options, .endpoints = endpoints, .deadline_ms = DEMO_DEADLINE_MS};

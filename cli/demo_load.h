@@ -27,7 +27,7 @@ enum {
 
 struct demo_load;
 
-/* total  acknowledged commands wanted, at least; the record has room for twice as many. LOCKSTEP_ENOMEM, EINVAL */
+/* total  acknowledged commands wanted, at least; the record has space for twice as many. LOCKSTEP_ENOMEM, EINVAL */
 int demo_load_open(const char *endpoints, uint64_t total, struct demo_load **ret);
 void demo_load_close(struct demo_load *load); /* takes NULL */
 

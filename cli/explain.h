@@ -17,7 +17,7 @@ struct explanation {
     const char *by_itself; /* "" = nothing happens by itself */
 };
 
-/* Count from 0 to get all problems, then all errors, then all exit codes. ret  false: the index is behind the last */
+/* Count from 0 to get all problems, then all errors, then all exit codes. ret  false: the index is after the last */
 bool explanation_at(int index, struct explanation *ret);
 /* The stable name of an exit code, for scripts: "not-ready". */
 const char *explain_exit_name(int exit_code);

@@ -55,12 +55,12 @@ bool cluster_interrupted(void)
                                          sigismember(&pending, SIGHUP) == 1);
 }
 
-static void text_to(char *to, size_t room, const char *format, ...) __attribute__((format(printf, 3, 4)));
-static void text_to(char *to, size_t room, const char *format, ...)
+static void text_to(char *to, size_t capacity, const char *format, ...) __attribute__((format(printf, 3, 4)));
+static void text_to(char *to, size_t capacity, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(to, room, format, arguments);
+    vsnprintf(to, capacity, format, arguments);
     va_end(arguments);
 }
 
@@ -342,7 +342,7 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
         rc = make_config(ret, options, why);
     }
     if (rc == 0) rc = cluster_set_variables(ret, why);
-    char *at = ret->endpoints; /* has room for all endpoints */
+    char *at = ret->endpoints; /* has space for all endpoints */
     for (uint32_t i = 0; rc == 0 && i < ret->count; i++) {
         if (i > 0) *at++ = ',';
         at = stpcpy(at, ret->nodes[i].client);
@@ -492,7 +492,7 @@ int cluster_find(const struct local_cluster *cluster, const char *name_or_client
     return -1;
 }
 
-void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t room)
+void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t capacity)
 {
     char tail[2048];
     ssize_t bytes = 0;
@@ -512,8 +512,8 @@ void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char
         *newline = 0;
         newline = strrchr(tail, '\n');
     }
-    snprintf(ret, room, "%s", newline != NULL ? newline + 1 : tail);
-    if (advice[0] != 0) text_append(ret, room, "; %s", advice);
+    snprintf(ret, capacity, "%s", newline != NULL ? newline + 1 : tail);
+    if (advice[0] != 0) text_append(ret, capacity, "; %s", advice);
 }
 
 /* --- waiting until the cluster takes commands --- */
@@ -646,11 +646,11 @@ uint64_t cluster_resident_bytes(const struct local_cluster *cluster)
 
 /* --- temporary directories --- */
 
-int cluster_temporary(const char *parent, const char *what, char *ret, size_t room, char why[CLUSTER_WHY_BYTES_MAX])
+int cluster_temporary(const char *parent, const char *what, char *ret, size_t capacity, char why[CLUSTER_WHY_BYTES_MAX])
 {
     if (parent == NULL) parent = getenv("TMPDIR");
     if (parent == NULL || parent[0] == 0) parent = "/var/tmp";
-    snprintf(ret, room, "%.3900s/lockstep-%s-XXXXXX", parent, what);
+    snprintf(ret, capacity, "%.3900s/lockstep-%s-XXXXXX", parent, what);
     if (mkdtemp(ret) != NULL) return 0;
     COMPLAIN("directory %s: %s; name another one with --dir", ret, strerror(errno));
     return LOCKSTEP_EIO;

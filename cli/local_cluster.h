@@ -93,7 +93,7 @@ struct cluster_page {
 struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_t node);
 
 /* The last line in the node's log file. */
-void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t room);
+void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t capacity);
 
 /* Processor time of all running nodes since each started, and their resident memory now. From /proc. */
 uint64_t cluster_cpu_ns(const struct local_cluster *cluster);
@@ -101,7 +101,8 @@ uint64_t cluster_resident_bytes(const struct local_cluster *cluster);
 
 /* Create a directory under `parent`. NULL: $TMPDIR, else /var/tmp, which is rarely in memory.
  * ret  0, EIO */
-int cluster_temporary(const char *parent, const char *what, char *ret, size_t room, char why[CLUSTER_WHY_BYTES_MAX]);
+int cluster_temporary(const char *parent, const char *what, char *ret, size_t capacity,
+                      char why[CLUSTER_WHY_BYTES_MAX]);
 /* Remove a directory with all content. Only for directories made by cluster_temporary(). */
 void cluster_remove(const char *directory);
 

@@ -105,7 +105,7 @@ static void log_show(const struct inspect_view *v)
                "\n          known to be committed up to %" PRIu64 "\n",
                v->first, v->last, v->last_term, v->commit);
     else
-        printf("log       no block behind %" PRIu64 " of term %" PRIu64 "\n", v->last, v->last_term);
+        printf("log       no block after %" PRIu64 " of term %" PRIu64 "\n", v->last, v->last_term);
     if (v->stored >= v->first)
         printf("          in data.mdb: ..%" PRIu64 ", %s\n", v->stored, show_bytes(v->table.blocks_bytes));
     if (v->last > v->stored)
@@ -372,7 +372,7 @@ static int log_verify_run(struct cli *cli)
                v->table.snapshot.base.index != 0 ? ", and its snapshot" : "");
     } else if (code == EXIT_OK) {
         printf("%s: whole: its log is empty%s\n", cli->words[0],
-               v->table.snapshot.base.index != 0 ? " behind its snapshot, which is whole" : "");
+               v->table.snapshot.base.index != 0 ? " after its snapshot, which is whole" : "");
     } else {
         size_t count;
         (void)inspect_issues(inspection, &count);

@@ -421,7 +421,7 @@ const struct command command_machine_try = {
     .words_max = 1,
     .text = "show which commands a new version would answer differently",
     .details =
-        "A dry run: the active and the new version apply the commands behind the newest snapshot, each in a process\n"
+        "A dry run: the active and the new version apply the commands after the newest snapshot, each in a process\n"
         "of its own. A follower does the work, if one takes the file. All differences are counted;\n"
         "if they come quickly, only some are shown.\n"
         "This does not test restore() with the present state; the trial of 'lockstep machine upgrade' "
@@ -475,7 +475,7 @@ const struct command command_machine_skip = {
     .words = "POSITION",
     .words_min = 1,
     .words_max = 1,
-    .text = "leave out the command in front of which the machine stands",
+    .text = "leave out the command before which the machine stands",
     .details =
         "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the machine\n"
         "stands, and 'lockstep status' names the position. Skipping may then take back an answer, so this command\n"

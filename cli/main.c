@@ -56,8 +56,7 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
                         names[nearest >= 0 ? nearest : noun]);
     }
     if (argv[0][0] == '-')
-        return cli_fail(cli, EXIT_USAGE, argv[0], "",
-                        "flags stand behind the command, as in 'lockstep status -o json'");
+        return cli_fail(cli, EXIT_USAGE, argv[0], "", "flags come after the command, as in 'lockstep status -o json'");
     int nearest = cli_nearest(argv[0], names, count);
     snprintf(given, sizeof given, "%.100s", argv[0]);
     if (nearest >= 0)
@@ -195,7 +194,7 @@ static bool is_flag(const char *given)
     return given[0] == '-' && given[1] != 0 && (given[1] < '0' || given[1] > '9');
 }
 
-/* Flags and other arguments may be mixed; after `--` there are no flags. Moves the other arguments to the front of
+/* Flags and other arguments may be mixed; after `--` there are no flags. Moves the other arguments to the start of
  * argv. */
 static int read_arguments(struct cli *cli, char **argv, int argc)
 {

@@ -114,7 +114,7 @@ void manual_print_program(void)
                  "lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes. The same program is "
                  "the server, the client and the operator's tool. 'lockstep local' starts a cluster on this computer.\n"
                  "An error has two lines on standard error: what went wrong, and what to do.");
-    roff_section("OPTIONS", "Flags stand behind the command; -- ends them. Every command takes --help and --output. "
+    roff_section("OPTIONS", "Flags come after the command; -- ends them. Every command takes --help and --output. "
                             "The commands that talk to a cluster take all of these:");
     manual_flags(help_flags(&(struct command){.talks = true}));
     roff_section("COMMANDS", NULL);

@@ -225,8 +225,8 @@ void table_drop_column(struct table *table, int column)
 
 void table_shorten(struct table *table, int column, int width)
 {
-    int room = table_column_width(table, column) + width - table_width(table);
-    size_t kept = (size_t)MAX(room, 8), head = (kept - 2) / 2, tail = kept - 2 - head;
+    int capacity = table_column_width(table, column) + width - table_width(table);
+    size_t kept = (size_t)MAX(capacity, 8), head = (kept - 2) / 2, tail = kept - 2 - head;
     for (int row = 0; row < table->rows; row++) {
         char *cell = table->cells[row][column];
         if (strlen(cell) <= kept) continue;

@@ -55,7 +55,7 @@ void table_row(struct table *table);
 void table_cell(struct table *table, const char *format, ...) __attribute__((format(printf, 2, 3)));
 /* A row may have fewer cells than the table has columns. */
 void table_print(const struct table *table, FILE *to);
-/* Print each cell on its own line, behind its heading. */
+/* Print each cell on its own line, after its heading. */
 void table_print_blocks(const struct table *table, FILE *to);
 int table_width(const struct table *table);
 void table_drop_column(struct table *table, int column);

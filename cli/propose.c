@@ -105,7 +105,7 @@ enum { LINES_COMMANDS_MAX = 256, LINES_MESSAGES_MAX = 16, LINES_BYTES = 1 << 20,
 struct lines {
     const struct cli *cli;
     uint64_t entity;
-    char *text; /* room for LINES_BYTES + 1: input that is not sent yet, from first to end */
+    char *text; /* space for LINES_BYTES + 1: input that is not sent yet, from first to end */
     size_t first, end;
     bool at_end;  /* standard input has ended */
     bool stopped; /* send no more lines */
@@ -221,7 +221,7 @@ static bool has_line(const struct lines *lines)
 
 static void propose_send_lines(struct lines *lines, struct lockstep_stream *stream)
 {
-    while (!lines->stopped && lockstep_stream_room(stream) > 0) {
+    while (!lines->stopped && lockstep_stream_capacity(stream) > 0) {
         size_t bytes;
         uint32_t count = cut(lines, &bytes);
         if (count == 0 || lockstep_stream_send(stream, lines->proposals, count, 0) != 0) return;
@@ -234,7 +234,7 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
 /* Whether to give up: lines are waiting, but no leader was found in time. */
 static bool in_vain(struct lines *lines, const struct lockstep_stream *stream, struct lockstep_client *client)
 {
-    if (lines->sent > lines->answered || !has_line(lines) || lockstep_stream_room(stream) > 0) return false;
+    if (lines->sent > lines->answered || !has_line(lines) || lockstep_stream_capacity(stream) > 0) return false;
     bool is_shut_out = cli_is_shut_out(lines->lost_error);
     uint64_t timeout_ms = lines->cli->timeout_ms != 0 ? lines->cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT;
     if (!is_shut_out && cli_now_ns() < lines->heard_ns + timeout_ms * 1000000) return false;
@@ -253,7 +253,7 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream, struc
         bool all_answered = lines->sent == lines->answered;
         if (all_answered && (lines->stopped || (lines->at_end && !has_line(lines)))) return lines->exit_code;
         if (in_vain(lines, stream, client)) return lines->exit_code;
-        /* Read only while the stream has room for more commands, so that the program that writes the input has to
+        /* Read only while the stream has space for more commands, so that the program that writes the input has to
          * wait. */
         bool reads = !lines->at_end && !lines->stopped && !has_line(lines);
         fflush(stdout); /* a program that writes line by line also reads the answers line by line */
@@ -332,7 +332,7 @@ const struct command command_propose = {
         "- reads commands from standard input, one a line, and streams them: they are applied in that order. At\n"
         "the first line that is not applied nothing more is sent, and its number is said.\n"
         "A command whose outcome is unknown is sent again until --timeout, and applied once (a session).\n"
-        "A command that breaks the machine is skipped and not sent again; the lines behind it go on.\n"
+        "A command that breaks the machine is skipped and not sent again; the lines after it go on.\n"
         "Exit: 5 where the machine refuses or the command is skipped, 6 where the outcome is unknown even then.\n",
     .talks = true,
     .flags = flags,

@@ -62,12 +62,12 @@ static void query_ended(void *context, const struct lockstep_result *result)
 /* Read all of standard input, without a newline at its end. From malloc. */
 static char *query_read_stdin(size_t *ret_bytes)
 {
-    size_t bytes = 0, room = 65536;
-    char *text = malloc(room);
+    size_t bytes = 0, capacity = 65536;
+    char *text = malloc(capacity);
     while (text != NULL) {
-        bytes += fread(text + bytes, 1, room - bytes, stdin);
-        if (bytes < room || room > LOCKSTEP_MESSAGE_BYTES_MAX) break;
-        char *larger = realloc(text, room *= 2);
+        bytes += fread(text + bytes, 1, capacity - bytes, stdin);
+        if (bytes < capacity || capacity > LOCKSTEP_MESSAGE_BYTES_MAX) break;
+        char *larger = realloc(text, capacity *= 2);
         if (larger == NULL) free(text);
         text = larger;
     }

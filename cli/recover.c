@@ -19,14 +19,14 @@ struct plan {
     struct block_header last; /* index 0: the log has no blocks after its base */
 };
 
-static void members_lost(const struct plan *plan, char *to, size_t room)
+static void members_lost(const struct plan *plan, char *to, size_t capacity)
 {
     const struct configuration *c = &plan->view.configuration.configuration;
     size_t used = 0;
     to[0] = 0;
-    for (uint32_t i = 0; i < c->member_count && used + 1 < room; i++) {
+    for (uint32_t i = 0; i < c->member_count && used + 1 < capacity; i++) {
         if (c->members[i].id == plan->view.identity.member_id) continue;
-        int n = snprintf(to + used, room - used, "%s%s", used == 0 ? "" : ", ", c->members[i].name);
+        int n = snprintf(to + used, capacity - used, "%s%s", used == 0 ? "" : ", ", c->members[i].name);
         used += n > 0 ? (size_t)n : 0;
     }
 }
@@ -47,7 +47,7 @@ static void recover_plan_show(const struct plan *plan)
                " were committed: they count from then on, also where a client was\n"
                "                      told that their outcome is unknown\n",
                v->commit + 1, v->last);
-    printf("  what may be lost    every block behind %" PRIu64
+    printf("  what may be lost    every block after %" PRIu64
            " that the others had committed without this node, acknowledged to\n"
            "                      clients or not; nobody can tell from here whether there are any\n",
            v->last);

@@ -39,7 +39,7 @@ static void online_plan_show(const struct lockstep_status *s, const char *endpoi
                "                      told that their outcome is unknown\n",
                s->commit_index + 1, s->last_index);
     printf(
-        "  what may be lost    every block behind %" PRIu64
+        "  what may be lost    every block after %" PRIu64
         " that the others had committed without this node, acknowledged to\n"
         "                      clients or not; nobody can tell from here whether there are any\n"
         "  meanwhile           it closes all connections and opens again; commands that wait have an unknown outcome\n",

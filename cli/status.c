@@ -135,10 +135,10 @@ static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
     const Lockstep__V1__ClusterView *cluster = overview->cluster;
     const char *headline = status_headline(overview);
     char about[STATUS_TEXT_BYTES];
-    int room = PROSE_COLUMNS - snprintf(about, sizeof about, "machine %s %s%s", cluster->machine,
-                                        cluster->machine_version, status_durability(cluster->durability));
-    if ((int)strlen(headline) + 2 <= room) {
-        printf("%-*s%s\n", room, headline, about);
+    int capacity = PROSE_COLUMNS - snprintf(about, sizeof about, "machine %s %s%s", cluster->machine,
+                                            cluster->machine_version, status_durability(cluster->durability));
+    if ((int)strlen(headline) + 2 <= capacity) {
+        printf("%-*s%s\n", capacity, headline, about);
     } else {
         status_say("%s", headline);
         status_say("%s", about);

@@ -170,7 +170,7 @@ static int tail_run(struct cli *cli)
     if (rc != EXIT_OK) return rc;
     if (follow.start.number != 0)
         return cli_fail(cli, EXIT_USAGE, "--from", "write the position alone",
-                        "only events have a number behind their position");
+                        "only events have a number after their position");
     bool needs_watch =
         cli->values[RESULTS] != NULL || tail_is_remote(cli->to != NULL ? cli->to : getenv("LOCKSTEP_ENDPOINTS"));
     return needs_watch ? tail_by_watch(&follow) : tail_by_memory(&follow);

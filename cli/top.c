@@ -57,9 +57,9 @@ static void top_draw_health(const struct top *top, FILE *to)
         return;
     }
     char source[128];
-    int room = top->screen.columns -
-               snprintf(source, sizeof source, "  as %s sees it, %s", overview->node, top_clock(overview->time_ms));
-    fprintf(to, "%-*s%s\n%s\n\n", MAX(room, 0), status_headline(overview), source, overview->health->sentence);
+    int capacity = top->screen.columns -
+                   snprintf(source, sizeof source, "  as %s sees it, %s", overview->node, top_clock(overview->time_ms));
+    fprintf(to, "%-*s%s\n%s\n\n", MAX(capacity, 0), status_headline(overview), source, overview->health->sentence);
 }
 
 static void top_draw_nodes(const struct top *top, FILE *to)

@@ -167,7 +167,7 @@ static int watching_check_phases(struct watching *w)
     return rc;
 }
 
-/* Show the entity, and let the watch begin right behind the state that was read. */
+/* Show the entity, and let the watch begin right after the state that was read. */
 static int watching_look(struct watching *w)
 {
     char query[sizeof ".show " + LOCKSTEP_EVENT_NAME_BYTES_MAX];
@@ -188,7 +188,7 @@ static int watching_look(struct watching *w)
     else
         fprintf(stderr, "lockstep: watch: %s does not exist yet; waiting\n", w->name);
     /* The position is that of the machine's last command, which may be gone. But this linearizable query also reflects all
-     * commands in front of the oldest position that a member has named before. */
+     * commands before the oldest position that a member has named before. */
     w->follow.start.position = position < w->follow.failure.position ? w->follow.failure.position : position + 1;
     return EXIT_OK;
 }
@@ -245,7 +245,7 @@ const struct command command_watch = {
         "on at another member. kv names its events by key, entities by address.\n"
         "  lockstep watch user/\n"
         "  lockstep watch order/42 --until paid,cancelled --timeout 15m\n"
-        "A line begins with the position of the command and the number of the event. To go on behind event 17.2:\n"
+        "A line begins with the position of the command and the number of the event. To go on after event 17.2:\n"
         "  lockstep watch user/ --from 17.3 --cluster-id 8ad31085d77dff74\n"
         "Exit: 0 after --count, --timeout or a signal, but with --until only if the phase was reached; 3 the events "
         "or\n"

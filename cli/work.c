@@ -296,23 +296,23 @@ static int task_start(struct work *work, struct word line)
 
 /* --- taking jobs --- */
 
-static uint64_t work_room(const struct work *work)
+static uint64_t work_capacity(const struct work *work)
 {
-    uint64_t room = work->parallel - work->task_count;
-    return room < work->jobs_left ? room : work->jobs_left;
+    uint64_t capacity = work->parallel - work->task_count;
+    return capacity < work->jobs_left ? capacity : work->jobs_left;
 }
 
 static int work_take_jobs(struct work *work)
 {
     struct entity_client *entities = work->entities;
     int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".take %s {\"count\":%" PRIu64 ",\"lease_ms\":%" PRIu64 "}",
-                         work->cli->words[0], work_room(work), work->lease_ns / LOCKSTEP_MILLISECONDS(1));
+                         work->cli->words[0], work_capacity(work), work->lease_ns / LOCKSTEP_MILLISECONDS(1));
     if (!work_was_answered(work)) return EXIT_OK; /* jobs in a lost reply return when their lease ends */
     if (rc != EXIT_OK)
         return cli_fail(work->cli, rc, "work", "see 'lockstep status'", "no job could be taken: %.*s",
                         WORD_WHOLE(entities->reply));
     work->look_ns = 0;
-    for (struct word line; rc == EXIT_OK && work_room(work) > 0 && entity_text_next_line(&entities->reply, &line);)
+    for (struct word line; rc == EXIT_OK && work_capacity(work) > 0 && entity_text_next_line(&entities->reply, &line);)
         rc = task_start(work, line);
     return rc;
 }
@@ -393,7 +393,7 @@ static int work_look(struct work *work)
 
 static bool work_wants_look(const struct work *work)
 {
-    return work_room(work) > 0 && cli_now_ns() >= work->look_ns;
+    return work_capacity(work) > 0 && cli_now_ns() >= work->look_ns;
 }
 
 static void work_read_signals(struct work *work)

@@ -110,12 +110,12 @@ static void program_read_output(struct work_program *program)
 {
     char excess[65536];
     while (program->output_fd >= 0) {
-        size_t room = LINE_BYTES_MAX - program->output_bytes;
-        ssize_t bytes = room > 0 ? read(program->output_fd, program->output + program->output_bytes, room)
-                                 : read(program->output_fd, excess, sizeof excess);
+        size_t capacity = LINE_BYTES_MAX - program->output_bytes;
+        ssize_t bytes = capacity > 0 ? read(program->output_fd, program->output + program->output_bytes, capacity)
+                                     : read(program->output_fd, excess, sizeof excess);
         if (bytes < 0) return;
         if (bytes == 0) program_close_output(program);
-        if (room == 0) {
+        if (capacity == 0) {
             program->is_cut |= bytes > 0;
             return; /* an endless output must not keep the worker here */
         }

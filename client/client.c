@@ -30,7 +30,7 @@ bool client_has_memory(const struct lockstep_client *client)
 }
 
 /* Add the endpoints of a list "HOST:PORT,HOST:PORT". Spaces around an address are allowed. */
-static int add_listed(struct lockstep_client *client, const char *endpoints, char *why, size_t why_room)
+static int add_listed(struct lockstep_client *client, const char *endpoints, char *why, size_t why_capacity)
 {
     const char *at = endpoints;
     for (;;) {
@@ -40,47 +40,49 @@ static int add_listed(struct lockstep_client *client, const char *endpoints, cha
         while (bytes > 0 && at[bytes - 1] == ' ') bytes--;
         char address[LOCKSTEP_ENDPOINT_BYTES_MAX];
         if (bytes >= sizeof address) {
-            snprintf(why, why_room, "endpoint '%.40s...': longer than %d bytes", at, LOCKSTEP_ENDPOINT_BYTES_MAX - 1);
+            snprintf(why, why_capacity, "endpoint '%.40s...': longer than %d bytes", at,
+                     LOCKSTEP_ENDPOINT_BYTES_MAX - 1);
             return LOCKSTEP_EINVAL;
         }
         memcpy(address, at, bytes);
         address[bytes] = 0;
         struct endpoint *endpoint;
-        int rc = endpoint_add(client, address, true, &endpoint, why, why_room);
+        int rc = endpoint_add(client, address, true, &endpoint, why, why_capacity);
         if (rc != 0) return rc;
         if (next == NULL) return 0;
         at = next;
     }
 }
 
-static void say_no_memory(size_t bytes, char *why, size_t why_room)
+static void say_no_memory(size_t bytes, char *why, size_t why_capacity)
 {
-    snprintf(why, why_room, "no memory for the %zu KiB of a client; free some, or raise the limit (ulimit -v)",
+    snprintf(why, why_capacity, "no memory for the %zu KiB of a client; free some, or raise the limit (ulimit -v)",
              bytes / 1024);
 }
 
-static int client_identify(struct lockstep_client *client, char *why, size_t why_room)
+static int client_identify(struct lockstep_client *client, char *why, size_t why_capacity)
 {
     struct lockstep_client_options *o = &client->options;
     int rc = client_identity_open(&client->identity, (struct tls_files){o->ca, o->certificate, o->key, o->crl, false},
                                   o->node_uris);
     o->ca = o->certificate = o->key = o->crl = o->node_uris = NULL; /* the strings belong to the caller */
     if (rc == 0) rc = client_identity_read(&client->identity);
-    if (rc != 0) snprintf(why, why_room, "%s", rc == LOCKSTEP_ENOMEM ? lockstep_error_text(rc) : client->identity.why);
+    if (rc != 0)
+        snprintf(why, why_capacity, "%s", rc == LOCKSTEP_ENOMEM ? lockstep_error_text(rc) : client->identity.why);
     return rc;
 }
 
 int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
-                         size_t why_room)
+                         size_t why_capacity)
 {
     char unused[CLIENT_WHY_BYTES_MAX];
     if (why == NULL) {
         why = unused;
-        why_room = sizeof unused;
+        why_capacity = sizeof unused;
     }
     struct lockstep_client *client = calloc(1, sizeof *client);
     if (client == NULL) {
-        say_no_memory(sizeof *client, why, why_room);
+        say_no_memory(sizeof *client, why, why_capacity);
         return LOCKSTEP_ENOMEM;
     }
     struct lockstep_client_options *o = &client->options;
@@ -99,19 +101,19 @@ int lockstep_client_open(const struct lockstep_client_options *options, struct l
     if (client->dial_ms > CLIENT_DIAL_MS_MAX) client->dial_ms = CLIENT_DIAL_MS_MAX;
     client->quiet_ms = CLIENT_QUIET_MS;
     session_init(&client->session, client, NULL);
-    int rc = add_listed(client, o->endpoints, why, why_room);
+    int rc = add_listed(client, o->endpoints, why, why_capacity);
     o->endpoints = NULL; /* the string belongs to the caller; its content has been copied */
-    if (rc == 0) rc = client_identify(client, why, why_room);
+    if (rc == 0) rc = client_identify(client, why, why_capacity);
     if (rc != 0) goto fail;
     rc = LOCKSTEP_ENOMEM;
     client->in = malloc(CLIENT_IO_BYTES);
     if (client->in == NULL || !arena_open(&client->unpacked, CLIENT_UNPACK_BYTES)) {
-        say_no_memory(CLIENT_IO_BYTES + CLIENT_UNPACK_BYTES, why, why_room);
+        say_no_memory(CLIENT_IO_BYTES + CLIENT_UNPACK_BYTES, why, why_capacity);
         goto fail;
     }
     client->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     if (client->epoll_fd < 0) {
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "epoll_create1: %s; close what is not needed, or raise the limit of open files (ulimit -n)",
                  strerror(errno));
         goto fail;

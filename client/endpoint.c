@@ -27,7 +27,7 @@
 #include "client/internal.h"
 #include "proto/own_socket.h"
 
-static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_ROOM_BYTES, "a read leaves no decrypted bytes behind");
+static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_SPACE_BYTES, "a read leaves no decrypted bytes behind");
 
 /* --- addresses --- */
 
@@ -84,11 +84,12 @@ static void endpoint_forget(struct endpoint *endpoint)
 }
 
 int endpoint_add(struct lockstep_client *client, const char *address, bool listed, struct endpoint **ret, char *why,
-                 size_t why_room)
+                 size_t why_capacity)
 {
     char host[LOCKSTEP_ENDPOINT_BYTES_MAX], port[8];
     if (strlen(address) >= LOCKSTEP_ENDPOINT_BYTES_MAX || !split(address, host, port)) {
-        snprintf(why, why_room, "endpoint '%.64s': not HOST:PORT; write it as 127.0.0.1:7401 or [::1]:7401", address);
+        snprintf(why, why_capacity, "endpoint '%.64s': not HOST:PORT; write it as 127.0.0.1:7401 or [::1]:7401",
+                 address);
         return LOCKSTEP_EINVAL;
     }
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
@@ -102,7 +103,7 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
     } else if ((endpoint = least_used(client)) != NULL) {
         endpoint_forget(endpoint);
     } else {
-        snprintf(why, why_room, "endpoint '%s': more than %d endpoints", address, LOCKSTEP_ENDPOINTS_MAX);
+        snprintf(why, why_capacity, "endpoint '%s': more than %d endpoints", address, LOCKSTEP_ENDPOINTS_MAX);
         return listed ? LOCKSTEP_EINVAL : LOCKSTEP_EFULL;
     }
     *endpoint = (struct endpoint){.client = client, .listed = listed, .socket.fd = -1};

@@ -95,7 +95,7 @@ enum call_owner { CALL_OPERATION = 1, CALL_STREAM = 2, CALL_NOBODY = 3, CALL_WAT
 
 enum operation_state {
     OPERATION_FREE,
-    OPERATION_UNNUMBERED, /* in client->unnumbered, until the session has room -> WAITING [operation_number] */
+    OPERATION_UNNUMBERED, /* in client->unnumbered, until the session has space -> WAITING [operation_number] */
     OPERATION_WAITING,    /* in client->waiting, until a connection is ready -> SENT [operation_place] */
     OPERATION_SLEEPING,   /* pauses until due_ns -> WAITING [operation_turn] */
     OPERATION_SENT, /* a call is running -> SLEEPING, WAITING, UNNUMBERED [attempt_failed] · FREE [operation_end] */
@@ -199,7 +199,7 @@ struct lockstep_stream {
     uint32_t command_count;                /* how many commands they hold in total */
     uint32_t quiet_ms;                     /* give up the call after this much silence */
     struct stream_message *messages;       /* ring of options.messages_max messages */
-    struct lockstep_result *results;       /* room for options.commands_max results */
+    struct lockstep_result *results;       /* space for options.commands_max results */
 };
 
 /* --- the client --- */
@@ -227,7 +227,7 @@ struct lockstep_client {
     struct operation *free_operations;
     struct operation **heap; /* all running operations, ordered by due_ns */
     uint32_t heap_count;
-    uint32_t heap_room;
+    uint32_t heap_capacity;
     uint32_t running, internal; /* all running operations; those among them that the library itself started */
     struct lockstep_stream *streams;
     struct lockstep_watch *watches;
@@ -237,7 +237,7 @@ struct lockstep_client {
     char trouble[CLIENT_WHY_BYTES_MAX * 4];
     struct {
         uint8_t *reply; /* from malloc */
-        size_t reply_room;
+        size_t reply_capacity;
         char endpoint[LOCKSTEP_ENDPOINT_BYTES_MAX];
         char text[CLIENT_WHY_BYTES_MAX * 4];
     } kept; /* the result that a _wait function returned last */
@@ -247,11 +247,11 @@ uint64_t client_now_ns(void);
 /* Whether a new request leaves enough memory to send the accepted requests and to receive their answers. */
 bool client_has_memory(const struct lockstep_client *client);
 
-/* Find an endpoint by address, or add it. If there is no room, the new endpoint replaces a learnt endpoint
+/* Find an endpoint by address, or add it. If there is no space, the new endpoint replaces a learnt endpoint
  * that is not in use.
  * Errors  LOCKSTEP_EINVAL, with why; LOCKSTEP_EFULL: all endpoints are listed or in use. */
 int endpoint_add(struct lockstep_client *client, const char *address, bool listed, struct endpoint **ret, char *why,
-                 size_t why_room);
+                 size_t why_capacity);
 /* Choose a READY endpoint for the next call; dial endpoints if necessary. NULL = wait. */
 struct endpoint *endpoint_choose(struct lockstep_client *client, uint64_t now_ns);
 /* This endpoint does not lead or cannot serve now: use the leader for the next call. If the leader is not known (""),
@@ -353,7 +353,7 @@ void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_resul
 
 size_t message_proposal_bytes(const struct lockstep_proposal *proposal);
 size_t message_proposal_write(uint8_t *to, const struct lockstep_proposal *proposal);
-/* The size of session and seq, which are written behind a proposal that was encoded without them. */
+/* The size of session and seq, which are written after a proposal that was encoded without them. */
 enum { MESSAGE_NUMBER_BYTES = 18 };
 size_t message_number_write(uint8_t *to, uint64_t session, uint64_t seq);
 /* session 0: every proposal has a session and seq of its own. Otherwise the commands get this session and the seqs

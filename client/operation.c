@@ -114,11 +114,11 @@ void operation_number(struct lockstep_client *client)
 
 static int heap_grow(struct lockstep_client *client)
 {
-    uint32_t room = client->heap_room == 0 ? 64 : client->heap_room * 2;
-    struct operation **heap = realloc(client->heap, room * sizeof heap[0]);
+    uint32_t capacity = client->heap_capacity == 0 ? 64 : client->heap_capacity * 2;
+    struct operation **heap = realloc(client->heap, capacity * sizeof heap[0]);
     if (heap == NULL) return LOCKSTEP_ENOMEM;
     client->heap = heap;
-    client->heap_room = room;
+    client->heap_capacity = capacity;
     return 0;
 }
 
@@ -129,7 +129,7 @@ static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t 
     if (request_bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
     bool is_full = client->running - client->internal >= client->options.operations_max || !client_has_memory(client);
     if (is_full && !internal) return LOCKSTEP_EFULL;
-    if (client->heap_count == client->heap_room && heap_grow(client) != 0) return LOCKSTEP_EFULL;
+    if (client->heap_count == client->heap_capacity && heap_grow(client) != 0) return LOCKSTEP_EFULL;
     struct operation *operation = client->free_operations;
     if (operation != NULL)
         client->free_operations = operation->next;

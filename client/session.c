@@ -7,7 +7,7 @@
  * 1  A session is opened when a proposal or a stream needs it. A KeepAlive is sent when the cluster has
  *    answered nothing in the session for a third of its lifetime. If OpenSession is sent twice, the unused
  *    session simply expires.
- * 2  A seq belongs to a single command for ever. A command gets its seq only when the window has room. So seq s is
+ * 2  A seq belongs to a single command for ever. A command gets its seq only when the window has space. So seq s is
  *    never sent before all commands up to s - window have ended.
  * 3  When a session has ended, only commands that certainly were not applied get a new session. */
 #include <string.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* stream.c - streams: many commands in a message, on a long call, answered in order.
- * Thread: the owner's. Owns: the ring of unanswered messages, and room for the results of a message.
+ * Thread: the owner's. Owns: the ring of unanswered messages, and space for the results of a message.
  *
  *   SEEKING -> ASKING [stream_turn] -> OPEN [found] -> SEEKING [stream_call_end, stream_give_up, stream_leave_draining]
  *                                   -> SEEKING [found: this node does not lead]
@@ -279,13 +279,13 @@ static bool takes(const struct lockstep_stream *stream, uint32_t count)
     return stream->session.state == SESSION_OPEN && stream->command_count + count <= stream->session.window;
 }
 
-uint32_t lockstep_stream_room(const struct lockstep_stream *stream)
+uint32_t lockstep_stream_capacity(const struct lockstep_stream *stream)
 {
     if (!takes(stream, stream->options.commands_max)) return 0;
-    uint32_t room = stream->options.messages_max - stream->message_count;
-    if (!stream->in_session) return room;
+    uint32_t capacity = stream->options.messages_max - stream->message_count;
+    if (!stream->in_session) return capacity;
     uint32_t by_window = (stream->session.window - stream->command_count) / stream->options.commands_max;
-    return by_window < room ? by_window : room;
+    return by_window < capacity ? by_window : capacity;
 }
 
 const char *lockstep_stream_endpoint(const struct lockstep_stream *stream)

@@ -204,7 +204,7 @@ static void tail_status_came(void *context, const struct lockstep_result *result
 
 /* Make the client for status requests. It stays open until the node is found. Closing it removes its descriptor
  * from the epoll set. */
-static int client_open(struct lockstep_tail *tail, char *why, size_t why_room)
+static int client_open(struct lockstep_tail *tail, char *why, size_t why_capacity)
 {
     const struct lockstep_client_options options = {.size = sizeof options,
                                                     .endpoints = tail->endpoint,
@@ -215,10 +215,10 @@ static int client_open(struct lockstep_tail *tail, char *why, size_t why_room)
                                                     .crl = tail->identity.crl,
                                                     .node_uris = tail->identity.node_uris};
     struct epoll_event event = {.events = EPOLLIN};
-    int rc = lockstep_client_open(&options, &tail->client, why, why_room);
+    int rc = lockstep_client_open(&options, &tail->client, why, why_capacity);
     if (rc != 0) return rc;
     if (epoll_ctl(tail->epoll_fd, EPOLL_CTL_ADD, lockstep_client_fd(tail->client), &event) == 0) return 0;
-    snprintf(why, why_room, "%s", strerror(errno));
+    snprintf(why, why_capacity, "%s", strerror(errno));
     return LOCKSTEP_ENOMEM;
 }
 
@@ -484,11 +484,11 @@ const char *lockstep_tail_text(const struct lockstep_tail *tail)
 
 /* --- open, close -------------------------------------------------------------------------------------------------- */
 
-static int endpoint_read(struct lockstep_tail *tail, const char *endpoint, char *why, size_t why_room)
+static int endpoint_read(struct lockstep_tail *tail, const char *endpoint, char *why, size_t why_capacity)
 {
     const char *several = endpoint == NULL ? NULL : strchr(endpoint, ',');
     if (several != NULL) {
-        snprintf(why, why_room, "a tail follows one node: name one of '%.200s'", endpoint);
+        snprintf(why, why_capacity, "a tail follows one node: name one of '%.200s'", endpoint);
         return LOCKSTEP_EINVAL;
     }
     if (endpoint == NULL) endpoint = getenv("LOCKSTEP_ENDPOINTS");
@@ -500,24 +500,24 @@ static int endpoint_read(struct lockstep_tail *tail, const char *endpoint, char 
 }
 
 int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockstep_tail **ret, char *why,
-                       size_t why_room)
+                       size_t why_capacity)
 {
     char unused[CLIENT_WHY_BYTES_MAX];
     struct lockstep_tail_options options = {0};
     if (why == NULL) {
         why = unused;
-        why_room = sizeof unused;
+        why_capacity = sizeof unused;
     }
     if (given != NULL) memcpy(&options, given, given->size < sizeof options ? given->size : sizeof options);
     if (options.deadline_ms == 0) options.deadline_ms = LOCKSTEP_DEADLINE_MS_DEFAULT;
     if (options.from_position > 1 && options.cluster_id == 0) { /* C6 */
-        snprintf(why, why_room, "position %" PRIu64 " needs the cluster_id that it belongs to; give both",
+        snprintf(why, why_capacity, "position %" PRIu64 " needs the cluster_id that it belongs to; give both",
                  options.from_position);
         return LOCKSTEP_EINVAL;
     }
     struct lockstep_tail *tail = calloc(1, sizeof *tail);
     int rc = LOCKSTEP_ENOMEM;
-    snprintf(why, why_room, "no memory or descriptor for a tail; free some");
+    snprintf(why, why_capacity, "no memory or descriptor for a tail; free some");
     if (tail == NULL) return rc;
     tail->socket = -1;
     tail->find_deadline_ns = client_now_ns() + options.deadline_ms * CLIENT_MS_NS;
@@ -529,9 +529,9 @@ int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockste
     rc = client_identity_open(&tail->identity,
                               (struct tls_files){options.ca, options.certificate, options.key, options.crl, false},
                               options.node_uris);
-    if (rc == 0) rc = endpoint_read(tail, options.endpoint, why, why_room);
+    if (rc == 0) rc = endpoint_read(tail, options.endpoint, why, why_capacity);
     if (rc != 0) goto fail;
-    rc = client_open(tail, why, why_room); /* already here, because the client checks the address */
+    rc = client_open(tail, why, why_capacity); /* already here, because the client checks the address */
     if (rc != 0) goto fail;
     *ret = tail;
     return 0;
@@ -541,11 +541,11 @@ fail:
 }
 
 int tail_open_member(const struct lockstep_tail_options *options, uint64_t cluster_id, raft_member member_id,
-                     struct lockstep_tail **ret, char *why, size_t why_room)
+                     struct lockstep_tail **ret, char *why, size_t why_capacity)
 {
     struct lockstep_tail_options whole = *options;
     whole.cluster_id = cluster_id;
-    int rc = lockstep_tail_open(&whole, ret, why, why_room);
+    int rc = lockstep_tail_open(&whole, ret, why, why_capacity);
     if (rc != 0) return rc;
     (*ret)->knows_member = true;
     (*ret)->member_id = member_id;

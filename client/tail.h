@@ -8,6 +8,6 @@
 
 /* Like lockstep_tail_open(), but the ids of the node are given, so the node's client port is not needed. */
 int tail_open_member(const struct lockstep_tail_options *options, uint64_t cluster_id, raft_member member_id,
-                     struct lockstep_tail **ret, char *why, size_t why_room);
+                     struct lockstep_tail **ret, char *why, size_t why_capacity);
 
 #endif

@@ -27,7 +27,7 @@ static void keep(struct waiter *waiter, const struct lockstep_result *result)
     waiter->result->reply = client->kept.reply;
     waiter->result->reply_bytes = 0;
     if (result->reply_bytes == 0) return;
-    if (result->reply_bytes > client->kept.reply_room) {
+    if (result->reply_bytes > client->kept.reply_capacity) {
         uint8_t *reply = realloc(client->kept.reply, result->reply_bytes);
         if (reply == NULL) {
             /* The command was applied, so the fate stays APPLIED; only the reply is lost. */
@@ -35,7 +35,7 @@ static void keep(struct waiter *waiter, const struct lockstep_result *result)
             return;
         }
         client->kept.reply = reply;
-        client->kept.reply_room = result->reply_bytes;
+        client->kept.reply_capacity = result->reply_bytes;
     }
     memcpy(client->kept.reply, result->reply, result->reply_bytes);
     waiter->result->reply = client->kept.reply;

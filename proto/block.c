@@ -68,9 +68,9 @@ void block_seal(uint8_t *block, struct block_header *header)
     memcpy(block, header, sizeof *header);
 }
 
-int block_header_read(const uint8_t *at, size_t room, struct block_header *ret)
+int block_header_read(const uint8_t *at, size_t capacity, struct block_header *ret)
 {
-    if (room < BLOCK_HEADER_BYTES) return LOCKSTEP_EINVAL;
+    if (capacity < BLOCK_HEADER_BYTES) return LOCKSTEP_EINVAL;
     struct block_header header;
     memcpy(&header, at, sizeof header);
     if (header.magic != BLOCK_MAGIC) return LOCKSTEP_ECORRUPT;
@@ -87,16 +87,16 @@ int block_header_read(const uint8_t *at, size_t room, struct block_header *ret)
     return 0;
 }
 
-/* Check the command at `at`, of which `room` bytes may be read. */
-static int command_check(const uint8_t *at, size_t room, size_t *ret_bytes)
+/* Check the command at `at`, of which `capacity` bytes may be read. */
+static int command_check(const uint8_t *at, size_t capacity, size_t *ret_bytes)
 {
-    if (room < COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
+    if (capacity < COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
     struct command_header command;
     memcpy(&command, at, sizeof command);
-    if (command.bytes > room - COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
+    if (command.bytes > capacity - COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
     size_t used = command.bytes + command.client_bytes; /* cannot overflow, because command.bytes was checked above */
     size_t bytes = command_bytes(used);
-    if (bytes > room) return LOCKSTEP_ECORRUPT;
+    if (bytes > capacity) return LOCKSTEP_ECORRUPT;
     if (!command_client_is_valid(at + COMMAND_HEADER_BYTES + command.bytes, command.client_bytes))
         return LOCKSTEP_ECORRUPT;
     for (size_t i = COMMAND_HEADER_BYTES + used; i < bytes; i++) {
@@ -106,16 +106,16 @@ static int command_check(const uint8_t *at, size_t room, size_t *ret_bytes)
     return 0;
 }
 
-static int commands_check(const uint8_t *at, size_t room, uint32_t count)
+static int commands_check(const uint8_t *at, size_t capacity, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
         size_t bytes = 0;
-        int rc = command_check(at, room, &bytes);
+        int rc = command_check(at, capacity, &bytes);
         if (rc != 0) return rc;
         at += bytes;
-        room -= bytes;
+        capacity -= bytes;
     }
-    return room == 0 ? 0 : LOCKSTEP_ECORRUPT;
+    return capacity == 0 ? 0 : LOCKSTEP_ECORRUPT;
 }
 
 int block_body_check(const uint8_t *block, const struct block_header *header)
@@ -165,11 +165,11 @@ bool block_cursor_next(struct block_cursor *cursor, struct command_view *ret)
 {
     lk_assert(cursor->at <= cursor->end);
     if (cursor->at == cursor->end) return false;
-    size_t room = (size_t)(cursor->end - cursor->at);
-    lk_assert(room >= COMMAND_HEADER_BYTES); /* the block was checked */
+    size_t capacity = (size_t)(cursor->end - cursor->at);
+    lk_assert(capacity >= COMMAND_HEADER_BYTES); /* the block was checked */
     memcpy(&ret->header, cursor->at, sizeof ret->header);
     size_t bytes = command_bytes((size_t)ret->header.bytes + ret->header.client_bytes);
-    lk_assert(bytes <= room);
+    lk_assert(bytes <= capacity);
     ret->payload = cursor->at + COMMAND_HEADER_BYTES;
     ret->client = ret->header.client_bytes != 0 ? (const char *)ret->payload + ret->header.bytes : "";
     ret->position = cursor->position++;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* block.h - the unit of the log: any number of commands behind a 64-byte header. Each Raft entry is a block.
+/* block.h - the unit of the log: any number of commands after a 64-byte header. Each Raft entry is a block.
  * A block has the same bytes in the ring, on the network, in the journal and in LMDB. Little-endian.
  *
  *    0 magic u32         4 header_crc u32 (bytes 8..63)   8 body_crc u32    12 bytes u32 (header included)
@@ -11,7 +11,7 @@
  *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u16  8 session u64  16 seq u64  24 entity u64
  * client_bytes includes the name's final zero. It is 0 for a command without a name.
  *
- * A header is copied, checked, and only the copy is used. Nothing behind a failed check is parsed.
+ * A header is copied, checked, and only the copy is used. Nothing after a failed check is parsed.
  * header_crc covers body_crc and previous_crc, so a header_crc identifies a block and all blocks before it. */
 #ifndef LOCKSTEP_PROTO_BLOCK_H
 #define LOCKSTEP_PROTO_BLOCK_H
@@ -120,25 +120,25 @@ static inline size_t command_bytes(size_t payload_bytes)
     return COMMAND_HEADER_BYTES + ((payload_bytes + 7) & ~(size_t)7);
 }
 
-/* Write a command into a block's body. `at` needs room for command_bytes(header->bytes). Returns the number of bytes
+/* Write a command into a block's body. `at` needs space for command_bytes(header->bytes). Returns the number of bytes
  * written. */
 size_t command_write(uint8_t *at, const struct command_header *header, const void *payload);
-/* The same for a command with a name, which needs room for command_bytes(header->bytes + header->client_bytes). */
+/* The same for a command with a name, which needs space for command_bytes(header->bytes + header->client_bytes). */
 size_t command_write_named(uint8_t *at, const struct command_header *header, const void *payload, const char *client);
 /* Whether these bytes are a client's name with its final zero, or no bytes at all. A name is printable ASCII without spaces. */
 bool command_client_is_valid(const void *client, size_t client_bytes);
 
-/* Complete a block after its body was written behind the header's place. The function sets magic, version and both
+/* Complete a block after its body was written after the header's place. The function sets magic, version and both
  * checksums and writes the header; the caller has set all other fields. */
 void block_seal(uint8_t *block, struct block_header *header);
 
 /* Copy the header at `at` and check its magic, version, checksum and length. The body is not read.
- * room         readable bytes at `at`
+ * capacity         readable bytes at `at`
  * Errors       LOCKSTEP_EINVAL: fewer than 64 bytes; LOCKSTEP_ECORRUPT: not a block header, damaged, or a length
  *              that is below 64, above BLOCK_BYTES_MAX or no multiple of 8; LOCKSTEP_EVERSION: a newer format, given
  *              in ret->version
  * Any thread. */
-int block_header_read(const uint8_t *at, size_t room, struct block_header *ret);
+int block_header_read(const uint8_t *at, size_t capacity, struct block_header *ret);
 
 /* Check the body of a complete block: its checksum, and for BLOCK_COMMANDS that exactly `count` commands fill the
  * body and that the padding is zero. Errors: LOCKSTEP_ECORRUPT. Any thread, O(bytes). */

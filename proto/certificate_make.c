@@ -148,7 +148,7 @@ static int alternative_names_add(char names[CERTIFICATE_HOSTS_BYTES_MAX], const 
                                "'%s' is no host; give a DNS name or an IP address, without a port", host);
         text_append(entry, sizeof entry, "%s:%s,", is_address ? "IP" : "DNS", host);
         if (strstr(names, entry) != NULL) continue;
-        if (strlen(names) + strlen(entry) >= CERTIFICATE_HOSTS_BYTES_MAX - sizeof host) /* leaves room for the URI */
+        if (strlen(names) + strlen(entry) >= CERTIFICATE_HOSTS_BYTES_MAX - sizeof host) /* leaves space for the URI */
             return tls_explain(why, LOCKSTEP_EINVAL, "too many hosts; use a wildcard such as *.example.org");
         text_append(names, CERTIFICATE_HOSTS_BYTES_MAX, "%s", entry);
     }

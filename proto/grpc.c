@@ -29,17 +29,17 @@ const char *grpc_status_name(int status)
     return names[status];
 }
 
-size_t grpc_percent_encode(struct grpc_text text, char *to, size_t room)
+size_t grpc_percent_encode(struct grpc_text text, char *to, size_t capacity)
 {
     static const char hex[] = "0123456789ABCDEF";
     size_t used = 0;
     for (size_t i = 0; i < text.bytes; i++) {
         uint8_t byte = (uint8_t)text.at[i];
         if (byte >= 0x20 && byte <= 0x7e && byte != '%') {
-            if (room - used < 1) break;
+            if (capacity - used < 1) break;
             to[used++] = (char)byte;
         } else {
-            if (room - used < 3) break;
+            if (capacity - used < 3) break;
             to[used++] = '%';
             to[used++] = hex[byte >> 4];
             to[used++] = hex[byte & 15];
@@ -56,10 +56,10 @@ static int grpc_hex_digit(char c)
     return -1;
 }
 
-size_t grpc_percent_decode(struct grpc_text text, char *to, size_t room)
+size_t grpc_percent_decode(struct grpc_text text, char *to, size_t capacity)
 {
     size_t used = 0;
-    for (size_t i = 0; i < text.bytes && used < room; i++) {
+    for (size_t i = 0; i < text.bytes && used < capacity; i++) {
         int high = -1, low = -1;
         if (text.at[i] == '%' && text.bytes - i > 2) {
             high = grpc_hex_digit(text.at[i + 1]);

@@ -57,12 +57,12 @@ const char *grpc_status_name(int status);
 
 /* Percent-encode a text for grpc-message: '%' and all bytes except printable ASCII. (grpc-js drops a message with a
  * raw UTF-8 byte.) A text that does not fit is cut, but never inside an encoded byte.
- * Returns the number of bytes written, at most `room`. */
-size_t grpc_percent_encode(struct grpc_text text, char *to, size_t room);
+ * Returns the number of bytes written, at most `capacity`. */
+size_t grpc_percent_encode(struct grpc_text text, char *to, size_t capacity);
 
 /* Decode a percent-encoded text. A '%' without two hex digits is kept. `to` may be text.at. Returns the number of
- * bytes written, at most text.bytes and at most `room`. */
-size_t grpc_percent_decode(struct grpc_text text, char *to, size_t room);
+ * bytes written, at most text.bytes and at most `capacity`. */
+size_t grpc_percent_decode(struct grpc_text text, char *to, size_t capacity);
 
 enum { GRPC_TIMEOUT_TEXT_BYTES_MAX = 10 };
 

@@ -301,14 +301,14 @@ static int client_on_close(nghttp2_session *session, int32_t stream, uint32_t er
 
 /* ---- sending ---- */
 
-static ssize_t read_messages(nghttp2_session *session, int32_t stream, uint8_t *to, size_t room, uint32_t *flags,
+static ssize_t read_messages(nghttp2_session *session, int32_t stream, uint8_t *to, size_t capacity, uint32_t *flags,
                              nghttp2_data_source *source, void *user)
 {
     (void)session;
     (void)stream;
     struct grpc_client *client = user;
     struct grpc_client_call *call = source->ptr;
-    size_t used = grpc_outbox_read(&call->outbox, &client->messages, to, room);
+    size_t used = grpc_outbox_read(&call->outbox, &client->messages, to, capacity);
     if (call->outbox.bytes == 0 && call->half_closed) {
         *flags |= NGHTTP2_DATA_FLAG_EOF;
     } else if (used == 0) {
@@ -520,9 +520,9 @@ static void client_tell_writable(struct grpc_client *client)
     client->call_full = left;
 }
 
-size_t grpc_client_send(struct grpc_client *client, uint8_t *to, size_t room)
+size_t grpc_client_send(struct grpc_client *client, uint8_t *to, size_t capacity)
 {
-    size_t used = grpc_session_send(client->session, &client->rest, to, room, &client->failed);
+    size_t used = grpc_session_send(client->session, &client->rest, to, capacity, &client->failed);
     if (used > 0) client_tell_writable(client);
     return used;
 }

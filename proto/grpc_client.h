@@ -9,7 +9,7 @@
  * 3  The owner gives the flow-control credit for a response back with grpc_client_consumed(). A slow owner therefore
  *    slows the server down instead of filling memory here.
  * 4  Each call has a limit for queued requests. At the limit the answer is LOCKSTEP_EFULL, and call_writable follows
- *    when there is room. */
+ *    when there is space. */
 #ifndef LOCKSTEP_PROTO_GRPC_CLIENT_H
 #define LOCKSTEP_PROTO_GRPC_CLIENT_H
 
@@ -44,7 +44,7 @@ struct grpc_client_ops {
     void (*call_message)(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t n);
     /* The call has ended. The pointer is invalid after this callback. */
     void (*call_end)(void *owner, struct grpc_client_call *call, const struct grpc_client_result *result);
-    /* There is room again after LOCKSTEP_EFULL. May be NULL. */
+    /* There is space again after LOCKSTEP_EFULL. May be NULL. */
     void (*call_writable)(void *owner, struct grpc_client_call *call);
     /* The server accepts no new calls on this connection (GOAWAY). Running calls continue. May be NULL. */
     void (*draining)(void *owner);
@@ -64,8 +64,8 @@ void grpc_client_close(struct grpc_client *client);
  * protocol; LOCKSTEP_ENOMEM: the memory budget is spent. */
 int grpc_client_receive(struct grpc_client *client, const uint8_t *bytes, size_t n);
 
-/* Get bytes for the socket. Returns the number of bytes written to `to`, at most `room`; 0 = nothing to send now. */
-size_t grpc_client_send(struct grpc_client *client, uint8_t *to, size_t room);
+/* Get bytes for the socket. Returns the number of bytes written to `to`, at most `capacity`; 0 = nothing to send now. */
+size_t grpc_client_send(struct grpc_client *client, uint8_t *to, size_t capacity);
 bool grpc_client_wants_write(const struct grpc_client *client);
 
 /* Whether the server has sent its settings, so that it speaks HTTP/2 and its limits are known. Calls that start
@@ -93,7 +93,7 @@ void *grpc_client_user(const struct grpc_client_call *call);
  * call. */
 int grpc_client_message(struct grpc_client_call *call, const uint8_t *bytes, size_t n);
 
-/* Queue a message without a copy: claim room for bytes_max, fill it, and commit the number of bytes used. Do not use
+/* Queue a message without a copy: claim space for bytes_max, fill it, and commit the number of bytes used. Do not use
  * the call between claim and commit. A claim without a commit has no effect. Errors as grpc_client_message(). */
 int grpc_client_claim(struct grpc_client_call *call, size_t bytes_max, uint8_t **ret);
 void grpc_client_commit(struct grpc_client_call *call, size_t bytes);

@@ -38,14 +38,14 @@ static int body_hold(struct grpc_inbox *inbox, struct pool_budget *budget, const
 {
     size_t count = smaller(inbox->length - inbox->held, *n);
     size_t needed = inbox->held + count;
-    if (needed > inbox->room) {
-        size_t room = 2 * needed;
-        if (room < ASSEMBLY_BYTES_MIN) room = ASSEMBLY_BYTES_MIN;
-        room = smaller(room, inbox->length);
-        uint8_t *bytes = pool_resize(budget, inbox->bytes, room);
+    if (needed > inbox->capacity) {
+        size_t capacity = 2 * needed;
+        if (capacity < ASSEMBLY_BYTES_MIN) capacity = ASSEMBLY_BYTES_MIN;
+        capacity = smaller(capacity, inbox->length);
+        uint8_t *bytes = pool_resize(budget, inbox->bytes, capacity);
         if (bytes == NULL) return LOCKSTEP_ENOMEM;
         inbox->bytes = bytes;
-        inbox->room = room;
+        inbox->capacity = capacity;
     }
     memcpy(inbox->bytes + inbox->held, *at, count);
     inbox->held += count;
@@ -102,24 +102,24 @@ void grpc_inbox_close(struct grpc_inbox *inbox, struct pool_budget *budget)
 struct grpc_chunk {
     struct grpc_chunk *next;
     uint32_t begin, end; /* the waiting bytes */
-    uint32_t room;
+    uint32_t capacity;
     uint8_t bytes[];
 };
 
 /* The first chunk has the size of its message, because most calls send a single small message. Later chunks have
- * room for more messages. */
-enum { CHUNK_ROOM = 4096 - 16 - sizeof(struct grpc_chunk) };
+ * space for more messages. */
+enum { CHUNK_CAPACITY = 4096 - 16 - sizeof(struct grpc_chunk) };
 
 int grpc_outbox_claim(struct grpc_outbox *outbox, struct pool_budget *budget, size_t bytes_max, uint8_t **ret)
 {
     lk_assert(bytes_max <= UINT32_MAX - GRPC_PREFIX_BYTES);
     size_t needed = bytes_max + GRPC_PREFIX_BYTES;
     struct grpc_chunk *chunk = outbox->last;
-    if (chunk == NULL || chunk->room - chunk->end < needed) {
-        size_t room = outbox->first == NULL || needed > CHUNK_ROOM ? needed : CHUNK_ROOM;
-        chunk = pool_take(budget, sizeof *chunk + room);
+    if (chunk == NULL || chunk->capacity - chunk->end < needed) {
+        size_t capacity = outbox->first == NULL || needed > CHUNK_CAPACITY ? needed : CHUNK_CAPACITY;
+        chunk = pool_take(budget, sizeof *chunk + capacity);
         if (chunk == NULL) return LOCKSTEP_ENOMEM;
-        *chunk = (struct grpc_chunk){.room = (uint32_t)room};
+        *chunk = (struct grpc_chunk){.capacity = (uint32_t)capacity};
         if (outbox->last == NULL)
             outbox->first = chunk;
         else
@@ -134,7 +134,7 @@ void grpc_outbox_commit(struct grpc_outbox *outbox, size_t bytes)
 {
     struct grpc_chunk *chunk = outbox->last;
     lk_assert(chunk != NULL);
-    lk_assert(bytes + GRPC_PREFIX_BYTES <= chunk->room - chunk->end);
+    lk_assert(bytes + GRPC_PREFIX_BYTES <= chunk->capacity - chunk->end);
     uint8_t *prefix = chunk->bytes + chunk->end;
     prefix[0] = 0;
     prefix[1] = (uint8_t)(bytes >> 24);
@@ -153,12 +153,12 @@ static void chunk_drop_first(struct grpc_outbox *outbox, struct pool_budget *bud
     pool_give(budget, chunk);
 }
 
-size_t grpc_outbox_read(struct grpc_outbox *outbox, struct pool_budget *budget, uint8_t *to, size_t room)
+size_t grpc_outbox_read(struct grpc_outbox *outbox, struct pool_budget *budget, uint8_t *to, size_t capacity)
 {
     size_t used = 0;
-    while (used < room && outbox->bytes > 0) {
+    while (used < capacity && outbox->bytes > 0) {
         struct grpc_chunk *chunk = outbox->first;
-        size_t count = smaller(chunk->end - chunk->begin, room - used);
+        size_t count = smaller(chunk->end - chunk->begin, capacity - used);
         memcpy(to + used, chunk->bytes + chunk->begin, count);
         chunk->begin += (uint32_t)count;
         used += count;

@@ -22,7 +22,7 @@ struct grpc_inbox {
     bool delivered;       /* `bytes` holds a message that was returned; freed by the next call */
     uint32_t length;      /* from the prefix */
     uint8_t *bytes;       /* received part of the message; NULL = none */
-    size_t held, room;
+    size_t held, capacity;
 };
 
 /* Read bytes from *at until a message is complete or all bytes are used. Advances *at and reduces *n.
@@ -48,11 +48,11 @@ struct grpc_outbox {
     size_t bytes; /* waiting bytes, prefixes included */
 };
 
-/* Get room for a message of at most bytes_max. Nothing is queued before the commit. Errors  LOCKSTEP_ENOMEM. */
+/* Get space for a message of at most bytes_max. Nothing is queued before the commit. Errors  LOCKSTEP_ENOMEM. */
 int grpc_outbox_claim(struct grpc_outbox *outbox, struct pool_budget *budget, size_t bytes_max, uint8_t **ret);
 void grpc_outbox_commit(struct grpc_outbox *outbox, size_t bytes);
-/* Move at most `room` bytes to `to`. Returns the number of bytes. */
-size_t grpc_outbox_read(struct grpc_outbox *outbox, struct pool_budget *budget, uint8_t *to, size_t room);
+/* Move at most `capacity` bytes to `to`. Returns the number of bytes. */
+size_t grpc_outbox_read(struct grpc_outbox *outbox, struct pool_budget *budget, uint8_t *to, size_t capacity);
 void grpc_outbox_close(struct grpc_outbox *outbox, struct pool_budget *budget);
 
 #endif

@@ -435,14 +435,14 @@ static int server_on_close(nghttp2_session *session, int32_t stream, uint32_t er
 
 /* ---- sending ---- */
 
-static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *to, size_t room, uint32_t *flags,
+static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *to, size_t capacity, uint32_t *flags,
                             nghttp2_data_source *source, void *user)
 {
     (void)session;
     (void)stream;
     struct grpc_conn *conn = user;
     struct grpc_call *call = source->ptr;
-    size_t used = grpc_outbox_read(&call->outbox, &conn->messages, to, room);
+    size_t used = grpc_outbox_read(&call->outbox, &conn->messages, to, capacity);
     conn->queued_bytes -= used;
     if (call->outbox.bytes > 0) return (ssize_t)used;
     if (call->finished) {
@@ -633,9 +633,9 @@ static void server_tell_writable(struct grpc_conn *conn)
     conn->call_full = left;
 }
 
-size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t room)
+size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity)
 {
-    size_t used = grpc_session_send(conn->session, &conn->rest, to, room, &conn->failed);
+    size_t used = grpc_session_send(conn->session, &conn->rest, to, capacity, &conn->failed);
     if (used > 0) server_tell_writable(conn);
     return used;
 }

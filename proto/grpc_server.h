@@ -55,7 +55,7 @@ struct grpc_conn_ops {
     void (*call_half_close)(void *owner, struct grpc_call *call);
     /* The client, the connection or this codec has ended the call. The pointer is invalid after this callback. */
     void (*call_cancel)(void *owner, struct grpc_call *call);
-    /* There is room again after LOCKSTEP_EFULL. */
+    /* There is space again after LOCKSTEP_EFULL. */
     void (*call_writable)(void *owner, struct grpc_call *call);
 };
 
@@ -69,8 +69,8 @@ void grpc_conn_close(struct grpc_conn *conn);
 
 /* Process bytes from the socket. Errors  LOCKSTEP_EPROTO or LOCKSTEP_ENOMEM: send the remaining bytes, then close. */
 int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n);
-/* Get bytes for the socket. Returns the number of bytes written to `to`, at most `room`; 0 = nothing to send now. */
-size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t room);
+/* Get bytes for the socket. Returns the number of bytes written to `to`, at most `capacity`; 0 = nothing to send now. */
+size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity);
 
 /* Call once a second. Ends calls whose message is still incomplete after GRPC_MESSAGE_SECONDS_MAX with
  * DEADLINE_EXCEEDED, through call_cancel. O(1) if no message is incomplete. */
@@ -98,7 +98,7 @@ void *grpc_call_user(const struct grpc_call *call);
 
 /* Queue a reply. Errors  LOCKSTEP_EFULL: wait for call_writable, or finish; LOCKSTEP_ENOMEM: finish. */
 int grpc_call_reply(struct grpc_call *call, const uint8_t *bytes, size_t n);
-/* Queue a reply without a copy: claim room for bytes_max, fill it, and commit the number of bytes used. Do not use
+/* Queue a reply without a copy: claim space for bytes_max, fill it, and commit the number of bytes used. Do not use
  * the call between claim and commit. A claim without a commit has no effect. Errors as grpc_call_reply(). */
 int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret);
 void grpc_call_commit(struct grpc_call *call, size_t bytes);

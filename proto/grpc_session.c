@@ -39,17 +39,18 @@ nghttp2_mem grpc_session_memory(struct pool_budget *budget)
                          .realloc = session_memory_resize};
 }
 
-size_t grpc_session_send(nghttp2_session *session, struct grpc_rest *rest, uint8_t *to, size_t room, bool *ret_failed)
+size_t grpc_session_send(nghttp2_session *session, struct grpc_rest *rest, uint8_t *to, size_t capacity,
+                         bool *ret_failed)
 {
     size_t used = 0;
-    while (used < room) {
+    while (used < capacity) {
         if (rest->bytes == 0) {
             ssize_t made = nghttp2_session_mem_send(session, &rest->at);
             if (made < 0) *ret_failed = true;
             if (made <= 0) break;
             rest->bytes = (size_t)made;
         }
-        size_t count = rest->bytes < room - used ? rest->bytes : room - used;
+        size_t count = rest->bytes < capacity - used ? rest->bytes : capacity - used;
         memcpy(to + used, rest->at, count);
         rest->at += count;
         rest->bytes -= count;
@@ -88,8 +89,8 @@ static char *pairs_append_text(struct grpc_pairs *pairs, struct grpc_text text)
 void grpc_pairs_add(struct grpc_pairs *pairs, struct grpc_text name, struct grpc_text value)
 {
     if (pairs->count == sizeof pairs->pair / sizeof pairs->pair[0]) return;
-    size_t room = sizeof pairs->text - pairs->bytes;
-    if (name.bytes > room || value.bytes > room - name.bytes) return;
+    size_t capacity = sizeof pairs->text - pairs->bytes;
+    if (name.bytes > capacity || value.bytes > capacity - name.bytes) return;
     struct grpc_pair *pair = &pairs->pair[pairs->count++];
     pair->name = (struct grpc_text){pairs_append_text(pairs, name), name.bytes};
     pair->value = (struct grpc_text){pairs_append_text(pairs, value), value.bytes};

@@ -23,8 +23,9 @@ struct grpc_rest {
     size_t bytes;
 };
 
-/* Write at most `room` bytes to `to` and return their number. *ret_failed is set when the session has failed. */
-size_t grpc_session_send(nghttp2_session *session, struct grpc_rest *rest, uint8_t *to, size_t room, bool *ret_failed);
+/* Write at most `capacity` bytes to `to` and return their number. *ret_failed is set when the session has failed. */
+size_t grpc_session_send(nghttp2_session *session, struct grpc_rest *rest, uint8_t *to, size_t capacity,
+                         bool *ret_failed);
 
 /* Widen the stream's window (*window bytes) if the incoming message needs it. nghttp2 gives credit back only when
  * half of a window is used, so a message must fit into half a window. Nonzero: nghttp2 has no memory. */

@@ -57,7 +57,7 @@ static bool is_value(struct text text)
     return true;
 }
 
-/* Split the text at the first c. *ret gets the part before c, and *text keeps the part behind it. False: there is no
+/* Split the text at the first c. *ret gets the part before c, and *text keeps the part after it. False: there is no
  * c. */
 static bool http1_split(struct text *text, char c, struct text *ret)
 {

@@ -27,7 +27,7 @@ struct http1_request {
     enum http1_method method;
     const char *path; /* begins with '/' and ends before a '?'; not terminated */
     size_t path_bytes;
-    const char *query; /* the part behind the '?' */
+    const char *query; /* the part after the '?' */
     size_t query_bytes;
     const char *host; /* the value of the header Host */
     size_t host_bytes;

@@ -88,7 +88,7 @@ int local_reply_read(const uint8_t *at, size_t bytes, struct local_reply *ret);
 
 void local_ask_write(const struct local_ask *ask, uint8_t to[LOCAL_ASK_BYTES]);
 void local_answer_write(const struct local_answer *answer, uint8_t to[LOCAL_ANSWER_BYTES]);
-/* Errors as above. The blocks of an answer follow behind LOCAL_ANSWER_BYTES, and only if its error is 0. */
+/* Errors as above. The blocks of an answer follow after LOCAL_ANSWER_BYTES, and only if its error is 0. */
 int local_ask_read(const uint8_t *at, size_t bytes, struct local_ask *ret);
 int local_answer_read(const uint8_t *at, size_t bytes, struct local_answer *ret);
 

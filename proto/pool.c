@@ -30,7 +30,7 @@ struct pool_piece {
         struct pool_budget *owner; /* while handed out */
     } as;
 };
-_Static_assert(sizeof(struct pool_piece) == 16, "keeps the memory behind the head 16-byte aligned");
+_Static_assert(sizeof(struct pool_piece) == 16, "keeps the memory after the head 16-byte aligned");
 
 /* The free list for this size. List k holds pieces of 64 << k bytes, including the 16 bytes of struct pool_piece. */
 static size_t pool_class(size_t bytes)
@@ -78,7 +78,7 @@ static void pool_shrink(struct pool *pool, size_t age, size_t bytes)
 }
 
 /* Free pieces, the oldest first, until the pool has at most `bytes` or the lists are empty. */
-static void pool_make_room(struct pool *pool, size_t bytes)
+static void pool_make_space(struct pool *pool, size_t bytes)
 {
     for (size_t age = POOL_AGES; age-- > 0;) pool_shrink(pool, age, bytes);
 }
@@ -101,7 +101,7 @@ void pool_release(struct pool *pool, size_t bytes_max)
 
 void pool_close(struct pool *pool)
 {
-    pool_make_room(pool, 0);
+    pool_make_space(pool, 0);
     lk_assert(pool->bytes == 0);
 }
 
@@ -132,7 +132,7 @@ void *pool_take(struct pool_budget *budget, size_t bytes)
     struct pool_piece *piece = class < POOL_CLASSES ? pool_reuse(pool, class) : NULL;
     if (piece == NULL) {
         if (total > pool->bytes_max) return NULL;
-        if (total > pool->bytes_max - pool->bytes) pool_make_room(pool, pool->bytes_max - total);
+        if (total > pool->bytes_max - pool->bytes) pool_make_space(pool, pool->bytes_max - total);
         if (total > pool->bytes_max - pool->bytes) return NULL;
         piece = malloc(total);
         if (piece == NULL) return NULL;

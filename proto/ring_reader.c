@@ -180,22 +180,22 @@ int ring_reader_find(const struct ring_reader *reader, const struct ring_view *v
 }
 
 int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *view, raft_index first, raft_index last,
-                     uint8_t *to, size_t room, struct ring_blocks *ret)
+                     uint8_t *to, size_t capacity, struct ring_blocks *ret)
 {
     struct ring_slot slot;
     int rc = ring_reader_find(reader, view, first, &slot);
     if (rc != 0) return rc;
-    if (slot.bytes > room) {
+    if (slot.bytes > capacity) {
         ret->bytes = slot.bytes;
         return LOCKSTEP_ETOOBIG;
     }
     if (last > view->last_index) last = view->last_index;
-    if (room > reader->bytes) room = (size_t)reader->bytes;
+    if (capacity > reader->bytes) capacity = (size_t)reader->bytes;
     struct ring_blocks blocks = {
         .last = first, .last_term = slot.term, .bytes = slot.bytes, .end = slot.pos + slot.bytes};
     const ring_pos start = slot.pos;
     while (blocks.last < last && ring_reader_locate(reader, view, blocks.last + 1, &slot) == 0) {
-        if (slot.pos != blocks.end || slot.bytes > room - blocks.bytes) break;
+        if (slot.pos != blocks.end || slot.bytes > capacity - blocks.bytes) break;
         blocks.last++;
         blocks.last_term = slot.term;
         blocks.bytes += slot.bytes;

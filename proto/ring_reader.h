@@ -26,7 +26,7 @@ struct ring_identity {
     uint64_t bytes;
 };
 
-/* Map the segment behind fd. fd still belongs to the caller and may be closed at once. Allocates.
+/* Map the segment of fd. fd still belongs to the caller and may be closed at once. Allocates.
  * EINVAL: fd is not a memfd with the seals SHRINK, GROW and FUTURE_WRITE, has holes, or its header contradicts its
  * size; EVERSION: a segment with another layout; ENOMEM. */
 int ring_reader_open(int fd, struct ring_reader **ret);
@@ -59,16 +59,16 @@ struct ring_blocks {
     raft_index last;
     raft_term last_term;
     size_t bytes; /* size of all copied blocks */
-    ring_pos end; /* position behind the last copied block */
+    ring_pos end; /* position after the last copied block */
 };
 
-/* Copy blocks from `first` up to `last` into `to`. The copy ends early at a gap between two blocks, or when `room`
+/* Copy blocks from `first` up to `last` into `to`. The copy ends early at a gap between two blocks, or when `capacity`
  * is used up. O(bytes).
  * last     at most view->last_index; for an observer at most view->commit
  * Errors   as ring_reader_find(); ETOOBIG: the first block does not fit, and ret->bytes is its size (<=
  *          BLOCK_BYTES_MAX). After an error the content of `to` is undefined. */
 int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *view, raft_index first, raft_index last,
-                     uint8_t *to, size_t room, struct ring_blocks *ret);
+                     uint8_t *to, size_t capacity, struct ring_blocks *ret);
 
 /* Whether the ring has changed since the view was taken. For a reader that is about to sleep. */
 bool ring_reader_moved(const struct ring_reader *reader, const struct ring_view *view);

@@ -35,7 +35,7 @@ struct tls {
 
     struct tls_input input; /* during tls_decrypt() */
     uint8_t *to;            /* during tls_encrypt() */
-    size_t room;
+    size_t capacity;
     struct buffer output;
     uint64_t received_bytes, sent_bytes;
     uint64_t late_messages; /* handshake messages after the handshake */
@@ -141,10 +141,10 @@ static void tls_stalled(struct tls *tls, int result)
 
 /* --- OpenSSL's callbacks --- */
 
-static int tls_wire_read(BIO *wire, char *to, size_t room, size_t *ret)
+static int tls_wire_read(BIO *wire, char *to, size_t capacity, size_t *ret)
 {
     struct tls *tls = BIO_get_data(wire);
-    size_t bytes = MIN(room, tls->input.left);
+    size_t bytes = MIN(capacity, tls->input.left);
     if (!tls->established && tls->received_bytes + bytes > TLS_HANDSHAKE_BYTES_MAX)
         tls_fail(tls, LOCKSTEP_EHANDSHAKE,
                  "the other end's handshake is over 32 KiB; use fewer or smaller certificates");
@@ -166,7 +166,7 @@ static void tls_emit(struct tls *tls, const void *bytes, size_t count)
 {
     memcpy(tls->to, bytes, count);
     tls->to += count;
-    tls->room -= count;
+    tls->capacity -= count;
     tls->sent_bytes += count;
 }
 
@@ -174,7 +174,7 @@ static int tls_wire_write(BIO *wire, const char *bytes, size_t count, size_t *re
 {
     struct tls *tls = BIO_get_data(wire);
     *ret = count;
-    if (tls_has_output(tls) || count > tls->room) return buffer_append(&tls->output, bytes, count);
+    if (tls_has_output(tls) || count > tls->capacity) return buffer_append(&tls->output, bytes, count);
     tls_emit(tls, bytes, count);
     return 1;
 }
@@ -376,14 +376,14 @@ void tls_close(struct tls *tls)
 
 /* --- records --- */
 
-int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t room, size_t *ret_bytes)
+int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t capacity, size_t *ret_bytes)
 {
     size_t filled = 0, bytes;
     tls->input = *input;
     if (ERR_peek_error() != 0) ERR_clear_error(); /* an error of the application would count as ours */
     if (!tls->established && tls->error == 0) tls_handshake(tls);
-    while (tls_is_ready(tls) && filled < room && (tls->input.left > 0 || tls_has_input(tls))) {
-        if (!SSL_read_ex(tls->ssl, to + filled, room - filled, &bytes)) {
+    while (tls_is_ready(tls) && filled < capacity && (tls->input.left > 0 || tls_has_input(tls))) {
+        if (!SSL_read_ex(tls->ssl, to + filled, capacity - filled, &bytes)) {
             tls_stalled(tls, 0);
             break;
         }
@@ -397,7 +397,7 @@ int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t ro
 
 static void tls_output_emit(struct tls *tls)
 {
-    size_t bytes = MIN(buffer_count(&tls->output), tls->room);
+    size_t bytes = MIN(buffer_count(&tls->output), tls->capacity);
     if (bytes == 0) return;
     tls_emit(tls, buffer_bytes(&tls->output), bytes);
     buffer_consume(&tls->output, bytes);
@@ -412,43 +412,43 @@ struct gather {
     size_t count, offset;
 };
 
-/* Take up to `room` bytes. They are copied to `joined` only if they come from several parts. */
-static struct iovec tls_gather(struct gather *rest, uint8_t *joined, size_t room)
+/* Take up to `capacity` bytes. They are copied to `joined` only if they come from several parts. */
+static struct iovec tls_gather(struct gather *rest, uint8_t *joined, size_t capacity)
 {
     size_t filled = 0;
-    while (rest->count > 0 && filled < room) {
+    while (rest->count > 0 && filled < capacity) {
         const struct iovec *part = rest->parts;
-        size_t offset = rest->offset, bytes = MIN(part->iov_len - offset, room - filled);
+        size_t offset = rest->offset, bytes = MIN(part->iov_len - offset, capacity - filled);
         rest->offset += bytes;
         if (rest->offset == part->iov_len) *rest = (struct gather){part + 1, rest->count - 1, 0};
         if (bytes == 0) continue;
         uint8_t *from = (uint8_t *)part->iov_base + offset;
-        if (filled == 0 && (bytes == room || rest->count == 0)) return (struct iovec){from, bytes};
+        if (filled == 0 && (bytes == capacity || rest->count == 0)) return (struct iovec){from, bytes};
         memcpy(joined + filled, from, bytes);
         filled += bytes;
     }
     return (struct iovec){joined, filled};
 }
 
-size_t tls_encrypt(struct tls *tls, const struct iovec *parts, size_t count, uint8_t *to, size_t room,
+size_t tls_encrypt(struct tls *tls, const struct iovec *parts, size_t count, uint8_t *to, size_t capacity,
                    size_t *ret_taken)
 {
     uint8_t joined[TLS_RECORD_BYTES];
     struct gather rest = {parts, count, 0};
     tls->to = to;
-    tls->room = room;
+    tls->capacity = capacity;
     *ret_taken = 0;
     tls_output_emit(tls);
-    while (tls_is_ready(tls) && !tls_has_output(tls) && tls->room > TLS_RECORD_OVERHEAD_BYTES) {
-        struct iovec record = tls_gather(&rest, joined, MIN(sizeof joined, tls->room - TLS_RECORD_OVERHEAD_BYTES));
+    while (tls_is_ready(tls) && !tls_has_output(tls) && tls->capacity > TLS_RECORD_OVERHEAD_BYTES) {
+        struct iovec record = tls_gather(&rest, joined, MIN(sizeof joined, tls->capacity - TLS_RECORD_OVERHEAD_BYTES));
         if (record.iov_len == 0) break;
         if (SSL_write(tls->ssl, record.iov_base, (int)record.iov_len) > 0)
             *ret_taken += record.iov_len;
         else
             tls->error = tls_explain(tls->why, LOCKSTEP_EPROTO, "OpenSSL cannot encrypt: %s", tls_library_reason());
     }
-    size_t written = room - tls->room;
-    tls->room = 0;
+    size_t written = capacity - tls->capacity;
+    tls->capacity = 0;
     return written;
 }
 

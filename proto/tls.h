@@ -114,18 +114,18 @@ int tls_open(struct tls_context *context, enum tls_role role, const char *node, 
 /* Takes NULL. */
 void tls_close(struct tls *tls);
 
-/* Take input until the input is used up or `to` is full. An incomplete record is kept inside. With a room of
+/* Take input until the input is used up or `to` is full. An incomplete record is kept inside. With a capacity of
  * input->left + TLS_RECORD_BYTES, neither input nor plain text is left over.
  * ret_bytes  plain text written to `to`; also set on an error, and these bytes are authentic
  * Errors     EHANDSHAKE: a refusal by either end; EPROTO: a damaged record; ECLOSED: the other end has said goodbye,
  *            but may still read. Later calls return the same error. */
-int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t room, size_t *ret_bytes);
+int tls_decrypt(struct tls *tls, struct tls_input *input, uint8_t *to, size_t capacity, size_t *ret_bytes);
 
 /* Write the codec's own output to `to`, then as much of the plain text as fits. Small parts share a record. No plain
- * text is taken unless tls_is_ready(). With a room of TLS_ENCRYPTED_BYTES(), all of up to 512 KiB is taken.
+ * text is taken unless tls_is_ready(). With a capacity of TLS_ENCRYPTED_BYTES(), all of up to 512 KiB is taken.
  * ret_taken  bytes of plain text
  * Returns the number of bytes written. */
-size_t tls_encrypt(struct tls *tls, const struct iovec *parts, size_t count, uint8_t *to, size_t room,
+size_t tls_encrypt(struct tls *tls, const struct iovec *parts, size_t count, uint8_t *to, size_t capacity,
                    size_t *ret_taken);
 #define TLS_ENCRYPTED_BYTES(plain_bytes)                                                                               \
     ((plain_bytes) + ((plain_bytes) / TLS_RECORD_BYTES + 1) * TLS_RECORD_OVERHEAD_BYTES + TLS_HANDSHAKE_BYTES_MAX)

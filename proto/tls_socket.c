@@ -144,39 +144,39 @@ static ssize_t tls_socket_decide(struct tls_socket *socket)
     return 1;
 }
 
-static ssize_t tls_socket_receive_plain(struct tls_socket *socket, void *to, size_t room)
+static ssize_t tls_socket_receive_plain(struct tls_socket *socket, void *to, size_t capacity)
 {
     const size_t answer_bytes = sizeof TLS_ANSWER_TO_PLAIN - 1;
-    ssize_t got = recv(socket->fd, to, room, 0);
+    ssize_t got = recv(socket->fd, to, capacity, 0);
     if (socket->heard || got != (ssize_t)answer_bytes || memcmp(to, TLS_ANSWER_TO_PLAIN, answer_bytes) != 0) return got;
     socket->why = "the other end requires TLS, but we sent plain text; connect with the cluster's CA and a certificate";
     return tls_socket_fail(EPROTO);
 }
 
-static ssize_t tls_socket_receive_records(struct tls_socket *socket, void *to, size_t room)
+static ssize_t tls_socket_receive_records(struct tls_socket *socket, void *to, size_t capacity)
 {
     if (!tls_socket_has_input(socket)) {
-        /* Leave room for the record that the previous read began. */
-        size_t wanted = MAX(room, (size_t)TLS_SOCKET_ROOM_BYTES) - TLS_RECORD_BYTES;
+        /* Leave space for the record that the previous read began. */
+        size_t wanted = MAX(capacity, (size_t)TLS_SOCKET_SPACE_BYTES) - TLS_RECORD_BYTES;
         ssize_t got = recv(socket->fd, socket->buffers->in, MIN(wanted, sizeof socket->buffers->in), 0);
         if (got <= 0) return got;
         socket->in = (struct tls_input){socket->buffers->in, (size_t)got};
     }
     size_t bytes;
-    int rc = tls_decrypt(socket->tls, &socket->in, to, room, &bytes);
+    int rc = tls_decrypt(socket->tls, &socket->in, to, capacity, &bytes);
     if (tls_has_output(socket->tls)) (void)tls_socket_write(socket); /* a broken socket fails in the next read */
     if (rc == LOCKSTEP_ECLOSED) return (ssize_t)bytes;
     if (rc != 0) return tls_socket_fail(EPROTO);
     return bytes > 0 ? (ssize_t)bytes : tls_socket_fail(EAGAIN);
 }
 
-ssize_t tls_socket_receive(struct tls_socket *socket, void *to, size_t room)
+ssize_t tls_socket_receive(struct tls_socket *socket, void *to, size_t capacity)
 {
     if (tls_socket_why(socket) != NULL) return tls_socket_fail(EPROTO);
     ssize_t got = socket->undecided ? tls_socket_decide(socket) : 1;
     if (got <= 0) return got;
-    got =
-        socket->tls != NULL ? tls_socket_receive_records(socket, to, room) : tls_socket_receive_plain(socket, to, room);
+    got = socket->tls != NULL ? tls_socket_receive_records(socket, to, capacity)
+                              : tls_socket_receive_plain(socket, to, capacity);
     socket->heard |= got > 0;
     return got;
 }

@@ -5,7 +5,7 @@
  * TLS adds three duties for the caller:
  * 1  tls_socket_receive() drives the handshake. Until tls_socket_is_ready(), sending gives EAGAIN: wait for input.
  * 2  While tls_socket_has_output(), wait until the socket is writable and call tls_socket_flush().
- * 3  While tls_socket_has_input(), receive without waiting. A caller that always offers TLS_SOCKET_ROOM_BYTES of room
+ * 3  While tls_socket_has_input(), receive without waiting. A caller that always offers TLS_SOCKET_SPACE_BYTES of space
  *    leaves no input behind. */
 #ifndef LOCKSTEP_PROTO_TLS_SOCKET_H
 #define LOCKSTEP_PROTO_TLS_SOCKET_H
@@ -14,7 +14,7 @@
 
 #include "proto/tls.h"
 
-enum { TLS_SOCKET_ROOM_BYTES = 2 * TLS_RECORD_BYTES };
+enum { TLS_SOCKET_SPACE_BYTES = 2 * TLS_RECORD_BYTES };
 
 /* The caller may read `fd` and `tls`. */
 struct tls_socket {
@@ -39,7 +39,7 @@ int tls_socket_accept(struct tls_socket *socket, int fd, const struct tls_policy
 void tls_socket_close(struct tls_socket *socket);
 
 /* Like recv(), with one read from the socket. errno EPROTO: TLS failed, see tls_socket_error(). */
-ssize_t tls_socket_receive(struct tls_socket *socket, void *to, size_t room);
+ssize_t tls_socket_receive(struct tls_socket *socket, void *to, size_t capacity);
 /* Like sendmsg() with MSG_NOSIGNAL. The bytes that count as sent are copied. A short count means a full socket. */
 ssize_t tls_socket_send(struct tls_socket *socket, const struct iovec *parts, size_t count);
 /* Send waiting output. Returns 0, also if the socket is full, or -1 with errno. */

@@ -98,7 +98,7 @@ bool raft_may_campaign(const struct raft *r)
         (!raft_membership_is_committed(r) && raft_configuration_is_voter(&r->configuration_before, r->options.self));
     /* A leader needs a free term run for the first block of its term. */
     return r->installing == 0 && /* T13, T40 */
-           !r->abstains && !r->stands_back && voter && raft_log_has_room(&r->log, r->hard.term + 1);
+           !r->abstains && !r->stands_back && voter && raft_log_has_space(&r->log, r->hard.term + 1);
 }
 
 static void ask_all_voters(struct raft *r)
@@ -276,12 +276,12 @@ static uint64_t turn_after_hangup_ns(const struct raft *r)
 {
     const struct raft_configuration *c = &r->configuration;
     uint32_t leader = raft_configuration_find(c, r->leader), voters_before = 0;
-    bool is_behind_us = false;
+    bool is_after_self = false;
     for (uint32_t k = 1; k <= c->count; k++) {
         uint32_t i = (leader + k) % c->count;
-        if (c->members[i].id == r->options.self) is_behind_us = true;
+        if (c->members[i].id == r->options.self) is_after_self = true;
         if (c->members[i].role == RAFT_LEARNER || i == leader || c->members[i].id == r->options.self) continue;
-        if (c->members[i].priority > own_priority(r) || (c->members[i].priority == own_priority(r) && !is_behind_us))
+        if (c->members[i].priority > own_priority(r) || (c->members[i].priority == own_priority(r) && !is_after_self))
             voters_before++;
     }
     return (1 + 2 * voters_before) * r->options.heartbeat_ns / 8;

@@ -69,14 +69,14 @@ raft_index raft_follow_settled(const struct raft *r)
     return settled > r->configuration_before_index ? settled : r->configuration_before_index;
 }
 
-/* Accepts as many of these blocks as there is room for. They are new, or entries[0] contradicts our block. */
-static void accept_blocks(struct raft *r, const struct raft_entry *entries, uint32_t count, uint64_t room_bytes,
+/* Accepts as many of these blocks as there is space for. They are new, or entries[0] contradicts our block. */
+static void accept_blocks(struct raft *r, const struct raft_entry *entries, uint32_t count, uint64_t space_bytes,
                           struct raft_result *ret)
 {
     raft_index first = entries[0].index;
     uint32_t taken = 0;
     lk_assert(first > raft_follow_settled(r)); /* so a cut never lowers the validated index */
-    while (taken < count && entries[taken].bytes <= room_bytes && raft_log_has_room(&r->log, entries[taken].term)) {
+    while (taken < count && entries[taken].bytes <= space_bytes && raft_log_has_space(&r->log, entries[taken].term)) {
         if (taken == 0 && first <= r->log.last_index) {
             raft_log_cut(&r->log, first);
             raft_persists_cut(&r->persists, first);
@@ -87,7 +87,7 @@ static void accept_blocks(struct raft *r, const struct raft_entry *entries, uint
         raft_log_append(&r->log, entries[taken].term);
         if (entries[taken].configuration != NULL)
             raft_membership_append(r, entries[taken].index, entries[taken].configuration);
-        room_bytes -= entries[taken].bytes;
+        space_bytes -= entries[taken].bytes;
         taken++;
     }
     r->ack.full |= taken < count;
@@ -129,7 +129,7 @@ int raft_follow_append(struct raft *r, const struct raft_event *event, struct ra
         if (contradicts && entries[same].index <= raft_follow_settled(r)) return LOCKSTEP_EPROTO;
         if (same < count && !raft_membership_may_accept(r, entries + same, count - same)) return LOCKSTEP_EPROTO;
         raft_follow_validate(r, a->previous_index + same);
-        if (same < count) accept_blocks(r, entries + same, count - same, event->as.message.room_bytes, ret);
+        if (same < count) accept_blocks(r, entries + same, count - same, event->as.message.space_bytes, ret);
     }
     raft_follow_commit(r, a->commit);
     /* accepted blocks are acknowledged after their flush, everything else at once */

@@ -44,7 +44,7 @@ raft_term raft_log_last_term(const struct raft_log *log)
     return log->run_count > 0 ? log->runs[log->run_count - 1].term : log->base_term;
 }
 
-bool raft_log_has_room(const struct raft_log *log, raft_term term)
+bool raft_log_has_space(const struct raft_log *log, raft_term term)
 {
     return log->run_count < RAFT_TERM_RUNS_MAX || raft_log_last_term(log) == term;
 }
@@ -52,7 +52,7 @@ bool raft_log_has_room(const struct raft_log *log, raft_term term)
 void raft_log_append(struct raft_log *log, raft_term term)
 {
     lk_assert(term >= raft_log_last_term(log));
-    lk_assert(raft_log_has_room(log, term));
+    lk_assert(raft_log_has_space(log, term));
     log->last_index++;
     if (log->run_count == 0 || log->runs[log->run_count - 1].term != term)
         log->runs[log->run_count++] = (struct raft_term_run){.first_index = log->last_index, .term = term};

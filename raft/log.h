@@ -25,9 +25,9 @@ void raft_log_open(struct raft_log *log, const struct raft_start *start);
 raft_term raft_log_term_at(const struct raft_log *log, raft_index index);
 raft_term raft_log_last_term(const struct raft_log *log);
 
-/* Whether the array has room for another block of this term. */
-bool raft_log_has_room(const struct raft_log *log, raft_term term);
-/* Appends a block. `term` is not below the last block's term, and raft_log_has_room() returned true. */
+/* Whether the array has space for another block of this term. */
+bool raft_log_has_space(const struct raft_log *log, raft_term term);
+/* Appends a block. `term` is not below the last block's term, and raft_log_has_space() returned true. */
 void raft_log_append(struct raft_log *log, raft_term term);
 /* Makes `index` the new base_index, so the log begins after this block. base_index <= index <= last_index. */
 void raft_log_compact(struct raft_log *log, raft_index index);

@@ -94,7 +94,7 @@ bool raft_membership_leaves_joint(const struct raft *r)
 }
 
 /* ret  the joint configuration that leads from `old` to `target`
- * Returns false if there is no room for the leaving members. */
+ * Returns false if there is no space for the leaving members. */
 static bool configuration_make_joint(const struct raft_configuration *old, const struct raft_configuration *target,
                                      struct raft_configuration *ret)
 {

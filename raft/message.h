@@ -63,7 +63,7 @@ struct raft_ack {
     raft_term hint_term;
     uint64_t round; /* the newest round that the follower has seen */
     bool rejected;
-    bool full; /* the follower had no room and dropped blocks; the leader tries again after a pause */
+    bool full; /* the follower had no space and dropped blocks; the leader tries again after a pause */
 };
 
 /* The leader's log begins after block `index`. A snapshot of that block or a later one lets the follower continue. */

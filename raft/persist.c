@@ -22,7 +22,7 @@ void raft_persists_open(struct raft_persists *p, const struct raft_start *start)
     p->head = p->count = 0;
 }
 
-uint32_t raft_persists_room(const struct raft_persists *p)
+uint32_t raft_persists_capacity(const struct raft_persists *p)
 {
     return RAFT_PERSISTS_MAX - p->count;
 }
@@ -35,7 +35,7 @@ void raft_persists_take(struct raft_persists *p, const struct raft_hard_state *c
     ret->persist_seq = 0;
     ret->persist_hard_state = false;
     ret->persist_first = ret->persist_last = 0;
-    if ((!hard_state && !blocks) || raft_persists_room(p) == 0) return;
+    if ((!hard_state && !blocks) || raft_persists_capacity(p) == 0) return;
 
     ret->persist_seq = ++p->newest_seq;
     ret->persist_hard_state = hard_state;

@@ -29,7 +29,7 @@ struct raft_persists {
 };
 
 void raft_persists_open(struct raft_persists *p, const struct raft_start *start);
-uint32_t raft_persists_room(const struct raft_persists *p);
+uint32_t raft_persists_capacity(const struct raft_persists *p);
 
 /* Starts a disk write of the hard state, if it has changed, and of blocks handed_index + 1 to last_index.
  * ret  only the persist fields are set. persist_seq = 0: there is nothing to write, or the queue is full; a full queue

@@ -26,7 +26,7 @@
 #include "raft/log.h"
 #include "raft/raft.h"
 
-/* Appends in flight. When a full window has room again, all waiting blocks leave together in one append. */
+/* Appends in flight. When a full window has space again, all waiting blocks leave together in one append. */
 enum { PROGRESS_WINDOW_MAX = 256 };
 
 enum progress_load { PROGRESS_LOAD_NONE, PROGRESS_LOAD_ASKED, PROGRESS_LOAD_READY };

@@ -293,9 +293,9 @@ void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret)
     r->must_take = false;
 }
 
-uint32_t raft_persist_room(const struct raft *r)
+uint32_t raft_persist_capacity(const struct raft *r)
 {
-    return raft_persists_room(&r->persists);
+    return raft_persists_capacity(&r->persists);
 }
 
 bool raft_is_leader(const struct raft *r)

@@ -11,7 +11,7 @@
  *     at the end:      raft_take(r, now, &effects); perform the effects
  * A step only changes the state. raft_take() then collects the messages, disk writes, commits and reads of all steps
  * since the take before. After a change of role or term, or a cut of the log, the effects have to be performed before
- * the next event: raft_must_take() returns true. Performing effects cannot fail, because the caller has reserved room
+ * the next event: raft_must_take() returns true. Performing effects cannot fail, because the caller has reserved space
  * before.
  *
  * Every message in the effects may be sent at once: the core itself holds back messages that have to wait for the disk.
@@ -150,7 +150,7 @@ struct raft_event {
             const struct raft_message *message;
             const struct raft_entry *entries; /* the blocks of an APPEND, from previous_index + 1 on without gaps */
             uint32_t entry_count;
-            uint64_t room_bytes; /* free room in the ring */
+            uint64_t space_bytes; /* free space in the ring */
         } message;
         struct {
             raft_index index;
@@ -245,7 +245,8 @@ struct raft_load {
 enum {
     RAFT_APPENDS_PER_PEER_MAX = 16, /* in one raft_take */
     RAFT_SENDS_MAX = RAFT_MEMBERS_MAX * (RAFT_APPENDS_PER_PEER_MAX + 3),
-    RAFT_PERSISTS_MAX = 1024, /* unfinished disk writes. Check raft_persist_room() before stepping appends, proposals */
+    RAFT_PERSISTS_MAX =
+        1024, /* unfinished disk writes. Check raft_persist_capacity() before stepping appends, proposals */
     RAFT_TERM_RUNS_MAX = 65536,
     RAFT_TERM_RISE_MAX = 1 << 20, /* R12: a message raises our term by at most this */
 };
@@ -349,7 +350,7 @@ bool raft_must_take(const struct raft *r);
 void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret);
 
 /* How many more disk writes may start now. */
-uint32_t raft_persist_room(const struct raft *r);
+uint32_t raft_persist_capacity(const struct raft *r);
 /* Cheap reads, for use in every turn. */
 bool raft_is_leader(const struct raft *r);
 bool raft_is_transferring(const struct raft *r);             /* this leader is handing over and accepts no proposals */

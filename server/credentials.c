@@ -204,23 +204,23 @@ void credentials_refusals(const struct credentials *credentials, char ret[NODE_R
 }
 
 /* T5: without TLS, only this computer may reach the ports. */
-static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_room)
+static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_capacity)
 {
     const char *address = tcp_address_is_loopback(o->listen_client) ? o->listen_peer : o->listen_client;
     if (tcp_address_is_loopback(address) && o->listen_monitor[0] != 0) address = o->listen_monitor;
     if (o->insecure || tcp_address_is_loopback(address)) return 0;
-    return text_fail(LOCKSTEP_EINVAL, why, why_room,
+    return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                      "%s is no loopback address, and without TLS anybody who reaches it %s the cluster; add [tls] "
                      "(see 'lockstep help cert ca'), or write insecure = true before the first table of %.300s",
                      address, address == o->listen_monitor ? "can watch" : "controls", o->config_path);
 }
 
-int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_room)
+int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_capacity)
 {
     const struct server_tls_options *tls = &options->tls;
-    if (!tls->on) return credentials_check_exposure(options, why, why_room);
+    if (!tls->on) return credentials_check_exposure(options, why, why_capacity);
     struct credentials *credentials = malloc(sizeof *credentials);
-    if (credentials == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_room, "out of memory");
+    if (credentials == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory");
     *credentials =
         (struct credentials){.options = options,
                              .policy = {.peers = tls->peers, .clients = tls->clients},
@@ -240,7 +240,7 @@ int credentials_open(const struct server_options *options, struct credentials **
         /* Every fault of a certificate can pass by itself: the clock is set, or an agent brings or renews the files. */
         int error = source->read == credentials_read_certificates ? LOCKSTEP_EIO : LOCKSTEP_EINVAL;
         credentials_close(credentials);
-        return text_fail(error, why, why_room, "%s", outcome.text);
+        return text_fail(error, why, why_capacity, "%s", outcome.text);
     }
     *ret = credentials;
     return 0;

@@ -14,7 +14,7 @@ struct credentials;
 /* Read and check the files. Without [tls], check only the addresses (T5) and leave *ret alone.
  * options  must outlive the credentials
  * Errors   EINVAL: the configuration is wrong; EIO: the certificates cannot be used now; ENOMEM. `why` is a sentence for people */
-int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_room);
+int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_capacity);
 void credentials_close(struct credentials *credentials);
 
 /* For the ports. The addresses stay the same until credentials_close(). NULL without [tls]. */

@@ -24,7 +24,7 @@ enum { CLOSE_MS = 500 };
 
 struct line {
     uint16_t bytes;
-    uint16_t node_at; /* where the text goes on behind time and level */
+    uint16_t node_at; /* where the text goes on after time and level */
     enum node_log_level level;
     bool is_of_machine;
     char text[DIAGNOSTICS_LINE_BYTES_MAX + 1];

@@ -2,7 +2,7 @@
 /* diagnostics.h - log lines for people on stderr: `time level node part: text key=value`.
  * Thread: any thread writes a line, and never waits. A separate thread takes the lines from a bounded queue and
  * writes them, because a write to stderr may block. Owns: the queue and that thread.
- * If the queue is full, a line is dropped and counted. The count gets its own line as soon as there is room.
+ * If the queue is full, a line is dropped and counted. The count gets its own line as soon as there is space.
  * The lines of a thread stay in order. Each line is written whole, with control characters replaced. */
 #ifndef LOCKSTEP_SERVER_DIAGNOSTICS_H
 #define LOCKSTEP_SERVER_DIAGNOSTICS_H

@@ -28,7 +28,7 @@ static const char *user_name(uid_t id)
     return user != NULL ? user->pw_name : number;
 }
 
-int folder_check_owner(const char *directory, char *why, size_t why_room)
+int folder_check_owner(const char *directory, char *why, size_t why_capacity)
 {
     static const char *const names[] = {"",          "/lock",          "/identity", "/boot",
                                         "/data.mdb", "/data.mdb-lock", "/journal",  "/plugins"};
@@ -39,21 +39,21 @@ int folder_check_owner(const char *directory, char *why, size_t why_room)
         if (access(path, R_OK | W_OK) == 0 || errno != EACCES) continue;
         if (stat(path, &about) != 0 || about.st_uid == geteuid()) continue;
         (void)snprintf(self, sizeof self, "%s", user_name(geteuid()));
-        return text_fail(LOCKSTEP_EIO, why, why_room,
+        return text_fail(LOCKSTEP_EIO, why, why_capacity,
                          "%.300s belongs to %s, and this node runs as %s; give it its files: chown -R %s %.300s", path,
                          user_name(about.st_uid), self, self, directory);
     }
     return 0;
 }
 
-int folder_check_mount(const char *directory, char *why, size_t why_room)
+int folder_check_mount(const char *directory, char *why, size_t why_capacity)
 {
     char copy[4096];
     (void)snprintf(copy, sizeof copy, "%s", directory);
     const char *existing = access(directory, F_OK) == 0 ? directory : dirname(copy);
     if (access(existing, W_OK) == 0 || errno != EROFS) return 0;
     return text_fail(
-        LOCKSTEP_EIO, why, why_room,
+        LOCKSTEP_EIO, why, why_capacity,
         "%.300s is on a read-only file system; mount it for writing, or under systemd add ReadWritePaths=%.300s "
         "to the unit",
         existing, existing);
@@ -70,13 +70,13 @@ static bool group_is_private(const struct stat *about)
 }
 
 /* A user who may write the node's data or plugins can run code as the node. */
-static int writers_check(const char *what, const char *path, char *why, size_t why_room)
+static int writers_check(const char *what, const char *path, char *why, size_t why_capacity)
 {
     struct stat about;
     if (stat(path, &about) != 0 || (S_ISDIR(about.st_mode) && volume_is_read_only(path))) return 0;
     if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
     bool is_public = (about.st_mode & S_ISVTX) != 0; /* like /tmp, which must stay as it is */
-    return text_fail(LOCKSTEP_EINVAL, why, why_room,
+    return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                      "%s %.300s: other users may write it; on a volume that only this node can reach, set "
                      "check_file_modes = false; otherwise %s: chmod go-w %.300s",
                      what, path,
@@ -84,24 +84,24 @@ static int writers_check(const char *what, const char *path, char *why, size_t w
                      path);
 }
 
-int folders_check_plugin(const struct server_options *options, const char *path, char *why, size_t why_room)
+int folders_check_plugin(const struct server_options *options, const char *path, char *why, size_t why_capacity)
 {
     char copy[4096];
     if (!options->checks_file_modes) return 0;
     (void)snprintf(copy, sizeof copy, "%s", path);
-    int rc = writers_check("plug-in folder", dirname(copy), why, why_room);
-    return rc != 0 ? rc : writers_check("machine", path, why, why_room);
+    int rc = writers_check("plug-in folder", dirname(copy), why, why_capacity);
+    return rc != 0 ? rc : writers_check("machine", path, why, why_capacity);
 }
 
-int folders_check_writers(const struct server_options *options, char *why, size_t why_room)
+int folders_check_writers(const struct server_options *options, char *why, size_t why_capacity)
 {
     const struct node_options *o = &options->node;
     char stored[4096 + 16];
     if (!options->checks_file_modes) return 0;
     (void)snprintf(stored, sizeof stored, "%s/plugins", o->data_directory);
-    int rc = writers_check("data directory", o->data_directory, why, why_room);
-    if (rc == 0) rc = writers_check("plug-in folder", stored, why, why_room);
-    if (rc == 0) rc = writers_check("journal directory", o->journal_directory, why, why_room);
+    int rc = writers_check("data directory", o->data_directory, why, why_capacity);
+    if (rc == 0) rc = writers_check("plug-in folder", stored, why, why_capacity);
+    if (rc == 0) rc = writers_check("journal directory", o->journal_directory, why, why_capacity);
     return rc;
 }
 

@@ -61,8 +61,8 @@ static const struct {
 struct setting {
     const char *key;
     enum kind kind;
-    size_t offset; /* the value's place in struct server_options */
-    size_t room;   /* size of the text, or of the number: 4 or 8 */
+    size_t offset;   /* the value's place in struct server_options */
+    size_t capacity; /* size of the text, or of the number: 4 or 8 */
     uint64_t min, max;
     const char *default_value; /* NULL = none, or not a constant */
     const char *text;          /* for the manual */
@@ -335,9 +335,10 @@ static int address_check(struct reader *reader, const struct source *source, con
 }
 
 static int text_store(struct reader *reader, const struct source *source, const char *key, const char *text, void *to,
-                      size_t room)
+                      size_t capacity)
 {
-    if (strlen(text) >= room) return complain(reader, source, "%s is longer than %zu bytes; shorten it", key, room - 1);
+    if (strlen(text) >= capacity)
+        return complain(reader, source, "%s is longer than %zu bytes; shorten it", key, capacity - 1);
     memcpy(to, text, strlen(text) + 1);
     return 0;
 }
@@ -345,9 +346,9 @@ static int text_store(struct reader *reader, const struct source *source, const 
 /* The opposite of setting_value(), for numbers and choices. */
 static int setting_store(const struct setting *setting, uint64_t number, void *to)
 {
-    if (setting->room == sizeof(bool))
+    if (setting->capacity == sizeof(bool))
         *(bool *)to = number != 0;
-    else if (setting->room == sizeof(uint32_t))
+    else if (setting->capacity == sizeof(uint32_t))
         *(uint32_t *)to = (uint32_t)number;
     else
         *(uint64_t *)to = number;
@@ -388,7 +389,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
     if (setting->kind == KIND_TEXT && *text == 0 && source.origin != ORIGIN_DEFAULT)
         return complain(reader, &source, "%s is empty; leave it out or give it a value", setting->key);
     int rc = setting->kind == KIND_ADDRESS ? address_check(reader, &source, setting->key, text) : 0;
-    return rc != 0 ? rc : text_store(reader, &source, setting->key, text, to, setting->room);
+    return rc != 0 ? rc : text_store(reader, &source, setting->key, text, to, setting->capacity);
 }
 
 /* --- the file --- */
@@ -724,12 +725,12 @@ static int data_default_apply(struct reader *reader)
     return rc;
 }
 
-static int path_join(struct reader *reader, const struct source *source, char *path, size_t room)
+static int path_join(struct reader *reader, const struct source *source, char *path, size_t capacity)
 {
     char joined[2 * 4096];
     if (path[0] == '/') return 0;
     (void)snprintf(joined, sizeof joined, "%s/%.4095s", reader->options->base_directory, path);
-    return text_store(reader, source, "path", joined, path, room);
+    return text_store(reader, source, "path", joined, path, capacity);
 }
 
 static int paths_resolve(struct reader *reader, const char *config_path)
@@ -766,8 +767,8 @@ static int tls_path_resolve(struct reader *reader, unsigned number)
     for (const char *at; (at = strstr(rest, mark)) != NULL; rest = at + strlen(mark))
         text_append(own, sizeof own, "%.*s%s", (int)(at - rest), rest, node->members[node->self].name);
     text_append(own, sizeof own, "%s", rest);
-    int rc = text_store(reader, &reader->sources[number], setting->key, own, path, setting->room);
-    return rc != 0 ? rc : path_join(reader, &reader->sources[number], path, setting->room);
+    int rc = text_store(reader, &reader->sources[number], setting->key, own, path, setting->capacity);
+    return rc != 0 ? rc : path_join(reader, &reader->sources[number], path, setting->capacity);
 }
 
 static int tls_options_finish(struct reader *reader)
@@ -816,17 +817,17 @@ static void origins_keep(const struct reader *reader)
     }
 }
 
-/* The result may be in `room`. */
+/* The result may be in `scratch`. */
 static const char *setting_value(const struct setting *setting, const struct server_options *options,
-                                 struct text_bytes *room)
+                                 struct text_bytes *scratch)
 {
     const void *at = (const uint8_t *)options + setting->offset;
     if (setting_is_text(setting)) return at;
-    if (setting->room == sizeof(bool)) return kinds[setting->kind].words[*(const bool *)at];
-    uint64_t number = setting->room == sizeof(uint32_t) ? *(const uint32_t *)at : *(const uint64_t *)at;
+    if (setting->capacity == sizeof(bool)) return kinds[setting->kind].words[*(const bool *)at];
+    uint64_t number = setting->capacity == sizeof(uint32_t) ? *(const uint32_t *)at : *(const uint64_t *)at;
     if (!setting_is_number(setting)) return kinds[setting->kind].words[number];
-    *room = number_write(setting->kind, number);
-    return room->text;
+    *scratch = number_write(setting->kind, number);
+    return scratch->text;
 }
 
 void server_values_visit(const struct server_options *options, const struct access *access, server_value_visitor *visit,
@@ -834,9 +835,10 @@ void server_values_visit(const struct server_options *options, const struct acce
 {
     char key[128];
     for (unsigned i = 0; i < SETTINGS; i++) {
-        struct text_bytes room;
+        struct text_bytes scratch;
         if (i >= TLS_CA && i <= TLS_CLIENTS && !options->tls.on) continue;
-        visit(context, settings[i].key, setting_value(&settings[i], options, &room), options->origins.settings[i].text);
+        visit(context, settings[i].key, setting_value(&settings[i], options, &scratch),
+              options->origins.settings[i].text);
     }
     for (unsigned i = 0; i < options->node.member_count; i++) {
         const struct node_member_options *member = &options->node.members[i];

@@ -261,38 +261,39 @@ static bool server_file_write(void *context, enum front_file file, struct buffer
 
 /* --- opening the parts; each fills `why` with a message for the user --- */
 
-static int folder_make(const char *what, const char *path, char *why, size_t why_room)
+static int folder_make(const char *what, const char *path, char *why, size_t why_capacity)
 {
-    int rc = folder_check_mount(path, why, why_room);
+    int rc = folder_check_mount(path, why, why_capacity);
     if (rc != 0) return rc;
     if (mkdir(path, 0700) == 0 || errno == EEXIST) return 0;
-    return text_fail(LOCKSTEP_EIO, why, why_room, "%s %.800s: cannot be made: %s; make the folder above it", what, path,
-                     strerror(errno));
+    return text_fail(LOCKSTEP_EIO, why, why_capacity, "%s %.800s: cannot be made: %s; make the folder above it", what,
+                     path, strerror(errno));
 }
 
-static int server_files_prepare(struct server *server, char *why, size_t why_room)
+static int server_files_prepare(struct server *server, char *why, size_t why_capacity)
 {
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
     char path[4096];
-    int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
-    if (rc == 0) rc = folders_check_plugin(o, path, why, why_room);
-    if (rc == 0) rc = folders_check_writers(o, why, why_room);
-    if (rc == 0) rc = plugin_describe(path, o->confines, &server->plugin, why, why_room);
+    int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_capacity);
+    if (rc == 0) rc = folders_check_plugin(o, path, why, why_capacity);
+    if (rc == 0) rc = folders_check_writers(o, why, why_capacity);
+    if (rc == 0) rc = plugin_describe(path, o->confines, &server->plugin, why, why_capacity);
     /* Only now, because plugin_describe() runs the machine's file in a copy of this process. */
-    if (rc == 0) rc = credentials_open(o, &server->credentials, why, why_room);
+    if (rc == 0) rc = credentials_open(o, &server->credentials, why, why_capacity);
     if (rc != 0) return rc;
-    rc = folder_make("data directory", data, why, why_room);
+    rc = folder_make("data directory", data, why, why_capacity);
     if (rc == 0 && o->node.journal_directory[0] != 0) {
         server->journal_folder_made = access(o->node.journal_directory, F_OK) != 0;
-        rc = folder_make("journal directory", o->node.journal_directory, why, why_room);
+        rc = folder_make("journal directory", o->node.journal_directory, why, why_capacity);
     }
-    if (rc == 0) rc = folder_check_owner(data, why, why_room);
-    if (rc == 0 && o->node.journal_directory[0] != 0) rc = folder_check_owner(o->node.journal_directory, why, why_room);
+    if (rc == 0) rc = folder_check_owner(data, why, why_capacity);
+    if (rc == 0 && o->node.journal_directory[0] != 0)
+        rc = folder_check_owner(o->node.journal_directory, why, why_capacity);
     return rc;
 }
 
-static int client_port_open(struct server *server, char *why, size_t why_room)
+static int client_port_open(struct server *server, char *why, size_t why_capacity)
 {
     const struct server_options *o = &server->options;
     const struct front_options options = {
@@ -314,7 +315,7 @@ static int client_port_open(struct server *server, char *why, size_t why_room)
         .log_context = server->log,
         .log = front_log,
     };
-    return front_open(&options, &server->front, why, why_room);
+    return front_open(&options, &server->front, why, why_capacity);
 }
 
 /* M10: a state may reach twice its quota, and a snapshot may double its memory. The host also needs memory for the node,
@@ -328,7 +329,7 @@ static uint64_t server_first_quota_bytes(const struct node_options *o)
     return bytes;
 }
 
-static int server_node_start(struct server *server, char *why, size_t why_room)
+static int server_node_start(struct server *server, char *why, size_t why_capacity)
 {
     struct node_options *o = &server->options.node;
     o->plugin = &server->plugin;
@@ -344,11 +345,11 @@ static int server_node_start(struct server *server, char *why, size_t why_room)
     o->disk = disk_posix();
     o->kv = kv_lmdb();
     const struct node_owner owner = front_node_owner(server->front);
-    return node_open(o, loop_env(server->loop), &owner, &server->node, why, why_room);
+    return node_open(o, loop_env(server->loop), &owner, &server->node, why, why_capacity);
 }
 
 /* Peers on the same host read the ring through shared memory; other peers use the transport that is already open. */
-static int shared_memory_open(struct server *server, const struct tcp_options *tcp, char *why, size_t why_room)
+static int shared_memory_open(struct server *server, const struct tcp_options *tcp, char *why, size_t why_capacity)
 {
     struct local_options local = {
         .owner = tcp->owner,
@@ -363,11 +364,11 @@ static int shared_memory_open(struct server *server, const struct tcp_options *t
     int rc = local_unix_open(tcp->loop, &local.link);
     if (rc == 0) rc = local_open(&local, &server->transport);
     if (rc != 0 && local.link != NULL) local.link->ops->close(local.link);
-    if (rc != 0) (void)snprintf(why, why_room, "shared memory: %s", lockstep_error_text(rc));
+    if (rc != 0) (void)snprintf(why, why_capacity, "shared memory: %s", lockstep_error_text(rc));
     return rc;
 }
 
-static int peer_port_open(struct server *server, char *why, size_t why_room)
+static int peer_port_open(struct server *server, char *why, size_t why_capacity)
 {
     const struct server_options *o = &server->options;
     /* the members according to the log, if it has a configuration */
@@ -396,29 +397,29 @@ static int peer_port_open(struct server *server, char *why, size_t why_room)
         tcp.peers[i].name = fault.peers[i] = node->members[i].name;
         tcp.peers[i].address = node->members[i].peer;
     }
-    int rc = tcp_open(&tcp, &server->transport, why, why_room);
+    int rc = tcp_open(&tcp, &server->transport, why, why_capacity);
     if (rc != 0) return rc;
-    if (o->faults[0] == 0) return o->shared_memory ? shared_memory_open(server, &tcp, why, why_room) : 0;
+    if (o->faults[0] == 0) return o->shared_memory ? shared_memory_open(server, &tcp, why, why_capacity) : 0;
     fault.inner = server->transport;
-    rc = fault_open(&fault, &server->transport, why, why_room);
+    rc = fault_open(&fault, &server->transport, why, why_capacity);
     if (rc == 0)
         diagnostics_format(server->log, NODE_LOG_WARN, "transport",
                            "faults are injected, shared memory is off: rules=%s", o->faults);
     return rc;
 }
 
-static int parts_open(struct server *server, char *why, size_t why_room)
+static int parts_open(struct server *server, char *why, size_t why_capacity)
 {
     int rc = loop_open(server->log, &server->loop);
-    if (rc != 0) (void)snprintf(why, why_room, "event loop: %s", lockstep_error_text(rc));
-    if (rc == 0) rc = client_port_open(server, why, why_room);
-    if (rc == 0) rc = server_node_start(server, why, why_room);
-    if (rc == 0) rc = peer_port_open(server, why, why_room);
+    if (rc != 0) (void)snprintf(why, why_capacity, "event loop: %s", lockstep_error_text(rc));
+    if (rc == 0) rc = client_port_open(server, why, why_capacity);
+    if (rc == 0) rc = server_node_start(server, why, why_capacity);
+    if (rc == 0) rc = peer_port_open(server, why, why_capacity);
     if (rc != 0) return rc;
     node_attach(server->node, server->transport);
     server_host_tell(server);
     rc = threads_open(server_thread_work, server->node, loop_threads(server->loop));
-    if (rc != 0) (void)snprintf(why, why_room, "threads: the system refused to start another thread");
+    if (rc != 0) (void)snprintf(why, why_capacity, "threads: the system refused to start another thread");
     if (rc == 0) front_attach(server->front, server->node);
     return rc;
 }
@@ -464,14 +465,14 @@ static int server_close(struct server *server, int code, const char *why)
 
 /* Open everything again after a recovery. If the disk is full, wait for space and try again: an error would end the
  * process. */
-static int parts_open_again(struct server *server, char *why, size_t why_room)
+static int parts_open_again(struct server *server, char *why, size_t why_capacity)
 {
-    int rc = parts_open(server, why, why_room);
+    int rc = parts_open(server, why, why_capacity);
     while (rc == LOCKSTEP_ENOSPC) {
         diagnostics_format(server->log, NODE_LOG_WARN, "server", "the node opens again when there is space: %s", why);
         parts_close(server);
         (void)sleep(1);
-        rc = parts_open(server, why, why_room);
+        rc = parts_open(server, why, why_capacity);
     }
     return rc;
 }
@@ -479,17 +480,17 @@ static int parts_open_again(struct server *server, char *why, size_t why_room)
 /* Recover, after everything has stopped. ret  0: the node is open again, as the only member of the cluster's next
  * life. Or with its directory as it was, if a majority came back meanwhile or the new life could not begin. Else the
  * process must end, and `why` says what to do. */
-static int server_recover(struct server *server, char *why, size_t why_room)
+static int server_recover(struct server *server, char *why, size_t why_capacity)
 {
     struct epoch_options options;
     struct epoch_result result;
     const struct node_env *env = loop_env(server->loop);
-    int rc = node_recover_check(server->node, why, why_room);
+    int rc = node_recover_check(server->node, why, why_capacity);
     server_epoch_options(&server->options, server->recover_id, env->random(env->context), &options);
     server->recover_id = 0;
     notify_pause(&server->notify, "Recovering as a new cluster");
     parts_close(server);
-    if (rc == 0) rc = epoch_recover(&options, &result, why, why_room);
+    if (rc == 0) rc = epoch_recover(&options, &result, why, why_capacity);
     if (rc != 0)
         diagnostics_format(server->log, NODE_LOG_WARN, "server",
                            "the recovery did not finish, the node opens with its directory as it is: %s", why);
@@ -498,7 +499,7 @@ static int server_recover(struct server *server, char *why, size_t why_room)
                            "recovered: cluster=%s id=%016llx member=%016llx last=%llu: this node is its only member",
                            result.birth.cluster, (unsigned long long)result.configuration.configuration.cluster_id,
                            (unsigned long long)result.member_id, (unsigned long long)result.last.index);
-    return parts_open_again(server, why, why_room);
+    return parts_open_again(server, why, why_capacity);
 }
 
 int server_run(const struct server_options *options)

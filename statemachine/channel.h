@@ -23,7 +23,7 @@
 #include "storage/configuration.h"
 
 enum {
-    /* Room for two of the longest answers, so that one always fits, even if the queue's end must stay unused. */
+    /* Space for two of the longest answers, so that one always fits, even if the queue's end must stay unused. */
     RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX,
     CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE */
     CHANNEL_ECHO_BYTES_MAX = 64,
@@ -47,7 +47,7 @@ struct runner_setup {
     bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and block 1 comes first */
     bool converts;       /* U3: another version wrote the snapshot, so the hash of its state cannot be checked */
     char written_by[64]; /* the text of the version that wrote the snapshot */
-    /* The snapshot already contains the first block's commands in front of this position; 0 = none of them. */
+    /* The snapshot already contains the first block's commands before this position; 0 = none of them. */
     log_position first_position;
 
     uint64_t snapshot_after_bytes; /* N1; 0 = snapshots are taken only on request */
@@ -175,7 +175,7 @@ struct answer_record {
     log_position position;
     int32_t code;
     int16_t error;
-    uint16_t echo_bytes; /* behind the reply */
+    uint16_t echo_bytes; /* after the reply */
 };
 
 /* A record in `events` counts only when applied_position has reached the record's position (W2). */
@@ -201,7 +201,7 @@ enum { EVENT_RECORD_BYTES_MAX = sizeof(struct command_record) + BLOCK_BYTES_MAX 
 /* One side's view of the memory. */
 struct channel {
     struct channel_board *board;
-    struct metric_table *metrics;    /* behind the board */
+    struct metric_table *metrics;    /* after the board */
     struct application *application; /* after the metrics */
     struct mailbox inbox, queries, answers, events, state, lines;
 };
@@ -219,7 +219,7 @@ uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t
 
 /* --- for the runner --- */
 
-/* Make inbox and queries read-only in this process. A write behind a payload would change the next command; this way the
+/* Make inbox and queries read-only in this process. A write after a payload would change the next command; this way the
  * write fails, at the command that made it. The board must begin on a page. */
 void channel_protect(struct channel_board *board);
 void hash_board_write(struct hash_board *board, struct runner_hashes hashes);
@@ -228,7 +228,7 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
 
 /* --- for the node --- */
 
-/* Copy a checked block into the inbox, and mark those of its commands that are among `skips`. false = no room. */
+/* Copy a checked block into the inbox, and mark those of its commands that are among `skips`. false = no space. */
 bool channel_put_block(struct channel *channel, const uint8_t *block, const struct block_header *header,
                        const struct skipped_command *skips, size_t skip_count);
 

@@ -216,7 +216,7 @@ static void confinement_exit(int status, void *context)
     _exit(status);
 }
 
-int confinement_enter(char *why, size_t why_room)
+int confinement_enter(char *why, size_t why_capacity)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
@@ -232,7 +232,7 @@ int confinement_enter(char *why, size_t why_room)
     if (error == 0 && host_has_landlock()) error = landlock_enter();
     if (error == 0 && host_has_seccomp()) error = filters_enter();
     if (error == 0) return 0;
-    return text_fail(LOCKSTEP_EIO, why, why_room,
+    return text_fail(LOCKSTEP_EIO, why, why_capacity,
                      "the machine's process cannot be confined: %s; allow the system calls seccomp and landlock_*, or "
                      "set LOCKSTEP_RUNNER_CONFINEMENT=off",
                      strerror(error));

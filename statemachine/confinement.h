@@ -22,7 +22,7 @@ bool confinement_is_wanted(void);
 /* Confine this process for good, with the means that the host has. The caller has closed the descriptors that the machine
  * must not use, and has started no thread. Afterwards exit() runs no handler that was registered before.
  * Returns 0; EIO: the host has refused, `why` says so, and the caller must not load the file. */
-int confinement_enter(char *why, size_t why_room);
+int confinement_enter(char *why, size_t why_capacity);
 
 /* Landlock ignores pipes, so a machine could open /proc/self/fd/2 and read the node's log. If standard output or error is
  * a pipe, forbid everybody to open that pipe anew for reading. Only a node does so: the reader of a short command may

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* history.c - see history.h.
  * Offsets only grow, and count modulo the capacity. A record is never split: one that begins near the end of the ring
- * continues in spare memory behind the ring. About a thousand marks point to the first records of commands. A search
+ * continues in spare memory after the ring. About a thousand marks point to the first records of commands. A search
  * begins at a mark, and old records are dropped from mark to mark, without being read. */
 #include "statemachine/history.h"
 
@@ -52,14 +52,14 @@ static struct history_record *history_at(const struct history *history, uint64_t
     return (struct history_record *)(void *)(history->bytes + (offset & (history->capacity - 1)));
 }
 
-/* Behind the last mark, this is the place of the next command. */
+/* After the last mark, this is the place of the next command. */
 static struct history_mark history_mark(const struct history *history, uint64_t mark)
 {
     if (mark == history->marks_end) return (struct history_mark){history->newest + 1, history->tail};
     return history->marks[mark % HISTORY_MARKS];
 }
 
-/* The last mark that is not behind the position. */
+/* The last mark that is not after the position. */
 static uint64_t history_find_mark(const struct history *history, log_position position)
 {
     uint64_t low = history->marks_first, high = history->marks_end;

@@ -27,12 +27,12 @@ struct history_entry {
     struct lockstep_payload client;        /* of a command */
 };
 
-/* Set the fields in front of `edition`, and zero the rest. Position and number are valid at every replica. */
+/* Set the fields before `edition`, and zero the rest. Position and number are valid at every replica. */
 struct history_cursor {
     bool commands;                  /* read the commands, and not the events */
     bool exact;                     /* `prefix` is the whole name or payload */
     struct lockstep_payload prefix; /* of the name or the payload */
-    log_position position;          /* all entries in front of this command's event `number` have been read */
+    log_position position;          /* all entries before this command's event `number` have been read */
     uint32_t number;
     uint64_t edition, offset; /* where the search goes on */
 };
@@ -53,10 +53,10 @@ void history_last_added(const struct history *history, struct history_entry *ret
 log_position history_oldest(const struct history *history);
 log_position history_newest(const struct history *history);
 
-/* Find the cursor's next entry, and move the cursor behind that entry.
+/* Find the cursor's next entry, and move the cursor after that entry.
  * last    no later command is read; the history must have got all records of this command
  * budget  bytes of work, reduced for every record that is looked at
- * Returns 1 and *ret; 0: the cursor is behind `last`, or the budget is used up; EGONE. */
+ * Returns 1 and *ret; 0: the cursor is after `last`, or the budget is used up; EGONE. */
 int history_next(const struct history *history, struct history_cursor *cursor, log_position last, int64_t *budget,
                  struct history_entry *ret);
 

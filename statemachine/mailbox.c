@@ -73,9 +73,9 @@ void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes)
 
 bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t count)
 {
-    uint8_t *room = mailbox_claim(box, count);
-    if (room == NULL) return false;
-    if (count > 0) memcpy(room, bytes, count);
+    uint8_t *place = mailbox_claim(box, count);
+    if (place == NULL) return false;
+    if (count > 0) memcpy(place, bytes, count);
     mailbox_publish(box, type, count);
     return true;
 }

@@ -22,7 +22,7 @@ struct mailbox_counters {
     _Atomic uint64_t wanted; /* the head for which the producer waits; 0 = the producer does not wait */
     uint8_t gap_before_head[48];
     _Atomic uint64_t head;
-    uint8_t gap_behind[56];
+    uint8_t gap_after[56];
 };
 
 /* One side's view. Set the first three or four fields and zero the rest. A copy of a consumer's view reads the same records. */
@@ -55,21 +55,21 @@ static inline uint64_t mailbox_record_bytes_max(uint64_t capacity)
 
 /* --- for the producer --- */
 
-/* Get room for a record of up to `bytes` (at most mailbox_record_bytes_max), aligned to 8 bytes. A second claim
- * replaces the first. NULL = there is no room now; the consumer will be told to wake the producer. */
+/* Get space for a record of up to `bytes` (at most mailbox_record_bytes_max), aligned to 8 bytes. A second claim
+ * replaces the first. NULL = there is no space now; the consumer will be told to wake the producer. */
 uint8_t *mailbox_claim(struct mailbox *box, uint64_t bytes);
 /* Publish the claimed record. `bytes` may be smaller than the claim. */
 void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes);
-/* Claim, copy and publish. false = no room, as for mailbox_claim(). */
+/* Claim, copy and publish. false = no space, as for mailbox_claim(). */
 bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t count);
 
 /* --- for the consumer --- */
 
 /* Look at the next record. false = there is none, or the mailbox is broken. */
 bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret);
-/* Move behind the peeked record. Its bytes stay valid until mailbox_release(). */
+/* Move after the peeked record. Its bytes stay valid until mailbox_release(). */
 void mailbox_pass(struct mailbox *box);
-/* Give the passed records' room back. true = the producer waits and now has room: wake the producer. */
+/* Give the passed records' space back. true = the producer waits and now has space: wake the producer. */
 bool mailbox_release(struct mailbox *box);
 /* About how much memory the records take that were not passed yet. Any number, if the producer writes garbage. */
 uint64_t mailbox_unread_bytes(const struct mailbox *box);

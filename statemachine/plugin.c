@@ -36,7 +36,7 @@ enum {
     DESCRIBE_SECONDS_MAX = 30,
 };
 static_assert(offsetof(struct lockstep_machine, name) == 8, "size and abi come first, for ever");
-static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers behind them");
+static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers after them");
 
 static int code_of_errno(int error)
 {
@@ -50,22 +50,22 @@ static int code_of_errno(int error)
     }
 }
 
-int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_room)
+int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_capacity)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
-        return text_fail(code_of_errno(errno), why, why_room,
+        return text_fail(code_of_errno(errno), why, why_capacity,
                          "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
     uint8_t *bytes = NULL;
     int rc = 0;
     struct stat about;
     if (fstat(fd, &about) != 0) {
-        rc = text_fail(LOCKSTEP_EIO, why, why_room, "plugin %s: cannot be read: %s; check the file and its permissions",
-                       path, strerror(errno));
+        rc = text_fail(LOCKSTEP_EIO, why, why_capacity,
+                       "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
         goto out;
     }
     if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > VERSION_FILE_BYTES_MAX) {
-        rc = text_fail(LOCKSTEP_EINVAL, why, why_room,
+        rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                        "plugin %s: not a shared object: %s; name the .so file that `cc -shared -fPIC` made", path,
                        S_ISDIR(about.st_mode)    ? "it is a directory"
                        : !S_ISREG(about.st_mode) ? "it is not a regular file"
@@ -73,17 +73,18 @@ int plugin_read(const char *path, struct version_file *ret, char *why, size_t wh
                                                  : "it is larger than 1 GiB");
         goto out;
     }
-    size_t room = (size_t)about.st_size, count = 0;
-    bytes = malloc(room);
+    size_t capacity = (size_t)about.st_size, count = 0;
+    bytes = malloc(capacity);
     if (bytes == NULL) {
-        rc = text_fail(LOCKSTEP_ENOMEM, why, why_room, "plugin %s: no memory for its %zu bytes; free some", path, room);
+        rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "plugin %s: no memory for its %zu bytes; free some", path,
+                       capacity);
         goto out;
     }
-    while (count < room) {
-        ssize_t got = read(fd, bytes + count, room - count);
+    while (count < capacity) {
+        ssize_t got = read(fd, bytes + count, capacity - count);
         if (got < 0 && errno == EINTR) continue;
         if (got < 0) {
-            rc = text_fail(LOCKSTEP_EIO, why, why_room,
+            rc = text_fail(LOCKSTEP_EIO, why, why_capacity,
                            "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
             goto out;
         }
@@ -181,18 +182,18 @@ static const char *find_fault(const struct lockstep_machine *machine)
 
 /* Copy the part of the plugin's table that this version knows. Members beyond the plugin's `size` stay NULL. */
 static int read_table(const char *path, const void *table, size_t table_bytes, struct lockstep_machine *ret, char *why,
-                      size_t why_room)
+                      size_t why_capacity)
 {
     uint32_t head[2] = {0, 0}; /* the members size and abi */
     if (table_bytes >= sizeof head) memcpy(head, table, sizeof head);
     if (head[1] != LOCKSTEP_MACHINE_ABI && table_bytes >= sizeof head)
-        return text_fail(LOCKSTEP_EABI, why, why_room,
+        return text_fail(LOCKSTEP_EABI, why, why_capacity,
                          "plugin %s: built for ABI %u, this lockstep has ABI %d; build it again with this version's "
                          "lockstep/machine.h",
                          path, head[1], LOCKSTEP_MACHINE_ABI);
     size_t size = head[0];
     if (size < MACHINE_BYTES_MIN || size > table_bytes)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "plugin %s: its table claims %zu bytes, has %zu, and needs at least %d for ABI %d; set "
                          ".size = sizeof(struct lockstep_machine)",
                          path, size, table_bytes, MACHINE_BYTES_MIN, LOCKSTEP_MACHINE_ABI);
@@ -204,16 +205,16 @@ static int read_table(const char *path, const void *table, size_t table_bytes, s
 
 /* Check a plugin's behaviours, and give them the built-in machine. */
 static int read_entities(const char *path, const struct lockstep_entities *entities, size_t bytes,
-                         struct lockstep_machine *ret, char *why, size_t why_room)
+                         struct lockstep_machine *ret, char *why, size_t why_capacity)
 {
     char mistake[WHY_BYTES];
     if (bytes < sizeof *entities || entities->abi != LOCKSTEP_ENTITIES_ABI)
         return text_fail(
-            LOCKSTEP_EABI, why, why_room,
+            LOCKSTEP_EABI, why, why_capacity,
             "plugin %s: its entities are not of ABI %d; build it again with this version's lockstep/entity.h", path,
             LOCKSTEP_ENTITIES_ABI);
     if (!entities_check(entities, mistake))
-        return text_fail(LOCKSTEP_EINVAL, why, why_room, "plugin %s: %s", path, mistake);
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s", path, mistake);
     *ret = entities_machine(entities);
     return 0;
 }
@@ -228,13 +229,13 @@ static const char *load_error(const char *copy)
 
 /* Load the copy and check its table. */
 static int load_copy(const char *path, const char *copy, const char *expected_name, struct plugin *plugin, char *why,
-                     size_t why_room)
+                     size_t why_capacity)
 {
     void *handle = dlopen(copy, RTLD_NOW | RTLD_LOCAL);
     if (handle == NULL) {
         const char *error = load_error(copy);
         return text_fail(
-            LOCKSTEP_EINVAL, why, why_room, "plugin %s: cannot be loaded: %s; %s", path, error,
+            LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: cannot be loaded: %s; %s", path, error,
             strstr(error, "cannot open shared object") != NULL
                 ? "link that library statically, because a confined machine finds only the system's libraries"
                 : "build it with `cc -shared -fPIC`, for this computer");
@@ -242,7 +243,7 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
     size_t table_bytes = 0;
     const char *sandbox_fault = find_table(handle, "lockstep_sandbox_fault", &table_bytes);
     if (sandbox_fault != NULL && sandbox_fault[0] != 0)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "plugin %s: the sandbox cannot start: %s; check the constructors, and that phases end with "
                          "NULL and rules with {0}",
                          path, sandbox_fault);
@@ -250,20 +251,20 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
     const void *entities = table == NULL ? find_table(handle, LOCKSTEP_ENTITIES_SYMBOL, &table_bytes) : NULL;
     if (table == NULL && entities == NULL)
         return text_fail(
-            LOCKSTEP_EABI, why, why_room,
+            LOCKSTEP_EABI, why, why_capacity,
             "plugin %s: it exports no table `%s`, so its ABI is unknown (this lockstep has ABI %d); define it "
             "as lockstep/machine.h shows at its end, or use LOCKSTEP_ENTITIES",
             path, LOCKSTEP_MACHINE_SYMBOL, LOCKSTEP_MACHINE_ABI);
-    int rc = entities != NULL ? read_entities(path, entities, table_bytes, &plugin->machine, why, why_room)
-                              : read_table(path, table, table_bytes, &plugin->machine, why, why_room);
+    int rc = entities != NULL ? read_entities(path, entities, table_bytes, &plugin->machine, why, why_capacity)
+                              : read_table(path, table, table_bytes, &plugin->machine, why, why_capacity);
     if (rc != 0) return rc;
     const char *fault = find_fault(&plugin->machine);
     if (fault != NULL)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room, "plugin %s: %s; see lockstep/machine.h of ABI %d", path, fault,
-                         LOCKSTEP_MACHINE_ABI);
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/machine.h of ABI %d", path,
+                         fault, LOCKSTEP_MACHINE_ABI);
     if (expected_name != NULL && strcmp(expected_name, plugin->machine.name) != 0)
         return text_fail(
-            LOCKSTEP_EFOREIGN, why, why_room,
+            LOCKSTEP_EFOREIGN, why, why_capacity,
             "plugin %s: contains the machine `%s` version %s, but `%s` is expected; name the right file, or make "
             "both names the same",
             path, plugin->machine.name, plugin->machine.version, expected_name);
@@ -273,14 +274,14 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
 
 /* M7. The descriptor stays open, because dlopen() would take a second plugin with the same path for the first. */
 int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
-                char *why, size_t why_room)
+                char *why, size_t why_capacity)
 {
     struct plugin plugin;
     char copy[64];
     int fd = memfd_create("lockstep-machine", MFD_CLOEXEC);
     int rc = fd >= 0 ? write_content(fd, file) : code_of_errno(errno);
     if (rc != 0) {
-        (void)text_fail(rc, why, why_room, "plugin %s: cannot be copied to memory: %s; free some", path,
+        (void)text_fail(rc, why, why_capacity, "plugin %s: cannot be copied to memory: %s; free some", path,
                         strerror(errno));
         if (fd >= 0) (void)close(fd);
         return rc;
@@ -289,7 +290,7 @@ int plugin_load(const struct version_file *file, const char *path, const char *e
     char self[32] = "";
     if (readlink("/proc/self", self, sizeof self - 1) <= 0) strcpy(self, "self");
     snprintf(copy, sizeof copy, "/proc/%s/fd/%d", self, fd);
-    rc = load_copy(path, copy, expected_name, &plugin, why, why_room);
+    rc = load_copy(path, copy, expected_name, &plugin, why, why_capacity);
     if (rc == 0) *ret = plugin;
     return rc;
 }
@@ -331,10 +332,10 @@ static void description_terminate(struct description *description)
     about->example[sizeof about->example - 1] = description->why[sizeof description->why - 1] = 0;
 }
 
-int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_room)
+int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_capacity)
 {
     struct version_file file;
-    int rc = plugin_read(path, &file, why, why_room);
+    int rc = plugin_read(path, &file, why, why_capacity);
     if (rc != 0) return rc;
     struct description *shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     pid_t pid = shared != MAP_FAILED ? fork() : -1;
@@ -342,16 +343,16 @@ int plugin_describe(const char *path, bool confines, struct plugin_file *ret, ch
     while (pid > 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR) continue;
     if (pid > 0) description_terminate(shared);
     if (pid < 0)
-        rc = text_fail(LOCKSTEP_ENOMEM, why, why_room,
+        rc = text_fail(LOCKSTEP_ENOMEM, why, why_capacity,
                        "plugin %s: no process can be started to check it: %s; raise the limits of this user", path,
                        strerror(errno));
     else if (!shared->done)
-        rc = text_fail(LOCKSTEP_EINVAL, why, why_room,
+        rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                        "plugin %s: it crashes, exits or hangs while it is loaded; check that the file is complete, "
                        "and look at its constructors",
                        path);
     else if (shared->error != 0)
-        rc = text_fail(shared->error, why, why_room, "%s", shared->why);
+        rc = text_fail(shared->error, why, why_capacity, "%s", shared->why);
     if (rc == 0) {
         *ret = shared->about;
         ret->file = file;
@@ -371,28 +372,29 @@ static bool is_file(const char *path)
 }
 
 /* The folder of the running program; "" if /proc does not tell. */
-static void program_directory(char *ret, size_t room)
+static void program_directory(char *ret, size_t capacity)
 {
-    ssize_t count = readlink("/proc/self/exe", ret, room - 1);
+    ssize_t count = readlink("/proc/self/exe", ret, capacity - 1);
     ret[count > 0 ? count : 0] = '\0';
     char *slash = strrchr(ret, '/');
     if (slash != NULL) *slash = '\0';
 }
 
-int plugin_find(const char *machine, const char *base_directory, char *ret_path, size_t room, char *why,
-                size_t why_room)
+int plugin_find(const char *machine, const char *base_directory, char *ret_path, size_t capacity, char *why,
+                size_t why_capacity)
 {
     if (machine[0] == '\0')
-        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "machine: the name is empty; name one that is shipped, as \"kv\", or a file");
     if (strchr(machine, '/') != NULL) {
         bool absolute = machine[0] == '/';
-        int count = snprintf(ret_path, room, "%s%s%s", absolute ? "" : base_directory, absolute ? "" : "/", machine);
-        if (count < 0 || (size_t)count >= room)
-            return text_fail(LOCKSTEP_EINVAL, why, why_room, "machine %s: the path is too long; choose a shorter one",
-                             machine);
+        int count =
+            snprintf(ret_path, capacity, "%s%s%s", absolute ? "" : base_directory, absolute ? "" : "/", machine);
+        if (count < 0 || (size_t)count >= capacity)
+            return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                             "machine %s: the path is too long; choose a shorter one", machine);
         if (is_file(ret_path)) return 0;
-        return text_fail(LOCKSTEP_ENOTFOUND, why, why_room,
+        return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                          "machine %s: there is no file %s; build it first, or name another one", machine, ret_path);
     }
     char beside[PATH_MAX];
@@ -402,13 +404,13 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
     size_t used = 0;
     for (size_t i = 0; i < sizeof places / sizeof places[0]; i++) {
         if (places[i] == NULL || places[i][0] == '\0') continue;
-        int count = snprintf(ret_path, room, "%s/%s.so", places[i], machine);
-        if (count < 0 || (size_t)count >= room) continue;
+        int count = snprintf(ret_path, capacity, "%s/%s.so", places[i], machine);
+        if (count < 0 || (size_t)count >= capacity) continue;
         if (is_file(ret_path)) return 0;
         if (used < sizeof tried)
             used += (size_t)snprintf(tried + used, sizeof tried - used, "%s%s", used > 0 ? ", " : "", places[i]);
     }
-    return text_fail(LOCKSTEP_ENOTFOUND, why, why_room,
+    return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                      "machine %s: there is no %s.so in %s; set LOCKSTEP_MACHINES, or name a file by a path with a '/'",
                      machine, machine, tried);
 }

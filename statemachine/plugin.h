@@ -29,7 +29,7 @@ struct plugin_file {
 
 /* Read a whole file and compute its id. The caller frees ret->bytes.
  * Errors  ENOTFOUND; EINVAL: not a regular file, empty or too large; EIO, ENOMEM */
-int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_room);
+int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_capacity);
 
 /* Load a machine into this process, for good, and check it. Each load has static variables of its own.
  * path            names the file in messages
@@ -37,18 +37,18 @@ int plugin_read(const char *path, struct version_file *ret, char *why, size_t wh
  * Errors  EABI: another ABI, or the symbol is missing; EFOREIGN: the machine has another name; EINVAL: not a shared
  *         object, or its table is not valid; EIO, ENOMEM */
 int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
-                char *why, size_t why_room);
+                char *why, size_t why_capacity);
 
 /* Read a file, and check it in a short-lived copy of this process, so that none of its code runs here (X1). The caller
  * frees ret->file.bytes. Errors as above. Call this before the process starts threads.
  * confines  X12: the copy confines itself first */
-int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_room);
+int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_capacity);
 
 /* Find the file of the machine that the configuration names. A name with a '/' is a path relative to base_directory.
  * Any other NAME is searched as NAME.so in $LOCKSTEP_MACHINES, in the folder of the running program, and in the folder
  * of installed plugins.
  * Errors  ENOTFOUND: why names all folders that were searched. */
-int plugin_find(const char *machine, const char *base_directory, char *ret_path, size_t room, char *why,
-                size_t why_room);
+int plugin_find(const char *machine, const char *base_directory, char *ret_path, size_t capacity, char *why,
+                size_t why_capacity);
 
 #endif

@@ -6,10 +6,10 @@
  *   - where the inbox has no further block, after RUN_BLOCK_BYTES or RUN_NS, or at the end that the node has set;
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before a block of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
- *     there is room again;
+ *     there is space again;
  *   - before and after a command that is suspected of a fault (X3).
  * Rules, worded in README.md: H1 whole-blocks; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
- * no-allocation; H6 room-first; M1 applied-once (here: apply_in_runner()). */
+ * no-allocation; H6 space-first; M1 applied-once (here: apply_in_runner()). */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
@@ -51,7 +51,7 @@ uint64_t runner_clock_ns(const struct runner *runner)
     return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
 }
 
-/* A line without room is dropped, so that a talkative machine never waits for the node's log. */
+/* A line without space is dropped, so that a talkative machine never waits for the node's log. */
 static void machine_log(void *context, const char *line)
 {
     struct runner *runner = context;
@@ -205,7 +205,7 @@ static bool seek_command(struct runner *runner)
     }
 }
 
-/* Go to the next command, and reserve room for the longest answer. false = the run ends here. */
+/* Go to the next command, and reserve space for the longest answer. false = the run ends here. */
 static bool reserve_command(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -214,12 +214,12 @@ static bool reserve_command(struct runner *runner)
     runner->at_end = run->cursor.position == run->end_position;
     if (runner->at_end) return false;
     if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
-    run->out_of_room = !runner_events_have_room(runner);
-    if (run->out_of_room) return false;
+    run->out_of_space = !runner_events_have_space(runner);
+    if (run->out_of_space) return false;
     if (run->cursor.position < run->answer_from) return true;
     run->answer = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
-    run->out_of_room = run->answer == NULL;
-    return !run->out_of_room;
+    run->out_of_space = run->answer == NULL;
+    return !run->out_of_space;
 }
 
 /* --- apply, and the functions that the machine calls --- */
@@ -259,8 +259,8 @@ static void push_answer(struct runner *runner, enum record_type type, size_t byt
     if (++runner->unannounced >= ANSWERS_A_WAKE) announce(runner);
 }
 
-/* Write an answer into its room in `answers`, and return its size. command: NULL for a query. */
-static size_t answer_write(const struct runner *runner, uint8_t *room, const struct reply *reply,
+/* Write an answer into its place in `answers`, and return its size. command: NULL for a query. */
+static size_t answer_write(const struct runner *runner, uint8_t *place, const struct reply *reply,
                            const struct lockstep_command *command)
 {
     struct answer_record record = {.copy_position = command != NULL ? command->position : 0,
@@ -268,14 +268,14 @@ static size_t answer_write(const struct runner *runner, uint8_t *room, const str
                                    .position = reply->position,
                                    .code = reply->code,
                                    .error = (int16_t)reply->error};
-    uint8_t *body = room + sizeof record;
+    uint8_t *body = place + sizeof record;
     if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);
     if (command != NULL && runner->setup.is_trial) {
         record.echo_bytes = (uint16_t)(command->payload_bytes < CHANNEL_ECHO_BYTES_MAX ? command->payload_bytes
                                                                                        : CHANNEL_ECHO_BYTES_MAX);
         memcpy(body + reply->body_bytes, command->payload, record.echo_bytes);
     }
-    memcpy(room, &record, sizeof record);
+    memcpy(place, &record, sizeof record);
     return sizeof record + reply->body_bytes + record.echo_bytes;
 }
 
@@ -485,15 +485,15 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
 }
 
 /* Only the commands of the current block are shown. X3: nothing is shown up to the end of a suspect's block. Otherwise a
- * payload that breaks the machine would do so again at each command in front of it. */
-static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
+ * payload that breaks the machine would do so again at each command before it. */
+static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
     const struct run *run = (const struct run *)(void *)batch;
     struct block_cursor cursor = run->cursor;
     struct command_view view;
     size_t count = 0;
     if (run->ended || run->header.first_position <= run->runner->setup.suspects_last) return 0;
-    while (count < room && block_cursor_next(&cursor, &view))
+    while (count < capacity && block_cursor_next(&cursor, &view))
         if (view.header.kind == COMMAND_MACHINE)
             ret[count++] = (struct lockstep_payload){view.payload, view.header.bytes};
     return count;
@@ -515,7 +515,7 @@ static void apply_run(struct runner *runner)
     raft_index before = runner->base.index;
     run->bytes = 0;
     run->began_ns = runner_clock_ns(runner);
-    run->complete = run->ended = run->at_checkpoint = run->out_of_room = false;
+    run->complete = run->ended = run->at_checkpoint = run->out_of_space = false;
     if (stage_command(runner)) {
         board_set(&runner->board->batch_position, run->command.position);
         runner_enter(runner, CALL_APPLY);
@@ -556,11 +556,11 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
 
 /* Run a query. The machine's reply is written directly to its place in the queue. */
 static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
-                      uint8_t *room, struct reply *ret)
+                      uint8_t *place, struct reply *ret)
 {
     struct query_run *query = &runner->query;
     *query = (struct query_run){.face = {.size = sizeof query->face, .answer = query_answer, .client = record->client},
-                                .answer = room};
+                                .answer = place};
     ret->error = LOCKSTEP_EINVAL;
     if (runner->table.query == NULL) return;
     runner_enter(runner, CALL_QUERY);
@@ -570,7 +570,7 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     if (rc != 0 || !query->answered || query->failed) return;
     ret->error = 0;
     ret->code = query->code;
-    ret->body = room + sizeof(struct answer_record);
+    ret->body = place + sizeof(struct answer_record);
     ret->body_bytes = query->reply_bytes;
 }
 
@@ -591,11 +591,11 @@ static bool is_within_block(const struct runner *runner)
 }
 
 /* Append the duration of a query to its answer of so many bytes. Returns the new size. */
-static size_t answer_add_duration(uint8_t *room, size_t bytes, uint64_t query_ns)
+static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_ns)
 {
     const uint16_t added = sizeof query_ns;
-    memcpy(room + offsetof(struct answer_record, echo_bytes), &added, sizeof added);
-    memcpy(room + bytes, &query_ns, added);
+    memcpy(place + offsetof(struct answer_record, echo_bytes), &added, sizeof added);
+    memcpy(place + bytes, &query_ns, added);
     return bytes + added;
 }
 
@@ -608,8 +608,8 @@ static bool step_query(struct runner *runner)
     memcpy(&query, record.bytes, sizeof query);
     bool reached = query.min_index <= runner->base.index;
     if (is_within_block(runner) || (!reached && !runner->parked)) return false;
-    uint8_t *room = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
-    if (room == NULL) return false;
+    uint8_t *place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    if (place == NULL) return false;
     struct reply reply = {.index = runner->base.index};
     uint64_t began_ns = runner_clock_ns(runner);
     if (!reached)
@@ -617,11 +617,11 @@ static bool step_query(struct runner *runner)
     else if (query.session != 0)
         run_outcome(runner, &query, &reply);
     else
-        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, room, &reply);
+        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, place, &reply);
     mailbox_pass(&runner->channel.queries);
     (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
-    size_t bytes = answer_write(runner, room, &reply, NULL);
-    if (began_ns != 0) bytes = answer_add_duration(room, bytes, runner_clock_ns(runner) - began_ns);
+    size_t bytes = answer_write(runner, place, &reply, NULL);
+    if (began_ns != 0) bytes = answer_add_duration(place, bytes, runner_clock_ns(runner) - began_ns);
     push_answer(runner, RECORD_QUERIED, bytes);
     return true;
 }
@@ -680,7 +680,7 @@ bool runner_work(struct runner *runner)
     while (queries < QUERIES_A_STEP_MAX && step_query(runner)) queries++;
     if (runner->unannounced > 0) announce(runner);
     more |= runner->channel.queries.broken; /* the next step reports the fault */
-    return more || queries == QUERIES_A_STEP_MAX || (!runner->run.out_of_room && has_blocks(runner));
+    return more || queries == QUERIES_A_STEP_MAX || (!runner->run.out_of_space && has_blocks(runner));
 }
 
 /* --- open and close --- */

@@ -11,12 +11,12 @@ enum { EVENTS_TYPICAL_BYTES_MAX = 256 << 10 }; /* a command with more may have t
 
 static uint8_t *events_claim(struct runner *runner, size_t bytes)
 {
-    uint8_t *room = mailbox_claim(&runner->channel.events, bytes);
-    if (room == NULL) runner->env.wake_node(runner->env.context);
-    return room;
+    uint8_t *place = mailbox_claim(&runner->channel.events, bytes);
+    if (place == NULL) runner->env.wake_node(runner->env.context);
+    return place;
 }
 
-bool runner_events_have_room(struct runner *runner)
+bool runner_events_have_space(struct runner *runner)
 {
     return !runner->setup.keeps_events || events_claim(runner, EVENTS_TYPICAL_BYTES_MAX) != NULL;
 }
@@ -26,12 +26,12 @@ static inline void events_put(struct runner *runner, enum record_type type, cons
                               struct lockstep_payload name, struct lockstep_payload content)
 {
     size_t bytes = head_bytes + name.count + content.count;
-    uint8_t *room;
+    uint8_t *place;
     if (!runner->setup.keeps_events) return;
-    while ((room = events_claim(runner, bytes)) == NULL) runner->env.wait(runner->env.context, RUNNER_MACHINE);
-    memcpy(room, head, head_bytes);
-    memcpy(room + head_bytes, name.bytes, name.count);
-    if (content.count > 0) memcpy(room + head_bytes + name.count, content.bytes, content.count);
+    while ((place = events_claim(runner, bytes)) == NULL) runner->env.wait(runner->env.context, RUNNER_MACHINE);
+    memcpy(place, head, head_bytes);
+    memcpy(place + head_bytes, name.bytes, name.count);
+    if (content.count > 0) memcpy(place + head_bytes + name.count, content.bytes, content.count);
     mailbox_publish(&runner->channel.events, type, bytes);
 }
 

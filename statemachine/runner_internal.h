@@ -51,12 +51,12 @@ struct run {
     /* The current command. */
     struct lockstep_command command;
     enum command_state state;
-    uint8_t *answer; /* room for the answer in the queue `answers`; NULL = no answer is wanted */
+    uint8_t *answer; /* space for the answer in the queue `answers`; NULL = no answer is wanted */
     size_t answer_bytes;
     uint32_t event_count;
     bool ended;         /* batch->next has returned NULL */
-    bool at_checkpoint; /* H3: the run ended behind a checkpoint */
-    bool out_of_room;   /* the run ended because `answers` or `events` has no room */
+    bool at_checkpoint; /* H3: the run ended after a checkpoint */
+    bool out_of_space;  /* the run ended because `answers` or `events` has no space */
 };
 
 struct query_run {
@@ -129,7 +129,7 @@ void runner_stop(struct runner *runner, enum fault_cause cause, int detail, cons
 
 /* runner_events.c; for the machine's thread */
 /* Whether the events of a typical command fit now. If not, the node wakes this thread later. */
-bool runner_events_have_room(struct runner *runner);
+bool runner_events_have_space(struct runner *runner);
 /* `event` of runner->replies. */
 void runner_events_add(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                        size_t count);

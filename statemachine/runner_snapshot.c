@@ -243,7 +243,7 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
     struct sink *sink = (struct sink *)(void *)writer;
     const uint8_t *from = bytes;
     while (count > 0) {
-        size_t room = sizeof sink->bytes - sink->held, now = count < room ? count : room;
+        size_t capacity = sizeof sink->bytes - sink->held, now = count < capacity ? count : capacity;
         memcpy(sink->bytes + sink->held, from, now);
         sink->held += (uint32_t)now;
         from += now;
@@ -372,17 +372,17 @@ static bool source_take(struct source *source, void *to, size_t count)
     return source->error == 0;
 }
 
-static int source_read(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count)
+static int source_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     struct source *source = (struct source *)(void *)reader;
     *ret_count = 0;
-    if (source->run_left == 0 && !source->ended && room > 0) {
+    if (source->run_left == 0 && !source->ended && capacity > 0) {
         if (!source_take(source, &source->run_left, sizeof source->run_left)) return source->error;
         if (source->run_left > RUN_BYTES_MAX) source->error = LOCKSTEP_ECORRUPT;
         source->ended = source->run_left == 0;
     }
     if (source->error != 0 || source->ended) return source->error;
-    size_t count = room < source->run_left ? room : source->run_left;
+    size_t count = capacity < source->run_left ? capacity : source->run_left;
     if (!source_take(source, to, count)) return source->error;
     source->run_left -= (uint32_t)count;
     *ret_count = count;
@@ -418,13 +418,13 @@ static bool section_close(struct source *source)
     return source->error == 0;
 }
 
-/* Read a whole section of at most `room` bytes. */
-static bool section_bytes(struct source *source, void *to, size_t room, size_t *ret_count)
+/* Read a whole section of at most `capacity` bytes. */
+static bool section_bytes(struct source *source, void *to, size_t capacity, size_t *ret_count)
 {
     size_t count = 0;
     *ret_count = 0;
     do {
-        if (source_read(&source->face, (uint8_t *)to + *ret_count, room - *ret_count, &count) != 0) return false;
+        if (source_read(&source->face, (uint8_t *)to + *ret_count, capacity - *ret_count, &count) != 0) return false;
         *ret_count += count;
     } while (count > 0);
     return section_close(source);
@@ -450,16 +450,16 @@ static bool read_configuration(struct source *source, struct runner_configuratio
 static bool read_sessions(struct source *source, struct sessions *sessions, uint32_t crc, uint32_t parts_crc)
 {
     uint8_t *bytes = NULL;
-    size_t held = 0, room = 0, count = 0;
+    size_t held = 0, capacity = 0, count = 0;
     if (!section_open(source, SECTION_SESSIONS)) return false;
     do {
-        if (held == room) {
-            room = room == 0 ? RUN_BYTES_MAX : 2 * room;
-            uint8_t *more = realloc(bytes, room);
+        if (held == capacity) {
+            capacity = capacity == 0 ? RUN_BYTES_MAX : 2 * capacity;
+            uint8_t *more = realloc(bytes, capacity);
             if (more == NULL) source->error = LOCKSTEP_ENOMEM;
             if (more != NULL) bytes = more;
         }
-        if (source->error == 0) (void)source_read(&source->face, bytes + held, room - held, &count);
+        if (source->error == 0) (void)source_read(&source->face, bytes + held, capacity - held, &count);
         held += count;
     } while (source->error == 0 && count > 0);
     if (section_close(source) && crc32c_extend(crc, bytes, held) != parts_crc) source->error = LOCKSTEP_ECORRUPT;

@@ -561,19 +561,19 @@ static uint8_t *at(const struct sessions *s, uint64_t offset)
     return s->replies + (offset & (s->limits.replies_bytes - 1));
 }
 
-static uint64_t reply_room(uint64_t bytes)
+static uint64_t reply_capacity(uint64_t bytes)
 {
     return sizeof(struct kept_reply) + ((bytes + 7) & ~UINT64_C(7));
 }
 
 static bool is_kept(const struct sessions *s, uint64_t bytes)
 {
-    return reply_room(bytes) <= s->limits.replies_bytes / 2;
+    return reply_capacity(bytes) <= s->limits.replies_bytes / 2;
 }
 
 static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint64_t to);
 
-/* Move the ring's end to `end`. Replies that are then too far behind no longer exist. */
+/* Move the ring's end to `end`. Replies that are then too old no longer exist. */
 static void advance(struct sessions *s, uint64_t end)
 {
     if (s->frozen != NULL && end > s->limits.replies_bytes) frozen_replies(s, s->frozen, end - s->limits.replies_bytes);
@@ -586,7 +586,7 @@ static void advance(struct sessions *s, uint64_t end)
             continue;
         }
         memcpy(&reply, at(s, s->first), sizeof reply);
-        s->first += reply_room(reply.bytes);
+        s->first += reply_capacity(reply.bytes);
     }
     lk_assert(s->first <= end);
 }
@@ -596,8 +596,8 @@ static void fill_to(struct sessions *s, uint64_t end)
 {
     uint64_t from = s->end;
     while (from < end) { /* two parts if the gap crosses the end of the memory */
-        uint64_t room = s->limits.replies_bytes - (from & (s->limits.replies_bytes - 1));
-        uint64_t bytes = end - from < room ? end - from : room;
+        uint64_t capacity = s->limits.replies_bytes - (from & (s->limits.replies_bytes - 1));
+        uint64_t bytes = end - from < capacity ? end - from : capacity;
         uint64_t word = FILL | bytes;
         advance(s, from + bytes);
         memcpy(at(s, from), &word, sizeof word);
@@ -608,8 +608,8 @@ static void fill_to(struct sessions *s, uint64_t end)
 /* The offset at which a reply of `bytes` would be stored. */
 static uint64_t reply_place_of(const struct sessions *s, uint64_t bytes)
 {
-    uint64_t room = s->limits.replies_bytes - (s->end & (s->limits.replies_bytes - 1));
-    return reply_room(bytes) <= room ? s->end : s->end + room;
+    uint64_t capacity = s->limits.replies_bytes - (s->end & (s->limits.replies_bytes - 1));
+    return reply_capacity(bytes) <= capacity ? s->end : s->end + capacity;
 }
 
 /* Store a reply. This function sets header->older. */
@@ -618,7 +618,7 @@ static void reply_put(struct sessions *s, struct kept_reply *header, const uint8
     uint64_t offset = reply_place_of(s, header->bytes);
     uint64_t *bucket = reply_bucket_of(s, header->session, header->seq);
     fill_to(s, offset);
-    advance(s, offset + reply_room(header->bytes));
+    advance(s, offset + reply_capacity(header->bytes));
     header->older = *bucket;
     *bucket = offset;
     memcpy(at(s, offset), header, sizeof *header);
@@ -810,15 +810,15 @@ static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint
             continue;
         }
         memcpy(&reply, at(s, offset), sizeof reply);
-        uint64_t bytes = reply.bytes, room = reply_room(bytes);
-        frozen->next += room;
+        uint64_t bytes = reply.bytes, capacity = reply_capacity(bytes);
+        frozen->next += capacity;
         const struct session *session = frozen_find(s, frozen, reply.session);
         if (session == NULL || is_below_window(s, session, reply.seq)) continue;
         reply.older = offset;
         memcpy(frozen->reply_to, &reply, sizeof reply);
-        memset(frozen->reply_to + room - 8, 0, bytes > 0 ? 8 : 0); /* the padding after the reply must be zero */
+        memset(frozen->reply_to + capacity - 8, 0, bytes > 0 ? 8 : 0); /* the padding after the reply must be zero */
         memcpy(frozen->reply_to + sizeof reply, at(s, offset) + sizeof reply, bytes);
-        frozen->reply_to += room;
+        frozen->reply_to += capacity;
         frozen->reply_count++;
     }
 }
@@ -888,21 +888,21 @@ static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t byt
     struct kept_reply reply;
     if (bytes < sizeof reply) return 0;
     memcpy(&reply, from, sizeof reply);
-    uint64_t offset = reply.older, room = reply_room(reply.bytes);
+    uint64_t offset = reply.older, capacity = reply_capacity(reply.bytes);
     uint32_t slot = session_slot_of(s, reply.session);
-    if (slot == NONE || room > bytes || !is_kept(s, reply.bytes)) return 0;
+    if (slot == NONE || capacity > bytes || !is_kept(s, reply.bytes)) return 0;
     const struct session *session = &s->slots[slot];
     if (reply.seq == 0 || reply.seq > session->highest || is_below_window(s, session, reply.seq) ||
         !is_seen(session, reply.seq))
         return 0;
-    if (offset < s->end || offset % 8 != 0 || offset >= end || end - offset < room ||
+    if (offset < s->end || offset % 8 != 0 || offset >= end || end - offset < capacity ||
         end - offset > s->limits.replies_bytes)
         return 0;
     if (s->first == s->end) s->first = s->end = offset; /* the first reply: the ring begins here */
     fill_to(s, offset);
     if (reply_place_of(s, reply.bytes) != offset) return 0;
     reply_put(s, &reply, from + sizeof reply);
-    return room;
+    return capacity;
 }
 
 static void empty(struct sessions *s)

@@ -22,16 +22,16 @@ struct log_head {
     uint64_t entries_bytes;
 };
 
-static int archive_fail(int rc, const char *path, char *why, size_t why_room)
+static int archive_fail(int rc, const char *path, char *why, size_t why_capacity)
 {
     const char *advice = rc == LOCKSTEP_ENOMEM ? "free some" : "check its path, its permissions and the disk";
     if (rc == LOCKSTEP_EVERSION)
-        return text_fail(rc, why, why_room,
+        return text_fail(rc, why, why_capacity,
                          "%s: made by another version of lockstep, or corrupt; use that version, or move the file away",
                          path);
     if (rc == LOCKSTEP_ECORRUPT)
-        return text_fail(rc, why, why_room, "%s: is corrupt; take the file from a copy of the backup", path);
-    return text_fail(rc, why, why_room, "%s: cannot be read: %s; %s", path, lockstep_error_text(rc), advice);
+        return text_fail(rc, why, why_capacity, "%s: is corrupt; take the file from a copy of the backup", path);
+    return text_fail(rc, why, why_capacity, "%s: cannot be read: %s; %s", path, lockstep_error_text(rc), advice);
 }
 
 /* Each struct that is sorted begins with its key. */
@@ -100,15 +100,15 @@ static void archive_on_folder(void *context, const char *name)
     if (archive_is_named(&folder.path, name)) (void)buffer_append(listing->folders, &folder, sizeof folder);
 }
 
-int archive_folders(const struct disk *disk, const char *directory, struct buffer *ret, char *why, size_t why_room)
+int archive_folders(const struct disk *disk, const char *directory, struct buffer *ret, char *why, size_t why_capacity)
 {
     buffer_open(ret, SIZE_MAX / 4);
     if (strlen(directory) >= STORAGE_PATH_BYTES_MAX - NAMES_BYTES_MAX)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room, "the folder's path is too long; choose a shorter one");
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the folder's path is too long; choose a shorter one");
     int rc = disk->list(disk->context, directory, archive_on_folder, &(struct folder_listing){directory, ret});
     if (rc == 0 && ret->incomplete) rc = LOCKSTEP_ENOMEM;
     archive_sort(ret, sizeof(struct archive_folder));
-    return rc == 0 ? 0 : archive_fail(rc, directory, why, why_room);
+    return rc == 0 ? 0 : archive_fail(rc, directory, why, why_capacity);
 }
 
 /* --- the lists --- */
@@ -221,7 +221,7 @@ static int archive_base_load(struct archive *a, const char *name, struct archive
     return rc == 0 ? archive_base_add(a, &head) : rc;
 }
 
-int archive_load(struct archive *a, char *why, size_t why_room)
+int archive_load(struct archive *a, char *why, size_t why_capacity)
 {
     struct archive_path path = a->folder;
     int rc = a->disk->list(a->disk->context, a->folder.text, archive_on_name, a);
@@ -243,13 +243,13 @@ int archive_load(struct archive *a, char *why, size_t why_room)
         struct block_header header;
         if (!log->has_change) continue;
         path = archive_log_path(a, log);
-        rc = archive_log_read(a, log, NULL, why, why_room);
+        rc = archive_log_read(a, log, NULL, why, why_capacity);
         for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
             rc = archive_change_add(a, entry, &header);
         if (rc == LOCKSTEP_ECORRUPT) a->corrupt_change = log->last;
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
-    return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_room);
+    return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_capacity);
 }
 
 /* --- log files --- */
@@ -287,7 +287,8 @@ static int archive_log_expand(struct archive *a, struct disk_file *file)
             in.done = 0;
         }
         if (rc == 0)
-            rc = in.count == 0 || out.done == out.room ? LOCKSTEP_ECORRUPT : expand_work(stream, &in, &out, &has_ended);
+            rc = in.count == 0 || out.done == out.capacity ? LOCKSTEP_ECORRUPT
+                                                           : expand_work(stream, &in, &out, &has_ended);
     }
     expand_close(stream);
     if (rc == 0 && (out.done != head.entries_bytes || in.done != in.count || offset != file_bytes))
@@ -297,7 +298,7 @@ static int archive_log_expand(struct archive *a, struct disk_file *file)
 }
 
 int archive_log_read(struct archive *a, const struct archive_log *log, struct block_base *ret_last, char *why,
-                     size_t why_room)
+                     size_t why_capacity)
 {
     const struct archive_path path = archive_log_path(a, log);
     struct disk_file *file = NULL;
@@ -317,7 +318,7 @@ int archive_log_read(struct archive *a, const struct archive_log *log, struct bl
     }
     if (rc == 0 && last.index != log->last) rc = LOCKSTEP_ECORRUPT;
     if (rc == 0 && ret_last != NULL) *ret_last = last;
-    return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_room);
+    return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_capacity);
 }
 
 static int archive_log_compress(const struct archive *a, struct backup_writer *writer)
@@ -337,7 +338,7 @@ static int archive_log_compress(const struct archive *a, struct backup_writer *w
     return rc;
 }
 
-int archive_log_write(struct archive *a, char *why, size_t why_room)
+int archive_log_write(struct archive *a, char *why, size_t why_capacity)
 {
     const size_t changes_bytes = buffer_count(&a->changes);
     struct archive_log log = {.time_s = UINT64_MAX};
@@ -353,9 +354,9 @@ int archive_log_write(struct archive *a, char *why, size_t why_room)
     }
     log.has_change = buffer_count(&a->changes) > changes_bytes;
     const struct archive_path path = archive_log_path(a, &log);
-    snprintf(why, why_room, "%s: cannot be written: out of memory, or a corrupt configuration", path.text);
-    if (rc == 0) rc = backup_writer_open(&writer, &(struct backup_target){a->disk, path.text, NULL}, why, why_room);
-    if (rc == 0) rc = backup_writer_close(&writer, archive_log_compress(a, &writer), why, why_room);
+    snprintf(why, why_capacity, "%s: cannot be written: out of memory, or a corrupt configuration", path.text);
+    if (rc == 0) rc = backup_writer_open(&writer, &(struct backup_target){a->disk, path.text, NULL}, why, why_capacity);
+    if (rc == 0) rc = backup_writer_close(&writer, archive_log_compress(a, &writer), why, why_capacity);
     if (rc == 0)
         (void)buffer_append(&a->logs, &log, sizeof log);
     else
@@ -365,7 +366,7 @@ int archive_log_write(struct archive *a, char *why, size_t why_room)
 
 /* --- the whole archive --- */
 
-int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_room)
+int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_capacity)
 {
     const struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, a->bases);
     buffer_open(ret, SIZE_MAX / 4);
@@ -375,7 +376,7 @@ int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_
         raft_index reach = archive_reach(a, range.from.index);
         while (reach > range.from.index && range.logs == 0) {
             const struct archive_log *last = archive_log_find(a, reach);
-            int rc = archive_log_read(a, last, &range.to, why, why_room);
+            int rc = archive_log_read(a, last, &range.to, why, why_capacity);
             if (rc == LOCKSTEP_ECORRUPT) {
                 reach = last->first - 1;
                 continue;
@@ -385,21 +386,21 @@ int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_
         }
         for (; i + 1 < count && bases[i + 1].snapshot.index <= reach; i++) range.bases++;
         if (!buffer_append(ret, &range, sizeof range))
-            return archive_fail(LOCKSTEP_ENOMEM, a->folder.text, why, why_room);
+            return archive_fail(LOCKSTEP_ENOMEM, a->folder.text, why, why_capacity);
     }
     return 0;
 }
 
-static int archive_verify_base(const struct archive *a, const struct archive_path *path, char *why, size_t why_room)
+static int archive_verify_base(const struct archive *a, const struct archive_path *path, char *why, size_t why_capacity)
 {
     struct backup_summary summary;
     char reason[512];
     uint64_t offset;
     int rc = backup_read_file(a->disk, path->text, NULL, &summary, &offset, reason, sizeof reason);
-    return rc == 0 ? 0 : text_fail(rc, why, why_room, "%s: %s", path->text, reason);
+    return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "%s: %s", path->text, reason);
 }
 
-int archive_verify(struct archive *a, char *why, size_t why_room)
+int archive_verify(struct archive *a, char *why, size_t why_capacity)
 {
     struct block_base last = {0};
     int rc = 0;
@@ -407,23 +408,23 @@ int archive_verify(struct archive *a, char *why, size_t why_room)
         const char *name = (const char *)buffer_bytes(&a->strays) + at;
         struct archive_path path = a->folder;
         text_append(path.text, sizeof path.text, "/%s", name);
-        if (strchr(name, '.') == NULL) return archive_fail(LOCKSTEP_ECORRUPT, path.text, why, why_room);
+        if (strchr(name, '.') == NULL) return archive_fail(LOCKSTEP_ECORRUPT, path.text, why, why_capacity);
         at += strlen(name) + 1;
     }
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
         const struct archive_path path =
             archive_base_path(a, ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot.index);
-        rc = archive_verify_base(a, &path, why, why_room);
+        rc = archive_verify_base(a, &path, why, why_capacity);
     }
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
         const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
         const struct block_base before = last;
         struct block_header first;
-        rc = archive_log_read(a, log, &last, why, why_room);
+        rc = archive_log_read(a, log, &last, why, why_capacity);
         if (rc != 0 || i == 0 || log->first > before.index + 1) continue;
         (void)archive_entry_next(a, &(size_t){0}, &first);
         if (block_chain_check(&before, &first) != 0)
-            rc = archive_fail(LOCKSTEP_ECORRUPT, archive_log_path(a, log).text, why, why_room);
+            rc = archive_fail(LOCKSTEP_ECORRUPT, archive_log_path(a, log).text, why, why_capacity);
     }
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, a->changes); i++) {
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, a->changes)[i];
@@ -433,7 +434,7 @@ int archive_verify(struct archive *a, char *why, size_t why_room)
         if (change->is.kind != DECISION_SKIP)
             rc = version_file_read(a->disk, a->folder.text, &change->active.id, &file);
         free(file.bytes);
-        if (rc != 0) rc = archive_fail(rc, path.text, why, why_room);
+        if (rc != 0) rc = archive_fail(rc, path.text, why, why_capacity);
     }
     return rc;
 }

@@ -68,13 +68,13 @@ struct archive {
 
 /* List the folders in DIR, the oldest first. The caller closes *ret, which holds struct archive_folder.
  * ENOTFOUND; EINVAL: no directory, or its path is too long; EIO, ENOMEM. */
-int archive_folders(const struct disk *disk, const char *directory, struct buffer *ret, char *why, size_t why_room);
+int archive_folders(const struct disk *disk, const char *directory, struct buffer *ret, char *why, size_t why_capacity);
 struct archive_folder archive_folder_of(const char *directory, uint64_t number, uint64_t cluster_id);
 
 /* Prepare an empty archive. archive_close() must follow. */
 void archive_open(struct archive *archive, const struct disk *disk, const char *folder);
 /* Read the folder. A corrupt file is no error here: it is found when a restore needs it. EIO, ENOMEM, EVERSION. */
-int archive_load(struct archive *archive, char *why, size_t why_room);
+int archive_load(struct archive *archive, char *why, size_t why_capacity);
 void archive_close(struct archive *archive); /* also takes a zeroed archive */
 
 struct archive_path archive_base_path(const struct archive *archive, raft_index index);
@@ -92,11 +92,11 @@ const struct archive_log *archive_log_find(const struct archive *archive, raft_i
 raft_index archive_reach(const struct archive *archive, raft_index index);
 /* Read and check a log file, into archive->entries. ret_last: may be NULL. ECORRUPT, EVERSION, ENOTFOUND, EIO, ENOMEM. */
 int archive_log_read(struct archive *archive, const struct archive_log *log, struct block_base *ret_last, char *why,
-                     size_t why_room);
+                     size_t why_capacity);
 /* The entry at *offset of archive->entries, which moves on. NULL: there are no more. */
 const uint8_t *archive_entry_next(const struct archive *archive, size_t *offset, struct block_header *ret);
 /* Write archive->entries, which are checked and not empty, as a new log file. EIO, ENOSPC, ENOMEM. */
-int archive_log_write(struct archive *archive, char *why, size_t why_room);
+int archive_log_write(struct archive *archive, char *why, size_t why_capacity);
 
 /* A stretch of the history to any point of which the archive can be restored. */
 struct archive_range {
@@ -104,8 +104,8 @@ struct archive_range {
     size_t bases, logs; /* numbers of files */
 };
 /* Find the ranges, the oldest first. The caller closes *ret. Errors as archive_log_read(). */
-int archive_ranges(struct archive *archive, struct buffer *ret, char *why, size_t why_room);
+int archive_ranges(struct archive *archive, struct buffer *ret, char *why, size_t why_capacity);
 /* Check every byte of every file, and that the files continue each other. Errors as archive_log_read(). */
-int archive_verify(struct archive *archive, char *why, size_t why_room);
+int archive_verify(struct archive *archive, char *why, size_t why_capacity);
 
 #endif

@@ -84,12 +84,12 @@ uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEA
     return h.bytes;
 }
 
-static bool name_valid(const char *name, size_t room)
+static bool name_valid(const char *name, size_t capacity)
 {
-    size_t bytes = strnlen(name, room);
+    size_t bytes = strnlen(name, capacity);
     for (size_t i = 0; i < bytes; i++)
         if (name[i] <= ' ' || name[i] > '~') return false;
-    return bytes != 0 && bytes < room;
+    return bytes != 0 && bytes < capacity;
 }
 
 int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret)
@@ -171,7 +171,7 @@ static struct unfinished_path backup_unfinished_path(const struct backup_target 
     return path;
 }
 
-int backup_writer_open(struct backup_writer *w, const struct backup_target *target, char *why, size_t why_room)
+int backup_writer_open(struct backup_writer *w, const struct backup_target *target, char *why, size_t why_capacity)
 {
     const struct disk *disk = target->disk;
     const struct unfinished_path unfinished = backup_unfinished_path(target);
@@ -179,27 +179,27 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
     *w = (struct backup_writer){.target = *target};
     if (target->stream != NULL) return 0;
     if (strlen(unfinished.text) >= STORAGE_PATH_BYTES_MAX)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "the file's path is longer than %zu bytes; choose a shorter one",
                          STORAGE_PATH_BYTES_MAX - sizeof ".new");
     int rc = disk->exists(disk->context, target->path, &there);
     if (rc != 0)
-        return text_fail(rc, why, why_room, "%s: cannot be looked for: %s; check the folder and its permissions",
+        return text_fail(rc, why, why_capacity, "%s: cannot be looked for: %s; check the folder and its permissions",
                          target->path, lockstep_error_text(rc));
     if (there)
-        return text_fail(LOCKSTEP_EEXIST, why, why_room, "%s: is there already; name another file", target->path);
+        return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: is there already; name another file", target->path);
     /* A crash during an earlier backup may have left the file. A backup that is still running holds its lock. */
     rc = disk->open(disk->context, unfinished.text, DISK_READ_ONLY | DISK_LOCK, &w->file);
     if (rc == LOCKSTEP_ELOCKED)
-        return text_fail(rc, why, why_room, "%s: another process is writing this backup; name another file",
+        return text_fail(rc, why, why_capacity, "%s: another process is writing this backup; name another file",
                          target->path);
     if (rc == 0) disk->close(w->file);
     rc = disk->unlink(disk->context, unfinished.text);
     if (rc == 0 || rc == LOCKSTEP_ENOTFOUND)
         rc = disk->open(disk->context, unfinished.text, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
     if (rc == 0) return 0;
-    return text_fail(rc, why, why_room, "%s: cannot be made: %s; check the folder and its permissions", unfinished.text,
-                     lockstep_error_text(rc));
+    return text_fail(rc, why, why_capacity, "%s: cannot be made: %s; check the folder and its permissions",
+                     unfinished.text, lockstep_error_text(rc));
 }
 
 static int backup_stream_error(FILE *stream)
@@ -246,12 +246,12 @@ static int backup_writer_publish(struct backup_writer *w)
     return rc;
 }
 
-int backup_writer_close(struct backup_writer *w, int error, char *why, size_t why_room)
+int backup_writer_close(struct backup_writer *w, int error, char *why, size_t why_capacity)
 {
     const struct disk *disk = w->target.disk;
     if (error == 0 && w->error == 0) w->error = backup_writer_publish(w);
     if (w->error != 0)
-        error = text_fail(w->error, why, why_room, "%s: cannot be written: %s; check the %s", w->target.path,
+        error = text_fail(w->error, why, why_capacity, "%s: cannot be written: %s; check the %s", w->target.path,
                           lockstep_error_text(w->error), w->file != NULL ? "disk" : "program that reads the backup");
     if (w->file == NULL) return error;
     if (error != 0) (void)disk->unlink(disk->context, backup_unfinished_path(&w->target).text);
@@ -308,7 +308,7 @@ int backup_write_end(struct backup_writer *w, struct backup_summary *summary)
 /* --- a backup of a stopped node ----------------------------------------------------------------------------------- */
 
 static int backup_write_all(struct backup_writer *w, struct inspection *inspection, struct backup_summary *summary,
-                            char *why, size_t why_room)
+                            char *why, size_t why_capacity)
 {
     const struct backup_head *head = &summary->head;
     uint64_t offset = 0;
@@ -316,12 +316,12 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
     if (rc == 0 && head->snapshot.base.index != 0) {
         rc = inspect_snapshot_read(inspection, STORAGE_SNAPSHOT_NEWEST, backup_write_chunk, w, &offset);
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) {
-            snprintf(why, why_room, "its snapshot is damaged at byte %" PRIu64 "; make the backup from another node",
-                     offset);
+            snprintf(why, why_capacity,
+                     "its snapshot is damaged at byte %" PRIu64 "; make the backup from another node", offset);
             return LOCKSTEP_ECORRUPT;
         }
         if (rc != 0 && w->error == 0) {
-            snprintf(why, why_room,
+            snprintf(why, why_capacity,
                      "its snapshot cannot be read at byte %" PRIu64 ": %s; look at the disk, and make the backup from "
                      "another node",
                      offset, lockstep_error_text(rc));
@@ -334,7 +334,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
         rc = inspect_block(inspection, index, &block, &header, NULL, NULL);
         if (rc == 0) rc = backup_summary_add(summary, block, &header);
         if (rc != 0) {
-            snprintf(why, why_room, "block %" PRIu64 ": %s; make the backup from another node", index,
+            snprintf(why, why_capacity, "block %" PRIu64 ": %s; make the backup from another node", index,
                      lockstep_error_text(rc));
             return rc;
         }
@@ -345,7 +345,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
         struct version_file file;
         rc = inspect_version(inspection, &version->id, &file);
         if (rc != 0) {
-            snprintf(why, why_room,
+            snprintf(why, why_capacity,
                      "the log needs version %s of the machine, and " VERSION_FOLDER
                      "/%s.so %s; copy that file into the data directory, or make the backup from another node",
                      version->text, version_hex(&version->id).text, version_file_problem(rc));
@@ -358,22 +358,22 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
 }
 
 int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,
-                  struct backup_summary *ret, char *why, size_t why_room)
+                  struct backup_summary *ret, char *why, size_t why_capacity)
 {
     const struct inspect_view *v = inspect_view(inspection);
     size_t issues;
     (void)inspect_issues(inspection, &issues);
     if (issues != 0) {
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "the directory is damaged: 'lockstep log verify' says where; make the backup from another node");
         return LOCKSTEP_ECORRUPT;
     }
     if (!v->has_tail || v->identity.state != IDENTITY_COMPLETE) {
-        snprintf(why, why_room, "the node was never part of a cluster; there is nothing to back up");
+        snprintf(why, why_capacity, "the node was never part of a cluster; there is nothing to back up");
         return LOCKSTEP_EINVAL;
     }
     if (v->versions.outdated != 0) {
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "the decision of block %" PRIu64
                  " has changed a command in this node's snapshot; make the backup from another node",
                  v->versions.outdated);
@@ -391,11 +391,11 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     inspect_snapshot(inspection, STORAGE_SNAPSHOT_NEWEST, &head.snapshot, &held);
     inspect_configuration(inspection, head.snapshot.base.index, &head.configuration);
     backup_summary_begin(ret, &head);
-    int rc = backup_writer_open(&writer, target, why, why_room);
+    int rc = backup_writer_open(&writer, target, why, why_capacity);
     if (rc != 0) return rc;
     rc = backup_write_all(&writer, inspection, ret, reason, sizeof reason);
-    if (rc != 0) snprintf(why, why_room, "%s: %s", target->path, reason);
-    return backup_writer_close(&writer, rc, why, why_room);
+    if (rc != 0) snprintf(why, why_capacity, "%s: %s", target->path, reason);
+    return backup_writer_close(&writer, rc, why, why_capacity);
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
@@ -410,18 +410,18 @@ struct reading {
     bool has_file[VERSION_FILES_MAX]; /* for each entry of summary.versions */
     bool blocks_ended, ended;
     uint8_t *buffer; /* the part that was read last */
-    size_t room;
+    size_t capacity;
     char *why;
-    size_t why_room;
+    size_t why_capacity;
 };
 
 __attribute__((format(printf, 3, 4))) static int backup_refuse(struct reading *r, int rc, const char *format, ...)
 {
     va_list arguments;
-    int count = snprintf(r->why, r->why_room, "at byte %" PRIu64 ": ", r->offset);
-    if (count < 0 || (size_t)count >= r->why_room) return rc;
+    int count = snprintf(r->why, r->why_capacity, "at byte %" PRIu64 ": ", r->offset);
+    if (count < 0 || (size_t)count >= r->why_capacity) return rc;
     va_start(arguments, format);
-    vsnprintf(r->why + count, r->why_room - (size_t)count, format, arguments);
+    vsnprintf(r->why + count, r->why_capacity - (size_t)count, format, arguments);
     va_end(arguments);
     return rc;
 }
@@ -441,11 +441,11 @@ static int backup_sink_refused(struct reading *r, int rc)
 /* Make the buffer at least this large. Callers need at most PART_BYTES_MAX. */
 static int reserve(struct reading *r, size_t bytes)
 {
-    if (bytes <= r->room) return 0;
+    if (bytes <= r->capacity) return 0;
     uint8_t *more = realloc(r->buffer, bytes);
     if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");
     r->buffer = more;
-    r->room = bytes;
+    r->capacity = bytes;
     return 0;
 }
 
@@ -597,15 +597,15 @@ static int read_part(struct reading *r)
 }
 
 int backup_read(const struct backup_source *source, const struct backup_sink *sink, struct backup_summary *ret,
-                uint64_t *ret_offset, char *why, size_t why_room)
+                uint64_t *ret_offset, char *why, size_t why_capacity)
 {
-    struct reading r = {.source = source, .sink = sink, .why = why, .why_room = why_room};
+    struct reading r = {.source = source, .sink = sink, .why = why, .why_capacity = why_capacity};
     int rc = backup_read_head(&r);
     while (rc == 0 && !r.ended) rc = read_part(&r);
     uint8_t more;
     size_t count = 0;
     if (rc == 0) rc = source->read(source->context, &more, 1, r.offset, &count);
-    if (rc == 0 && count != 0) rc = backup_damaged(&r, "there is more behind its end");
+    if (rc == 0 && count != 0) rc = backup_damaged(&r, "there is more after its end");
     free(r.buffer);
     free(r.file.bytes);
     r.summary.bytes = r.offset;
@@ -626,16 +626,17 @@ static int backup_read_source(void *context, void *to, size_t bytes, uint64_t of
 }
 
 int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
-                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_room)
+                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity)
 {
     struct file_source from = {.disk = disk};
     int rc = disk->open(disk->context, path, DISK_READ_ONLY, &from.file);
     if (rc != 0) {
-        snprintf(why, why_room, "cannot be opened: %s; check its path and its permissions", lockstep_error_text(rc));
+        snprintf(why, why_capacity, "cannot be opened: %s; check its path and its permissions",
+                 lockstep_error_text(rc));
         return rc;
     }
     const struct backup_source source = {.context = &from, .read = backup_read_source};
-    rc = backup_read(&source, sink, ret, ret_offset, why, why_room);
+    rc = backup_read(&source, sink, ret, ret_offset, why, why_capacity);
     disk->close(from.file);
     return rc;
 }

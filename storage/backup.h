@@ -85,7 +85,8 @@ struct backup_writer {
 
 /* After success, backup_writer_close() must follow. The target's pointers must stay valid until then; a stream stays open.
  * EEXIST; ELOCKED: another process writes this file; EINVAL, EIO, ENOSPC. why: a sentence for the user. */
-int backup_writer_open(struct backup_writer *writer, const struct backup_target *target, char *why, size_t why_room);
+int backup_writer_open(struct backup_writer *writer, const struct backup_target *target, char *why,
+                       size_t why_capacity);
 int backup_write_head(struct backup_writer *writer, const struct backup_head *head);
 int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count);
 int backup_write_entry(struct backup_writer *writer, const uint8_t *entry, size_t bytes);
@@ -96,14 +97,14 @@ int backup_write_bytes(struct backup_writer *writer, const void *first, size_t f
                        size_t second_bytes);
 /* With error 0, make the file durable under its name; otherwise remove the file. Returns `error`, or the writer's own
  * error. `why` is only changed in the second case. */
-int backup_writer_close(struct backup_writer *writer, int error, char *why, size_t why_room);
+int backup_writer_close(struct backup_writer *writer, int error, char *why, size_t why_capacity);
 
 /* Write the committed state of a stopped node's directory.
  * Refuses a directory with issues (inspect.h), or without a needed file. ret: a summary of the backup.
  * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the
  * user. */
 int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,
-                  struct backup_summary *ret, char *why, size_t why_room);
+                  struct backup_summary *ret, char *why, size_t why_capacity);
 
 /* Receives the content of a backup. An error from a function ends the reading and is returned. Each function may be
  * NULL. */
@@ -125,9 +126,9 @@ struct backup_source {
 /* Read and check the whole backup. Each part is checked before the sink gets it, so the parts before an error are good.
  * ECORRUPT (why and *ret_offset say where), EVERSION (why names both versions), EIO, ENOMEM, and the sink's errors. */
 int backup_read(const struct backup_source *source, const struct backup_sink *sink, struct backup_summary *ret,
-                uint64_t *ret_offset, char *why, size_t why_room);
+                uint64_t *ret_offset, char *why, size_t why_capacity);
 /* Like backup_read(), from a file. Also returns ENOTFOUND. */
 int backup_read_file(const struct disk *disk, const char *path, const struct backup_sink *sink,
-                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_room);
+                     struct backup_summary *ret, uint64_t *ret_offset, char *why, size_t why_capacity);
 
 #endif

@@ -15,13 +15,13 @@ enum { CREATE_ATTEMPTS_MAX = 4 };
 
 static int fetch_malformed(struct backup_fetch *f, const char *what)
 {
-    return text_fail(LOCKSTEP_EPROTO, f->why, f->why_room,
+    return text_fail(LOCKSTEP_EPROTO, f->why, f->why_capacity,
                      "a member has sent %s; look at `lockstep status`, and ask another member", what);
 }
 
 static int fetch_no_memory(struct backup_fetch *f)
 {
-    return text_fail(LOCKSTEP_ENOMEM, f->why, f->why_room, "out of memory; free some");
+    return text_fail(LOCKSTEP_ENOMEM, f->why, f->why_capacity, "out of memory; free some");
 }
 
 static int fetch_part(struct backup_fetch *f, struct backup_request request, struct backup_answer *ret)
@@ -32,13 +32,13 @@ static int fetch_part(struct backup_fetch *f, struct backup_request request, str
                                                        [BACKUP_FILE] = "a file of the machine that the log needs"};
     request.is_continuous = f->is_continuous;
     request.cluster_id = f->cluster_id;
-    int rc = f->client->ask(f->client->context, &request, ret, f->why, f->why_room);
+    int rc = f->client->ask(f->client->context, &request, ret, f->why, f->why_capacity);
     if (rc == LOCKSTEP_EGONE && names[request.part] != NULL)
-        return text_fail(rc, f->why, f->why_room, "no member that answers has %s; make the backup again",
+        return text_fail(rc, f->why, f->why_capacity, "no member that answers has %s; make the backup again",
                          names[request.part]);
     if (rc != 0 || request.part == BACKUP_NEWEST) return rc;
     if (ret->cluster_id != f->cluster_id)
-        return text_fail(LOCKSTEP_EFOREIGN, f->why, f->why_room,
+        return text_fail(LOCKSTEP_EFOREIGN, f->why, f->why_capacity,
                          "the backup is of cluster %016" PRIx64 ", but cluster %016" PRIx64
                          " answers now; name only nodes of one cluster, and make the backup again",
                          f->cluster_id, ret->cluster_id);
@@ -66,7 +66,7 @@ void backup_fetch_done(struct backup_fetch *f)
 
 static int fetch_other_format(struct backup_fetch *f)
 {
-    return text_fail(LOCKSTEP_EVERSION, f->why, f->why_room,
+    return text_fail(LOCKSTEP_EVERSION, f->why, f->why_capacity,
                      "the cluster writes other formats than this program reads; use the version that the nodes run");
 }
 
@@ -104,7 +104,7 @@ int backup_fetch_entries(struct backup_fetch *f, struct block_base *base, raft_i
             if (rc != 0) {
                 rc = rc == LOCKSTEP_EVERSION ? fetch_other_format(f) : fetch_malformed(f, "a corrupt log entry");
             } else if (block_chain_check(base, &header) != 0) {
-                rc = text_fail(LOCKSTEP_ECORRUPT, f->why, f->why_room,
+                rc = text_fail(LOCKSTEP_ECORRUPT, f->why, f->why_capacity,
                                "log entry %" PRIu64
                                " of the cluster does not follow the backup's last entry: the cluster "
                                "has lost committed entries; keep this backup, and begin another one",
@@ -183,7 +183,7 @@ static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struc
     }
     buffer_close(&entries);
     if (rc != 0 || summary->versions.outdated == 0) return rc;
-    return text_fail(LOCKSTEP_EGONE, f->why, f->why_room,
+    return text_fail(LOCKSTEP_EGONE, f->why, f->why_capacity,
                      "log entry %" PRIu64 " takes back a command that %s has in its snapshot; make the backup again",
                      summary->versions.outdated, summary->head.node); /* X6 */
 }
@@ -192,7 +192,7 @@ int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, c
                        struct backup_summary *ret)
 {
     struct backup_writer w;
-    int rc = backup_writer_open(&w, target, f->why, f->why_room);
+    int rc = backup_writer_open(&w, target, f->why, f->why_capacity);
     if (rc != 0) return rc;
     backup_summary_begin(ret, head);
     rc = backup_write_head(&w, head);
@@ -206,7 +206,7 @@ int backup_fetch_whole(struct backup_fetch *f, const struct backup_head *head, c
         free(file.bytes);
     }
     if (rc == 0) rc = backup_write_end(&w, ret);
-    return backup_writer_close(&w, rc, f->why, f->why_room);
+    return backup_writer_close(&w, rc, f->why, f->why_capacity);
 }
 
 int backup_fetch_create(struct backup_fetch *f, bool is_stale, const struct backup_target *target,

@@ -39,7 +39,7 @@ struct backup_client {
     void *context;
     /* Ask the members until one gives the part. EGONE: no member has the part. Any other error comes with `why`. */
     int (*ask)(void *context, const struct backup_request *request, struct backup_answer *ret, char *why,
-               size_t why_room);
+               size_t why_capacity);
     uint64_t (*now_ns)(void *context);  /* monotonic */
     uint64_t (*wall_ns)(void *context); /* since 1970 */
     /* So much of a backup's snapshot and log has come. May be NULL. */
@@ -51,7 +51,7 @@ struct backup_fetch {
     const struct backup_client *client;
     bool is_continuous;
     char *why; /* gets a sentence for the user after each error */
-    size_t why_room;
+    size_t why_capacity;
     uint64_t cluster_id; /* this field and the next two: of the last backup_fetch_newest() */
     raft_index newest;
     uint64_t asked_ns;

@@ -39,35 +39,35 @@ __attribute__((format(printf, 3, 4))) static void follow_tell(struct backup_foll
     f->options.tell(f->options.context, event, text);
 }
 
-static int follow_disk_fail(int rc, const char *path, char *why, size_t why_room)
+static int follow_disk_fail(int rc, const char *path, char *why, size_t why_capacity)
 {
-    return text_fail(rc, why, why_room, "%s: cannot be written: %s; check the folder, its permissions and the disk",
+    return text_fail(rc, why, why_capacity, "%s: cannot be written: %s; check the folder, its permissions and the disk",
                      path, rc == LOCKSTEP_EINVAL ? "it is no folder, or access is denied" : lockstep_error_text(rc));
 }
 
-static int follow_make_folder(const struct disk *disk, const char *path, char *why, size_t why_room)
+static int follow_make_folder(const struct disk *disk, const char *path, char *why, size_t why_capacity)
 {
     int rc = disk->make_directory(disk->context, path);
     if (rc == 0) rc = storage_name_flush(disk, path);
-    return rc == 0 ? 0 : follow_disk_fail(rc, path, why, why_room);
+    return rc == 0 ? 0 : follow_disk_fail(rc, path, why, why_capacity);
 }
 
-int backup_follow_open(const struct follow_options *options, struct backup_follow **ret, char *why, size_t why_room)
+int backup_follow_open(const struct follow_options *options, struct backup_follow **ret, char *why, size_t why_capacity)
 {
     char path[STORAGE_PATH_BYTES_MAX];
     const struct disk *disk = options->disk;
     struct backup_follow *f = calloc(1, sizeof *f);
-    if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_room, "out of memory; free some");
+    if (f == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
     f->options = *options;
     f->fetch = (struct backup_fetch){.client = options->for_log, .is_continuous = true};
     buffer_open(&f->expired, SIZE_MAX / 4);
-    int rc = follow_make_folder(disk, options->directory, why, why_room);
+    int rc = follow_make_folder(disk, options->directory, why, why_capacity);
     if (rc != 0) goto fail;
     archive_open(&f->archive, disk, options->directory);
-    if (archive_load(&f->archive, why, why_room) == 0 &&
+    if (archive_load(&f->archive, why, why_capacity) == 0 &&
         buffer_count(&f->archive.bases) + buffer_count(&f->archive.logs) > 0) {
-        rc = text_fail(LOCKSTEP_EEXIST, why, why_room, "%s: is the folder of one incarnation; name the folder above it",
-                       options->directory);
+        rc = text_fail(LOCKSTEP_EEXIST, why, why_capacity,
+                       "%s: is the folder of one incarnation; name the folder above it", options->directory);
         goto fail;
     }
     rc = storage_path(path, options->directory, "lock");
@@ -77,9 +77,9 @@ int backup_follow_open(const struct follow_options *options, struct backup_follo
         return 0;
     }
     if (rc == LOCKSTEP_ELOCKED)
-        snprintf(why, why_room, "%s: is in use by another process; name another folder", options->directory);
+        snprintf(why, why_capacity, "%s: is in use by another process; name another folder", options->directory);
     else
-        (void)follow_disk_fail(rc, options->directory, why, why_room);
+        (void)follow_disk_fail(rc, options->directory, why, why_capacity);
 fail:
     backup_follow_close(f);
     return rc;
@@ -110,11 +110,11 @@ bool backup_follow_is_whole(const struct backup_follow *f)
 }
 
 /* BK5: only a backup that can be restored counts. */
-static void follow_report(struct backup_follow *f, char *why, size_t why_room)
+static void follow_report(struct backup_follow *f, char *why, size_t why_capacity)
 {
     struct backup_fetch fetch = f->fetch;
     fetch.why = why;
-    fetch.why_room = why_room;
+    fetch.why_capacity = why_capacity;
     if (follow_base(f) != NULL && f->cursor.index >= fetch.newest && fetch.cluster_id == f->folder.cluster_id)
         backup_fetch_done(&fetch);
 }
@@ -129,12 +129,12 @@ static int follow_check_owner(struct backup_follow *f, const struct buffer *fold
     for (size_t i = ARCHIVE_COUNT(struct archive_folder, *folders); rc == 0 && owner == 0 && i-- > 0;) {
         struct archive other;
         archive_open(&other, f->options.disk, ARCHIVE_ITEMS(struct archive_folder, *folders)[i].path.text);
-        rc = archive_load(&other, f->fetch.why, f->fetch.why_room);
+        rc = archive_load(&other, f->fetch.why, f->fetch.why_capacity);
         if (buffer_count(&other.bases) > 0) owner = ARCHIVE_ITEMS(struct archive_base, other.bases)->first_cluster_id;
         archive_close(&other);
     }
     if (rc != 0 || owner == 0 || owner == head->birth.cluster_id) return rc;
-    return text_fail(LOCKSTEP_EEXIST, f->fetch.why, f->fetch.why_room,
+    return text_fail(LOCKSTEP_EEXIST, f->fetch.why, f->fetch.why_capacity,
                      "%s: has the backup of another cluster than this cluster %s; name another folder",
                      f->options.directory, head->birth.cluster);
 }
@@ -163,7 +163,7 @@ static int follow_resume(struct backup_follow *f)
     for (size_t count; (count = ARCHIVE_COUNT(struct archive_log, a->logs)) > 0;) {
         const struct archive_log *first = ARCHIVE_ITEMS(struct archive_log, a->logs), *log = first + count - 1;
         const struct archive_path path = archive_log_path(a, log);
-        int rc = archive_log_read(a, log, &f->cursor, f->fetch.why, f->fetch.why_room);
+        int rc = archive_log_read(a, log, &f->cursor, f->fetch.why, f->fetch.why_capacity);
         if (rc != LOCKSTEP_ECORRUPT) {
             while (log > first && log[-1].last + 1 == log->first) log--;
             f->unbroken = log->first - 1;
@@ -171,7 +171,7 @@ static int follow_resume(struct backup_follow *f)
         }
         follow_tell(f, FOLLOW_CORRUPT, "%s is corrupt, and is fetched again", path.text);
         rc = disk->unlink(disk->context, path.text);
-        if (rc != 0) return follow_disk_fail(LOCKSTEP_EIO, path.text, f->fetch.why, f->fetch.why_room);
+        if (rc != 0) return follow_disk_fail(LOCKSTEP_EIO, path.text, f->fetch.why, f->fetch.why_capacity);
         buffer_truncate(&a->logs, (count - 1) * sizeof *log);
     }
     if (buffer_count(&a->bases) == 0) return LOCKSTEP_ENOTFOUND;
@@ -185,13 +185,13 @@ static int follow_attach(struct backup_follow *f)
 {
     const struct follow_options *o = &f->options;
     char *why = f->fetch.why;
-    size_t why_room = f->fetch.why_room;
+    size_t why_capacity = f->fetch.why_capacity;
     struct backup_head head;
     struct buffer folders;
     struct archive_folder folder = archive_folder_of(o->directory, 1, f->fetch.cluster_id);
     bool is_new = true;
     f->folder.cluster_id = 0;
-    int rc = archive_folders(o->disk, o->directory, &folders, why, why_room);
+    int rc = archive_folders(o->disk, o->directory, &folders, why, why_capacity);
     /* A restore takes the last folder. So an incarnation that comes back after another one gets a new folder, too. */
     if (buffer_count(&folders) > 0) {
         const struct archive_folder *last =
@@ -204,11 +204,11 @@ static int follow_attach(struct backup_follow *f)
     buffer_close(&folders);
     archive_close(&f->archive);
     archive_open(&f->archive, o->disk, folder.path.text);
-    if (rc == 0) rc = follow_make_folder(o->disk, folder.path.text, why, why_room);
+    if (rc == 0) rc = follow_make_folder(o->disk, folder.path.text, why, why_capacity);
     /* A process that was killed may have left a name that is not durable yet. */
     if (rc == 0 && (rc = o->disk->flush_directory(o->disk->context, folder.path.text)) != 0)
-        rc = follow_disk_fail(rc, folder.path.text, why, why_room);
-    if (rc == 0) rc = archive_load(&f->archive, why, why_room);
+        rc = follow_disk_fail(rc, folder.path.text, why, why_capacity);
+    if (rc == 0) rc = archive_load(&f->archive, why, why_capacity);
     if (rc != 0) return rc;
     rc = follow_resume(f);
     if (rc == LOCKSTEP_ENOTFOUND) {
@@ -241,7 +241,7 @@ static int follow_store_version(struct backup_follow *f, const uint8_t *entry, c
     if (rc != 0) return rc;
     rc = version_file_store(f->options.disk, f->folder.path.text, &file);
     free(file.bytes);
-    return rc == 0 ? 0 : follow_disk_fail(rc, f->folder.path.text, f->fetch.why, f->fetch.why_room);
+    return rc == 0 ? 0 : follow_disk_fail(rc, f->folder.path.text, f->fetch.why, f->fetch.why_capacity);
 }
 
 static int follow_write_log(struct backup_follow *f, raft_index last)
@@ -262,7 +262,7 @@ static int follow_write_log(struct backup_follow *f, raft_index last)
     }
     if (whole == 0) return rc;
     buffer_truncate(&a->entries, whole);
-    rc = archive_log_write(a, f->fetch.why, f->fetch.why_room);
+    rc = archive_log_write(a, f->fetch.why, f->fetch.why_capacity);
     if (rc == LOCKSTEP_EEXIST || rc == LOCKSTEP_ENOTFOUND) { /* the folder is not as this process knows it */
         f->folder.cluster_id = 0;
         rc = LOCKSTEP_EIO;
@@ -284,7 +284,7 @@ static bool follow_fill_gap(struct backup_follow *f, struct block_base start)
     while (next->first <= reach) next++;
     const raft_index last = next->first - 1;
     f->cursor = start;
-    int rc = before != NULL ? archive_log_read(a, before, &f->cursor, f->fetch.why, f->fetch.why_room) : 0;
+    int rc = before != NULL ? archive_log_read(a, before, &f->cursor, f->fetch.why, f->fetch.why_capacity) : 0;
     while (rc == 0 && f->cursor.index < last) rc = follow_write_log(f, last);
     bool has_fetched = f->cursor.index > reach;
     f->cursor = end;
@@ -326,14 +326,14 @@ static int follow_leap(struct backup_follow *f)
     return 0;
 }
 
-int backup_follow_log(struct backup_follow *f, char *why, size_t why_room)
+int backup_follow_log(struct backup_follow *f, char *why, size_t why_capacity)
 {
     f->fetch.why = why;
-    f->fetch.why_room = why_room;
+    f->fetch.why_capacity = why_capacity;
     int rc = backup_fetch_newest(&f->fetch, false);
     if (rc == 0 && f->fetch.cluster_id != f->folder.cluster_id) rc = follow_attach_whole(f);
     if (rc == 0 && f->fetch.newest < f->cursor.index)
-        return text_fail(LOCKSTEP_ECORRUPT, why, why_room,
+        return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity,
                          "the cluster's log ends at entry %" PRIu64 ", and the backup at %" PRIu64
                          ": the cluster has lost committed entries; keep this backup, and begin another one",
                          f->fetch.newest, f->cursor.index);
@@ -341,7 +341,7 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_room)
         rc = follow_write_log(f, f->fetch.newest);
         if (rc == LOCKSTEP_EGONE) rc = follow_leap(f);
     }
-    if (rc == 0) follow_report(f, why, why_room);
+    if (rc == 0) follow_report(f, why, why_capacity);
     return rc;
 }
 
@@ -453,9 +453,9 @@ static void follow_find_expired(struct backup_follow *f)
 
 /* --- bases --- */
 
-static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char *why, size_t why_room)
+static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char *why, size_t why_capacity)
 {
-    struct backup_fetch fetch = {f->options.for_bases, true, why, why_room, .cluster_id = f->folder.cluster_id};
+    struct backup_fetch fetch = {f->options.for_bases, true, why, why_capacity, .cluster_id = f->folder.cluster_id};
     struct backup_head head;
     struct backup_summary summary;
     int rc = backup_fetch_head(&fetch, index_min, &head);
@@ -464,16 +464,16 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
     rc = backup_fetch_whole(&fetch, &head, &(struct backup_target){f->options.disk, path.text, NULL}, &summary);
     if (rc != 0 || fetch.cluster_id != f->folder.cluster_id) return rc;
     if (archive_base_add(&f->archive, &head) != 0)
-        return text_fail(LOCKSTEP_ENOMEM, why, why_room, "out of memory; free some");
+        return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory; free some");
     f->bytes_since_base = 0;
     f->checked = head.last + 1;
     follow_tell(f, FOLLOW_BASE, "%s has the state after position %" PRIu64 ", %" PRIu64 " bytes", path.text,
                 summary.base.next_position - 1, summary.bytes);
-    follow_report(f, why, why_room);
+    follow_report(f, why, why_capacity);
     return 0;
 }
 
-int backup_follow_tend(struct backup_follow *f, char *why, size_t why_room)
+int backup_follow_tend(struct backup_follow *f, char *why, size_t why_capacity)
 {
     const struct follow_options *o = &f->options;
     if (f->folder.cluster_id == 0) return 0;
@@ -499,7 +499,7 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_room)
     raft_index newer =
         count > 0 ? ARCHIVE_ITEMS(struct archive_base, f->archive.bases)[count - 1].snapshot.index + 1 : 0;
     bool has_base = base != NULL;
-    int rc = follow_fetch_base(f, MAX(newer, f->unbroken), why, why_room);
+    int rc = follow_fetch_base(f, MAX(newer, f->unbroken), why, why_capacity);
     uint64_t ended_ns = o->for_bases->now_ns(o->for_bases->context);
     /* A base that cannot be stored must leave disk and members to the log for most of the time. */
     if (rc != 0)
@@ -509,6 +509,6 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_room)
     return has_base
                ? 0
                : text_fail(
-                     rc, why, why_room,
+                     rc, why, why_capacity,
                      "no member has a snapshot that is new enough yet; the newest log cannot be restored until then");
 }

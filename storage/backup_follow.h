@@ -34,16 +34,17 @@ struct follow_options {
 struct backup_follow;
 
 /* Make and lock the directory. The options' pointers must stay valid. EEXIST: it is one incarnation's folder; ELOCKED, EINVAL, EIO, ENOSPC, ENOMEM. */
-int backup_follow_open(const struct follow_options *options, struct backup_follow **ret, char *why, size_t why_room);
+int backup_follow_open(const struct follow_options *options, struct backup_follow **ret, char *why,
+                       size_t why_capacity);
 void backup_follow_close(struct backup_follow *follow); /* takes NULL */
 
 /* Make durable all that was acknowledged before the call. Three errors need a person; after others, call again later.
  * EEXIST    the directory has the backup of another cluster
  * ECORRUPT  the cluster has lost entries that the backup has
  * EVERSION  the cluster or the directory has a format that this build does not read */
-int backup_follow_log(struct backup_follow *follow, char *why, size_t why_room);
+int backup_follow_log(struct backup_follow *follow, char *why, size_t why_capacity);
 /* Remove a few expired files, and fetch a base if one is due. After an error, call again later. */
-int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_room);
+int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_capacity);
 /* Whether the end of the copied log can be restored, which needs a base. */
 bool backup_follow_is_whole(const struct backup_follow *follow);
 

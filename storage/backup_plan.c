@@ -20,7 +20,7 @@ struct plan_reading {
     struct version_list given; /* the files that the sink has got */
     bool has_left_base;
     char *why;
-    size_t why_room;
+    size_t why_capacity;
 };
 
 static bool plan_has_ended(const struct backup_plan *plan)
@@ -57,7 +57,7 @@ static int plan_on_file(void *context, const struct version_file *file)
 static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const struct block_header *header)
 {
     if (backup_summary_add(&r->plan->summary, entry, header) != 0)
-        return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_room,
+        return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
                          "%s: log entry %" PRIu64 " does not follow the entries before it; the folder has files of "
                          "different backups",
                          r->plan->archive.folder.text, header->index);
@@ -80,7 +80,7 @@ static int plan_on_entry(void *context, const uint8_t *entry, const struct block
     shorter.count = (uint32_t)(end - header->first_position + 1);
     shorter.bytes = (uint32_t)(cursor.at - entry);
     uint8_t *copy = malloc(shorter.bytes);
-    if (copy == NULL) return text_fail(LOCKSTEP_ENOMEM, r->why, r->why_room, "out of memory; free some");
+    if (copy == NULL) return text_fail(LOCKSTEP_ENOMEM, r->why, r->why_capacity, "out of memory; free some");
     block_seal(memcpy(copy, entry, shorter.bytes), &shorter);
     int rc = plan_give_entry(r, copy, &shorter);
     free(copy);
@@ -97,16 +97,17 @@ static int plan_give_logs(struct plan_reading *r)
         const uint8_t *entry;
         struct block_header header;
         if (log == NULL)
-            return text_fail(LOCKSTEP_EGONE, r->why, r->why_room,
+            return text_fail(LOCKSTEP_EGONE, r->why, r->why_capacity,
                              "%s: the log %s after position %" PRIu64 "; restore with --until %" PRIu64
                              ", or to another point: " PLAN_ADVICE,
                              a->folder.text, plan->end.index == UINT64_MAX ? "ends, or has a gap," : "has a gap",
                              base->next_position - 1, base->next_position - 1);
-        int rc = archive_log_read(a, log, NULL, r->why, r->why_room);
+        int rc = archive_log_read(a, log, NULL, r->why, r->why_capacity);
         if (rc == LOCKSTEP_ENOTFOUND)
-            return text_fail(LOCKSTEP_EGONE, r->why, r->why_room,
+            return text_fail(LOCKSTEP_EGONE, r->why, r->why_capacity,
                              "%s: is gone, and may have expired just now; " PLAN_ADVICE, archive_log_path(a, log).text);
-        if (rc != 0) text_append(r->why, r->why_room, ", or restore with --until %" PRIu64, base->next_position - 1);
+        if (rc != 0)
+            text_append(r->why, r->why_capacity, ", or restore with --until %" PRIu64, base->next_position - 1);
         for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
             rc = plan_on_entry(r, entry, &header);
         if (rc != 0) return rc;
@@ -136,7 +137,7 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
         record->active_from = change->active_from;
     }
     if (!configuration_valid(&next))
-        return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_room,
+        return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
                          "%s: has an impossible machine change; take another backup", r->plan->archive.folder.text);
     struct block_header header = {.bytes = BLOCK_HEADER_BYTES + configuration_write(&next, entry + BLOCK_HEADER_BYTES),
                                   .type = BLOCK_CONFIGURATION,
@@ -158,7 +159,7 @@ static int plan_give_version(struct plan_reading *r, const struct machine_versio
         if (version_same(&r->given.ids[i], &version->id)) return 0;
     int rc = version_file_read(a->disk, a->folder.text, &version->id, &file);
     if (rc != 0)
-        return text_fail(rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, r->why, r->why_room,
+        return text_fail(rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, r->why, r->why_capacity,
                          "%s: the log needs version %s of the machine, and " VERSION_FOLDER
                          "/%s.so %s; copy that file there",
                          a->folder.text, version->text, version_hex(&version->id).text, version_file_problem(rc));
@@ -167,12 +168,12 @@ static int plan_give_version(struct plan_reading *r, const struct machine_versio
     return rc;
 }
 
-static int plan_read_base(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_room)
+static int plan_read_base(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity)
 {
     struct backup_summary whole = {.bytes = 0};
     char reason[512] = "";
     int rc = backup_read_file(plan->archive.disk, plan->base.text, sink, &whole, &plan->offset, reason, sizeof reason);
-    if (rc != 0 && reason[0] != 0) snprintf(why, why_room, "%s: %s", plan->base.text, reason);
+    if (rc != 0 && reason[0] != 0) snprintf(why, why_capacity, "%s: %s", plan->base.text, reason);
     plan->summary.bytes = whole.bytes;
     return rc;
 }
@@ -183,7 +184,7 @@ static int plan_give_all(struct plan_reading *r)
     struct backup_summary *summary = &plan->summary;
     const struct backup_sink filter = {r,           plan_on_head, plan_on_chunk, plan_on_snapshot_end, plan_on_entry,
                                        plan_on_file};
-    int rc = plan_read_base(plan, &filter, r->why, r->why_room);
+    int rc = plan_read_base(plan, &filter, r->why, r->why_capacity);
     r->has_left_base = rc == 0;
     if (rc == 0) rc = plan_give_logs(r);
     const struct log_point end = {summary->base.index, summary->base.next_position - 1};
@@ -202,9 +203,9 @@ static int plan_give_all(struct plan_reading *r)
     return rc;
 }
 
-int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_room)
+int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity)
 {
-    return plan_give_all(&(struct plan_reading){.plan = plan, .sink = *sink, .why = why, .why_room = why_room});
+    return plan_give_all(&(struct plan_reading){.plan = plan, .sink = *sink, .why = why, .why_capacity = why_capacity});
 }
 
 /* --- finding the end and the base --- */
@@ -236,7 +237,7 @@ static int plan_scan_entry(void *context, const uint8_t *entry, const struct blo
 }
 
 /* Read the log files backwards, as far as their names say that they may have a newer timely entry. */
-static int plan_scan_logs(struct plan_scan *scan, bool needs_time, char *why, size_t why_room)
+static int plan_scan_logs(struct plan_scan *scan, bool needs_time, char *why, size_t why_capacity)
 {
     struct archive *a = &scan->plan->archive;
     for (size_t i = ARCHIVE_COUNT(struct archive_log, a->logs); i-- > 0;) {
@@ -245,7 +246,7 @@ static int plan_scan_logs(struct plan_scan *scan, bool needs_time, char *why, si
         scan->last = MAX(scan->last, log->last);
         if (!needs_time || log->last <= scan->timely) break;
         if (log->time_s > scan->time_ns / 1000000000) continue;
-        int rc = archive_log_read(a, log, NULL, why, why_room);
+        int rc = archive_log_read(a, log, NULL, why, why_capacity);
         if (rc != 0) return rc;
         for (size_t at = 0; archive_entry_next(a, &at, &header) != NULL;)
             plan_scan_point(scan, header.index, header.time_ns);
@@ -255,38 +256,38 @@ static int plan_scan_logs(struct plan_scan *scan, bool needs_time, char *why, si
 
 /* Load the newest incarnation that has a base. A folder without incarnations may itself be one. */
 static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, const char *path,
-                            const struct buffer *folders, char *why, size_t why_room)
+                            const struct buffer *folders, char *why, size_t why_capacity)
 {
     size_t left = ARCHIVE_COUNT(struct archive_folder, *folders);
     do {
         archive_close(&plan->archive);
         archive_open(&plan->archive, disk,
                      left > 0 ? ARCHIVE_ITEMS(struct archive_folder, *folders)[--left].path.text : path);
-        int rc = archive_load(&plan->archive, why, why_room);
+        int rc = archive_load(&plan->archive, why, why_capacity);
         if (rc != 0 || buffer_count(&plan->archive.bases) > 0) return rc;
         if (left > 0 && (buffer_count(&plan->archive.logs) > 0 || plan->archive.corrupt_base != 0))
             return text_fail(
-                LOCKSTEP_EGONE, why, why_room,
+                LOCKSTEP_EGONE, why, why_capacity,
                 "%s: the newest incarnation has no good base; name the folder of an earlier one: " PLAN_ADVICE,
                 plan->archive.folder.text);
     } while (left > 0);
-    return text_fail(LOCKSTEP_ENOTFOUND, why, why_room,
+    return text_fail(LOCKSTEP_ENOTFOUND, why, why_capacity,
                      "%s: has no complete base; name a folder that `lockstep backup follow` has written", path);
 }
 
-static int plan_find_end(struct backup_plan *plan, struct backup_until until, char *why, size_t why_room)
+static int plan_find_end(struct backup_plan *plan, struct backup_until until, char *why, size_t why_capacity)
 {
     struct archive *a = &plan->archive;
     struct plan_scan scan = {.plan = plan, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
     const struct backup_sink sink = {.context = &scan, .head = plan_scan_head, .block = plan_scan_entry};
-    snprintf(why, why_room, "out of memory; free some");
-    int rc = plan->is_folder ? 0 : plan_read_base(plan, &sink, why, why_room);
+    snprintf(why, why_capacity, "out of memory; free some");
+    int rc = plan->is_folder ? 0 : plan_read_base(plan, &sink, why, why_capacity);
     for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
         const struct block_base *snapshot = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot;
         plan_scan_point(&scan, snapshot->index, snapshot->time_ns);
     }
     if (a->corrupt_base != 0) scan.last = MAX(scan.last, a->corrupt_base - 1);
-    if (rc == 0) rc = plan_scan_logs(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_room);
+    if (rc == 0) rc = plan_scan_logs(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_capacity);
     plan->end = (struct log_point){scan.last, UINT64_MAX};
     if (until.kind == BACKUP_UNTIL_POSITION)
         plan->end = (struct log_point){UINT64_MAX, MIN(until.value, UINT64_MAX - 1)};
@@ -298,19 +299,19 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
             plan->doubts, sizeof plan->doubts,
             "the backup has nothing after that time; if the cluster was not idle, the backup had stopped earlier\n");
     if (scan.timely != 0 && !is_in_gap) return 0;
-    return text_fail(LOCKSTEP_EGONE, why, why_room, "%s: that time is %s the backup; " PLAN_ADVICE, a->folder.text,
+    return text_fail(LOCKSTEP_EGONE, why, why_capacity, "%s: that time is %s the backup; " PLAN_ADVICE, a->folder.text,
                      scan.timely != 0 ? "in a gap of" : "before the beginning of");
 }
 
 /* Check the history from the newest base before the end. A corrupt base gives way to an older one.
  * is_strict  leave out a base that has the last command, because the base may also have an upgrade that came later */
-static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why, size_t why_room)
+static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why, size_t why_capacity)
 {
     const struct archive *a = &plan->archive;
     int rc = LOCKSTEP_ENOTFOUND;
     for (size_t i = ARCHIVE_COUNT(struct archive_base, a->bases); i-- > 0;) {
         const struct archive_base *base = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i];
-        struct plan_reading r = {.plan = plan, .why = why, .why_room = why_room};
+        struct plan_reading r = {.plan = plan, .why = why, .why_capacity = why_capacity};
         if (base->snapshot.index > plan->end.index || archive_base_is_outdated(a, base)) continue;
         if (base->snapshot.next_position - !is_strict > plan->end.position) continue;
         if (plan->is_folder) plan->base = archive_base_path(a, base->snapshot.index);
@@ -345,29 +346,29 @@ static void plan_find_doubts(struct backup_plan *plan, struct backup_until until
 }
 
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
-                     char *why, size_t why_room)
+                     char *why, size_t why_capacity)
 {
     struct buffer folders;
-    *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_room) == 0};
+    *plan = (struct backup_plan){.is_folder = archive_folders(disk, path, &folders, why, why_capacity) == 0};
     archive_open(&plan->archive, disk, path);
     plan->base = plan->archive.folder;
-    int rc = plan->is_folder ? plan_load_folder(plan, disk, path, &folders, why, why_room) : 0;
+    int rc = plan->is_folder ? plan_load_folder(plan, disk, path, &folders, why, why_capacity) : 0;
     bool has_earlier = ARCHIVE_COUNT(struct archive_folder, folders) > 1;
     buffer_close(&folders);
-    if (rc == 0) rc = plan_find_end(plan, until, why, why_room);
+    if (rc == 0) rc = plan_find_end(plan, until, why, why_capacity);
     if (rc != 0) return rc;
-    snprintf(why, why_room, "%s: that point is before the beginning of the backup; " PLAN_ADVICE,
+    snprintf(why, why_capacity, "%s: that point is before the beginning of the backup; " PLAN_ADVICE,
              plan->archive.folder.text);
     if (has_earlier && until.kind == BACKUP_UNTIL_TIME &&
         until.value < ARCHIVE_ITEMS(struct archive_base, plan->archive.bases)->made_ns)
         text_append(plan->doubts, sizeof plan->doubts,
                     "at that time the cluster was in an earlier incarnation, which may have had more commands; name "
                     "that one's folder: " PLAN_ADVICE "\n");
-    rc = plan_choose_base(plan, true, why, why_room);
-    if (rc != 0 && until.kind == BACKUP_UNTIL_POSITION) rc = plan_choose_base(plan, false, why, why_room);
+    rc = plan_choose_base(plan, true, why, why_capacity);
+    if (rc != 0 && until.kind == BACKUP_UNTIL_POSITION) rc = plan_choose_base(plan, false, why, why_capacity);
     if (rc == 0) plan_find_doubts(plan, until);
     if (rc == LOCKSTEP_EGONE && plan->avoided[0] != 0)
-        return text_fail(LOCKSTEP_ECORRUPT, why, why_room, "%s", plan->avoided);
+        return text_fail(LOCKSTEP_ECORRUPT, why, why_capacity, "%s", plan->avoided);
     return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EGONE : rc;
 }
 

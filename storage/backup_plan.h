@@ -29,10 +29,10 @@ struct backup_plan {
  * path  a file; the folder of a continuous backup, for its newest incarnation; or the folder of one incarnation
  * EGONE: the backup does not reach that point. ECORRUPT, EVERSION, ENOTFOUND, EINVAL, EIO, ENOMEM. */
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
-                     char *why, size_t why_room);
+                     char *why, size_t why_capacity);
 /* Give the history to a sink. The head's field `last` is not final. Errors as above, and those of the sink, which
  * leave `why` unchanged. */
-int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_room);
+int backup_plan_read(struct backup_plan *plan, const struct backup_sink *sink, char *why, size_t why_capacity);
 void backup_plan_close(struct backup_plan *plan);
 
 #endif

@@ -49,13 +49,13 @@ bool boot_counts_as_wiped(const struct boot *boot, enum durability_level level, 
     return !flushes && !boot->clean && boot->host_boot != host_boot;
 }
 
-static int boot_parse(void *context, const uint8_t *at, size_t room)
+static int boot_parse(void *context, const uint8_t *at, size_t capacity)
 {
     struct boot *ret = context;
     struct boot_bytes bytes;
-    if (room < sizeof bytes) return LOCKSTEP_ECORRUPT;
+    if (capacity < sizeof bytes) return LOCKSTEP_ECORRUPT;
     memcpy(&bytes, at, sizeof bytes);
-    if (bytes.magic != BOOT_MAGIC || bytes.bytes < offsetof(struct boot_bytes, boot) || bytes.bytes > room)
+    if (bytes.magic != BOOT_MAGIC || bytes.bytes < offsetof(struct boot_bytes, boot) || bytes.bytes > capacity)
         return LOCKSTEP_ECORRUPT;
     if (bytes.crc != boot_crc(at, bytes.bytes)) return LOCKSTEP_ECORRUPT;
     *ret = (struct boot){.version = bytes.version};

@@ -45,16 +45,16 @@ __attribute__((format(printf, 3, 4))) static int builder_refuse(struct builder *
     return rc;
 }
 
-int builder_open(const struct storage_options *options, struct builder **ret, char *why, size_t why_room)
+int builder_open(const struct storage_options *options, struct builder **ret, char *why, size_t why_capacity)
 {
     struct storage_options own = *options;
     struct builder *b = calloc(1, sizeof *b);
     if (b == NULL) {
-        snprintf(why, why_room, "out of memory; free some");
+        snprintf(why, why_capacity, "out of memory; free some");
         return LOCKSTEP_ENOMEM;
     }
     own.wake = no_wake;
-    int rc = storage_open(&own, &b->storage, &b->recovered, why, why_room);
+    int rc = storage_open(&own, &b->storage, &b->recovered, why, why_capacity);
     if (rc != 0) {
         free(b);
         return rc;
@@ -98,7 +98,7 @@ static int builder_work(struct builder *b)
     b->now_ns += LATER_NS;
     while (storage_journal_work(b->storage, b->now_ns) == 0) continue;
     storage_reclaim(b->storage);
-    for (int idle = 0; idle < 2;) { /* twice: a transaction that moves Q can make room for another transaction */
+    for (int idle = 0; idle < 2;) { /* twice: a transaction that moves Q can make space for another transaction */
         idle = storage_log_work(b->storage, b->now_ns) == 0 ? 0 : idle + 1;
         b->now_ns += LATER_NS;
     }

@@ -14,7 +14,7 @@
 struct builder;
 
 /* Calls storage_open() and returns its errors. The caller holds the directory's lock. options->wake is ignored. */
-int builder_open(const struct storage_options *options, struct builder **ret, char *why, size_t why_room);
+int builder_open(const struct storage_options *options, struct builder **ret, char *why, size_t why_capacity);
 /* The result of storage_open(). Valid until builder_close(). */
 const struct storage_recovered *builder_recovered(const struct builder *builder);
 void builder_close(struct builder *builder); /* takes NULL */

@@ -54,7 +54,7 @@ void compress_close(struct compress *stream)
 int compress_work(struct compress *stream, struct compress_in *in, struct compress_out *out, bool end, bool *ret_ended)
 {
     ZSTD_inBuffer from = {.src = in->bytes, .pos = in->done};
-    ZSTD_outBuffer to = {.dst = out->bytes, .size = out->room, .pos = out->done};
+    ZSTD_outBuffer to = {.dst = out->bytes, .size = out->capacity, .pos = out->done};
     ZSTD_EndDirective then;
     size_t rc;
     do {
@@ -97,7 +97,7 @@ void expand_close(struct expand *stream)
 int expand_work(struct expand *stream, struct compress_in *in, struct compress_out *out, bool *ret_ended)
 {
     ZSTD_inBuffer from = {.src = in->bytes, .size = in->count, .pos = in->done};
-    ZSTD_outBuffer to = {.dst = out->bytes, .size = out->room, .pos = out->done};
+    ZSTD_outBuffer to = {.dst = out->bytes, .size = out->capacity, .pos = out->done};
     size_t rc = 1, before;
     /* Call the library at least once, even without new input: output that did not fit before may be waiting. */
     do {

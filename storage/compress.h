@@ -19,7 +19,7 @@ struct compress_in {
 };
 struct compress_out {
     void *bytes;
-    size_t room, done;
+    size_t capacity, done;
 };
 
 /* zstd compresses this many bytes at a time. So a call with few bytes never takes longer than one such block, and a

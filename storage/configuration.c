@@ -44,13 +44,13 @@ static_assert(sizeof(struct member_bytes) == 624, "as documented");
 static_assert(sizeof(struct head_bytes) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
                       sizeof((struct configuration *)0)->removed + sizeof(struct machine_record) ==
                   CONFIGURATION_BYTES_MAX,
-              "the header promises room for every configuration");
+              "the header promises space for every configuration");
 
-/* Whether the text is printable, not empty, and ends with a 0 within its room. */
-static bool text_valid(const char *text, size_t room)
+/* Whether the text is printable, not empty, and ends with a 0 within its capacity. */
+static bool text_valid(const char *text, size_t capacity)
 {
-    size_t bytes = strnlen(text, room);
-    if (bytes == 0 || bytes == room) return false;
+    size_t bytes = strnlen(text, capacity);
+    if (bytes == 0 || bytes == capacity) return false;
     for (size_t i = 0; i < bytes; i++)
         if (text[i] <= ' ' || text[i] > '~') return false;
     return true;
@@ -195,13 +195,13 @@ uint32_t configuration_version(const uint8_t *at)
 }
 
 /* Copy a text. All bytes after its end must be 0, so that equal configurations have equal bytes. */
-static bool text_read(const char *from, size_t room, char *to)
+static bool text_read(const char *from, size_t capacity, char *to)
 {
-    size_t bytes = strnlen(from, room);
-    for (size_t i = bytes; i < room; i++)
+    size_t bytes = strnlen(from, capacity);
+    for (size_t i = bytes; i < capacity; i++)
         if (from[i] != 0) return false;
-    memcpy(to, from, room);
-    return bytes < room;
+    memcpy(to, from, capacity);
+    return bytes < capacity;
 }
 
 static bool member_read(const uint8_t *at, struct configuration_member *ret)

@@ -12,7 +12,7 @@
 
 #include "base/ids.h"
 
-/* A place in the log: in front of the command `position` of block `index`. Position 0 = in front of the whole block.
+/* A place in the log: before the command `position` of block `index`. Position 0 = before the whole block.
  * Index 0 = no place. */
 struct log_point {
     raft_index index;
@@ -67,7 +67,7 @@ enum fault_cause {
     CAUSE_EARLY_RETURN,
     CAUSE_GARBAGE, /* the memory that the node shares with the process makes no sense */
     /* The detail of the following causes is an error of lockstep/errors.h. */
-    CAUSE_PROCESS,  /* the system has no room for the process */
+    CAUSE_PROCESS,  /* the system has no space for the process */
     CAUSE_FILE,     /* the version's file is missing, damaged, or no machine */
     CAUSE_STATE,    /* the snapshot cannot be read */
     CAUSE_LOG,      /* a block cannot be read or understood */
@@ -120,7 +120,7 @@ struct decision {
     uint64_t kind;       /* enum decision_kind */
     raft_index index;    /* the decision's own block */
     raft_index previous; /* the block of the decision before; 0 = none */
-    struct log_point at; /* not behind the decision's own block */
+    struct log_point at; /* not after the decision's own block */
 };
 
 enum { SKIPPED_KEPT = 64 };

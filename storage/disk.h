@@ -47,7 +47,7 @@ struct disk {
     /* A number that changes when the host restarts. Then written but unflushed data may be lost. */
     int (*host_boot)(void *context, uint64_t *ret);
     /* The type of the file system, such as "ext4" or "tmpfs". For messages, and to refuse tmpfs. */
-    int (*file_system)(void *context, const char *path, char *ret, size_t room);
+    int (*file_system)(void *context, const char *path, char *ret, size_t capacity);
 };
 
 /* The real disk. Static. */

@@ -251,7 +251,7 @@ static int posix_disk_host_boot(void *context, uint64_t *ret)
     return 0;
 }
 
-static int posix_disk_file_system(void *context, const char *path, char *ret, size_t room)
+static int posix_disk_file_system(void *context, const char *path, char *ret, size_t capacity)
 {
     (void)context;
     /* Numbers from the kernel's linux/magic.h: file systems on which people run databases, or should not. */
@@ -266,10 +266,10 @@ static int posix_disk_file_system(void *context, const char *path, char *ret, si
     uint32_t magic = (uint32_t)status.f_type;
     for (size_t i = 0; i < sizeof known / sizeof known[0]; i++) {
         if (known[i].magic != magic) continue;
-        snprintf(ret, room, "%s", known[i].name);
+        snprintf(ret, capacity, "%s", known[i].name);
         return 0;
     }
-    snprintf(ret, room, "0x%x", magic);
+    snprintf(ret, capacity, "0x%x", magic);
     return 0;
 }
 

@@ -26,7 +26,7 @@ static struct storage_options storage_of(const struct epoch_options *options, co
 
 /* Open the storage once; that start begins the new life. */
 static int epoch_begin(const struct epoch_options *options, const struct identity *identity, struct epoch_result *ret,
-                       char *why, size_t why_room)
+                       char *why, size_t why_capacity)
 {
     struct life life = {.cluster_id = options->cluster_id,
                         .member = {.id = identity->member_id, .role = CONFIGURATION_VOTER},
@@ -38,7 +38,7 @@ static int epoch_begin(const struct epoch_options *options, const struct identit
     struct storage_options storage = storage_of(options, identity);
     struct builder *builder = NULL;
     storage.new_life = &life;
-    int rc = builder_open(&storage, &builder, why, why_room);
+    int rc = builder_open(&storage, &builder, why, why_capacity);
     if (rc != 0) return rc;
     const struct storage_recovered *recovered = builder_recovered(builder);
     *ret = (struct epoch_result){.birth = identity->birth,
@@ -62,7 +62,7 @@ struct restoring {
     struct storage_snapshot snapshot;
     struct storage_install_configuration configuration; /* at the snapshot */
     char *why;
-    size_t why_room;
+    size_t why_capacity;
 };
 
 static int take_head(void *context, const struct backup_head *head)
@@ -78,12 +78,12 @@ static int take_head(void *context, const struct backup_head *head)
         storage.uncommitted_bytes_max = head->configuration.configuration.uncommitted_bytes_max;
         r->configuration.count = configuration_write(&head->configuration.configuration, r->configuration.bytes);
     }
-    return builder_open(&storage, &r->builder, r->why, r->why_room);
+    return builder_open(&storage, &r->builder, r->why, r->why_capacity);
 }
 
 static int took(struct restoring *r, int rc)
 {
-    if (rc != 0) snprintf(r->why, r->why_room, "%s", builder_why(r->builder));
+    if (rc != 0) snprintf(r->why, r->why_capacity, "%s", builder_why(r->builder));
     return rc;
 }
 
@@ -111,7 +111,7 @@ static int epoch_take_file(void *context, const struct version_file *file)
     const struct storage_options *storage = &r->options->storage;
     int rc = version_file_store(storage->disk, storage->directory, file);
     if (rc != 0)
-        snprintf(r->why, r->why_room,
+        snprintf(r->why, r->why_capacity,
                  "data directory %s: version %.12s of the machine cannot be stored: %s; check the disk",
                  storage->directory, version_hex(&file->id).text, lockstep_error_text(rc));
     return rc;
@@ -119,22 +119,22 @@ static int epoch_take_file(void *context, const struct version_file *file)
 
 /* On a new host, the node's folder for the journal may be missing. The disk itself must be mounted: see
  * server_run(). */
-static int journal_directory_make(const struct storage_options *storage, char *why, size_t why_room)
+static int journal_directory_make(const struct storage_options *storage, char *why, size_t why_capacity)
 {
     if (storage->journal_directory == NULL) return 0;
     int rc = storage->disk->make_directory(storage->disk->context, storage->journal_directory);
     if (rc != 0)
-        snprintf(why, why_room, "journal directory %s: cannot be made: %s; make the folder above it",
+        snprintf(why, why_capacity, "journal directory %s: cannot be made: %s; make the folder above it",
                  storage->journal_directory, lockstep_error_text(rc));
     return rc;
 }
 
 int epoch_restore(const struct epoch_options *options, struct backup_plan *backup, struct epoch_result *ret, char *why,
-                  size_t why_room)
+                  size_t why_capacity)
 {
     const struct disk *disk = options->storage.disk;
     struct identity_directory *directory = NULL;
-    struct restoring r = {.options = options, .why = why, .why_room = why_room};
+    struct restoring r = {.options = options, .why = why, .why_capacity = why_capacity};
     const struct backup_sink sink = {.context = &r,
                                      .head = take_head,
                                      .piece = epoch_take_piece,
@@ -143,47 +143,47 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
                                      .file = epoch_take_file};
     lk_assert(options->random_id != 0 && options->cluster_id != 0);
     int rc =
-        storage_journal_absent(disk, options->storage.directory, options->storage.journal_directory, why, why_room);
-    if (rc == 0) rc = journal_directory_make(&options->storage, why, why_room);
-    if (rc == 0) rc = identity_claim(disk, options->storage.directory, &directory, why, why_room);
+        storage_journal_absent(disk, options->storage.directory, options->storage.journal_directory, why, why_capacity);
+    if (rc == 0) rc = journal_directory_make(&options->storage, why, why_capacity);
+    if (rc == 0) rc = identity_claim(disk, options->storage.directory, &directory, why, why_capacity);
     if (rc != 0) return rc;
     r.identity = (struct identity){.member_id = options->random_id, .state = IDENTITY_COMPLETE};
     snprintf(r.identity.name, sizeof r.identity.name, "%s", options->node);
-    rc = backup_plan_read(backup, &sink, why, why_room);
+    rc = backup_plan_read(backup, &sink, why, why_capacity);
     struct block_base last;
     if (rc == 0) rc = took(&r, builder_finish(r.builder, &last));
     builder_close(r.builder);
-    if (rc == 0) rc = epoch_begin(options, &r.identity, ret, why, why_room);
+    if (rc == 0) rc = epoch_begin(options, &r.identity, ret, why, why_capacity);
     if (rc == 0) {
         /* The birth record names members of the old cluster. This member was admitted by the new configuration. */
         r.identity.joined = ret->configuration;
         rc = identity_store(directory, &r.identity);
         if (rc != 0)
-            snprintf(why, why_room, "data directory %s: its identity cannot be stored: %s; check the disk",
+            snprintf(why, why_capacity, "data directory %s: its identity cannot be stored: %s; check the disk",
                      options->storage.directory, lockstep_error_text(rc));
     }
     if (rc != 0)
-        text_append(why, why_room, ". Delete the unfinished %s before you try again", options->storage.directory);
+        text_append(why, why_capacity, ". Delete the unfinished %s before you try again", options->storage.directory);
     identity_close(directory);
     return rc;
 }
 
 /* --- recover ------------------------------------------------------------------------------------------------------ */
 
-int epoch_recover(const struct epoch_options *options, struct epoch_result *ret, char *why, size_t why_room)
+int epoch_recover(const struct epoch_options *options, struct epoch_result *ret, char *why, size_t why_capacity)
 {
     const char *path = options->storage.directory;
     struct identity_directory *directory;
     struct identity identity;
     int rc = identity_open(options->storage.disk, path, options->node, options->random_id, &directory, &identity, why,
-                           why_room);
+                           why_capacity);
     if (rc != 0) return rc;
     if (identity.state != IDENTITY_COMPLETE) {
-        snprintf(why, why_room, "data directory %s: the node was never part of a cluster; start it as it is", path);
+        snprintf(why, why_capacity, "data directory %s: the node was never part of a cluster; start it as it is", path);
         rc = LOCKSTEP_EINVAL;
         goto out;
     }
-    rc = epoch_begin(options, &identity, ret, why, why_room);
+    rc = epoch_begin(options, &identity, ret, why, why_capacity);
 out:
     identity_close(directory);
     return rc;

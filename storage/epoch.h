@@ -32,12 +32,12 @@ struct epoch_result {
  * in the last step, so every start refuses a half-built directory.
  * EEXIST, EIO, ENOSPC, EINVAL, ENOMEM; ECORRUPT: the backup has changed since the plan was made. */
 int epoch_restore(const struct epoch_options *options, struct backup_plan *backup, struct epoch_result *ret, char *why,
-                  size_t why_room);
+                  size_t why_capacity);
 
 /* Make the directory's node the only member. After an error or a crash, either nothing has changed or the new life has
  * fully begun. Also accepts a directory that counts as wiped at level os or memory.
  * Errors of storage_open and identity_open; EFULL: the old configuration has too many voters to add a step of the
  * change. */
-int epoch_recover(const struct epoch_options *options, struct epoch_result *ret, char *why, size_t why_room);
+int epoch_recover(const struct epoch_options *options, struct epoch_result *ret, char *why, size_t why_capacity);
 
 #endif

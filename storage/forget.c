@@ -45,7 +45,7 @@ static int remove_file(const struct disk *disk, const char *path, const char *na
 }
 
 int storage_forget(const struct disk *disk, const struct kv *kv, const char *path, struct identity_directory *directory,
-                   struct identity *identity, char *why, size_t why_room)
+                   struct identity *identity, char *why, size_t why_capacity)
 {
     static const char *const files[] = {"journal", "journal.new", "boot", "boot.new"};
     struct identity next = *identity;
@@ -58,7 +58,7 @@ int storage_forget(const struct disk *disk, const struct kv *kv, const char *pat
     if (rc == 0) rc = identity_renew(directory, &next);
     if (rc != 0) {
         snprintf(
-            why, why_room,
+            why, why_capacity,
             "data directory %s: the files of the member that was replaced here cannot be removed: %s; check the disk "
             "and its permissions, then start again",
             path, lockstep_error_text(rc));

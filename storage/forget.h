@@ -16,6 +16,6 @@
  * end, the next start calls this function again.
  * EIO, ENOSPC, EINVAL: has_old_files stays set, and why names the next step. */
 int storage_forget(const struct disk *disk, const struct kv *kv, const char *path, struct identity_directory *directory,
-                   struct identity *identity, char *why, size_t why_room);
+                   struct identity *identity, char *why, size_t why_capacity);
 
 #endif

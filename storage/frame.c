@@ -9,7 +9,7 @@
 #include "lockstep/errors.h"
 
 static_assert(FRAME_HEADER_BYTES_MAX <= 512, "a header is one sector: whole or not there");
-static_assert(FRAME_FIXED_BYTES % 8 == 0 && FRAME_GROUP_BYTES % 8 == 0, "blocks behind it are 8-byte aligned");
+static_assert(FRAME_FIXED_BYTES % 8 == 0 && FRAME_GROUP_BYTES % 8 == 0, "blocks after it are 8-byte aligned");
 
 enum { CRC_FROM = 8 };
 
@@ -63,18 +63,18 @@ void frame_header_write(struct frame_header *header, uint8_t to[FRAME_HEADER_BYT
     memcpy(to + offsetof(struct fixed, header_crc), &header->header_crc, sizeof header->header_crc);
 }
 
-bool frame_names_journal(const uint8_t *at, size_t room, uint64_t journal_id)
+bool frame_names_journal(const uint8_t *at, size_t capacity, uint64_t journal_id)
 {
-    return room >= FRAME_FIXED_BYTES && memcmp(at + offsetof(struct fixed, journal_id), &journal_id, 8) == 0;
+    return capacity >= FRAME_FIXED_BYTES && memcmp(at + offsetof(struct fixed, journal_id), &journal_id, 8) == 0;
 }
 
-int frame_header_read(const uint8_t *at, size_t room, struct frame_header *ret)
+int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *ret)
 {
-    if (room < FRAME_FIXED_BYTES) return LOCKSTEP_ECORRUPT;
+    if (capacity < FRAME_FIXED_BYTES) return LOCKSTEP_ECORRUPT;
     struct fixed fixed;
     memcpy(&fixed, at, sizeof fixed);
     if (fixed.magic != FRAME_MAGIC) return LOCKSTEP_ECORRUPT;
-    if (fixed.header_bytes < FRAME_FIXED_BYTES || fixed.header_bytes > room) return LOCKSTEP_ECORRUPT;
+    if (fixed.header_bytes < FRAME_FIXED_BYTES || fixed.header_bytes > capacity) return LOCKSTEP_ECORRUPT;
     if (fixed.header_crc != crc32c(at + CRC_FROM, fixed.header_bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
     if (fixed.version > FRAME_VERSION) {
         *ret = (struct frame_header){.version = fixed.version};

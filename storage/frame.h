@@ -66,11 +66,11 @@ uint64_t frame_bytes(const struct frame_header *header);
 /* Writes header->header_bytes bytes; sets header_bytes and header_crc. */
 void frame_header_write(struct frame_header *header, uint8_t to[FRAME_HEADER_BYTES_MAX]);
 
-/* Read and check a header. room: bytes readable at `at`. The caller checks whether the frame belongs at this place.
+/* Read and check a header. capacity: bytes readable at `at`. The caller checks whether the frame belongs at this place.
  * ECORRUPT: no frame, or damaged; EVERSION: a newer format. */
-int frame_header_read(const uint8_t *at, size_t room, struct frame_header *ret);
+int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *ret);
 /* Whether a damaged header still contains the id of this journal. The id is random, so no client's payload can imitate
  * a header. */
-bool frame_names_journal(const uint8_t *at, size_t room, uint64_t journal_id);
+bool frame_names_journal(const uint8_t *at, size_t capacity, uint64_t journal_id);
 
 #endif

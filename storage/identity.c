@@ -34,7 +34,7 @@ enum {
 };
 enum identity_flag { HAS_OLD_FILES = 1, HAS_HEARD = 2 };
 static_assert((int)BIRTH_RECORD_BYTES_MAX == BIRTH_HEADER_BYTES + (int)CONFIGURATION_BYTES_MAX,
-              "the header promises room for every record");
+              "the header promises space for every record");
 static_assert(IDENTITY_HEADER_BYTES + (int)BIRTH_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX <=
                   (int)RECORD_FILE_BYTES_MAX,
               "fits its file");
@@ -122,11 +122,11 @@ static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_
     return bytes;
 }
 
-static int identity_read(const uint8_t *at, size_t room, struct identity *ret)
+static int identity_read(const uint8_t *at, size_t capacity, struct identity *ret)
 {
-    if (room < IDENTITY_HEADER_BYTES || little_get32(at) != IDENTITY_MAGIC) return LOCKSTEP_ECORRUPT;
+    if (capacity < IDENTITY_HEADER_BYTES || little_get32(at) != IDENTITY_MAGIC) return LOCKSTEP_ECORRUPT;
     uint32_t bytes = little_get32(at + 12);
-    if (bytes < IDENTITY_HEADER_BYTES || bytes > room ||
+    if (bytes < IDENTITY_HEADER_BYTES || bytes > capacity ||
         little_get32(at + 4) != crc32c(at + CRC_FROM, bytes - CRC_FROM))
         return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(STORAGE, little_get32(at + 8))) return LOCKSTEP_EVERSION;
@@ -176,16 +176,17 @@ static void name_other_part(const uint8_t *at, struct identity_parsed *ret)
     if (FORMAT_IS_READ(CONFIGURATION, ret->format)) ret->format = configuration_version(joined);
 }
 
-static int identity_parse(void *context, const uint8_t *at, size_t room)
+static int identity_parse(void *context, const uint8_t *at, size_t capacity)
 {
     struct identity_parsed *parsed = context;
-    int rc = identity_read(at, room, parsed->identity);
+    int rc = identity_read(at, capacity, parsed->identity);
     if (rc == LOCKSTEP_EVERSION) name_other_part(at, parsed);
     return rc;
 }
 
 /* Check that the directory has no other file of a node. EEXIST: *ret_name is the first such file; EIO, EINVAL. */
-static int others_absent(const struct identity_directory *directory, const char **ret_name, char *why, size_t why_room)
+static int others_absent(const struct identity_directory *directory, const char **ret_name, char *why,
+                         size_t why_capacity)
 {
     static const char *const others[] = {"boot", "journal", "data.mdb"};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
@@ -194,7 +195,7 @@ static int others_absent(const struct identity_directory *directory, const char 
         int rc = storage_path(path, directory->path, others[i]);
         if (rc == 0) rc = directory->disk->exists(directory->disk->context, path, &there);
         if (rc != 0) {
-            snprintf(why, why_room, "data directory %s: cannot look for %s: %s; check the disk and its permissions",
+            snprintf(why, why_capacity, "data directory %s: cannot look for %s: %s; check the disk and its permissions",
                      directory->path, others[i], lockstep_error_text(rc));
             return rc;
         }
@@ -205,12 +206,12 @@ static int others_absent(const struct identity_directory *directory, const char 
 }
 
 /* There is no identity file. The directory is new only if it has no other files of a node either. */
-static int identity_check_new(const struct identity_directory *directory, char *why, size_t why_room)
+static int identity_check_new(const struct identity_directory *directory, char *why, size_t why_capacity)
 {
     const char *other = NULL;
-    int rc = others_absent(directory, &other, why, why_room);
+    int rc = others_absent(directory, &other, why, why_capacity);
     if (rc == LOCKSTEP_EEXIST) {
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "data directory %s: its file 'identity' is gone but '%s' is there: promises may be lost; %s",
                  directory->path, other, ADVICE_LOST);
         return LOCKSTEP_ECORRUPT;
@@ -219,16 +220,17 @@ static int identity_check_new(const struct identity_directory *directory, char *
 }
 
 static int identity_create(struct identity_directory *directory, const char *name, uint64_t random_id,
-                           struct identity *ret, char *why, size_t why_room)
+                           struct identity *ret, char *why, size_t why_capacity)
 {
-    int rc = identity_check_new(directory, why, why_room);
+    int rc = identity_check_new(directory, why, why_capacity);
     if (rc != 0) return rc;
     struct identity identity = {.member_id = random_id, .state = IDENTITY_FRESH};
     memcpy(identity.name, name, strlen(name) + 1);
     rc = storage_name_flush(directory->disk, directory->path);
     if (rc == 0) rc = identity_store(directory, &identity);
     if (rc != 0) {
-        snprintf(why, why_room, "data directory %s: cannot store its identity: %s; check the disk and its permissions",
+        snprintf(why, why_capacity,
+                 "data directory %s: cannot store its identity: %s; check the disk and its permissions",
                  directory->path, lockstep_error_text(rc));
         return rc;
     }
@@ -237,10 +239,10 @@ static int identity_create(struct identity_directory *directory, const char *nam
 }
 
 static int identity_check_name(const struct identity_directory *directory, const struct identity *identity,
-                               const char *name, char *why, size_t why_room)
+                               const char *name, char *why, size_t why_capacity)
 {
     if (strcmp(identity->name, name) == 0) return 0;
-    snprintf(why, why_room,
+    snprintf(why, why_capacity,
              "data directory %s: belongs to node '%s', but this is node '%s'; start with --node %s, or name "
              "another directory",
              directory->path, identity->name, name, identity->name);
@@ -250,7 +252,7 @@ static int identity_check_name(const struct identity_directory *directory, const
 /* ret_alike  false: one of the file's two copies is damaged
  * ENOTFOUND: there is no such file; `why` is not set. */
 static int identity_load(struct identity_directory *directory, struct identity *ret, bool *ret_alike, char *why,
-                         size_t why_room)
+                         size_t why_capacity)
 {
     struct identity_parsed parsed = {.identity = ret};
     int rc = record_file_read(directory->disk, directory->path, "identity", identity_parse, &parsed, ret_alike);
@@ -258,7 +260,7 @@ static int identity_load(struct identity_directory *directory, struct identity *
     case 0:
     case LOCKSTEP_ENOTFOUND: return rc;
     case LOCKSTEP_EVERSION:
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  parsed.format > parsed.known
                      ? "data directory %s: %s in its file 'identity' was written by a newer version of "
                        "lockstep (format %" PRIu32 ", this one reads up to %" PRIu32 "); install that version"
@@ -267,31 +269,32 @@ static int identity_load(struct identity_directory *directory, struct identity *
                  directory->path, parsed.part, parsed.format, parsed.known);
         return rc;
     case LOCKSTEP_ECORRUPT:
-        snprintf(why, why_room, "data directory %s: both copies in its file 'identity' are damaged; %s",
+        snprintf(why, why_capacity, "data directory %s: both copies in its file 'identity' are damaged; %s",
                  directory->path, ADVICE_LOST);
         return rc;
     default:
-        snprintf(why, why_room, "data directory %s: cannot read its identity: %s; check the disk and its permissions",
-                 directory->path, lockstep_error_text(rc));
+        snprintf(why, why_capacity,
+                 "data directory %s: cannot read its identity: %s; check the disk and its permissions", directory->path,
+                 lockstep_error_text(rc));
         return rc;
     }
 }
 
 /* Read the identity of the node with this name; create the identity if there is none. */
 static int identity_of(struct identity_directory *directory, const char *name, uint64_t random_id, struct identity *ret,
-                       char *why, size_t why_room)
+                       char *why, size_t why_capacity)
 {
     struct identity identity;
     bool alike;
-    int rc = identity_load(directory, &identity, &alike, why, why_room);
-    if (rc == LOCKSTEP_ENOTFOUND) return identity_create(directory, name, random_id, ret, why, why_room);
+    int rc = identity_load(directory, &identity, &alike, why, why_capacity);
+    if (rc == LOCKSTEP_ENOTFOUND) return identity_create(directory, name, random_id, ret, why, why_capacity);
     if (rc != 0) return rc;
-    rc = identity_check_name(directory, &identity, name, why, why_room);
+    rc = identity_check_name(directory, &identity, name, why, why_capacity);
     if (rc != 0) return rc;
     directory->state = identity.state;
     if (!alike) rc = identity_renew(directory, &identity); /* repair the damaged copy while the other copy is good */
     if (rc != 0) {
-        snprintf(why, why_room, "data directory %s: cannot store its identity: %s; %s", directory->path,
+        snprintf(why, why_capacity, "data directory %s: cannot store its identity: %s; %s", directory->path,
                  lockstep_error_text(rc), ADVICE_DISK);
         return rc;
     }
@@ -300,32 +303,32 @@ static int identity_of(struct identity_directory *directory, const char *name, u
 }
 
 /* flags  for opening the file `lock` */
-static int directory_lock(struct identity_directory *directory, int flags, char *why, size_t why_room)
+static int directory_lock(struct identity_directory *directory, int flags, char *why, size_t why_capacity)
 {
     char path[STORAGE_PATH_BYTES_MAX];
     int rc = storage_path(path, directory->path, "lock");
     if (rc == 0) rc = directory->disk->open(directory->disk->context, path, flags | DISK_LOCK, &directory->lock);
     if (rc == LOCKSTEP_ELOCKED)
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "data directory %s: in use by another process, which holds its file 'lock'; stop that one first",
                  directory->path);
     else if (rc != 0)
-        snprintf(why, why_room, "data directory %s: cannot be locked: %s; check its permissions", directory->path,
+        snprintf(why, why_capacity, "data directory %s: cannot be locked: %s; check its permissions", directory->path,
                  lockstep_error_text(rc));
     return rc;
 }
 
 static int directory_make(const struct disk *disk, const char *path, struct identity_directory **ret, char *why,
-                          size_t why_room)
+                          size_t why_capacity)
 {
     if (strlen(path) > STORAGE_PATH_BYTES_MAX / 2) {
-        snprintf(why, why_room, "data directory: its path is longer than %d bytes; choose a shorter one",
+        snprintf(why, why_capacity, "data directory: its path is longer than %d bytes; choose a shorter one",
                  STORAGE_PATH_BYTES_MAX / 2);
         return LOCKSTEP_EINVAL;
     }
     struct identity_directory *directory = calloc(1, sizeof *directory);
     if (directory == NULL) {
-        snprintf(why, why_room, "data directory %s: out of memory; free some", path);
+        snprintf(why, why_capacity, "data directory %s: out of memory; free some", path);
         return LOCKSTEP_ENOMEM;
     }
     directory->disk = disk;
@@ -334,11 +337,11 @@ static int directory_make(const struct disk *disk, const char *path, struct iden
     return 0;
 }
 
-static int directory_make_there(struct identity_directory *directory, char *why, size_t why_room)
+static int directory_make_there(struct identity_directory *directory, char *why, size_t why_capacity)
 {
     int rc = directory->disk->make_directory(directory->disk->context, directory->path);
     if (rc != 0)
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "data directory %s: cannot be made: %s; check that the folder above it exists and may "
                  "be written",
                  directory->path, lockstep_error_text(rc));
@@ -346,21 +349,21 @@ static int directory_make_there(struct identity_directory *directory, char *why,
 }
 
 int identity_open(const struct disk *disk, const char *path, const char *name, uint64_t random_id,
-                  struct identity_directory **ret, struct identity *ret_identity, char *why, size_t why_room)
+                  struct identity_directory **ret, struct identity *ret_identity, char *why, size_t why_capacity)
 {
     lk_assert(random_id != 0);
     size_t name_bytes = strlen(name);
     if (name_bytes == 0 || name_bytes >= IDENTITY_NAME_BYTES_MAX) {
-        snprintf(why, why_room, "node name '%s': must have 1 to %d bytes; choose another", name,
+        snprintf(why, why_capacity, "node name '%s': must have 1 to %d bytes; choose another", name,
                  IDENTITY_NAME_BYTES_MAX - 1);
         return LOCKSTEP_EINVAL;
     }
     struct identity_directory *directory;
-    int rc = directory_make(disk, path, &directory, why, why_room);
+    int rc = directory_make(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
-    rc = directory_make_there(directory, why, why_room);
-    if (rc == 0) rc = directory_lock(directory, DISK_CREATE, why, why_room);
-    if (rc == 0) rc = identity_of(directory, name, random_id, ret_identity, why, why_room);
+    rc = directory_make_there(directory, why, why_capacity);
+    if (rc == 0) rc = directory_lock(directory, DISK_CREATE, why, why_capacity);
+    if (rc == 0) rc = identity_of(directory, name, random_id, ret_identity, why, why_capacity);
     if (rc != 0) goto fail;
     *ret = directory;
     return 0;
@@ -370,27 +373,27 @@ fail:
 }
 
 int identity_claim(const struct disk *disk, const char *path, struct identity_directory **ret, char *why,
-                   size_t why_room)
+                   size_t why_capacity)
 {
     struct identity_directory *directory;
     const char *other = "identity";
     char file[STORAGE_PATH_BYTES_MAX];
     bool there = false;
-    int rc = directory_make(disk, path, &directory, why, why_room);
+    int rc = directory_make(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
-    rc = directory_make_there(directory, why, why_room);
-    if (rc == 0) rc = directory_lock(directory, DISK_CREATE, why, why_room);
+    rc = directory_make_there(directory, why, why_capacity);
+    if (rc == 0) rc = directory_lock(directory, DISK_CREATE, why, why_capacity);
     if (rc != 0) goto fail;
     rc = storage_name_flush(directory->disk, directory->path);
     if (rc == 0) rc = storage_path(file, path, other);
     if (rc == 0) rc = disk->exists(disk->context, file, &there);
     if (rc != 0)
-        snprintf(why, why_room, "data directory %s: cannot be looked at: %s; check its permissions", path,
+        snprintf(why, why_capacity, "data directory %s: cannot be looked at: %s; check its permissions", path,
                  lockstep_error_text(rc));
     else
-        rc = there ? LOCKSTEP_EEXIST : others_absent(directory, &other, why, why_room);
+        rc = there ? LOCKSTEP_EEXIST : others_absent(directory, &other, why, why_capacity);
     if (rc == LOCKSTEP_EEXIST)
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "data directory %s: holds a node's files already ('%s'); nothing was changed: name an empty or a new "
                  "directory",
                  path, other);
@@ -403,18 +406,18 @@ fail:
 }
 
 int identity_look(const struct disk *disk, const char *path, struct identity_directory **ret,
-                  struct identity *ret_identity, char *why, size_t why_room)
+                  struct identity *ret_identity, char *why, size_t why_capacity)
 {
     struct identity_directory *directory;
     bool alike;
     *ret = NULL;
-    int rc = directory_make(disk, path, &directory, why, why_room);
+    int rc = directory_make(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
-    rc = directory_lock(directory, DISK_READ_ONLY, why, why_room);
+    rc = directory_lock(directory, DISK_READ_ONLY, why, why_capacity);
     if (rc == LOCKSTEP_ENOTFOUND) rc = 0; /* a copy of a directory without the file `lock`: no node runs there */
-    if (rc == 0) rc = identity_load(directory, ret_identity, &alike, why, why_room);
+    if (rc == 0) rc = identity_load(directory, ret_identity, &alike, why, why_capacity);
     if (rc == LOCKSTEP_ENOTFOUND)
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "data directory %s: holds no file 'identity': no node was ever started there; name the folder that "
                  "'data' names in the node's configuration",
                  path);
@@ -425,16 +428,16 @@ int identity_look(const struct disk *disk, const char *path, struct identity_dir
 }
 
 int identity_peek(const struct disk *disk, const char *path, const char *name, struct identity *ret, char *why,
-                  size_t why_room)
+                  size_t why_capacity)
 {
     struct identity_directory *directory;
     bool alike;
-    int rc = directory_make(disk, path, &directory, why, why_room);
+    int rc = directory_make(disk, path, &directory, why, why_capacity);
     if (rc != 0) return rc;
     *ret = (struct identity){.state = IDENTITY_FRESH};
-    rc = identity_load(directory, ret, &alike, why, why_room);
-    if (rc == 0) rc = identity_check_name(directory, ret, name, why, why_room);
-    if (rc == LOCKSTEP_ENOTFOUND) rc = identity_check_new(directory, why, why_room);
+    rc = identity_load(directory, ret, &alike, why, why_capacity);
+    if (rc == 0) rc = identity_check_name(directory, ret, name, why, why_capacity);
+    if (rc == LOCKSTEP_ENOTFOUND) rc = identity_check_new(directory, why, why_capacity);
     free(directory);
     return rc;
 }

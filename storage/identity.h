@@ -56,24 +56,24 @@ struct identity_directory;
  * ELOCKED, EVERSION, ECORRUPT, EFOREIGN (another node's directory), EIO, ENOSPC, EINVAL (path, name), ENOMEM. On error,
  * nothing was changed. */
 int identity_open(const struct disk *disk, const char *path, const char *name, uint64_t random_id,
-                  struct identity_directory **ret, struct identity *ret_identity, char *why, size_t why_room);
+                  struct identity_directory **ret, struct identity *ret_identity, char *why, size_t why_capacity);
 /* Read the identity of any node's directory without changing anything. The directory stays locked until
  * identity_close().
  * ret  also set on ECORRUPT, EVERSION and EIO, so that the caller can inspect the other files; else NULL on error
  * ELOCKED, ENOTFOUND (no data directory), ECORRUPT, EVERSION, EIO, EINVAL, ENOMEM. */
 int identity_look(const struct disk *disk, const char *path, struct identity_directory **ret,
-                  struct identity *ret_identity, char *why, size_t why_room);
+                  struct identity *ret_identity, char *why, size_t why_capacity);
 /* Read and check the identity as identity_open() does, but take no lock and write nothing: a node may run or start
  * meanwhile. A new or missing directory gives IDENTITY_FRESH. */
 int identity_peek(const struct disk *disk, const char *path, const char *name, struct identity *ret, char *why,
-                  size_t why_room);
+                  size_t why_capacity);
 void identity_close(struct identity_directory *directory); /* releases the lock; takes NULL */
 
 /* Lock a directory that has never belonged to a node; created if missing. Only identity_store() gives the directory to
  * a node. Until then, a start refuses the directory if any file is in it.
  * EEXIST: the directory holds a node's files; ELOCKED, EIO, ENOSPC, EINVAL, ENOMEM. */
 int identity_claim(const struct disk *disk, const char *path, struct identity_directory **ret, char *why,
-                   size_t why_room);
+                   size_t why_capacity);
 
 /* Store the identity durably. EIO, ENOSPC. Asserts that no complete birth record is replaced. */
 int identity_store(struct identity_directory *directory, const struct identity *identity);

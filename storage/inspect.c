@@ -177,7 +177,7 @@ static void look_at_table(struct inspection *i)
     raft_index snapshot = table.snapshot.base.index;
     if (table.base.index > snapshot || snapshot > table.last_index)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
-              "its log begins behind block %" PRIu64 ", and it has no snapshot of it; %s", table.base.index,
+              "its log begins after block %" PRIu64 ", and it has no snapshot of it; %s", table.base.index,
               ADVICE_LOST);
     if (table.last_index == table.base.index) return;
     const uint8_t *block;
@@ -288,19 +288,19 @@ static void look_at_configuration(struct inspection *i)
     }
 }
 
-int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_room)
+int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity)
 {
     struct inspection *i = calloc(1, sizeof *i);
     if (i != NULL) i->block = malloc(BLOCK_BYTES_MAX);
     if (i != NULL) i->issues = calloc(ISSUES_MAX, sizeof *i->issues);
     if (i == NULL || i->block == NULL || i->issues == NULL) {
-        snprintf(why, why_room, "out of memory; free some");
+        snprintf(why, why_capacity, "out of memory; free some");
         inspect_close(i);
         return LOCKSTEP_ENOMEM;
     }
     i->options = *options;
     if (i->options.journal_directory == NULL) i->options.journal_directory = i->options.directory;
-    int rc = identity_look(options->disk, options->directory, &i->directory, &i->view.identity, why, why_room);
+    int rc = identity_look(options->disk, options->directory, &i->directory, &i->view.identity, why, why_capacity);
     if (i->directory == NULL) {
         inspect_close(i);
         return rc;
@@ -462,8 +462,8 @@ static int verify_log(struct inspection *i)
               "block %" PRIu64 " is not the one that the state record names; %s", v->stored, ADVICE_LOST);
     if (i->options.kv->last(i->txn, TABLE_BLOCKS, &last) == 0 && last > v->stored)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, last,
-              "block %" PRIu64 " lies behind the last one that the state record names, %" PRIu64 "; %s", last,
-              v->stored, ADVICE_LOST);
+              "block %" PRIu64 " lies after the last one that the state record names, %" PRIu64 "; %s", last, v->stored,
+              ADVICE_LOST);
     if (i->issue_count == 0 && bytes != v->table.blocks_bytes)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
               "its blocks have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes, v->table.blocks_bytes,
@@ -526,7 +526,7 @@ void inspect_verify_snapshot(struct inspection *i)
     if (head.piece_bytes != 0)
         at = SNAPSHOT_FILE_HEAD_BYTES + offset / head.piece_bytes * (SNAPSHOT_PIECE_HEAD_BYTES + head.piece_bytes);
     found(i, rc, i->snapshot_name, at, is.base.index,
-          "the state behind block %" PRIu64 " is damaged at its byte %" PRIu64 "; %s", is.base.index, offset,
+          "the state after block %" PRIu64 " is damaged at its byte %" PRIu64 "; %s", is.base.index, offset,
           ADVICE_LOST);
 }
 

@@ -59,11 +59,11 @@ struct inspect_view {
     uint64_t tail_bytes;                        /* of blocks that only the journal holds */
     struct storage_configuration configuration; /* the newest, committed or not; index 0 = the birth record's */
     struct storage_configuration committed;     /* the newest that is known to be committed */
-    struct version_needs versions;              /* for the committed blocks behind the snapshot */
+    struct version_needs versions;              /* for the committed blocks after the snapshot */
 };
 
 /* ELOCKED, ENOTFOUND (no data directory), EINVAL, ENOMEM; why: a sentence for the user. */
-int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_room);
+int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity);
 void inspect_close(struct inspection *inspection); /* takes NULL */
 
 /* Both results are valid until inspect_close(). inspect_verify() may add issues. */

@@ -80,7 +80,7 @@ void journal_start(struct journal *journal, const struct journal_shape *shape, c
 
 /* Write a frame and flush it. The caller sets the header's type, group and counts; this function sets the fields about
  * its place.
- * parts  room for JOURNAL_PARTS_MAX + 2; the blocks are in parts[1] and the following, part_count of them
+ * parts  space for JOURNAL_PARTS_MAX + 2; the blocks are in parts[1] and the following, part_count of them
  * The caller has made sure that no needed frame is overwritten. EIO: final.
  * ENOSPC: nothing was appended; when there is space, this frame or a later one is written to the same place. */
 int journal_append(struct journal *journal, struct frame_header *header, struct iovec *parts, int part_count);

@@ -52,7 +52,7 @@ static void take_requests(struct storage *s)
 }
 
 /* Whether a frame of this size fits, with `reserve` bytes free after it. */
-static bool journal_has_room(struct storage *s, uint64_t bytes, uint64_t reserve)
+static bool journal_has_space(struct storage *s, uint64_t bytes, uint64_t reserve)
 {
     uint64_t limit = journal_span(&s->journal.shape);
     if (reserve > limit) return false;
@@ -65,14 +65,14 @@ static bool journal_has_room(struct storage *s, uint64_t bytes, uint64_t reserve
     return end - atomic_load(&s->reclaimed) <= limit;
 }
 
-/* How many bytes must stay free after the batch's frame. A pack may use the room that is reserved for packs. Earlier
+/* How many bytes must stay free after the batch's frame. A pack may use the space that is reserved for packs. Earlier
  * hard states may use only half of theirs; those that are queued before a pack may use all, so that the pack can
  * follow. */
 static uint64_t batch_reserve(const struct storage *s)
 {
     uint64_t reserve = s->batch[s->batch_count - 1].reserve_bytes;
     if (s->batch[0].pack || atomic_load_explicit(&s->pack_queued, memory_order_acquire)) return reserve;
-    return s->batch_bytes == 0 ? reserve + storage_hard_state_room_bytes(s) / 2 : reserve;
+    return s->batch_bytes == 0 ? reserve + storage_hard_state_space_bytes(s) / 2 : reserve;
 }
 
 /* Make the frame header for the batch. */
@@ -136,7 +136,7 @@ static void publish_entry(struct storage *s, struct frame_entry *entry)
     const struct journal_place *place = &s->journal.last;
     entry->place = *place;
     entry->linear_end = journal_linear(&s->journal.shape, place->lap, place->offset);
-    s->frames[place->seq % s->frame_room] = *entry;
+    s->frames[place->seq % s->frame_capacity] = *entry;
     /* release: pairs with the acquire load in storage_frames_look(). */
     atomic_store_explicit(&s->frames_flushed, place->seq, memory_order_release);
     atomic_store_explicit(&s->journal_end, entry->linear_end, memory_order_release);
@@ -166,34 +166,34 @@ int storage_frame_write(struct storage *s)
     }
     publish_entry(s, &entry);
 
-    uint64_t room_bytes = 0;
+    uint64_t space_bytes = 0;
     ring_pos pos = atomic_load_explicit(&s->durable_pos, memory_order_relaxed);
     for (uint32_t i = 0; i < s->batch_count; i++) {
         const struct request *r = &s->batch[i];
-        room_bytes += r->room_bytes;
+        space_bytes += r->space_bytes;
         if (r->count != 0 && r->pos + r->bytes > pos) pos = r->pos + r->bytes;
     }
     atomic_fetch_add_explicit(&s->block_count, header.block_count, memory_order_relaxed);
     atomic_fetch_add_explicit(&s->block_bytes, header.blocks_bytes, memory_order_relaxed);
     /* Each store is a release: a thread that sees the new value also sees all earlier stores, above all journal_end. */
     atomic_store_explicit(&s->durable_pos, pos, memory_order_release);
-    atomic_fetch_add_explicit(&s->taken_room_bytes, room_bytes, memory_order_release);
+    atomic_fetch_add_explicit(&s->taken_space_bytes, space_bytes, memory_order_release);
     atomic_store_explicit(&s->durable_ticket, last->ticket, memory_order_release);
     s->batch_count = 0;
     s->batch_bytes = 0;
-    s->last_reserve_bytes = last->reserve_bytes + storage_hard_state_room_bytes(s) / 2;
+    s->last_reserve_bytes = last->reserve_bytes + storage_hard_state_space_bytes(s) / 2;
     s->marker_due = true;
     return 0;
 }
 
 /* Wake the log thread when the journal fills up: at a quarter, at each further sixteenth, and whenever blocks or frames
- * wait for room, because any new frame may allow Q to move. */
+ * wait for space, because any new frame may allow Q to move. */
 static void wake_log_under_pressure(struct storage *s, uint64_t end_before)
 {
     uint64_t span = journal_span(&s->journal.shape), end = atomic_load_explicit(&s->journal_end, memory_order_relaxed);
     bool fills = end - atomic_load_explicit(&s->reclaimed, memory_order_relaxed) >= span / 4 &&
                  end / (span / 16) != end_before / (span / 16);
-    if (fills || atomic_load(&s->room_wanted)) s->wake(s->wake_context, STORAGE_LOG);
+    if (fills || atomic_load(&s->space_wanted)) s->wake(s->wake_context, STORAGE_LOG);
 }
 
 /* Write a marker, which records that the previous frame was flushed. A marker has no group entry, so the next frame
@@ -238,7 +238,7 @@ static uint64_t idle_work(struct storage *s, uint64_t now_ns)
     if (s->marker_due) {
         uint64_t due_ns = s->last_frame_ns + MARKER_DELAY_NS;
         if (now_ns < due_ns) return due_ns - now_ns;
-        if (!journal_has_room(s, FRAME_PAGE_BYTES, s->last_reserve_bytes)) return UINT64_MAX;
+        if (!journal_has_space(s, FRAME_PAGE_BYTES, s->last_reserve_bytes)) return UINT64_MAX;
         return frame_result(s, marker_write(s), now_ns);
     }
     if (!journal_wants_fill(&s->journal)) return UINT64_MAX;
@@ -265,7 +265,7 @@ uint64_t storage_journal_work(struct storage *s, uint64_t now_ns)
     do {
         uint64_t end_before = atomic_load_explicit(&s->journal_end, memory_order_relaxed);
         uint64_t bytes = FRAME_HEADER_BYTES_MAX + s->batch_bytes + FRAME_PAGE_BYTES;
-        if (!journal_has_room(s, bytes, batch_reserve(s))) {
+        if (!journal_has_space(s, bytes, batch_reserve(s))) {
             s->wake(s->wake_context, STORAGE_LOG);
             return UINT64_MAX; /* the log thread wakes us when Q has moved */
         }

@@ -25,7 +25,7 @@ struct kv {
      * ENOTFOUND (no map, and `mode` does not allow creating one), ECORRUPT (a page leads to a wrong place), EVERSION,
      * EIO, ENOSPC, ENOMEM, EINVAL. Allocates. */
     int (*open)(void *context, const char *directory, enum kv_mode mode, uint64_t map_bytes, uint32_t tables,
-                struct kv_map **ret, char *why, size_t why_room);
+                struct kv_map **ret, char *why, size_t why_capacity);
     void (*close)(struct kv_map *map); /* takes NULL */
     /* Delete the map of a directory. Nobody may have the map open. 0 also if there is no map. EIO, EINVAL. */
     int (*remove)(void *context, const char *directory);
@@ -51,10 +51,10 @@ struct kv {
     uint64_t (*file_bytes)(struct kv_map *map);
     /* The place in the file of a value from a read transaction, for messages; UINT64_MAX = unknown. */
     uint64_t (*offset_of)(struct kv_txn *txn, const void *value);
-    /* Free space without growing the file. ret_behind: bytes after the used part, certainly usable. ret_free: bytes of
+    /* Free space without growing the file. ret_tail_bytes: bytes after the used part, certainly usable. ret_free: bytes of
      * free pages in the used part; LMDB takes these first, but they may be fragmented. O(free pages). Conditions and
      * errors as for grow. */
-    int (*room)(struct kv_map *map, uint64_t *ret_behind, uint64_t *ret_free);
+    int (*space)(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *ret_free);
 };
 
 /* LMDB. Static. */

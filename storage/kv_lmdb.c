@@ -170,7 +170,7 @@ static int data_file_create(struct kv_map *map, const char *directory, const cha
 }
 
 /* Flush the file, drop its cached pages, and check all pages that LMDB will follow. */
-static int data_file_check(struct kv_map *map, const char *path, bool read_only, char *why, size_t why_room)
+static int data_file_check(struct kv_map *map, const char *path, bool read_only, char *why, size_t why_capacity)
 {
     map->fd = open(path, (read_only ? O_RDONLY : O_RDWR) | O_CLOEXEC);
     struct stat status;
@@ -179,13 +179,13 @@ static int data_file_check(struct kv_map *map, const char *path, bool read_only,
     if (error == 0 && fstat(map->fd, &status) != 0) error = errno;
     if (error != 0) {
         int rc = from_mdb(error);
-        snprintf(why, why_room, "%s: cannot be read: %s; check the disk and its permissions", path,
+        snprintf(why, why_capacity, "%s: cannot be read: %s; check the disk and its permissions", path,
                  lockstep_error_text(rc));
         return rc;
     }
     map->file_bytes = (uint64_t)status.st_size;
     map->grown_bytes = (uint64_t)status.st_size;
-    return kv_lmdb_check(map->fd, path, map->file_bytes, &map->page_bytes, why, why_room);
+    return kv_lmdb_check(map->fd, path, map->file_bytes, &map->page_bytes, why, why_capacity);
 }
 
 static void lmdb_close(struct kv_map *map)
@@ -212,17 +212,17 @@ static int lmdb_remove(void *context, const char *directory)
 
 /* If the system refused address space for the map, write an error that says what to do. rc: LMDB's. False: another
  * error. */
-static bool refused_space(int rc, const char *path, uint64_t map_bytes, char *why, size_t why_room)
+static bool refused_space(int rc, const char *path, uint64_t map_bytes, char *why, size_t why_capacity)
 {
     if (rc != ENOMEM) return false;
-    snprintf(why, why_room,
+    snprintf(why, why_capacity,
              "%s: no address space for a map of %" PRIu64 " bytes; lower storage.map, or raise the limit (ulimit -v)",
              path, map_bytes);
     return true;
 }
 
 static int lmdb_open(void *context, const char *directory, enum kv_mode mode, uint64_t map_bytes, uint32_t tables,
-                     struct kv_map **ret, char *why, size_t why_room)
+                     struct kv_map **ret, char *why, size_t why_capacity)
 {
     (void)context;
     lk_assert(tables <= TABLES_MAX);
@@ -230,7 +230,7 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     struct kv_map *map = calloc(1, sizeof *map);
     if (map != NULL) map->zeros = calloc(1, GROW_STEP_BYTES_MIN);
     if (map == NULL || map->zeros == NULL) {
-        snprintf(why, why_room, "%s: out of memory; free some", directory);
+        snprintf(why, why_capacity, "%s: out of memory; free some", directory);
         free(map);
         return LOCKSTEP_ENOMEM;
     }
@@ -238,25 +238,25 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     map->tables = tables;
     int rc = storage_path(path, directory, "data.mdb");
     if (rc != 0) {
-        snprintf(why, why_room, "%s: the path is too long; choose a shorter one", directory);
+        snprintf(why, why_capacity, "%s: the path is too long; choose a shorter one", directory);
         goto fail;
     }
     bool there = access(path, F_OK) == 0;
     if (!there && mode != KV_CREATE) {
         rc = LOCKSTEP_ENOTFOUND;
-        snprintf(why, why_room, "%s: is gone: the log was lost; " ADVICE_LOST, path);
+        snprintf(why, why_capacity, "%s: is gone: the log was lost; " ADVICE_LOST, path);
         goto fail;
     }
     if (!there) {
         int made = data_file_create(map, directory, path, map_bytes);
         rc = from_mdb(made);
-        if (rc != 0 && !refused_space(made, path, map_bytes, why, why_room))
-            snprintf(why, why_room, "%s: cannot be made: %s; check the disk and its permissions", path,
+        if (rc != 0 && !refused_space(made, path, map_bytes, why, why_capacity))
+            snprintf(why, why_capacity, "%s: cannot be made: %s; check the disk and its permissions", path,
                      lockstep_error_text(rc));
         if (rc != 0) goto fail;
     }
     bool read_only = mode == KV_READ;
-    rc = data_file_check(map, path, read_only, why, why_room);
+    rc = data_file_check(map, path, read_only, why, why_capacity);
     if (rc != 0) goto fail;
     /* NOLOCK: without it, LMDB would write to its lock file. */
     if (read_only) map_bytes = map->file_bytes;
@@ -264,8 +264,8 @@ static int lmdb_open(void *context, const char *directory, enum kv_mode mode, ui
     if (mdb_rc == 0) mdb_rc = tables_open(map, false);
     if (mdb_rc != 0) {
         rc = from_mdb(mdb_rc);
-        if (!refused_space(mdb_rc, path, map_bytes, why, why_room))
-            snprintf(why, why_room, "%s: cannot be opened: %s; a map of %" PRIu64 " bytes was asked for", path,
+        if (!refused_space(mdb_rc, path, map_bytes, why, why_capacity))
+            snprintf(why, why_capacity, "%s: cannot be opened: %s; a map of %" PRIu64 " bytes was asked for", path,
                      mdb_strerror(mdb_rc), map_bytes);
         goto fail;
     }
@@ -487,7 +487,7 @@ static int lmdb_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
 }
 
 /* Count the pages in LMDB's free list (its table 0). Each value begins with the number of its pages. */
-static int lmdb_room(struct kv_map *map, uint64_t *ret_behind, uint64_t *ret_free)
+static int lmdb_space(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *ret_free)
 {
     struct kv_txn *txn = NULL;
     MDB_cursor *cursor = NULL;
@@ -506,7 +506,7 @@ static int lmdb_room(struct kv_map *map, uint64_t *ret_behind, uint64_t *ret_fre
     if (cursor != NULL) mdb_cursor_close(cursor);
     lmdb_abort(txn);
     if (mdb_rc != MDB_NOTFOUND) return from_mdb(mdb_rc);
-    *ret_behind = map->grown_bytes > used ? map->grown_bytes - used : 0;
+    *ret_tail_bytes = map->grown_bytes > used ? map->grown_bytes - used : 0;
     *ret_free = pages * map->page_bytes;
     return 0;
 }
@@ -547,6 +547,6 @@ const struct kv *kv_lmdb(void)
                                  .grow = lmdb_grow,
                                  .file_bytes = lmdb_file_bytes,
                                  .offset_of = lmdb_offset_of,
-                                 .room = lmdb_room};
+                                 .space = lmdb_space};
     return &kv;
 }

@@ -106,7 +106,7 @@ struct walk {
     struct table tables[64];
     uint32_t table_count; /* number of trees in the tree of names */
     char *why;
-    size_t why_room;
+    size_t why_capacity;
 };
 
 struct tree {
@@ -121,7 +121,7 @@ __attribute__((format(printf, 3, 4))) static int damaged(const struct walk *w, u
     va_start(args, format);
     vsnprintf(what, sizeof what, format, args);
     va_end(args);
-    snprintf(w->why, w->why_room,
+    snprintf(w->why, w->why_capacity,
              "%s: damaged: page %" PRIu64
              " %s; keep it for examination, give the node an empty directory and run member replace",
              w->path, page, what);
@@ -133,9 +133,9 @@ static int walk_read_at(const struct walk *w, uint64_t offset, void *to, size_t 
     for (size_t done = 0; done < bytes;) {
         ssize_t n = pread(w->fd, (uint8_t *)to + done, bytes - done, (off_t)(offset + done));
         if (n < 0 && errno == EINTR) continue;
-        if (n == 0) return damaged(w, offset / w->page_bytes, "lies behind the end of the file");
+        if (n == 0) return damaged(w, offset / w->page_bytes, "lies after the end of the file");
         if (n < 0) {
-            snprintf(w->why, w->why_room, "%s: cannot be read: %s; check the disk", w->path, strerror(errno));
+            snprintf(w->why, w->why_capacity, "%s: cannot be read: %s; check the disk", w->path, strerror(errno));
             return LOCKSTEP_EIO;
         }
         done += (size_t)n;
@@ -181,7 +181,7 @@ static int take_free(struct walk *w, const struct node *node, uint64_t page)
     int rc = walk_read_at(w, at, &count, sizeof count);
     if (rc != 0) return rc;
     if (node->value_bytes < sizeof count || count > node->value_bytes / sizeof count - 1)
-        return damaged(w, page, "holds a list of free pages that is longer than its room");
+        return damaged(w, page, "holds a list of free pages that is longer than the page allows");
     while (count > 0) {
         uint64_t some = count < 64 ? count : 64;
         at += sizeof count;
@@ -271,7 +271,7 @@ static int page_check(struct walk *w, const uint8_t *bytes, uint64_t page, const
             if (w->covered[at / 2]++ != 0) return damaged(w, page, "has node %u over another one", i);
         if (!leaf && i == 0) continue;
         if (node.key < first || node.key > last) return damaged(w, page, "has key %" PRIu64 " out of order", node.key);
-        if (i + 1 < count && node.key == UINT64_MAX) return damaged(w, page, "has a key behind the last one");
+        if (i + 1 < count && node.key == UINT64_MAX) return damaged(w, page, "has a key after the last one");
         first = node.key + 1;
     }
     for (uint64_t at = header.upper; at < w->page_bytes; at += 2)
@@ -325,7 +325,7 @@ static int walk_meta(struct walk *w, const struct meta_page *meta)
     w->pages = malloc(DEPTH_MAX * w->page_bytes);
     w->covered = malloc(w->page_bytes / 2);
     int rc = w->used != NULL && w->pages != NULL && w->covered != NULL ? 0 : LOCKSTEP_ENOMEM;
-    if (rc != 0) snprintf(w->why, w->why_room, "%s: out of memory; free some", w->path);
+    if (rc != 0) snprintf(w->why, w->why_capacity, "%s: out of memory; free some", w->path);
     if (rc == 0) rc = walk_tree(w, &meta->tables[NAMES], TREE_NAMES, meta->page);
     for (uint32_t i = 0; rc == 0 && i < w->table_count; i++)
         rc = walk_tree(w, &w->tables[i], TREE_VALUES, meta->tables[NAMES].root);
@@ -344,7 +344,7 @@ static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
     if (rc != 0) return rc;
     if (ret->magic != META_MAGIC) return damaged(w, page, "is not one of a map's first two");
     if (ret->version > META_VERSION) {
-        snprintf(w->why, w->why_room,
+        snprintf(w->why, w->why_capacity,
                  "%s: written by a newer version of LMDB (format %" PRIu32 ", this one reads up to %d); "
                  "install that version",
                  w->path, ret->version, META_VERSION);
@@ -362,9 +362,10 @@ static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
     return 0;
 }
 
-int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_page_bytes, char *why, size_t why_room)
+int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_page_bytes, char *why,
+                  size_t why_capacity)
 {
-    struct walk w = {.fd = fd, .path = path, .page_bytes = PAGE_BYTES_MIN, .why = why, .why_room = why_room};
+    struct walk w = {.fd = fd, .path = path, .page_bytes = PAGE_BYTES_MIN, .why = why, .why_capacity = why_capacity};
     struct meta_page metas[2];
     int rc = meta_read(&w, 0, &metas[0]);
     if (rc == 0) rc = meta_read(&w, 1, &metas[1]);
@@ -376,7 +377,7 @@ int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_p
         return damaged(&w, newest->page, "and the other one of the first two are not of one map");
     uint64_t least = (newest->last_page + 1) * w.page_bytes;
     if (file_bytes < least) {
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "%s: truncated: %" PRIu64 " bytes of at least %" PRIu64 "; keep it for examination, give the node an "
                  "empty directory and run member replace",
                  path, file_bytes, least);

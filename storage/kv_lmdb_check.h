@@ -14,6 +14,7 @@
  * why   on error, a sentence with the file, the page and the next step
  * ECORRUPT, EVERSION, EIO, ENOMEM. Cost: reads every page except those of large values. Needs a bit of memory for
  * each page. */
-int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_page_bytes, char *why, size_t why_room);
+int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_page_bytes, char *why,
+                  size_t why_capacity);
 
 #endif

@@ -24,7 +24,7 @@ struct life {
 };
 
 /* Write the configurations that lead from `newest` to the new life. The last of them has the single member.
- * Returns their number; 0: `newest` has so many voters that the steps have no room for another member. */
+ * Returns their number; 0: `newest` has so many voters that the steps have no space for another member. */
 uint32_t life_steps(const struct life *life, const struct configuration *newest,
                     struct configuration ret[LIFE_STEPS_MAX]);
 

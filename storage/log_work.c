@@ -22,7 +22,7 @@ static const uint64_t LINGER_NS = 100 * 1000000ull; /* how long a small amount w
 
 static struct frame_entry *entry_of(struct storage *s, uint64_t seq)
 {
-    return &s->frames[seq % s->frame_room];
+    return &s->frames[seq % s->frame_capacity];
 }
 
 /* Mark blocks from `cut` on as dead in all frames before `seq`. */
@@ -147,13 +147,13 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     atomic_fetch_add_explicit(&s->transactions, 1, memory_order_relaxed);
     atomic_store_explicit(&s->blocks_bytes, next.blocks_bytes, memory_order_relaxed);
     atomic_store_explicit(&s->stored, last, memory_order_release);
-    /* seq_cst: pairs with journal_has_room(), which sets its flag and then loads `reclaimed` again. */
+    /* seq_cst: pairs with journal_has_space(), which sets its flag and then loads `reclaimed` again. */
     atomic_store(&s->reclaimed, place_linear(s, &next.q));
     return 0;
 }
 
 /* The most file space that a transaction needs: values fill whole pages, and changed pages of the tree are copied. */
-static uint64_t transaction_room_bytes(uint64_t bytes)
+static uint64_t transaction_space_bytes(uint64_t bytes)
 {
     return 2 * bytes + STORAGE_GROW_SLACK_BYTES;
 }
@@ -169,15 +169,15 @@ static uint64_t next_snapshot_bytes(const struct storage *s)
 
 int storage_grow(struct storage *s, uint64_t bytes)
 {
-    uint64_t need = transaction_room_bytes(bytes), behind = 0, free_bytes = 0;
+    uint64_t need = transaction_space_bytes(bytes), after = 0, free_bytes = 0;
     if (bytes == 0) return s->kv->grow(s->map, need, 0);
     int rc = s->kv->grow(s->map, need + STORAGE_KEPT_BACK_BYTES, next_snapshot_bytes(s));
     if (rc != LOCKSTEP_ENOSPC) return rc;
     /* Compaction may have freed enough pages in the file. They may be fragmented; then the transaction may use the
      * reserved space, too. */
-    rc = s->kv->room(s->map, &behind, &free_bytes);
+    rc = s->kv->space(s->map, &after, &free_bytes);
     if (rc != 0) return rc;
-    bool fits = free_bytes >= 2 * need && behind >= need + STORAGE_GROW_SLACK_BYTES;
+    bool fits = free_bytes >= 2 * need && after >= need + STORAGE_GROW_SLACK_BYTES;
     return fits ? 0 : LOCKSTEP_ENOSPC;
 }
 
@@ -229,7 +229,7 @@ static bool log_move_blocks(struct storage *s, raft_index last, uint64_t bytes, 
     }
     if (bytes != 0)
         atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* there was space for blocks */
-    atomic_store(&s->room_wanted, false);
+    atomic_store(&s->space_wanted, false);
     s->wake(s->wake_context, STORAGE_LOOP);
     if (atomic_exchange(&s->journal_waits, false)) s->wake(s->wake_context, STORAGE_JOURNAL);
     return true;
@@ -245,7 +245,7 @@ static uint64_t journal_used(const struct storage *s)
 static bool relieve_journal(struct storage *s, uint64_t now_ns)
 {
     uint64_t span = journal_span(&s->shape), used = journal_used(s);
-    bool waits = atomic_load(&s->journal_waits) || atomic_load(&s->room_wanted);
+    bool waits = atomic_load(&s->journal_waits) || atomic_load(&s->space_wanted);
     if (used < span / 4 && !waits) return false;
     struct journal_place q = q_after(s, s->table.last_index);
     uint64_t gain = place_linear(s, &q) - atomic_load_explicit(&s->reclaimed, memory_order_relaxed);

@@ -54,16 +54,16 @@ struct opening {
     uint32_t missing_count;
     bool snapshot_damaged;
     char *why;
-    size_t why_room;
+    size_t why_capacity;
 };
 
 __attribute__((format(printf, 3, 4))) static int opening_refuse(struct opening *o, int rc, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
-    int count = snprintf(o->why, o->why_room, "data directory %s: ", o->options->directory);
-    if (count > 0 && (size_t)count < o->why_room)
-        vsnprintf(o->why + count, o->why_room - (size_t)count, format, arguments);
+    int count = snprintf(o->why, o->why_capacity, "data directory %s: ", o->options->directory);
+    if (count > 0 && (size_t)count < o->why_capacity)
+        vsnprintf(o->why + count, o->why_capacity - (size_t)count, format, arguments);
     va_end(arguments);
     return rc;
 }
@@ -102,7 +102,7 @@ static int first_start_check(struct opening *o)
 }
 
 int storage_journal_absent(const struct disk *disk, const char *directory, const char *journal_directory, char *why,
-                           size_t why_room)
+                           size_t why_capacity)
 {
     char path[STORAGE_PATH_BYTES_MAX];
     bool there = false;
@@ -110,11 +110,11 @@ int storage_journal_absent(const struct disk *disk, const char *directory, const
     int rc = storage_path(path, journal_directory, "journal");
     if (rc == 0) rc = disk->exists(disk->context, path, &there);
     if (rc != 0)
-        snprintf(why, why_room, "a journal in %s: cannot be looked for: %s; check the folder and its permissions",
+        snprintf(why, why_capacity, "a journal in %s: cannot be looked for: %s; check the folder and its permissions",
                  journal_directory, lockstep_error_text(rc));
     if (rc != 0 || !there) return rc;
     snprintf(
-        why, why_room,
+        why, why_capacity,
         "%s: is there already, and no log in %s belongs to it; it was not written to: move the journal away if it is "
         "what is left of this node, or name another journal_dir",
         path, directory);
@@ -208,7 +208,7 @@ static int table_open(struct opening *o)
     struct storage *s = o->storage;
     const struct storage_options *options = o->options;
     int rc = options->kv->open(options->kv->context, options->directory, o->boot.stored != 0 ? KV_WRITE : KV_CREATE,
-                               options->map_bytes, TABLES, &s->map, o->why, o->why_room);
+                               options->map_bytes, TABLES, &s->map, o->why, o->why_capacity);
     if (rc != 0) return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
     rc = options->kv->begin_read(s->map, &o->txn);
     if (rc != 0) return opening_refuse(o, rc, "data.mdb cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
@@ -428,7 +428,7 @@ static int journal_reserve(struct opening *o)
     int rc = s->journal.disk->reserve(s->journal.file, s->shape.bytes);
     if (rc == 0) return 0;
     return opening_refuse(o, rc,
-                          "no room for a journal of %" PRIu64 " bytes in %s: %s; free some or lower [storage] journal",
+                          "no space for a journal of %" PRIu64 " bytes in %s: %s; free some or lower [storage] journal",
                           s->shape.bytes, o->journal_directory, lockstep_error_text(rc));
 }
 
@@ -559,7 +559,7 @@ static int configuration_append(struct opening *o, const struct configuration *c
                                   .first_position = last.next_position,
                                   .previous_crc = last.crc};
     int rc = ring_claim(s->ring, header.bytes, &to);
-    lk_assert(rc == 0); /* memory_open() made room for it */
+    lk_assert(rc == 0); /* memory_open() made space for it */
     memcpy(to + BLOCK_HEADER_BYTES, body, bytes);
     block_seal(to, &header);
     ring_publish(s->ring, &header);
@@ -579,7 +579,7 @@ static int life_begin(struct opening *o, uint32_t *run_count)
     uint32_t count = life_steps(life, newest, steps);
     if (count == 0)
         return opening_refuse(o, LOCKSTEP_EFULL,
-                              "the cluster has %d voters: there is no room for a step to another one",
+                              "the cluster has %d voters: there is no space for a step to another one",
                               RAFT_MEMBERS_MAX);
     struct block_base last = ring_last(s->ring);
     s->runs[(*run_count)++] = (struct storage_term_run){.first_index = last.index + 1, .term = last.term + 1};
@@ -624,7 +624,7 @@ static int opening_pack(struct opening *o)
         storage_batch_add(s, &request);
         if (journal_end_after(&s->journal, FRAME_HEADER_BYTES_MAX + request.bytes + FRAME_PAGE_BYTES) > limit)
             return opening_refuse(o, LOCKSTEP_ENOSPC,
-                                  "its journal of %" PRIu64 " bytes has no room for the %" PRIu64
+                                  "its journal of %" PRIu64 " bytes has no space for the %" PRIu64
                                   " bytes of live blocks; set [storage] journal to a larger size",
                                   s->shape.bytes, o->recovery.blocks_bytes);
         int rc = storage_frame_write(s);
@@ -705,8 +705,8 @@ static int memory_open(struct opening *o, uint32_t block_bytes_max)
                               "a ring of %" PRIu64 " bytes is no power of two from 64KiB on; change [limits] ring",
                               o->options->ring_bytes);
     /* The most frames that fit between Q and the newest frame; each takes at least a page. */
-    s->frame_room = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
-    s->frames = calloc(s->frame_room, sizeof *s->frames);
+    s->frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
+    s->frames = calloc(s->frame_capacity, sizeof *s->frames);
     if (rc != 0 || s->frames == NULL || !spsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)) ||
         storage_snapshot_open(s) != 0)
         return opening_refuse(o, LOCKSTEP_ENOMEM,
@@ -730,7 +730,7 @@ static void counters_start(struct opening *o)
     s->frames_seen = s->table.q.seq;
     storage_frames_look(s);
     atomic_store(&s->durable_pos, ring.tail);
-    atomic_store(&s->taken_room_bytes, 0);
+    atomic_store(&s->taken_space_bytes, 0);
     atomic_store(&s->durable_ticket, 0);
     atomic_store(&s->stored, s->stored_base.index);
     atomic_store(&s->commit, s->stored_base.index);
@@ -853,13 +853,13 @@ static void configuration_peek(const struct storage_options *options, struct sto
 }
 
 int storage_open(const struct storage_options *options, struct storage **ret, struct storage_recovered *ret_recovered,
-                 char *why, size_t why_room)
+                 char *why, size_t why_capacity)
 {
     struct opening o = {.options = options,
                         .journal_directory =
                             options->journal_directory != NULL ? options->journal_directory : options->directory,
                         .why = why,
-                        .why_room = why_room};
+                        .why_capacity = why_capacity};
     o.storage = calloc(1, sizeof *o.storage);
     if (o.storage == NULL) return opening_refuse(&o, LOCKSTEP_ENOMEM, "out of memory; free some");
     pthread_mutex_init(&o.storage->boot_lock, NULL);

@@ -20,7 +20,7 @@ int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const c
 
 /* Read a copy and its checksum. parse  NULL: only the checksum is needed */
 static int copy_read(const struct disk *disk, struct disk_file *file, uint64_t from, uint64_t bytes,
-                     int (*parse)(void *context, const uint8_t *at, size_t room), void *context, uint32_t *ret_sum)
+                     int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, uint32_t *ret_sum)
 {
     uint8_t copy[RECORD_FILE_BYTES_MAX];
     size_t count = 0;
@@ -37,7 +37,7 @@ static bool is_unreadable(int rc)
 }
 
 static int copies_read(const struct disk *disk, struct disk_file *file, uint64_t size,
-                       int (*parse)(void *context, const uint8_t *at, size_t room), void *context, bool *ret_alike)
+                       int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, bool *ret_alike)
 {
     uint32_t sum = 0, other_sum = 0;
     int rc = copy_read(disk, file, 0, size / 2, parse, context, &sum);
@@ -51,7 +51,7 @@ static int copies_read(const struct disk *disk, struct disk_file *file, uint64_t
 }
 
 int record_file_read(const struct disk *disk, const char *directory, const char *name,
-                     int (*parse)(void *context, const uint8_t *at, size_t room), void *context, bool *ret_alike)
+                     int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, bool *ret_alike)
 {
     char path[STORAGE_PATH_BYTES_MAX];
     int rc = storage_path(path, directory, name);

@@ -23,12 +23,12 @@ int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const c
 
 /* Read a file with two copies of its record, and use the first good copy. The file and its name are flushed, and its
  * cached pages dropped, before the read; so the result is certainly on the disk (J3).
- * parse  reads the record at `at`, where `room` bytes are readable. ECORRUPT: damaged, try the other copy. Any other
+ * parse  reads the record at `at`, where `capacity` bytes are readable. ECORRUPT: damaged, try the other copy. Any other
  *        result is returned to the caller.
  * ret_alike  whether both copies are equal. If not, replace the file, before the good copy is damaged, too
  * ENOTFOUND: no such file. ECORRUPT: both copies are damaged. EIO, EINVAL. */
 int record_file_read(const struct disk *disk, const char *directory, const char *name,
-                     int (*parse)(void *context, const uint8_t *at, size_t room), void *context, bool *ret_alike);
+                     int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, bool *ret_alike);
 
 /* Flush the parent directory, which holds this directory's name. 0 also if the parent is not readable (EINVAL), because
  * then somebody else created this directory. EIO, ENOSPC */

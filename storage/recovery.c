@@ -43,7 +43,7 @@ struct replay {
     uint32_t patch_count;
     struct recovery *out;
     char *why;
-    size_t why_room;
+    size_t why_capacity;
 
     struct journal_place at;   /* after the last replayed frame */
     struct journal_place hole; /* before the first frame whose blocks are missing */
@@ -54,9 +54,9 @@ struct replay {
     uint8_t *buffer;   /* for a frame */
     uint8_t *scan;
     struct recovery_block *parsed;
-    size_t parsed_room;
+    size_t parsed_capacity;
     struct recovery_block *list;
-    size_t list_count, list_room;
+    size_t list_count, list_capacity;
 };
 
 /* A frame as read from the journal, good or damaged. */
@@ -71,7 +71,7 @@ __attribute__((format(printf, 3, 4))) static int replay_refuse(struct replay *r,
 {
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(r->why, r->why_room, format, arguments);
+    vsnprintf(r->why, r->why_capacity, format, arguments);
     va_end(arguments);
     return rc;
 }
@@ -84,13 +84,13 @@ static int replay_refuse_newer(struct replay *r, const char *what, uint32_t form
                          what, offset, format, known);
 }
 
-/* Parse and check a block at `at`, where `room` bytes are readable. Does not set ret->offset. */
-static int parse_block(const uint8_t *at, uint32_t room, uint32_t group, struct recovery_block *ret)
+/* Parse and check a block at `at`, where `capacity` bytes are readable. Does not set ret->offset. */
+static int parse_block(const uint8_t *at, uint32_t capacity, uint32_t group, struct recovery_block *ret)
 {
     struct block_header header;
-    int rc = block_header_read(at, room, &header);
+    int rc = block_header_read(at, capacity, &header);
     if (rc != 0) return rc == LOCKSTEP_EVERSION ? rc : LOCKSTEP_ECORRUPT;
-    if (header.bytes > room || header.group != group || header.index == 0) return LOCKSTEP_ECORRUPT;
+    if (header.bytes > capacity || header.group != group || header.index == 0) return LOCKSTEP_ECORRUPT;
     rc = block_body_check(at, &header);
     if (rc != 0) return rc;
     ret->index = header.index;
@@ -104,11 +104,11 @@ static int parse_block(const uint8_t *at, uint32_t room, uint32_t group, struct 
 }
 
 int recovery_parse_blocks(const uint8_t *blocks, uint32_t bytes, uint32_t count, uint32_t group,
-                          struct recovery_block *ret, size_t room)
+                          struct recovery_block *ret, size_t capacity)
 {
     uint32_t at = 0;
     for (uint32_t i = 0; i < count; i++) {
-        if (i == room) return LOCKSTEP_ECORRUPT;
+        if (i == capacity) return LOCKSTEP_ECORRUPT;
         int rc = parse_block(blocks + at, bytes - at, group, &ret[i]);
         if (rc != 0) return rc;
         ret[i].offset = at;
@@ -138,11 +138,11 @@ static bool chains(const struct replay *r, const struct read_frame *frame)
 
 static int parsed_reserve(struct replay *r, size_t count)
 {
-    if (count <= r->parsed_room) return 0;
+    if (count <= r->parsed_capacity) return 0;
     struct recovery_block *more = realloc(r->parsed, count * sizeof *more);
     if (more == NULL) return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
     r->parsed = more;
-    r->parsed_room = count;
+    r->parsed_capacity = count;
     return 0;
 }
 
@@ -200,15 +200,16 @@ struct evidence {
     bool overwritten;         /* frames that data.mdb still needs were overwritten */
 };
 
-static void look_at_page(const struct replay *r, const uint8_t *page, size_t room, uint64_t bad_seq, uint64_t offset,
-                         struct evidence *evidence)
+static void look_at_page(const struct replay *r, const uint8_t *page, size_t capacity, uint64_t bad_seq,
+                         uint64_t offset, struct evidence *evidence)
 {
     struct frame_header header;
     const struct journal_shape *shape = &r->state->shape;
     const struct journal_place *q = &r->state->q;
-    int rc = frame_header_read(page, room, &header);
+    int rc = frame_header_read(page, capacity, &header);
     if (rc != 0) {
-        evidence->damaged_header |= rc == LOCKSTEP_ECORRUPT && frame_names_journal(page, room, r->state->journal_id);
+        evidence->damaged_header |=
+            rc == LOCKSTEP_ECORRUPT && frame_names_journal(page, capacity, r->state->journal_id);
         return;
     }
     if (header.journal_id != r->state->journal_id) return;
@@ -228,7 +229,7 @@ static void look_at_page(const struct replay *r, const uint8_t *page, size_t roo
 
 /* Read every page of the journal, because frames after the bad frame can lie anywhere. So each start reads the whole
  * file once to be certain that a torn tail is not damage. */
-static int look_behind(struct replay *r, struct evidence *ret)
+static int look_after_gap(struct replay *r, struct evidence *ret)
 {
     uint64_t bad_seq = r->at.seq + 1;
     *ret = (struct evidence){.flushed = bad_seq <= r->state->flushed_seq};
@@ -237,8 +238,8 @@ static int look_behind(struct replay *r, struct evidence *ret)
         int rc = replay_read_at(r, r->scan, SCAN_BYTES, from, &count);
         if (rc != 0) return rc;
         for (size_t at = 0; at < count; at += FRAME_PAGE_BYTES) {
-            size_t room = count - at < FRAME_PAGE_BYTES ? count - at : FRAME_PAGE_BYTES;
-            look_at_page(r, r->scan + at, room, bad_seq, from + at, ret);
+            size_t capacity = count - at < FRAME_PAGE_BYTES ? count - at : FRAME_PAGE_BYTES;
+            look_at_page(r, r->scan + at, capacity, bad_seq, from + at, ret);
         }
         if (count < SCAN_BYTES) break;
     }
@@ -305,7 +306,7 @@ static int name_damage(struct replay *r, const struct read_frame *bad, const str
     if (!evidence->next && !bad->header_good)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: damaged: frame %" PRIu64 " at byte %" PRIu64
-                             " and the one behind it cannot be read, "
+                             " and the one after it cannot be read, "
                              "blocks from %" PRIu64 " on and votes may be lost; %s",
                              bad_seq, bad->offset, first, ADVICE_LOST);
     if (last < first) first = last; /* the frame cut the tail, and its last block replaced an older block */
@@ -360,13 +361,13 @@ static bool frame_heal(struct replay *r, struct read_frame *frame)
 
 static int list_push(struct replay *r, const struct recovery_block *block)
 {
-    if (r->list_count == r->list_room) {
-        size_t room = r->list_room == 0 ? 1024 : r->list_room * 2;
-        struct recovery_block *more = realloc(r->list, room * sizeof *more);
+    if (r->list_count == r->list_capacity) {
+        size_t capacity = r->list_capacity == 0 ? 1024 : r->list_capacity * 2;
+        struct recovery_block *more = realloc(r->list, capacity * sizeof *more);
         if (more == NULL)
             return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
         r->list = more;
-        r->list_room = room;
+        r->list_capacity = capacity;
     }
     r->list[r->list_count++] = *block;
     return 0;
@@ -497,7 +498,7 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
 
 /* Continue after the bad frame: at its end, if its header gives the length; else at frame s + 1, whose place is
  * known. */
-static void go_behind(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+static void continue_after(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     const struct frame_header *h = &bad->header;
     if (bad->header_good) {
@@ -552,7 +553,7 @@ static int leave_hole(struct replay *r, const struct read_frame *bad, const stru
         if (rc != 0) return rc;
     }
     take_hard_state(r->out, group);
-    go_behind(r, bad, evidence);
+    continue_after(r, bad, evidence);
     if (r->skipping) return 0;
     r->holed = true;
     return list_end_at(r, group);
@@ -564,7 +565,7 @@ static int pass_damage(struct replay *r, const struct read_frame *bad, const str
 {
     if (!evidence->next) return leave_hole(r, bad, evidence);
     if (!evidence->head.has_repeat) {
-        go_behind(r, bad, evidence);
+        continue_after(r, bad, evidence);
         return 0;
     }
     const struct frame_group *group = &evidence->head.repeat; /* after the bad frame */
@@ -579,7 +580,7 @@ static int pass_damage(struct replay *r, const struct read_frame *bad, const str
     if (group->last_index == r->state->install_index) r->skipping = false;
     take_hard_state(r->out, group);
     r->list_count = 0; /* the frame's last block is in data.mdb, so the frame cut everything above */
-    go_behind(r, bad, evidence);
+    continue_after(r, bad, evidence);
     return 0;
 }
 
@@ -596,7 +597,7 @@ static int replay_frames(struct replay *r)
         }
         if (r->power_lost) return 0;
         struct evidence evidence;
-        rc = look_behind(r, &evidence);
+        rc = look_after_gap(r, &evidence);
         if (rc == 0) rc = times_check(r, &evidence);
         if (rc != 0) return rc;
         if (!evidence.flushed) return 0; /* a torn tail: the node has not promised any of it yet */
@@ -683,7 +684,7 @@ static int replay_finish(struct replay *r)
 int recovery_replay(const struct journal *journal, const struct kv *kv, struct kv_txn *txn,
                     const struct table_state *state, const struct block_base *stored, const struct boot *boot,
                     const struct storage_patch *patches, uint32_t patch_count, bool power_lost, struct recovery *ret,
-                    char *why, size_t why_room)
+                    char *why, size_t why_capacity)
 {
     *ret = (struct recovery){.hard_state = state->hard_state};
     struct replay r = {.journal = journal,
@@ -696,7 +697,7 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
                        .patch_count = patch_count,
                        .out = ret,
                        .why = why,
-                       .why_room = why_room,
+                       .why_capacity = why_capacity,
                        .at = state->q,
                        .power_lost = power_lost,
                        .skipping = state->install_index != 0,

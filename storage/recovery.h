@@ -46,13 +46,13 @@ struct recovery {
 int recovery_replay(const struct journal *journal, const struct kv *kv, struct kv_txn *txn,
                     const struct table_state *state, const struct block_base *stored, const struct boot *boot,
                     const struct storage_patch *patches, uint32_t patch_count, bool power_lost, struct recovery *ret,
-                    char *why, size_t why_room);
+                    char *why, size_t why_capacity);
 void recovery_free(struct recovery *recovery);
 
-/* Parse the blocks of a frame, for replay and for the fuzzer. Fills at most `room` entries; offsets are relative to
+/* Parse the blocks of a frame, for replay and for the fuzzer. Fills at most `capacity` entries; offsets are relative to
  * `blocks`.
  * bytes  the frame's blocks_bytes. ECORRUPT: the bytes are not exactly `count` whole blocks of this group. */
 int recovery_parse_blocks(const uint8_t *blocks, uint32_t bytes, uint32_t count, uint32_t group,
-                          struct recovery_block *ret, size_t room);
+                          struct recovery_block *ret, size_t capacity);
 
 #endif

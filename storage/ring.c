@@ -2,7 +2,7 @@
 /* ring.c - see ring.h. proto/ring_segment.h describes the memory that other processes map.
  * Thread: the loop writes; any thread reads under a pin. Owns: the segment and its mappings.
  *
- * Head and pins (S6: the writer never waits). The head moves only when a claim needs room, so old blocks stay readable
+ * Head and pins (S6: the writer never waits). The head moves only when a claim needs space, so old blocks stay readable
  * as long as possible. The writer stores the head, then loads the pins; a reader stores its pin, then loads the head;
  * all four are seq_cst. So at least one side sees the other's store: either the reader learns that its pin came too
  * late, or the writer sees the pin and keeps the bytes (hazard pointers, Michael 2004). Bytes that the writer once
@@ -42,7 +42,7 @@ struct ring {
     bool sealed; /* other processes may map the ring */
 
     /* Only the loop uses these. The ring holds blocks first..last.index; it may drop those up to `released` to make
-     * room. */
+     * space. */
     ring_pos head, tail;
     struct block_base before_first, last;
     raft_index first, released, commit;
@@ -157,9 +157,9 @@ void ring_start(struct ring *ring, const struct block_base *base)
     ring_word_store(&ring->segment->commit, base->index);
 }
 
-/* R10: while bytes of cut blocks lie between uncommitted blocks, keep room to publish the uncommitted blocks again.
- * Without that room, blocks that cannot be stored yet would hold the dead bytes forever. Without dead bytes no reserve
- * is needed: R10 limits uncommitted blocks to a quarter of the ring, so a later cut still finds enough room. */
+/* R10: while bytes of cut blocks lie between uncommitted blocks, keep space to publish the uncommitted blocks again.
+ * Without that space, blocks that cannot be stored yet would hold the dead bytes forever. Without dead bytes no reserve
+ * is needed: R10 limits uncommitted blocks to a quarter of the ring, so a later cut still finds enough space. */
 static uint64_t reserve_bytes(const struct ring *ring)
 {
     if (ring->commit == ring->last.index) return 0;
@@ -197,7 +197,7 @@ static uint64_t free_bytes(const struct ring *ring)
 }
 
 /* Move the head until `bytes` and a slot are free for the next block, or until the head can go no further. */
-static void ring_make_room(struct ring *ring, uint64_t bytes)
+static void ring_make_space(struct ring *ring, uint64_t bytes)
 {
     if (free_bytes(ring) >= bytes && !slots_full(ring)) return;
     ring->head = first_held_pos(ring);
@@ -221,7 +221,7 @@ int ring_claim(struct ring *ring, uint32_t bytes, uint8_t **ret)
     uint64_t claim = ((uint64_t)bytes + 7) & ~(uint64_t)7;
     uint64_t reserve = reserve_bytes(ring);
     uint64_t need = reserve == 0 ? claim : reserve + 2 * claim; /* the new block may have to be published again, too */
-    ring_make_room(ring, need);
+    ring_make_space(ring, need);
     if (free_bytes(ring) < need || slots_full(ring)) return LOCKSTEP_EFULL;
     ring->claimed_bytes = claim;
     *ret = ring->bytes_at + ring->tail % ring->bytes;
@@ -264,25 +264,25 @@ void ring_abandon(struct ring *ring)
     ring->claimed_bytes = 0;
 }
 
-uint64_t ring_room_bytes(struct ring *ring, uint64_t bytes)
+uint64_t ring_space_bytes(struct ring *ring, uint64_t bytes)
 {
     uint64_t reserve = reserve_bytes(ring);
     bytes = (bytes + 7) & ~(uint64_t)7;
     if (bytes > ring->bytes) bytes = ring->bytes;
-    ring_make_room(ring, reserve == 0 ? bytes : reserve + 2 * bytes);
-    uint64_t room = free_bytes(ring);
-    if (reserve != 0) room = room > reserve ? (room - reserve) / 2 : 0; /* as in ring_claim() */
-    room &= ~(uint64_t)7;
-    return room < bytes ? room : bytes;
+    ring_make_space(ring, reserve == 0 ? bytes : reserve + 2 * bytes);
+    uint64_t capacity = free_bytes(ring);
+    if (reserve != 0) capacity = capacity > reserve ? (capacity - reserve) / 2 : 0; /* as in ring_claim() */
+    capacity &= ~(uint64_t)7;
+    return capacity < bytes ? capacity : bytes;
 }
 
-uint64_t ring_room(struct ring *ring, uint64_t bytes)
+uint64_t ring_space(struct ring *ring, uint64_t bytes)
 {
-    uint64_t room = ring_room_bytes(ring, bytes);
+    uint64_t capacity = ring_space_bytes(ring, bytes);
     /* Small blocks may run out of slots before they run out of bytes. Each claim can take the slots of released
      * blocks. */
     uint64_t slots = ring->slot_count - (ring->last.index - ring->released);
-    return room < slots * BLOCK_HEADER_BYTES ? room : slots * BLOCK_HEADER_BYTES;
+    return capacity < slots * BLOCK_HEADER_BYTES ? capacity : slots * BLOCK_HEADER_BYTES;
 }
 
 static void assert_epoch_odd(const struct ring *ring)
@@ -337,7 +337,7 @@ int ring_republish(struct ring *ring, raft_index first)
     raft_index last = ring->last.index;
     uint64_t bytes = 0;
     for (raft_index i = first; i <= last; i++) bytes += held_slot(ring, i).bytes;
-    ring_make_room(ring, bytes);
+    ring_make_space(ring, bytes);
     if (free_bytes(ring) < bytes) return LOCKSTEP_EFULL;
     for (raft_index i = first; i <= last; i++) {
         struct ring_slot slot = held_slot(ring, i);

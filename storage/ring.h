@@ -58,7 +58,7 @@ void ring_cluster_set(struct ring *ring, uint64_t cluster_id);
  * claim. */
 void ring_start(struct ring *ring, const struct block_base *base);
 
-/* Claim room for a block of at most `bytes` (with its header) at the tail. Readers do not see the block until
+/* Claim space for a block of at most `bytes` (with its header) at the tail. Readers do not see the block until
  * ring_publish().
  * ret  8-byte aligned, contiguous memory, owned by the ring. Only one claim may be open.
  * EFULL: bytes that are still needed are in the way, or the index map is full. Loop. Never blocks, never allocates. */
@@ -67,12 +67,12 @@ int ring_claim(struct ring *ring, uint32_t bytes, uint8_t **ret);
 void ring_publish(struct ring *ring, const struct block_header *header);
 void ring_abandon(struct ring *ring);
 
-/* How many of `bytes` can certainly be claimed now, in any number of claims. The head moves to make that room, so a
- * later pin cannot take the room away. A cut can: a cut leaves dead bytes, and the ring then keeps room to publish the
+/* How many of `bytes` can certainly be claimed now, in any number of claims. The head moves to make that space, so a
+ * later pin cannot take the space away. A cut can: a cut leaves dead bytes, and the ring then keeps space to publish the
  * uncommitted blocks again (R10). Loop. */
-uint64_t ring_room(struct ring *ring, uint64_t bytes);
-/* Like ring_room(), but ignores how many blocks still fit the index map. */
-uint64_t ring_room_bytes(struct ring *ring, uint64_t bytes);
+uint64_t ring_space(struct ring *ring, uint64_t bytes);
+/* Like ring_space(), but ignores how many blocks still fit the index map. */
+uint64_t ring_space_bytes(struct ring *ring, uint64_t bytes);
 
 /* Cut all blocks from `index` on; their bytes are dead. Call between ring_epoch_begin and ring_epoch_end. Loop. */
 void ring_cut(struct ring *ring, raft_index index);
@@ -81,7 +81,7 @@ void ring_cut(struct ring *ring, raft_index index);
  * blocks by index. Loop. */
 void ring_restart(struct ring *ring, const struct block_base *base);
 /* R10: copy the blocks from `first` to the last, all uncommitted, to the tail, after the dead bytes. Then the head can
- * pass those. Call between ring_epoch_begin and ring_epoch_end. EFULL: no room for the copies. Loop. */
+ * pass those. Call between ring_epoch_begin and ring_epoch_end. EFULL: no space for the copies. Loop. */
 int ring_republish(struct ring *ring, raft_index first);
 
 void ring_epoch_begin(struct ring *ring);                           /* odd */

@@ -112,10 +112,10 @@ static int taken_compress(struct storage *s, const void *bytes, size_t count, bo
     bool ended = false;
     int rc = 0;
     while (rc == 0 && (end ? !ended : in.done < in.count)) {
-        struct compress_out out = {.bytes = s->taking.piece, .room = s->piece_bytes, .done = s->taking.count};
+        struct compress_out out = {.bytes = s->taking.piece, .capacity = s->piece_bytes, .done = s->taking.count};
         rc = compress_work(s->taking.stream, &in, &out, end, &ended);
         s->taking.count = (uint32_t)out.done;
-        if (rc == 0 && (out.done == out.room || (ended && out.done > 0))) rc = taken_piece(s);
+        if (rc == 0 && (out.done == out.capacity || (ended && out.done > 0))) rc = taken_piece(s);
     }
     return file_error(s, rc);
 }

@@ -58,7 +58,7 @@ void storage_keep_more(struct storage *storage, uint64_t bytes);
 enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE_SNAPSHOT_WRITTEN };
 
 /* Read and check the piece at `offset`.
- * to            room for SNAPSHOT_PIECE_BYTES_MAX
+ * to            space for SNAPSHOT_PIECE_BYTES_MAX
  * ret_snapshot  the present snapshot: a newer snapshot may have replaced the one that the caller is reading
  * ENOTFOUND: no snapshot, or no piece begins at `offset`; ECORRUPT: damaged or missing, or INCOMING is not complete;
  * EVERSION; EIO. Any thread. Opens the file at each call, so a replaced file is never kept open.
@@ -80,7 +80,7 @@ void storage_content_close(struct storage_content *content); /* takes NULL */
 /* Fills `to`, except at the end.
  * Errors as for storage_piece_read(); ECORRUPT also if whole pieces do not expand; EGONE:
  * another snapshot has replaced this one. */
-int storage_content_read(struct storage_content *content, void *to, size_t room, size_t *ret_count);
+int storage_content_read(struct storage_content *content, void *to, size_t capacity, size_t *ret_count);
 
 /* --- installing: the loop --- */
 

@@ -59,11 +59,11 @@ static int content_next_piece(struct storage_content *content)
     return 0;
 }
 
-int storage_content_read(struct storage_content *content, void *to, size_t room, size_t *ret_count)
+int storage_content_read(struct storage_content *content, void *to, size_t capacity, size_t *ret_count)
 {
-    struct compress_out out = {.bytes = to, .room = room};
+    struct compress_out out = {.bytes = to, .capacity = capacity};
     *ret_count = 0;
-    while (!content->ended && out.done < room) {
+    while (!content->ended && out.done < capacity) {
         size_t before = out.done;
         int rc = expand_work(content->stream, &content->in, &out, &content->ended);
         if (rc == 0 && !content->ended && out.done == before) rc = content_next_piece(content);

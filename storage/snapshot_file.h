@@ -86,10 +86,10 @@ int snapshot_file_publish(const struct disk *disk, const char *directory, const 
 /* Returns 0 if there is no such file. EIO. */
 int snapshot_file_remove(const struct disk *disk, const char *directory, const char *name);
 
-/* Read and check the piece at `offset`. to: room for piece_bytes. ENOTFOUND: no piece begins there; ECORRUPT; EIO. */
+/* Read and check the piece at `offset`. to: space for piece_bytes. ENOTFOUND: no piece begins there; ECORRUPT; EIO. */
 int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_head *head, uint64_t offset, void *to,
                        size_t *ret_count);
-/* Find the end of the whole pieces, counted from the first, and the checksum up to there. buffer: room for piece_bytes.
+/* Find the end of the whole pieces, counted from the first, and the checksum up to there. buffer: space for piece_bytes.
  * EIO. */
 int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_head *head, void *buffer,
                        uint64_t *ret_offset, uint32_t *ret_checksum);

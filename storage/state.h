@@ -30,7 +30,7 @@ enum {
     STORAGE_REQUESTS_MAX = 4096,
     STORAGE_REQUESTS_BUSY = STORAGE_REQUESTS_MAX / 2,
     STORAGE_TRANSACTION_BYTES_MAX = 4 << 20,
-    STORAGE_HARD_STATE_ROOM_BYTES = 4 << 20, /* J5: kept free for hard state and installs */
+    STORAGE_HARD_STATE_SPACE_BYTES = 4 << 20, /* J5: kept free for hard state and installs */
     STORAGE_GROW_SLACK_BYTES = 1 << 20,
     STORAGE_TRANSACTION_BYTES_FULL = 1 << 20, /* if there is no space for a large transaction */
     /* J8: reserved in data.mdb for transactions that only move Q and hard state, or compact. On a full disk also for a
@@ -52,7 +52,7 @@ struct request {
     ring_pos pos;
     uint32_t bytes, count;
     raft_index commit;
-    uint64_t room_bytes;    /* most bytes that this request can take in the journal */
+    uint64_t space_bytes;   /* most bytes that this request can take in the journal */
     uint64_t reserve_bytes; /* J5: bytes that must stay free after this request, to copy the live blocks */
 };
 
@@ -118,7 +118,7 @@ struct storage {
     uint64_t ticket; /* of the newest request */
     uint64_t persist_seq;
     ring_pos submitted_pos; /* end of the newest submitted range */
-    uint64_t submitted_room_bytes;
+    uint64_t submitted_space_bytes;
     uint64_t pack_ticket; /* 0 = no pack in progress */
     ring_pos pack_pos;
     struct storage_hard_state hard_state; /* newest submitted */
@@ -130,8 +130,8 @@ struct storage {
     /* --- loop to others --- */
     struct spsc requests;
     _Atomic uint64_t commit;
-    _Atomic bool pack_queued; /* earlier hard states in the queue may then use the room that is reserved for them */
-    _Atomic bool room_wanted; /* blocks were refused because the journal is full */
+    _Atomic bool pack_queued;  /* earlier hard states in the queue may then use the space that is reserved for them */
+    _Atomic bool space_wanted; /* blocks were refused because the journal is full */
 
     /* The next piece or command for a leader's snapshot. Owned by the loop while the command is INSTALL_NONE, else by
      * the log thread. */
@@ -176,14 +176,14 @@ struct storage {
 
     /* --- journal thread to others --- */
     _Atomic uint64_t durable_ticket;
-    _Atomic uint64_t durable_pos;      /* all ring bytes below are in flushed frames, or dead */
-    _Atomic uint64_t frames_flushed;   /* seq of the newest entry in frames[] */
-    _Atomic uint64_t journal_end;      /* linear */
-    _Atomic uint64_t taken_room_bytes; /* part of submitted_room_bytes that journal_end already includes */
-    _Atomic bool journal_waits;        /* until `reclaimed` grows */
-    _Atomic bool journal_full;         /* the disk had no space for the last frame */
-    struct frame_entry *frames;        /* the entry of frame seq is at seq % frame_room */
-    uint64_t frame_room;
+    _Atomic uint64_t durable_pos;       /* all ring bytes below are in flushed frames, or dead */
+    _Atomic uint64_t frames_flushed;    /* seq of the newest entry in frames[] */
+    _Atomic uint64_t journal_end;       /* linear */
+    _Atomic uint64_t taken_space_bytes; /* part of submitted_space_bytes that journal_end already includes */
+    _Atomic bool journal_waits;         /* until `reclaimed` grows */
+    _Atomic bool journal_full;          /* the disk had no space for the last frame */
+    struct frame_entry *frames;         /* the entry of frame seq is at seq % frame_capacity */
+    uint64_t frame_capacity;
 
     /* --- log thread --- */
     struct table_state table; /* as last committed */
@@ -222,10 +222,10 @@ struct storage {
 };
 
 /* J5: bytes of the journal that are reserved for hard state and installs. */
-static inline uint64_t storage_hard_state_room_bytes(const struct storage *storage)
+static inline uint64_t storage_hard_state_space_bytes(const struct storage *storage)
 {
     uint64_t span = journal_span(&storage->shape);
-    return span / 8 < STORAGE_HARD_STATE_ROOM_BYTES ? span / 8 : STORAGE_HARD_STATE_ROOM_BYTES;
+    return span / 8 < STORAGE_HARD_STATE_SPACE_BYTES ? span / 8 : STORAGE_HARD_STATE_SPACE_BYTES;
 }
 
 /* With this many bytes of committed blocks, a transaction begins at once. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* storage.c - the loop's side of storage: persist, commit, reclaim, and the reader.
  * Thread: loop, unless the headers name another thread. Owns: the ring's write side, the journal's pin, tickets.
- * J5  The journal always has room to copy all accepted blocks; storage_persist_fits() keeps that room free. */
+ * J5  The journal always has space to copy all accepted blocks; storage_persist_fits() keeps that space free. */
 #include "storage/storage.h"
 
 #include <stdlib.h>
@@ -27,7 +27,7 @@ static uint64_t blocks_in_frame_max(const struct storage *s)
 
 /* The most journal bytes that these blocks can take. Two consecutive frames together hold more than fits a single
  * frame, so frames are at least half full on average. */
-static uint64_t journal_room_bytes(const struct storage *s, uint64_t blocks_bytes)
+static uint64_t journal_space_bytes(const struct storage *s, uint64_t blocks_bytes)
 {
     uint64_t frames = 2 * (blocks_bytes / blocks_in_frame_max(s)) + 1;
     return blocks_bytes + frames * JOURNAL_OVERHEAD_BYTES;
@@ -35,9 +35,9 @@ static uint64_t journal_room_bytes(const struct storage *s, uint64_t blocks_byte
 
 /* J5: journal bytes for a copy of the live blocks, with the unused end of a lap. The caller reserves this twice: for a
  * pack, and for the start after a crash, if the crash came before Q could pass the frames that the pack replaced. */
-static uint64_t packed_room_bytes(const struct storage *s, uint64_t live_bytes)
+static uint64_t packed_capacity_bytes(const struct storage *s, uint64_t live_bytes)
 {
-    return journal_room_bytes(s, live_bytes) + s->shape.frame_bytes_max;
+    return journal_space_bytes(s, live_bytes) + s->shape.frame_bytes_max;
 }
 
 bool storage_persist_fits(struct storage *s, uint64_t block_bytes)
@@ -48,19 +48,19 @@ bool storage_persist_fits(struct storage *s, uint64_t block_bytes)
 
     /* Load `taken` before `end`. Bytes that move from one to the other in between are then counted twice, never
      * missed. */
-    uint64_t taken = atomic_load_explicit(&s->taken_room_bytes, memory_order_acquire);
+    uint64_t taken = atomic_load_explicit(&s->taken_space_bytes, memory_order_acquire);
     uint64_t end = atomic_load_explicit(&s->journal_end, memory_order_acquire);
     uint64_t span = journal_span(&s->shape);
-    uint64_t used = end - atomic_load_explicit(&s->reclaimed, memory_order_relaxed) + s->submitted_room_bytes - taken;
+    uint64_t used = end - atomic_load_explicit(&s->reclaimed, memory_order_relaxed) + s->submitted_space_bytes - taken;
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
     uint64_t unsubmitted = ring.tail - s->submitted_pos; /* published in this turn */
-    used += journal_room_bytes(s, unsubmitted) + journal_room_bytes(s, block_bytes);
-    uint64_t packed = packed_room_bytes(s, ring.live_bytes + block_bytes);
-    if (used + 2 * packed + storage_hard_state_room_bytes(s) <= span) return true;
+    used += journal_space_bytes(s, unsubmitted) + journal_space_bytes(s, block_bytes);
+    uint64_t packed = packed_capacity_bytes(s, ring.live_bytes + block_bytes);
+    if (used + 2 * packed + storage_hard_state_space_bytes(s) <= span) return true;
     /* Wake the log thread. If nothing else is written, nothing else wakes it, and a new leader would wait forever for
      * its first block. */
-    if (!atomic_exchange(&s->room_wanted, true)) s->wake(s->wake_context, STORAGE_LOG);
+    if (!atomic_exchange(&s->space_wanted, true)) s->wake(s->wake_context, STORAGE_LOG);
     return false;
 }
 
@@ -69,9 +69,9 @@ static void request_submit(struct storage *s, struct request *request)
     request->ticket = ++s->ticket;
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
-    request->room_bytes = request->bytes + JOURNAL_OVERHEAD_BYTES;
-    request->reserve_bytes = (request->pack ? 1 : 2) * packed_room_bytes(s, ring.live_bytes);
-    s->submitted_room_bytes += request->room_bytes;
+    request->space_bytes = request->bytes + JOURNAL_OVERHEAD_BYTES;
+    request->reserve_bytes = (request->pack ? 1 : 2) * packed_capacity_bytes(s, ring.live_bytes);
+    s->submitted_space_bytes += request->space_bytes;
     s->tickets[s->ticket % STORAGE_REQUESTS_MAX] = (struct ticket){
         .persist_seq = s->persist_seq, .pos = request->count == 0 || request->pack ? UINT64_MAX : request->pos};
     bool pushed = spsc_try_push(&s->requests, request);
@@ -199,7 +199,7 @@ static uint64_t pack_frees(const struct storage *s)
     ring_status_read(s->ring, &ring);
     uint64_t used = atomic_load_explicit(&s->journal_end, memory_order_acquire) -
                     atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
-    uint64_t packed = packed_room_bytes(s, ring.live_bytes);
+    uint64_t packed = packed_capacity_bytes(s, ring.live_bytes);
     return used > packed ? used - packed : 0;
 }
 

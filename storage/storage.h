@@ -124,12 +124,12 @@ struct storage_recovered {
  * (journal smaller than 4 rings; live tail larger than the ring: both sizes are named), ENOMEM. Blocks; before the
  * loop. */
 int storage_open(const struct storage_options *options, struct storage **ret, struct storage_recovered *ret_recovered,
-                 char *why, size_t why_room);
+                 char *why, size_t why_capacity);
 /* Check that the node's journal directory holds no journal. A node without a log must not overwrite such a journal: it
  * belongs to another node, or is all that is left of this node. journal_directory: NULL = none configured. EEXIST, EIO,
  * with `why`. */
 int storage_journal_absent(const struct disk *disk, const char *directory, const char *journal_directory, char *why,
-                           size_t why_room);
+                           size_t why_capacity);
 /* Record that the lease promises of earlier processes have expired, so that the next start need not wait for them.
  * Durable when this returns 0; after an error, the next start only waits longer than necessary. Blocks. Any thread but
  * the loop, once. */

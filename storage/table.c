@@ -199,12 +199,12 @@ int table_runs_trim(const struct kv *kv, struct kv_txn *txn, struct table_state 
     return 0;
 }
 
-int table_runs_read(const struct kv *kv, struct kv_txn *txn, const struct table_state *state, uint32_t room_for_more,
+int table_runs_read(const struct kv *kv, struct kv_txn *txn, const struct table_state *state, uint32_t space_for_more,
                     struct storage_term_run **ret)
 {
     uint64_t expected = state->run_count;
     if (expected > UINT32_MAX / 2) return LOCKSTEP_ECORRUPT;
-    struct storage_term_run *runs = calloc(expected + room_for_more + 1, sizeof *runs);
+    struct storage_term_run *runs = calloc(expected + space_for_more + 1, sizeof *runs);
     if (runs == NULL) return LOCKSTEP_ENOMEM;
     uint64_t found = 0, key = 0;
     int rc = 0;

@@ -64,7 +64,7 @@ int table_run_put(const struct kv *kv, struct kv_txn *txn, const struct storage_
 /* Erase the runs that end at or below the base; with `everything`, all runs. */
 int table_runs_trim(const struct kv *kv, struct kv_txn *txn, struct table_state *state, bool everything);
 /* Read all runs, ascending; free() them. ECORRUPT: damaged, or not state->run_count runs. ENOMEM. */
-int table_runs_read(const struct kv *kv, struct kv_txn *txn, const struct table_state *state, uint32_t room_for_more,
+int table_runs_read(const struct kv *kv, struct kv_txn *txn, const struct table_state *state, uint32_t space_for_more,
                     struct storage_term_run **ret);
 
 /* Store the row of the configuration block at this index. */

@@ -27,9 +27,9 @@ void version_needs_follow(struct version_needs *needs, const struct storage_conf
 {
     const struct machine_record *record = &next->configuration.machine;
     const struct decision *d = &record->newest;
-    bool is_behind = next->index > needs->base;
+    bool is_after = next->index > needs->base;
     if (needs->count == 0) needs->of[needs->count++] = (struct version_need){{needs->base + 1, 0}, record->active};
-    if (!is_behind || d->index != next->index) return;
+    if (!is_after || d->index != next->index) return;
     if (d->at.index <= needs->base) needs->outdated = d->index;
     if (d->kind == DECISION_SKIP) return;
     /* A version that is replaced at its own beginning applies nothing. */
@@ -54,13 +54,13 @@ static bool version_file_is_intact(const struct version_file *file)
 }
 
 int version_file_piece(const struct disk *disk, const char *directory, const struct version_id *id, uint64_t offset,
-                       void *to, size_t room, size_t *ret_count, uint64_t *ret_total)
+                       void *to, size_t capacity, size_t *ret_count, uint64_t *ret_total)
 {
     struct disk_file *file = NULL;
     int rc = disk->open(disk->context, version_path(directory, id, "so").text, DISK_READ_ONLY, &file);
     if (rc == 0) rc = disk->size(file, ret_total);
     *ret_count = 0;
-    if (rc == 0 && room > 0 && offset < *ret_total) rc = disk->pread(file, to, room, offset, ret_count);
+    if (rc == 0 && capacity > 0 && offset < *ret_total) rc = disk->pread(file, to, capacity, offset, ret_count);
     disk->close(file);
     return rc;
 }

@@ -25,7 +25,7 @@ struct version_list {
     struct version_id ids[VERSION_FILES_MAX];
 };
 
-/* The versions that apply the log behind a snapshot, each once, in the order of their first use. */
+/* The versions that apply the log after a snapshot, each once, in the order of their first use. */
 struct version_needs {
     raft_index base;     /* the snapshot's last block; 0 = no snapshot */
     raft_index outdated; /* X6: a decision that has changed a command in the snapshot; 0 = none */
@@ -47,9 +47,9 @@ int version_file_read(const struct disk *disk, const char *directory, const stru
                       struct version_file *ret);
 /* An error of version_file_read() as half a sentence, such as "is missing"; a static string. */
 const char *version_file_problem(int error);
-/* Read up to `room` bytes from `offset` on, unchecked. *ret_total is the size of the whole file. ENOTFOUND, EIO. */
+/* Read up to `capacity` bytes from `offset` on, unchecked. *ret_total is the size of the whole file. ENOTFOUND, EIO. */
 int version_file_piece(const struct disk *disk, const char *directory, const struct version_id *id, uint64_t offset,
-                       void *to, size_t room, size_t *ret_count, uint64_t *ret_total);
+                       void *to, size_t capacity, size_t *ret_count, uint64_t *ret_total);
 /* Store a file durably. An intact copy stays, so this also works on a full disk; a damaged copy is replaced.
  * ECORRUPT: the bytes do not have the id; ENOSPC, EIO. */
 int version_file_store(const struct disk *disk, const char *directory, const struct version_file *file);

@@ -23,7 +23,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 
-enum { FILE_POLL_MS = 20, RETRY_MS = 1, PARTS_A_WHOLE = 100000 /* a percentage with three digits behind the point */ };
+enum { FILE_POLL_MS = 20, RETRY_MS = 1, PARTS_A_WHOLE = 100000 /* a percentage with three decimal places */ };
 enum direction { DIRECTION_OUT, DIRECTION_IN, DIRECTIONS };
 
 struct behaviour {
@@ -79,7 +79,7 @@ struct fault {
 
 /* --- rules --- */
 
-/* Parse a percentage with up to three digits behind the point. The result counts parts of PARTS_A_WHOLE. */
+/* Parse a percentage with up to three decimal places. The result counts parts of PARTS_A_WHOLE. */
 static bool parse_percent(const char *text, uint32_t *ret)
 {
     size_t length = strlen(text);
@@ -89,9 +89,9 @@ static bool parse_percent(const char *text, uint32_t *ret)
     if (digits == 0 || digits > 3) return false;
     memcpy(whole, text, digits);
     if (text[digits] == '.') {
-        size_t behind = length - 1 - (digits + 1);
-        if (behind == 0 || behind > 3 || strspn(text + digits + 1, "0123456789") != behind) return false;
-        memcpy(part, text + digits + 1, behind);
+        size_t after = length - 1 - (digits + 1);
+        if (after == 0 || after > 3 || strspn(text + digits + 1, "0123456789") != after) return false;
+        memcpy(part, text + digits + 1, after);
     } else if (digits != length - 1) {
         return false;
     }
@@ -155,12 +155,12 @@ static bool rule_parse(const struct fault *fault, char *rule, struct rules *rule
     return true;
 }
 
-static int rules_parse(const struct fault *fault, const char *text, struct rules *ret, char *why, size_t why_room)
+static int rules_parse(const struct fault *fault, const char *text, struct rules *ret, char *why, size_t why_capacity)
 {
     char copy[FAULT_RULES_BYTES_MAX];
     struct rules rules = {0};
     if (strlen(text) >= sizeof copy) {
-        (void)snprintf(why, why_room, "fault rules: longer than %zu bytes", sizeof copy - 1);
+        (void)snprintf(why, why_capacity, "fault rules: longer than %zu bytes", sizeof copy - 1);
         return LOCKSTEP_EINVAL;
     }
     memcpy(copy, text, strlen(text) + 1);
@@ -173,7 +173,7 @@ static int rules_parse(const struct fault *fault, const char *text, struct rules
             char *word = rule;
             if (*rule == 0) continue;
             if (rule_parse(fault, rule, &rules, &word)) continue;
-            (void)snprintf(why, why_room,
+            (void)snprintf(why, why_capacity,
                            "fault rules: \"%s\" is not understood; write peer=NAME, dir=in|out, delay=50ms, loss=1%%, "
                            "duplicate=1%%, cut or none",
                            word);
@@ -270,7 +270,7 @@ static void lane_pop(struct lane *lane)
 enum fate { FATE_LOST, FATE_PASSES, FATE_HELD, FATE_HELD_TWICE };
 
 /* Decide what happens to a message. Only Raft messages are repeated, because a TCP connection never repeats a
- * forwarded command. A hang-up is not sent over a network: it keeps its place behind earlier messages, and only a
+ * forwarded command. A hang-up is not sent over a network: it keeps its place after earlier messages, and only a
  * cut loses it. */
 static enum fate throw_dice(struct fault *fault, unsigned peer, enum direction direction, uint8_t type)
 {
@@ -477,7 +477,7 @@ static const struct transport_ops fault_ops = {
     .close = fault_close,
 };
 
-int fault_open(const struct fault_options *options, struct transport **ret, char *why, size_t why_room)
+int fault_open(const struct fault_options *options, struct transport **ret, char *why, size_t why_capacity)
 {
     lk_assert(options->peer_count <= RAFT_MEMBERS_MAX);
     int rc = LOCKSTEP_ENOMEM;
@@ -495,7 +495,7 @@ int fault_open(const struct fault_options *options, struct transport **ret, char
         fault->file = strdup(options->rules + 1);
         if (fault->file == NULL) goto fail;
     } else {
-        rc = rules_parse(fault, options->rules, &fault->rules, why, why_room);
+        rc = rules_parse(fault, options->rules, &fault->rules, why, why_capacity);
         if (rc != 0) goto fail_said;
     }
     /* These two calls never fail. */
@@ -510,7 +510,7 @@ int fault_open(const struct fault_options *options, struct transport **ret, char
     *ret = &fault->base;
     return 0;
 fail:
-    (void)snprintf(why, why_room, "fault rules: out of memory");
+    (void)snprintf(why, why_capacity, "fault rules: out of memory");
 fail_said:
     if (fault != NULL) free(fault->file);
     free(fault);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fault.h - loses, delays, repeats or cuts messages between nodes, for tests. A filter in front of another
+/* fault.h - loses, delays, repeats or cuts messages between nodes, for tests. A filter on top of another
  * transport.
  * Thread: loop. Delayed messages are copied to the heap: no other transport allocates while it runs.
  *
@@ -10,7 +10,7 @@
  *     peer=n3, cut                        no message passes to or from n3
  *     peer=n3, dir=in, cut                only messages from n3 are lost
  *     peer=n2, none                       n2 without faults
- * A percentage has up to three digits behind the point.
+ * A percentage has up to three decimal places.
  * "@FILE" names a file of rules. The file is checked every 20 ms and read again when it has changed; to change the
  * rules, write a new file and rename it. A missing file means no faults. A file with an error is reported, and the
  * previous rules stay. */
@@ -37,6 +37,6 @@ struct fault_options {
 };
 
 /* EINVAL: `why` names the rule. ENOMEM. On error `inner` still belongs to the caller. */
-int fault_open(const struct fault_options *options, struct transport **ret, char *why, size_t why_room);
+int fault_open(const struct fault_options *options, struct transport **ret, char *why, size_t why_capacity);
 
 #endif

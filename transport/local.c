@@ -756,7 +756,7 @@ static void local_question_answer(struct transport *t, uint64_t ticket, const vo
         if (reader->question.ticket != ticket) continue;
         reader->question.ticket = 0;
         reader->taken = false;
-        /* An observer must read an answer before it asks again, so there is room for this answer unless the observer
+        /* An observer must read an answer before it asks again, so there is space for this answer unless the observer
          * does not read. */
         if (local->link->ops->send(local->link, reader->connection, packet, bytes) != 0) reader_end(local, reader);
         return;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* local.h - lets followers on the same host read the leader's ring through shared memory. Thread: loop.
- * This transport is a filter in front of another transport (`inner`), which carries all messages that shared memory
+ * This transport is a filter on top of another transport (`inner`), which carries all messages that shared memory
  * cannot. Raft sees the same messages as over a network, where messages may also be lost, late or repeated. */
 #ifndef LOCKSTEP_TRANSPORT_LOCAL_H
 #define LOCKSTEP_TRANSPORT_LOCAL_H

@@ -13,8 +13,8 @@ void source_stop(struct source *source)
     ring_ack_store(source->page, &source->ack);
 }
 
-/* Continue reading behind block `validated`. False: the ring does not hold that block, and nothing has changed. */
-static bool source_continue_behind(struct source *source, const struct ring_view *view, raft_index validated)
+/* Continue reading after block `validated`. False: the ring does not hold that block, and nothing has changed. */
+static bool source_continue_after(struct source *source, const struct ring_view *view, raft_index validated)
 {
     struct ring_slot at;
     if (validated > view->last_index || ring_reader_find(source->reader, view, validated, &at) != 0) return false;
@@ -31,7 +31,7 @@ static bool source_begin(struct source *source, const struct raft_message *m)
 {
     struct ring_view view;
     if (ring_reader_look(source->reader, &view) != 0 || !view.leads || view.term != m->term) return false;
-    if (!source_continue_behind(source, &view, m->as.ack.validated_index)) return false;
+    if (!source_continue_after(source, &view, m->as.ack.validated_index)) return false;
     source->epoch = view.epoch;
     source->term = m->term;
     source->commit = 0;
@@ -44,7 +44,7 @@ static void source_skip_to(struct source *source, raft_index validated)
 {
     struct ring_view view;
     if (ring_reader_look(source->reader, &view) != 0 || view.epoch != source->epoch) return;
-    (void)source_continue_behind(source, &view, validated);
+    (void)source_continue_after(source, &view, validated);
 }
 
 bool source_speak(struct source *source, const struct raft_message *m)

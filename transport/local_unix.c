@@ -205,7 +205,7 @@ static void place_greeted(struct place *place)
 
 static void place_hello(struct place *place);
 
-/* The oldest stranger makes room. A handshake that has come meanwhile is served, because a crowd that is accepted in
+/* The oldest stranger makes space. A handshake that has come meanwhile is served, because a crowd that is accepted in
  * the same turn must not cost an honest process its place. */
 static void unix_strangers_crowd_out(struct unix_link *link)
 {

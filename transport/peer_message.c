@@ -99,27 +99,27 @@ int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret)
     return 0;
 }
 
-/* Check a text from another process: terminated, only zeros behind the end, and only printable ASCII, because the
+/* Check a text from another process: terminated, only zeros after the end, and only printable ASCII, because the
  * text goes into logs and terminals. */
-static bool text_ok(const char *text, size_t room)
+static bool text_ok(const char *text, size_t capacity)
 {
-    size_t length = strnlen(text, room);
-    if (length == room) return false;
+    size_t length = strnlen(text, capacity);
+    if (length == capacity) return false;
     for (size_t i = 0; i < length; i++) {
         unsigned char c = (unsigned char)text[i];
         if (c < 0x20 || c > 0x7e) return false;
     }
-    for (size_t i = length; i < room; i++)
+    for (size_t i = length; i < capacity; i++)
         if (text[i] != 0) return false;
     return true;
 }
 
 /* Pad with zeros, so that no old memory content leaves this process. */
-static void put_text(uint8_t *at, const char *text, size_t room)
+static void put_text(uint8_t *at, const char *text, size_t capacity)
 {
-    size_t length = strnlen(text, room - 1);
+    size_t length = strnlen(text, capacity - 1);
     memcpy(at, text, length);
-    memset(at + length, 0, room - length);
+    memset(at + length, 0, capacity - length);
 }
 
 void peer_hello_write(const struct transport_hello *hello, uint8_t to[PEER_HELLO_BYTES])

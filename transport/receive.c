@@ -35,7 +35,7 @@ void receive_reset(struct receive *receive)
     receive->checked = receive->partial_given = false;
 }
 
-uint8_t *receive_room(struct receive *receive, size_t *ret_room)
+uint8_t *receive_space(struct receive *receive, size_t *ret_capacity)
 {
     if (receive->head == receive->tail) {
         receive->head = receive->tail = 0;
@@ -44,7 +44,7 @@ uint8_t *receive_room(struct receive *receive, size_t *ret_room)
         receive->tail -= receive->head;
         receive->head = 0;
     }
-    *ret_room = RECEIVE_BYTES - receive->tail;
+    *ret_capacity = RECEIVE_BYTES - receive->tail;
     return receive->bytes + receive->tail;
 }
 
@@ -54,7 +54,7 @@ void receive_filled(struct receive *receive, size_t bytes)
     receive->tail += bytes;
 }
 
-bool receive_has_room(const struct receive *receive)
+bool receive_has_space(const struct receive *receive)
 {
     return receive->tail - receive->head < RECEIVE_BYTES / 2;
 }

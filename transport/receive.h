@@ -36,10 +36,10 @@ void receive_reset(struct receive *receive); /* forgets all bytes, for a new con
 
 /* Where to put the next bytes, and how many fit. 0: messages must be consumed first. Pointers of earlier messages
  * become invalid. */
-uint8_t *receive_room(struct receive *receive, size_t *ret_room);
+uint8_t *receive_space(struct receive *receive, size_t *ret_capacity);
 void receive_filled(struct receive *receive, size_t bytes);
 /* Whether more than half is free, so that a full buffer is worth reading again. */
-bool receive_has_room(const struct receive *receive);
+bool receive_has_space(const struct receive *receive);
 
 /* Get the message at the head, without removing it.
  * ret 1: *ret is filled, except peer and member_id. A partial message is returned only once.

@@ -204,7 +204,7 @@ void sendq_written(struct sendq *queue, struct ring *ring, size_t bytes)
         if (s->bytes == 0) queue->head++;
     }
     if (ring_moved) sendq_pin_lowest(queue, ring);
-    /* Start again at the front of the buffer, so that the same cache lines are used. */
+    /* Start again at the start of the buffer, so that the same cache lines are used. */
     if (queue->head == queue->tail) queue->copied_head = queue->copied_tail = 0;
 }
 

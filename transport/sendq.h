@@ -21,7 +21,7 @@ int sendq_open(unsigned pin, uint64_t bytes_max, struct sendq **ret);
 void sendq_close(struct sendq *queue); /* does not touch the ring, which may be closed; accepts NULL */
 
 /* Add a message. ring: the ring that holds ring_from, or NULL if the message has no ring part.
- * EFULL: no room; ELAPPED: the ring has overwritten the bytes. The queue is unchanged after an error. */
+ * EFULL: no space; ELAPPED: the ring has overwritten the bytes. The queue is unchanged after an error. */
 int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_send *send);
 /* Get the next bytes to write, in at most iov_max pieces. 0: the queue is empty. The bytes stay valid until
  * sendq_written() or sendq_clear(). */

@@ -216,9 +216,9 @@ bool tcp_connection_say(struct connection *c, const void *bytes, size_t count)
     return tls_socket_send(&c->socket, &part, 1) == (ssize_t)count;
 }
 
-ssize_t tcp_connection_read(struct connection *c, void *to, size_t room)
+ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity)
 {
-    ssize_t got = tls_socket_receive(&c->socket, to, room);
+    ssize_t got = tls_socket_receive(&c->socket, to, capacity);
     if (got >= 0) return got > 0 ? got : LOCKSTEP_ECLOSED;
     if (errno == EAGAIN || errno == EINTR) return 0;
     return errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO;
@@ -367,7 +367,7 @@ static void tcp_consume(struct transport *t)
     struct peer *peer = &tcp->peers[tcp->cursor];
     if (tcp->cursor_whole) receive_consume(&peer->receive);
     tcp->cursor = (tcp->cursor + 1) % RAFT_MEMBERS_MAX;
-    if (peer->in != NULL && receive_has_room(&peer->receive)) tcp_connection_poll(peer->in, UV_READABLE);
+    if (peer->in != NULL && receive_has_space(&peer->receive)) tcp_connection_poll(peer->in, UV_READABLE);
 }
 
 static void tcp_flush(struct transport *t)
@@ -484,7 +484,7 @@ static const struct transport_ops tcp_ops = {
 /* --- open --- */
 
 /* Bind and listen. On error `why` is a sentence for people. */
-static int listen_on(const char *address, int *ret, char *why, size_t why_room)
+static int listen_on(const char *address, int *ret, char *why, size_t why_capacity)
 {
     char host[256], port[8];
     struct addrinfo *found = NULL;
@@ -493,12 +493,12 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_room)
     int fd = -1;
     int rc = LOCKSTEP_EINVAL;
     if (!tcp_address_split(address, host, port)) {
-        (void)snprintf(why, why_room, "peer address %s: not HOST:PORT; write it like 127.0.0.1:7501", address);
+        (void)snprintf(why, why_capacity, "peer address %s: not HOST:PORT; write it like 127.0.0.1:7501", address);
         return LOCKSTEP_EINVAL;
     }
     int error = getaddrinfo(host, port, &hints, &found);
     if (error != 0) {
-        (void)snprintf(why, why_room,
+        (void)snprintf(why, why_capacity,
                        "peer address %s: cannot resolve it: %s; write listen_peer with an address of this host",
                        address, gai_strerror(error));
         return LOCKSTEP_EIO; /* the name service may be late, so a service manager should try again */
@@ -516,7 +516,7 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_room)
     return 0;
 fail:
     rc = errno == EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
-    (void)snprintf(why, why_room, "peer address %s: cannot listen: %s; %s", address, strerror(errno),
+    (void)snprintf(why, why_capacity, "peer address %s: cannot listen: %s; %s", address, strerror(errno),
                    errno == EADDRINUSE ? "end the process that has it, or give this node another port"
                                        : "write listen_peer with an address of this host");
     if (fd >= 0) close(fd);
@@ -524,14 +524,14 @@ fail:
     return rc;
 }
 
-int tcp_open(const struct tcp_options *options, struct transport **ret, char *why, size_t why_room)
+int tcp_open(const struct tcp_options *options, struct transport **ret, char *why, size_t why_capacity)
 {
     lk_assert(options->peer_count <= RAFT_MEMBERS_MAX);
     lk_assert(options->self < options->peer_count);
     char host[256], port[8];
     for (unsigned i = 0; i < options->peer_count; i++) {
         if (options->peers[i].address[0] == 0 || tcp_address_split(options->peers[i].address, host, port)) continue;
-        (void)snprintf(why, why_room, "peer address %s of node %s: not HOST:PORT; write it like 127.0.0.1:7501",
+        (void)snprintf(why, why_capacity, "peer address %s of node %s: not HOST:PORT; write it like 127.0.0.1:7501",
                        options->peers[i].address, options->peers[i].name);
         return LOCKSTEP_EINVAL;
     }
@@ -559,7 +559,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
         text_append(peer->status.reason, sizeof peer->status.reason, "not yet dialled");
         if (i != tcp->self && peer_memory(peer) != 0) goto no_memory;
     }
-    int rc = listen_on(options->listen, &tcp->listen_fd, why, why_room);
+    int rc = listen_on(options->listen, &tcp->listen_fd, why, why_capacity);
     if (rc != 0) goto fail;
     /* Nothing may fail from here on, because open handles can only be closed by the running loop. */
     rc = uv_poll_init(tcp->loop, &tcp->listener, tcp->listen_fd);
@@ -575,7 +575,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     return 0;
 no_memory:
     rc = LOCKSTEP_ENOMEM;
-    (void)snprintf(why, why_room, "peers: out of memory");
+    (void)snprintf(why, why_capacity, "peers: out of memory");
 fail:
     for (unsigned i = 0; tcp != NULL && i < RAFT_MEMBERS_MAX; i++) {
         sendq_close(tcp->peers[i].queue);

@@ -41,7 +41,7 @@ struct tcp_options {
  *         another error of the system; ENOMEM
  * ret     closed by its `close`; the loop must then run until the handles are closed. Closing calls no owner
  *         function and does not touch the ring, so the node may be freed before. */
-int tcp_open(const struct tcp_options *options, struct transport **ret, char *why, size_t why_room);
+int tcp_open(const struct tcp_options *options, struct transport **ret, char *why, size_t why_capacity);
 
 /* Split HOST:PORT or [IPV6]:PORT. False: another form, or a port that is not a decimal number up to 65535. */
 bool tcp_address_split(const char *address, char host[256], char port[8]);

@@ -64,9 +64,9 @@ void tcp_successor_event(struct peer *peer, bool failed)
 void tcp_in_event(struct peer *peer, bool failed)
 {
     struct connection *c = peer->in;
-    size_t room;
-    uint8_t *at = receive_room(&peer->receive, &room);
-    ssize_t got = room > 0 ? tcp_connection_read(c, at, MIN(room, (size_t)READ_BYTES_MAX)) : 0;
+    size_t capacity;
+    uint8_t *at = receive_space(&peer->receive, &capacity);
+    ssize_t got = capacity > 0 ? tcp_connection_read(c, at, MIN(capacity, (size_t)READ_BYTES_MAX)) : 0;
     if (got > 0) {
         receive_filled(&peer->receive, (size_t)got);
         c->stream_bytes += (uint64_t)got;
@@ -80,7 +80,7 @@ void tcp_in_event(struct peer *peer, bool failed)
         in_hung_up(peer);
         return;
     }
-    tcp_connection_poll(c, room > 0 ? UV_READABLE : 0); /* a full buffer waits until messages are consumed */
+    tcp_connection_poll(c, capacity > 0 ? UV_READABLE : 0); /* a full buffer waits until messages are consumed */
     in_hand_over(peer);
 }
 

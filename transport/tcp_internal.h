@@ -156,11 +156,11 @@ struct connection *tcp_connection_open(struct tcp *tcp, int fd, enum connection_
 void tcp_connection_close(struct connection **connection);
 /* Wait for these events, and for the events that TLS needs. 0 = for nothing. */
 void tcp_connection_poll(struct connection *c, int events);
-/* Send a few bytes on an idle socket, which always has room. False: the connection is broken, see errno. */
+/* Send a few bytes on an idle socket, which always has space. False: the connection is broken, see errno. */
 bool tcp_connection_say(struct connection *c, const void *bytes, size_t count);
 /* Returns the bytes that were read, which may be 0, or an error after which the connection must be closed.
  * EHANDSHAKE: TLS failed, see tls_socket_error(). ECLOSED: the other end has closed. EIO: see errno. */
-ssize_t tcp_connection_read(struct connection *c, void *to, size_t room);
+ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity);
 /* Read more of a hello or its reply. 1: complete, with the type in *ret; 0: not complete; else an error as above, or of
  * the message's form. */
 int tcp_greeting_read(struct connection *c, size_t whole_bytes, uint16_t *ret_type);

@@ -11,7 +11,7 @@
  * I/O callbacks only fill buffers. The node asks for received messages in its own turn (`next`); their magic,
  * version, header checksum and lengths are checked by then. While a peer's buffer is full, its socket is not read.
  * A message to send refers to ring positions, which stay pinned for the peer until they are written. A message
- * without room in the queue is dropped and counted, and Raft repeats the important messages. A message whose first
+ * without space in the queue is dropped and counted, and Raft repeats the important messages. A message whose first
  * bytes were written is completed, or its connection is closed.
  * Bytes from outside are copied and checked, and only the checked copy is used. */
 #ifndef LOCKSTEP_TRANSPORT_TRANSPORT_H
@@ -143,7 +143,7 @@ struct transport_question {
 struct transport;
 
 struct transport_ops {
-    /* Queue a message. 0: taken. EFULL: no room; the message is dropped and counted. EUNREACHABLE: the peer is not
+    /* Queue a message. 0: taken. EFULL: no space; the message is dropped and counted. EUNREACHABLE: the peer is not
      * connected. */
     int (*send)(struct transport *t, const struct transport_send *send);
     /* queued_bytes: bytes of blocks that are queued for this peer and not written yet.

@@ -304,17 +304,17 @@ static bool guest_seal_entry(struct guest *guest)
     if (header->count == 0 && header->flags == 0)
         *header = (struct block_header){.time_ns = guest->base.time_ns, .first_position = guest->base.next_position};
     size_t count = buffer_count(&guest->entry);
-    uint8_t *room = NULL;
+    uint8_t *place = NULL;
     header->type = BLOCK_COMMANDS;
     header->bytes = (uint32_t)(BLOCK_HEADER_BYTES + ((count + 7) & ~(size_t)7));
     header->index = guest->base.index + 1;
     header->term = 1;
-    while (guest->pid != 0 && (room = mailbox_claim(&guest->channel.inbox, header->bytes + GUEST_TAIL_BYTES)) == NULL)
+    while (guest->pid != 0 && (place = mailbox_claim(&guest->channel.inbox, header->bytes + GUEST_TAIL_BYTES)) == NULL)
         guest_step(guest, GUEST_WORK);
-    if (room == NULL) return false;
-    if (count > 0) memcpy(room + BLOCK_HEADER_BYTES, buffer_bytes(&guest->entry), count);
-    guest_mark_end(guest, room + BLOCK_HEADER_BYTES + count);
-    block_seal(room, header);
+    if (place == NULL) return false;
+    if (count > 0) memcpy(place + BLOCK_HEADER_BYTES, buffer_bytes(&guest->entry), count);
+    guest_mark_end(guest, place + BLOCK_HEADER_BYTES + count);
+    block_seal(place, header);
     mailbox_publish(&guest->channel.inbox, RECORD_BLOCK, header->bytes + GUEST_TAIL_BYTES);
     guest->base = block_base_after(header);
     header->count = header->flags = 0;
@@ -360,12 +360,12 @@ bool guest_query_as(struct guest *guest, const char *client, struct word query)
     size_t bytes = sizeof(struct query_record) + query.bytes;
     if (bytes > BLOCK_BYTES_MAX) return guest_fail(guest, "the query is too long");
     if (guest->pid == 0) return false;
-    uint8_t *room = mailbox_claim(&guest->channel.queries, bytes + GUEST_TAIL_BYTES);
-    if (room == NULL) return guest_fail(guest, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
-    memset(room, 0, sizeof(struct query_record));
-    strcpy((char *)room + offsetof(struct query_record, client), client);
-    if (query.bytes > 0) memcpy(room + sizeof(struct query_record), query.text, query.bytes);
-    guest_mark_end(guest, room + bytes);
+    uint8_t *place = mailbox_claim(&guest->channel.queries, bytes + GUEST_TAIL_BYTES);
+    if (place == NULL) return guest_fail(guest, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
+    memset(place, 0, sizeof(struct query_record));
+    strcpy((char *)place + offsetof(struct query_record, client), client);
+    if (query.bytes > 0) memcpy(place + sizeof(struct query_record), query.text, query.bytes);
+    guest_mark_end(guest, place + bytes);
     mailbox_publish(&guest->channel.queries, RECORD_QUERY, bytes);
     return guest_run(guest, GUEST_WORK) && guest_apply(guest);
 }
@@ -420,12 +420,12 @@ bool guest_restore(struct guest *guest, const struct subject *writer, struct wor
 
 /* --- the subject --- */
 
-static bool subject_read(struct subject *subject, const char *name, char *why, size_t why_room)
+static bool subject_read(struct subject *subject, const char *name, char *why, size_t why_capacity)
 {
     snprintf(subject->path, sizeof subject->path, "%s", name);
     bool is_shipped = strpbrk(name, "./") == NULL;
-    return (!is_shipped || plugin_find(name, ".", subject->path, sizeof subject->path, why, why_room) == 0) &&
-           plugin_read(subject->path, &subject->file, why, why_room) == 0;
+    return (!is_shipped || plugin_find(name, ".", subject->path, sizeof subject->path, why, why_capacity) == 0) &&
+           plugin_read(subject->path, &subject->file, why, why_capacity) == 0;
 }
 
 int subject_open(struct subject *subject, const struct cli *cli, const char *name)

@@ -69,10 +69,10 @@ static const struct lockstep_command *disturb_next(struct lockstep_batch *batch)
     return &command;
 }
 
-static size_t disturb_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
+static size_t disturb_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
     (void)batch;
-    return self.batch->peek(self.batch, ret, room);
+    return self.batch->peek(self.batch, ret, capacity);
 }
 
 static int disturb_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
@@ -90,11 +90,11 @@ static int disturb_query(void *machine, uint64_t entity, const uint8_t *bytes, s
     return table->query(machine, entity, bytes, count, replies);
 }
 
-static int disturb_read(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count)
+static int disturb_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     size_t most = self.page->setup.read_bytes_max;
     (void)reader;
-    return self.reader->read(self.reader, to, most != 0 && most < room ? most : room, ret_count);
+    return self.reader->read(self.reader, to, most != 0 && most < capacity ? most : capacity, ret_count);
 }
 
 static void disturb_explain(struct lockstep_reader *reader, const char *why)

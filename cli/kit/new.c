@@ -43,64 +43,64 @@ static const struct starter starter_plain = {
         {"query get", "0 again after ten seconds"},
     }};
 
-/* The text with the name in place of each NAME. The result is valid until `room` is used again. */
-static const char *starter_fill(struct buffer *room, const char *text, const char *name)
+/* The text with the name in place of each NAME. The result is valid until `scratch` is used again. */
+static const char *starter_fill(struct buffer *scratch, const char *text, const char *name)
 {
-    buffer_clear(room);
+    buffer_clear(scratch);
     for (const char *mark; (mark = strstr(text, "NAME")) != NULL; text = mark + strlen("NAME"))
-        kit_print(room, "%.*s%s", (int)(mark - text), text, name);
-    kit_append(room, (struct word){text, strlen(text) + 1});
-    return word_of_buffer(room).text;
+        kit_print(scratch, "%.*s%s", (int)(mark - text), text, name);
+    kit_append(scratch, (struct word){text, strlen(text) + 1});
+    return word_of_buffer(scratch).text;
 }
 
 /* Returns 0, or an errno. The file is the author's own, so it gets no licence line. */
 static int starter_write(const char *template, const char *path, const char *name)
 {
     const struct embedded_file *source = embedded_templates;
-    struct buffer room = {0};
+    struct buffer scratch = {0};
     while (strcmp(source->name, template) != 0) source++;
     FILE *file = fopen(path, "wxe");
     if (file == NULL) return errno;
-    bool is_written = fputs(starter_fill(&room, strchr(source->text, '\n') + 1, name), file) >= 0;
+    bool is_written = fputs(starter_fill(&scratch, strchr(source->text, '\n') + 1, name), file) >= 0;
     int error = fclose(file) == 0 && is_written ? 0 : errno;
     if (error != 0) (void)unlink(path);
-    buffer_close(&room);
+    buffer_close(&scratch);
     return error;
 }
 
 static void starter_print(const struct cli *cli, const struct starter *starter, char paths[][FILE_NAME_BYTES])
 {
     const char *name = cli->words[0];
-    struct buffer room = {0};
+    struct buffer scratch = {0};
     size_t width = 0;
     for (size_t i = 0; i < starter->file_count; i++) printf("%s %s", i == 0 ? "wrote" : " and", paths[i]);
     puts(". Next:");
     for (size_t i = 0; i < STARTER_STEPS; i++) {
-        size_t bytes = strlen(starter_fill(&room, starter->steps[i].command, name));
+        size_t bytes = strlen(starter_fill(&scratch, starter->steps[i].command, name));
         if (bytes > width) width = bytes;
     }
     for (size_t i = 0; i < STARTER_STEPS; i++) {
-        printf("  %s %-*s", cli->program, (int)width, starter_fill(&room, starter->steps[i].command, name));
-        printf("  # %s\n", starter_fill(&room, starter->steps[i].comment, name));
+        printf("  %s %-*s", cli->program, (int)width, starter_fill(&scratch, starter->steps[i].command, name));
+        printf("  # %s\n", starter_fill(&scratch, starter->steps[i].comment, name));
     }
-    buffer_close(&room);
+    buffer_close(&scratch);
 }
 
 static void starter_print_json(const struct cli *cli, const struct starter *starter, char paths[][FILE_NAME_BYTES])
 {
     struct json json = json_to(stdout);
-    struct buffer room = {0};
+    struct buffer scratch = {0};
     json_object(&json, NULL);
     json_array(&json, "files");
     for (size_t i = 0; i < starter->file_count; i++) json_text(&json, NULL, paths[i]);
     json_end(&json);
     json_array(&json, "next");
     for (size_t i = 0; i < STARTER_STEPS; i++)
-        json_text(&json, NULL, starter_fill(&room, starter->steps[i].command, cli->words[0]));
+        json_text(&json, NULL, starter_fill(&scratch, starter->steps[i].command, cli->words[0]));
     json_end(&json);
     json_signed(&json, "exit", EXIT_OK);
     json_end(&json);
-    buffer_close(&room);
+    buffer_close(&scratch);
 }
 
 static int starter_run(struct cli *cli)

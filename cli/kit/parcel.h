@@ -12,7 +12,7 @@
 struct word word_of_buffer(const struct buffer *buffer);
 bool word_equal(struct word a, struct word b);
 
-/* Add to a buffer, which may be zeroed instead of opened. The process ends with an error if there is no room. */
+/* Add to a buffer, which may be zeroed instead of opened. The process ends with an error if there is no space. */
 void kit_append(struct buffer *to, struct word bytes);
 void kit_print(struct buffer *to, const char *format, ...) __attribute__((format(printf, 2, 3)));
 

@@ -22,15 +22,15 @@ struct line {
     struct buffer payload;
 };
 
-char *line_read(FILE *file, char **room)
+char *line_read(FILE *file, char **scratch)
 {
-    size_t room_bytes = 0;
-    free(*room);
-    *room = NULL;
-    ssize_t bytes = getline(room, &room_bytes, file);
+    size_t space_bytes = 0;
+    free(*scratch);
+    *scratch = NULL;
+    ssize_t bytes = getline(scratch, &space_bytes, file);
     if (bytes < 0) return NULL;
-    while (bytes > 0 && isspace((unsigned char)(*room)[bytes - 1])) (*room)[--bytes] = 0;
-    char *line = *room + text_mark_bytes(*room, (size_t)bytes);
+    while (bytes > 0 && isspace((unsigned char)(*scratch)[bytes - 1])) (*scratch)[--bytes] = 0;
+    char *line = *scratch + text_mark_bytes(*scratch, (size_t)bytes);
     line += strspn(line, " \t");
     if (line[0] == '#') line[0] = 0;
     return line;
@@ -40,7 +40,7 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 {
     for (; *(text += strspn(text, " ")) != 0; text += 2) {
         if (!isxdigit((unsigned char)text[0]) || !isxdigit((unsigned char)text[1]))
-            return why_say(why, "behind %%, write two hexadecimal digits for each byte");
+            return why_say(why, "after %%, write two hexadecimal digits for each byte");
         uint8_t byte = (uint8_t)strtoul((char[]){text[0], text[1], 0}, NULL, 16);
         kit_append(payload, BYTES_OF(byte));
     }
@@ -62,7 +62,7 @@ static bool line_parse(const struct subject *subject, const char *text, struct l
     text += strlen(line_marks[ret->kind]);
     text += strspn(text, " ");
     if (ret->kind == LINE_JUMP || ret->kind == LINE_WAIT)
-        return text_parse_duration(text, &ret->duration_ns) || why_say(why, "behind +, write " TEXT_DURATION_FORM);
+        return text_parse_duration(text, &ret->duration_ns) || why_say(why, "after +, write " TEXT_DURATION_FORM);
     if (ret->kind == LINE_QUERY && !subject->facts.has_query) return why_say(why, "the machine has no query()");
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
     if (subject->facts.type_count == 0) {

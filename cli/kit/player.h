@@ -15,7 +15,7 @@
     "  + 15m              let this time pass; each timer goes off at its moment\n"                                     \
     "  ++ 15m             jump over this time, as in an outage; timers go off late\n"                                  \
     "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"                                          \
-    "  % 01 ff            bytes in hexadecimal, as a command or behind ?\n"                                            \
+    "  % 01 ff            bytes in hexadecimal, as a command or after ?\n"                                             \
     "  # a comment\n"
 
 #define PLAYER_START_NS LOCKSTEP_SECONDS(1735689600) /* 2025-01-01 00:00 UTC */
@@ -55,9 +55,9 @@ void player_close(struct player *player);
 /* Whether messages of entities wait for a tick that is due. */
 bool player_has_waiting(struct player *player);
 
-/* Read a line into *room, which the caller frees. Returns the line without the blanks around it, "" for a comment, and
+/* Read a line into *scratch, which the caller frees. Returns the line without the blanks around it, "" for a comment, and
  * NULL at the end of the file. */
-char *line_read(FILE *file, char **room);
+char *line_read(FILE *file, char **scratch);
 bool line_check(const struct subject *subject, const char *line, char why[WHY_BYTES]);
 
 /* Give a guest a single query, or a batch: the commands among these entries. */

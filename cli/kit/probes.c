@@ -66,14 +66,17 @@ static bool rerun_report(struct rerun *r, size_t at, const char *text)
 }
 
 /* Show a line of the bytes, from a little before the first difference. */
-static void excerpt_write(char *to, size_t room, struct word bytes, size_t difference)
+static void excerpt_write(char *to, size_t capacity, struct word bytes, size_t difference)
 {
     size_t at = difference;
     while (at > 0 && bytes.text[at - 1] != '\n' && difference - at < EXCERPT_BYTES_BEFORE) at--;
-    text_append(to, room, "%s", at == bytes.bytes ? "(nothing)" : at > 0 && bytes.text[at - 1] != '\n' ? "..." : "");
-    for (; at < bytes.bytes && strlen(to) + 1 < room && (at <= difference || bytes.text[at] != '\n'); at++) {
+    text_append(to, capacity, "%s",
+                at == bytes.bytes                      ? "(nothing)"
+                : at > 0 && bytes.text[at - 1] != '\n' ? "..."
+                                                       : "");
+    for (; at < bytes.bytes && strlen(to) + 1 < capacity && (at <= difference || bytes.text[at] != '\n'); at++) {
         uint8_t byte = (uint8_t)bytes.text[at];
-        text_append(to, room, byte >= ' ' && byte <= '~' ? "%c" : "\\x%02x", byte);
+        text_append(to, capacity, byte >= ' ' && byte <= '~' ? "%c" : "\\x%02x", byte);
     }
 }
 
@@ -112,7 +115,7 @@ static bool subject_keeps_records(const struct subject_facts *old, const struct 
 
 /* Leave out the differences that an added field or rule makes by itself: records as text, and lockstep's own refusals,
  * which list the rules. */
-static void result_blur(const struct rerun *r, size_t at, struct parcel *result, struct buffer *room)
+static void result_blur(const struct rerun *r, size_t at, struct parcel *result, struct buffer *scratch)
 {
     bool keeps_records = subject_keeps_records(&r->recorded->facts, &r->subject->facts);
     struct word payload = word_of_buffer(&r->entries[at].payload);
@@ -120,8 +123,8 @@ static void result_blur(const struct rerun *r, size_t at, struct parcel *result,
         word_is(word_cut(&payload, ' '), ".done"))
         result->head = NO_BYTES;
     for (struct parcel event; keeps_records && parcel_take(&result->body, &event);)
-        parcel_put(room, 0, event.head, word_cut(&event.body, '\t')); /* without the reason of a dead letter */
-    result->body = word_of_buffer(room);
+        parcel_put(scratch, 0, event.head, word_cut(&event.body, '\t')); /* without the reason of a dead letter */
+    result->body = word_of_buffer(scratch);
 }
 
 /* Whether both lists have events of the same names, but in another order. */
@@ -140,21 +143,21 @@ static bool events_are_reordered(struct word these, struct word those)
 static bool rerun_compare_result(struct rerun *r, size_t at, struct parcel found)
 {
     struct parcel expected = entry_result(&r->entries[at]);
-    struct buffer rooms[4] = {0};
+    struct buffer buffers[4] = {0};
     if (r->guest.subject != r->recorded && r->recorded->facts.type_count > 0) {
         /* Y12: the order of timers with equal times depends on the sizes of the records */
         r->has_other_timer_order |= r->entries[at].kind == LOCKSTEP_TICK &&
                                     !subject_keeps_records(&r->recorded->facts, &r->subject->facts) &&
                                     events_are_reordered(expected.body, found.body);
         if (r->has_other_timer_order) return true;
-        result_blur(r, at, &expected, &rooms[0]);
-        result_blur(r, at, &found, &rooms[1]);
+        result_blur(r, at, &expected, &buffers[0]);
+        result_blur(r, at, &found, &buffers[1]);
     }
     bool has_same_reply = expected.number == found.number && word_equal(expected.head, found.head);
     if (!has_same_reply) expected.body = found.body = NO_BYTES;
     bool is_same = rerun_expect(r, at, has_same_reply ? "an event differs" : "the reply differs",
-                                result_spell(&rooms[2], expected), result_spell(&rooms[3], found));
-    for (size_t i = 0; i < sizeof rooms / sizeof rooms[0]; i++) buffer_close(&rooms[i]);
+                                result_spell(&buffers[2], expected), result_spell(&buffers[3], found));
+    for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(&buffers[i]);
     return is_same;
 }
 
@@ -442,23 +445,23 @@ const struct probe probes[] = {
      0, probe_again},
     {"processes", "with other bytes in unused memory",
      "The machine probably reads memory that it has not written: a variable without a value, padding, a freed block,\n"
-     "or the byte behind a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
+     "or the byte after a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
      0, probe_dirt},
     {"queries", "with fewer queries",
      "A query changes the state. Each replica gets other queries, so query() must only read.",
      NEEDS_PLAIN | NEEDS_QUERY, probe_queries},
     {"batches", "with many commands in a batch",
      "The machine depends on where a batch ends, which differs between replicas. Look for a variable of apply() that\n"
-     "lasts from one command to the next, and for work before or behind its loop.",
+     "lasts from one command to the next, and for work before or after its loop.",
      NEEDS_PLAIN, probe_batches},
     {"snapshots", "restored from a snapshot",
      "The snapshot loses a part of the state. Compare snapshot_write() and restore() with all that apply() changes.",
      NEEDS_PLAIN | NEEDS_SNAPSHOTS, probe_restore},
     {"snapshots", "restored from a snapshot that comes in small pieces",
-     "reader->read() may give fewer bytes than there is room for. Call it in a loop.", NEEDS_PLAIN | NEEDS_SNAPSHOTS,
+     "reader->read() may give fewer bytes than there is space for. Call it in a loop.", NEEDS_PLAIN | NEEDS_SNAPSHOTS,
      probe_pieces},
     {"snapshots", "restored in a new process",
-     "A part of the state lives only in the process: probably in a static variable, or behind a pointer in the "
+     "A part of the state lives only in the process: probably in a static variable, or through a pointer in the "
      "snapshot.\n"
      "Keep all state in the record of an entity, or in the machine that open() returns.",
      NEEDS_SNAPSHOTS, probe_restart},

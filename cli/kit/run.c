@@ -132,7 +132,7 @@ static int prompt_play(const struct cli *cli, struct player *player, const char 
     char where[32], why[WHY_BYTES];
     size_t shown = ITEM_COUNT(struct entry, player->history);
     snprintf(where, sizeof where, "line %u", number);
-    fflush(stdout); /* errors and the machine's own output stand behind their line */
+    fflush(stdout); /* errors and the machine's own output come after their line */
     if (!line_check(player->subject, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
     player->ticks_left = TICKS_PER_LINE;
     bool is_alive = player_play(player, line);
@@ -155,14 +155,14 @@ static int prompt_loop(const struct cli *cli, const struct subject *subject, FIL
 {
     bool is_typed = isatty(fileno(input)) == 1;
     struct player player;
-    char *room = NULL;
+    char *scratch = NULL;
     int rc = EXIT_OK;
     if (player_open(&player, subject) && is_typed)
         fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s", subject->facts.name,
                 subject->facts.version, LINES_HELP);
     for (unsigned number = 1; player.guest.pid != 0 && !ferror(stdout); number++) {
         if (is_typed) fputs("> ", stderr);
-        const char *line = line_read(input, &room);
+        const char *line = line_read(input, &scratch);
         if (line == NULL) break;
         if (line[0] == 0) continue;
         if (!is_typed && !cli->json) printf("> %s\n", line);
@@ -173,7 +173,7 @@ static int prompt_loop(const struct cli *cli, const struct subject *subject, FIL
     if (is_typed) fputc('\n', stderr);
     if (player.guest.pid == 0)
         rc = cli_fail(cli, EXIT_FAILED, subject->path, "", "does not start: %s", player.guest.failure);
-    free(room);
+    free(scratch);
     player_close(&player);
     return rc;
 }
@@ -200,7 +200,7 @@ const struct command command_machine_run = {
     .words_max = 2,
     .text = "give a machine commands at a prompt, without a cluster",
     .details = "Reads the file LINES, or standard input. A line is one of these:\n" LINES_HELP
-               "Prints each reply, and each event behind a *. The clock begins at 2025-01-01 00:00 UTC and moves only\n"
+               "Prints each reply, and each event after a *. The clock begins at 2025-01-01 00:00 UTC and moves only\n"
                "with +, so the same lines always give the same output. Nothing is stored.\n",
     .flags = (const struct cli_flag[]){[FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP}, {0}},
     .run = prompt_run,

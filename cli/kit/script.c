@@ -57,11 +57,11 @@ static bool pattern_check(const struct subject *subject, const char *pattern, ch
 
 int script_read(struct buffer *patterns, const struct cli *cli, const struct subject *subject, const char *path)
 {
-    char *room = NULL, *line, why[WHY_BYTES];
+    char *scratch = NULL, *line, why[WHY_BYTES];
     int rc = EXIT_OK;
     FILE *file = strcmp(path, "-") != 0 ? fopen(path, "re") : stdin;
     if (file == NULL) return cli_fail(cli, EXIT_USAGE, path, "", "cannot be read: %s", strerror(errno));
-    for (unsigned number = 1; rc == EXIT_OK && (line = line_read(file, &room)) != NULL; number++) {
+    for (unsigned number = 1; rc == EXIT_OK && (line = line_read(file, &scratch)) != NULL; number++) {
         struct buffer text = {0};
         if (line[0] == 0) continue;
         kit_append(&text, word_of(line));
@@ -70,7 +70,7 @@ int script_read(struct buffer *patterns, const struct cli *cli, const struct sub
     }
     if (SCRIPT_COUNT(*patterns) == 0)
         rc = cli_fail(cli, EXIT_USAGE, path, "write a command on each line", "has no commands");
-    free(room);
+    free(scratch);
     if (file != stdin) fclose(file);
     return rc;
 }
@@ -154,15 +154,15 @@ static void invent_text(struct inventor *in, uint32_t bytes_max)
 
 static void invent_field(struct inventor *in, const struct lockstep_field *field)
 {
-    uint32_t room = field->bytes / field->item_bytes;
+    uint32_t capacity = field->bytes / field->item_bytes;
     if (random_chance(in->random, 1, 10)) return; /* the field is 0 */
     kit_print(&in->line, " %s=", field->name);
     if (field->kind == LOCKSTEP_TEXT) {
-        invent_text(in, room - 1);
+        invent_text(in, capacity - 1);
         return;
     }
     uint64_t count = random_chance(in->random, 1, 10) ? INVENTED_ITEMS_MAX : random_between(in->random, 1, 3);
-    for (uint32_t i = 0; i < count && i < room; i++) {
+    for (uint32_t i = 0; i < count && i < capacity; i++) {
         if (i > 0) kit_append(&in->line, word_of(","));
         invent_number(in, field);
     }

@@ -29,7 +29,7 @@ static void shrink_search(struct shrinker *s)
 {
     const struct failure *f = s->failure;
     uint64_t deadline_ns = cli_now_ns() + SHRINK_NS_MAX;
-    /* The lines behind the finding rarely matter, and its own line is often enough. */
+    /* The lines after the finding rarely matter, and its own line is often enough. */
     if (f->finding.line_count < SCRIPT_COUNT(f->lines)) (void)shrink_try(s, f->probe, f->finding.line_count, SIZE_MAX);
     if (SCRIPT_COUNT(f->lines) > 1) (void)shrink_try(s, f->probe, 0, SCRIPT_COUNT(f->lines) - 1);
     for (size_t chunk = SCRIPT_COUNT(f->lines) / 2; chunk > 0;) {

@@ -66,7 +66,7 @@ class Attempts { // the result of the attempts to send one request so far
   why = 'no endpoint answers';
 }
 
-// Events for one `for await`, in order and each once. `bookmark` is the place behind the last event that was taken.
+// Events for one `for await`, in order and each once. `bookmark` is the place after the last event that was taken.
 class Watch {
   constructor(client, request, bookmark) {
     Object.assign(this, { client, request, bookmark, call: null, attempts: 0, closed: false });

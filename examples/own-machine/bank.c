@@ -52,7 +52,7 @@ struct account {
 /* Accounts are sorted by name, so that every replica has the same order. */
 struct bank {
     struct account *accounts;
-    size_t count, room;
+    size_t count, capacity;
     struct lockstep_hash hash; /* the sum of all accounts' hashes */
     uint64_t overdrafts;       /* new in version 2 */
 };
@@ -116,12 +116,12 @@ static struct account *find(const struct bank *bank, const char *name)
 /* Returns false if memory runs out. */
 static bool add_account(struct bank *bank, const char *name)
 {
-    if (bank->count == bank->room) {
-        size_t room = bank->room == 0 ? 64 : bank->room * 2;
-        struct account *accounts = realloc(bank->accounts, room * sizeof *accounts);
+    if (bank->count == bank->capacity) {
+        size_t capacity = bank->capacity == 0 ? 64 : bank->capacity * 2;
+        struct account *accounts = realloc(bank->accounts, capacity * sizeof *accounts);
         if (accounts == NULL) return false;
         bank->accounts = accounts;
-        bank->room = room;
+        bank->capacity = capacity;
     }
     size_t at = position_of(bank, name);
     memmove(&bank->accounts[at + 1], &bank->accounts[at], (bank->count - at) * sizeof *bank->accounts);

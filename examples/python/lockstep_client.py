@@ -74,7 +74,7 @@ SHUT_OUT = {grpc.StatusCode.PERMISSION_DENIED: Denied,
 
 
 class Watch:
-    """An iterator of Events, in order and each once. `bookmark` is the place behind the last event that was taken."""
+    """An iterator of Events, in order and each once. `bookmark` is the place after the last event that was taken."""
 
     def __init__(self, client, request):
         self._client, self._request = client, request

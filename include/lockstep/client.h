@@ -88,7 +88,7 @@ struct lockstep_client_options {
  * Errors   EINVAL: an endpoint is not HOST:PORT; EHANDSHAKE: a file for TLS cannot be used; ENOMEM: no memory, or no
  *          free file descriptor. Allocates. */
 int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
-                         size_t why_room);
+                         size_t why_capacity);
 
 /* End every operation with ECLOSED (fate UNKNOWN if a proposal was sent), close every stream and watch, and free the
  * client. Takes NULL. */
@@ -244,7 +244,7 @@ void lockstep_stream_close(struct lockstep_stream *stream);
 
 /* How many messages lockstep_stream_send() would accept now. 0 while there is no leader. A session allows at most 1,024
  * unanswered commands. */
-uint32_t lockstep_stream_room(const struct lockstep_stream *stream);
+uint32_t lockstep_stream_capacity(const struct lockstep_stream *stream);
 
 /* The address that the stream is connected to. "" = not connected. */
 const char *lockstep_stream_endpoint(const struct lockstep_stream *stream);
@@ -252,7 +252,7 @@ const char *lockstep_stream_endpoint(const struct lockstep_stream *stream);
 /* Send a message. The bytes are copied before the call returns.
  * count   1 to commands_max. The deadline_ms of a single proposal is ignored
  * tag     passed to answered()
- * Errors  EFULL: no room now, call poll first; ETOOBIG: the message is over 4 MiB; EINVAL: wrong count, or a proposal
+ * Errors  EFULL: no space now, call poll first; ETOOBIG: the message is over 4 MiB; EINVAL: wrong count, or a proposal
  *         sets a session although the stream has one. After an error nothing was sent. */
 int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_proposal *proposals, uint32_t count,
                          uint64_t tag);
@@ -447,7 +447,7 @@ struct lockstep_tail_status {
  * Errors  EINVAL: not exactly one endpoint, or a from_position above 1 without its cluster_id; ENOMEM.
  *         Allocates about 5 MiB. */
 int lockstep_tail_open(const struct lockstep_tail_options *options, struct lockstep_tail **ret, char *why,
-                       size_t why_room);
+                       size_t why_capacity);
 void lockstep_tail_close(struct lockstep_tail *tail); /* takes NULL */
 
 /* Get the next command. Wait for a command up to timeout_ms (0 = do not wait, -1 = no limit).
@@ -481,7 +481,7 @@ const char *lockstep_tail_text(const struct lockstep_tail *tail);
 
 struct lockstep_watch;
 
-/* A place among the events. The place behind an event is the event's bookmark with number + 1. */
+/* A place among the events. The place after an event is the event's bookmark with number + 1. */
 struct lockstep_bookmark {
     uint64_t cluster_id; /* C6; may be 0 for the positions 0 and 1 */
     uint64_t position;   /* of a command. 0 = from now on */
@@ -521,7 +521,7 @@ struct lockstep_watch_options {
     bool exact;    /* `prefix` is a whole name: order/42, but not order/420 */
     void *context; /* passed to the callbacks */
     void (*event)(void *context, const struct lockstep_event *event);
-    /* All events in front of `next` have come. Called when the watch has begun, after each group of events, and at least
+    /* All events before `next` have come. Called when the watch has begun, after each group of events, and at least
      * once a second while a member serves the watch. A command that is proposed after the first call is not missed. May be NULL. */
     void (*progress)(void *context, const struct lockstep_bookmark *next);
     /* No further callback follows; close the watch. The result has a text, and one of these errors:

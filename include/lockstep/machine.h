@@ -112,9 +112,9 @@ struct lockstep_batch {
     uint32_t size;
     uint32_t reserved;
     const struct lockstep_command *(*next)(struct lockstep_batch *batch);
-    /* Added later. Show the payloads of up to `room` commands behind the current command, and return their number. Use
+    /* Added later. Show the payloads of up to `capacity` commands after the current command, and return their number. Use
      * them only to prefetch memory: each replica shows other commands, and some of them are never applied. */
-    size_t (*peek)(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room);
+    size_t (*peek)(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity);
 };
 
 enum lockstep_outcome {
@@ -190,7 +190,7 @@ struct lockstep_writer {
 struct lockstep_reader {
     uint32_t size;
     uint32_t reserved;
-    int (*read)(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count);
+    int (*read)(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count);
     /* Added later. The `version` of the machine that wrote the bytes. After an upgrade this is the old version. */
     const char *version;
     /* Added later. Say why restore() is about to return an error. The operator of an upgrade sees the text. */
@@ -233,7 +233,7 @@ struct lockstep_machine {
     int (*migrate)(void *machine, const char *from, const char *to);
 
     /* Added later. The log time at which the machine wants a tick; UINT64_MAX = never. Keep the wanted times in the state.
-     * The tick comes at that time or later, behind the commands that are in the log by then. If a tick leaves work undone,
+     * The tick comes at that time or later, after the commands that are in the log by then. If a tick leaves work undone,
      * return the tick's time_ns + 1: an earlier time gets only a tick a second. lockstep asks after every batch. */
     uint64_t (*due_ns)(void *machine);
     /* Added later. Passed to open() as host->definition, for functions that serve several tables. */

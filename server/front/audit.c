@@ -19,7 +19,7 @@
 
 enum {
     AUDIT_WAITING_BYTES_MAX = 1 << 20,
-    AUDIT_VALUE_BYTES_MAX = 640, /* a longer text is cut; a line has room for more than ten such texts */
+    AUDIT_VALUE_BYTES_MAX = 640, /* a longer text is cut; a line has space for more than ten such texts */
     AUDIT_HEX_BYTES_MAX = 32,    /* of longer binary values, only the size is written */
     AUDIT_REFUSALS_PER_SECOND = 4,
 };
@@ -154,9 +154,10 @@ static void audit_put_string(struct audit_text *to, const char *key, const char 
     audit_put(to, key, json);
 }
 
-/* A field's value as a text, which may be in `room`; "" for the default value. Numbers become texts, too, because many
+/* A field's value as a text, which may be in `scratch`; "" for the default value. Numbers become texts, too, because many
  * readers of JSON round a 64-bit id. */
-static const char *audit_field_text(const ProtobufCFieldDescriptor *field, const void *value, char *room, size_t bytes)
+static const char *audit_field_text(const ProtobufCFieldDescriptor *field, const void *value, char *scratch,
+                                    size_t bytes)
 {
     const ProtobufCBinaryData *data = value;
     const ProtobufCEnumValue *named;
@@ -171,14 +172,14 @@ static const char *audit_field_text(const ProtobufCFieldDescriptor *field, const
         return named != NULL ? named->name : "?";
     case PROTOBUF_C_TYPE_BYTES:
         if (data->len > AUDIT_HEX_BYTES_MAX)
-            text_append(room, bytes, "%zu bytes", data->len);
+            text_append(scratch, bytes, "%zu bytes", data->len);
         else
-            for (size_t i = 0; i < data->len; i++) text_append(room, bytes, "%02x", data->data[i]);
+            for (size_t i = 0; i < data->len; i++) text_append(scratch, bytes, "%02x", data->data[i]);
         break;
     default: return "?";
     }
-    if (number != 0) text_append(room, bytes, "%" PRIu64, number);
-    return room;
+    if (number != 0) text_append(scratch, bytes, "%" PRIu64, number);
+    return scratch;
 }
 
 static void audit_put_message(struct audit_text *to, const char *key, const ProtobufCMessage *message)
@@ -186,9 +187,9 @@ static void audit_put_message(struct audit_text *to, const char *key, const Prot
     audit_put(to, key, "{");
     for (unsigned i = 0; i < message->descriptor->n_fields; i++) {
         const ProtobufCFieldDescriptor *field = &message->descriptor->fields[i];
-        char room[2 * AUDIT_HEX_BYTES_MAX + 1] = "";
+        char scratch[2 * AUDIT_HEX_BYTES_MAX + 1] = "";
         if (field->label == PROTOBUF_C_LABEL_REPEATED) continue;
-        const char *text = audit_field_text(field, (const char *)message + field->offset, room, sizeof room);
+        const char *text = audit_field_text(field, (const char *)message + field->offset, scratch, sizeof scratch);
         if (text[0] != 0) audit_put_string(to, field->name, text);
     }
     text_append(to->text, sizeof to->text, "}");

@@ -169,13 +169,13 @@ static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t 
     if (connection->in_first > 0) memmove(connection->in, connection->in + connection->in_first, count);
     connection->in_first = 0;
     connection->in_end = count;
-    if (count + n > connection->in_room) {
-        size_t room = count + n;
-        if (room > FRONT_HTTP_IN_BYTES_MAX + sizeof connection->front->decrypted) return false;
-        uint8_t *in = pool_resize(&connection->budget, connection->in, room);
+    if (count + n > connection->in_capacity) {
+        size_t capacity = count + n;
+        if (capacity > FRONT_HTTP_IN_BYTES_MAX + sizeof connection->front->decrypted) return false;
+        uint8_t *in = pool_resize(&connection->budget, connection->in, capacity);
         if (in == NULL) return false;
         connection->in = in;
-        connection->in_room = room;
+        connection->in_capacity = capacity;
     }
     memcpy(connection->in + count, bytes, n);
     connection->in_end += n;
@@ -188,7 +188,7 @@ static void in_drop(struct connection *connection, size_t n)
     if (in_count(connection) > 0) return;
     pool_give(&connection->budget, connection->in);
     connection->in = NULL;
-    connection->in_first = connection->in_end = connection->in_room = 0;
+    connection->in_first = connection->in_end = connection->in_capacity = 0;
 }
 
 static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret);
@@ -385,13 +385,13 @@ static bool reading_catch_up(struct connection *connection)
 /* ---- writing ---- */
 
 /* The next bytes for the client. For HTTP/1.1, a piece of a single answer. */
-static size_t produce(struct connection *connection, uint8_t *to, size_t room)
+static size_t produce(struct connection *connection, uint8_t *to, size_t capacity)
 {
-    if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, room);
+    if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, capacity);
     if (connection->kind != CONNECTION_HTTP1) return 0;
     if (connection->http.bytes == NULL && !connection->last_answer && in_count(connection) > 0)
         in_drop(connection, http_answer(connection, connection->in + connection->in_first, in_count(connection)));
-    size_t n = http_send(connection, to, room);
+    size_t n = http_send(connection, to, capacity);
     /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor
      * do HTTP/2 frames, since a client could send PINGs for ever without a request. Calls count. */
     if (n > 0 && in_count(connection) == 0) connection->active_ns = front_now_ns(connection->front);
@@ -597,7 +597,7 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
     return true;
 }
 
-/* O6: the oldest connection makes room, busy or not, so that nobody keeps a probe out by holding connections. A host,
+/* O6: the oldest connection makes space, busy or not, so that nobody keeps a probe out by holding connections. A host,
  * or an IPv6 /64, with more than a quarter of the connections replaces its own. */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {
@@ -851,7 +851,7 @@ static void listener_await_requests(uv_tcp_t *listener)
         (void)setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &(int){MONITOR_DEFER_SECONDS}, sizeof(int));
 }
 
-static int bind_to(struct front *front, enum port_kind kind, const char *address, char *why, size_t why_room)
+static int bind_to(struct front *front, enum port_kind kind, const char *address, char *why, size_t why_capacity)
 {
     const char *name = port_kinds[kind].name;
     uv_tcp_t *listener = &front->ports[kind].listener;
@@ -859,11 +859,11 @@ static int bind_to(struct front *front, enum port_kind kind, const char *address
     struct addrinfo *found = NULL;
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
     if (!tcp_address_split(address, host, port))
-        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s address %s: not HOST:PORT; write it like 127.0.0.1:7401",
-                         name, address);
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
+                         "%s address %s: not HOST:PORT; write it like 127.0.0.1:7401", name, address);
     int error = getaddrinfo(host, port, &hints, &found);
     if (error != 0) /* EIO: the name service may be late, so a service manager should try again */
-        return text_fail(LOCKSTEP_EIO, why, why_room,
+        return text_fail(LOCKSTEP_EIO, why, why_capacity,
                          "%s address %s: cannot resolve it: %s; write listen_%s with an address of this host", name,
                          address, gai_strerror(error), name);
     front->ports[kind].is_loopback = tcp_address_is_loopback(address);
@@ -872,15 +872,15 @@ static int bind_to(struct front *front, enum port_kind kind, const char *address
     if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
     if (rc == 0 && kind == PORT_MONITOR) listener_await_requests(listener);
     if (rc == 0) return 0;
-    (void)snprintf(why, why_room, "%s address %s: cannot listen: %s; ", name, address, uv_strerror(rc));
+    (void)snprintf(why, why_capacity, "%s address %s: cannot listen: %s; ", name, address, uv_strerror(rc));
     if (rc == UV_EADDRINUSE)
-        text_append(why, why_room, "end the process that has it, or give this node another port");
+        text_append(why, why_capacity, "end the process that has it, or give this node another port");
     else
-        text_append(why, why_room, "write listen_%s with an address of this host", name);
+        text_append(why, why_capacity, "write listen_%s with an address of this host", name);
     return rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
 }
 
-static int bind_own_socket(struct front *front, char *why, size_t why_room)
+static int bind_own_socket(struct front *front, char *why, size_t why_capacity)
 {
     uv_tcp_t *listener = &front->ports[PORT_OWN].listener;
     uv_os_fd_t tcp_fd = -1;
@@ -889,7 +889,7 @@ static int bind_own_socket(struct front *front, char *why, size_t why_room)
     int rc = fd >= 0 ? uv_tcp_open(listener, fd) : uv_translate_sys_error(errno);
     if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
     if (rc == 0) return 0;
-    return text_fail(rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO, why, why_room,
+    return text_fail(rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO, why, why_capacity,
                      "client address %s: cannot listen on its Unix socket: %s; 'ss -xlp | grep lockstep/client' shows "
                      "which process has the socket",
                      front->options.listen, uv_strerror(rc));
@@ -907,7 +907,7 @@ static void defaults(struct front_options *options)
     if (options->turn_ns_max == 0) options->turn_ns_max = 2 * FRONT_MS;
 }
 
-int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_room)
+int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_capacity)
 {
     struct front *front = calloc(1, sizeof *front);
     if (front == NULL) return LOCKSTEP_ENOMEM;
@@ -938,10 +938,10 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     uv_idle_init(options->loop, &front->busy);
     front->tick.data = front->busy.data = front;
     front->handles = PORTS + 2;
-    int rc = bind_to(front, PORT_CLIENT, options->listen, why, why_room);
-    if (rc == 0) rc = bind_own_socket(front, why, why_room);
+    int rc = bind_to(front, PORT_CLIENT, options->listen, why, why_capacity);
+    if (rc == 0) rc = bind_own_socket(front, why, why_capacity);
     if (rc == 0 && options->listen_monitor != NULL)
-        rc = bind_to(front, PORT_MONITOR, options->listen_monitor, why, why_room);
+        rc = bind_to(front, PORT_MONITOR, options->listen_monitor, why, why_capacity);
     if (rc != 0) {
         front_close(front);
         return rc;

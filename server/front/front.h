@@ -5,7 +5,7 @@
  * closed.
  *
  * In a turn the loop calls node_drain(), then front_flush(). The node's callbacks record outcomes; front_flush()
- * turns them into answers and writes them. front_flush() also proposes commands that had to wait for room; the node
+ * turns them into answers and writes them. front_flush() also proposes commands that had to wait for space; the node
  * handles these in its next turn. */
 #ifndef LOCKSTEP_SERVER_FRONT_H
 #define LOCKSTEP_SERVER_FRONT_H
@@ -35,7 +35,7 @@ struct front_options {
     const char *listen;              /* HOST:PORT to bind */
     const char *listen_monitor;      /* O6: the same for the monitor port; NULL: there is none */
     uint32_t connections_max;        /* of clients; a further connection replaces an idle one, or is closed */
-    uint32_t share_percent;          /* how much of the node's room a single client may use; 0: 100 */
+    uint32_t share_percent;          /* how much of the node's capacity a single client may use; 0: 100 */
     uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */
     uint32_t http_body_bytes_max;    /* a larger answer becomes the status 500; 0: 4 MiB */
     uint32_t proposals_max; /* commands waiting for their outcome, over all connections: node_options.proposals_max */
@@ -66,7 +66,7 @@ struct front_options {
 /* Bind and listen. Blocks while the address is resolved. Allocates.
  * why  filled on error with a sentence for people
  * EINVAL: the address is malformed · EEXIST: it is in use · EIO: it is not resolved, or the system refused · ENOMEM */
-int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_room);
+int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_capacity);
 /* The callbacks for node_open(), with this front as their context. */
 struct node_owner front_node_owner(struct front *front);
 /* Begin to accept connections and to propose to this node. */

@@ -24,7 +24,7 @@ static const char http_headers[] =
     "X-Content-Type-Options: nosniff\r\n"
     "Cache-Control: no-store\r\n"
     "Allow: GET, HEAD\r\n";
-static_assert(sizeof http_headers + 256 <= HTTP1_RESPONSE_HEAD_BYTES_MAX, "room for the other lines of the head");
+static_assert(sizeof http_headers + 256 <= HTTP1_RESPONSE_HEAD_BYTES_MAX, "space for the other lines of the head");
 
 /* page.html, embedded by the build */
 extern const uint8_t front_page[];
@@ -138,7 +138,7 @@ static void http_serve(struct connection *connection, struct http1_request *requ
     }
 }
 
-/* Put head and body into the connection's memory. Returns false if there is no room. */
+/* Put head and body into the connection's memory. Returns false if there is no space. */
 static bool http_keep(struct connection *connection, const struct http1_request *request,
                       const struct http_response *response)
 {
@@ -179,10 +179,10 @@ size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n
     return used;
 }
 
-size_t http_send(struct connection *connection, uint8_t *to, size_t room)
+size_t http_send(struct connection *connection, uint8_t *to, size_t capacity)
 {
     struct http_output *output = &connection->http;
-    size_t n = MIN(output->end - output->first, MIN(room, HTTP_PIECE_BYTES));
+    size_t n = MIN(output->end - output->first, MIN(capacity, HTTP_PIECE_BYTES));
     if (n == 0) return 0;
     memcpy(to, output->bytes + output->first, n);
     output->first += n;

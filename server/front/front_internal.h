@@ -35,7 +35,7 @@ enum {
     FRONT_CONN_SEND_BYTES_MAX = 16 << 20, /* the same, for all calls of a connection together */
     /* Answers of a connection's streams that are incomplete or wait for earlier answers. */
     FRONT_CONN_ANSWER_BYTES_MAX = 128 << 20,
-    FRONT_CONN_SHARE = 4,           /* a connection may use 1/4 of the node's room for commands and queries */
+    FRONT_CONN_SHARE = 4,           /* a connection may use 1/4 of the node's capacity for commands and queries */
     FRONT_POOL_BYTES_MAX = 1 << 30, /* hard limit of all memory that clients can make this process use */
     FRONT_IN_BYTES = 65536,         /* bytes per read */
     FRONT_SLICE_BYTES = 8192,       /* bytes handled before checking whether the turn's time is over */
@@ -109,7 +109,7 @@ struct connection {
     struct grpc_conn *grpc;
     struct http_output http;
     uint8_t *in; /* input that was read and not handled yet; memory of the pool */
-    size_t in_first, in_end, in_room;
+    size_t in_first, in_end, in_capacity;
     struct pool_budget budget;  /* memory of input, writes, calls and batches */
     struct pool_budget held;    /* memory of messages that wait to be proposed */
     struct pool_budget answers; /* memory of the streams' answers */
@@ -169,12 +169,12 @@ struct call {
     bool will_repeat;                  /* the response asks the client to send the request again */
                                        /* ProposeStream */
     struct batch *first, *last;        /* in the order sent, which is also the order of the answers */
-    struct batch *unproposed;          /* the first batch with commands that wait for room in the node */
+    struct batch *unproposed;          /* the first batch with commands that wait for space in the node */
     uint32_t proposed_count;           /* number of batches before `unproposed` */
     size_t proposed_bytes;             /* size of their messages */
     uint32_t outstanding;              /* commands of all batches that are in the node */
     TAILQ_ENTRY(call) waiting_link;
-    bool waiting; /* in front's list of streams that wait for room in the node */
+    bool waiting; /* in front's list of streams that wait for space in the node */
     bool half_closed;
     bool too_many; /* a message had too many commands, which ended the call */
     /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
@@ -190,7 +190,7 @@ struct call {
 struct method {
     void (*message)(struct call *call, const uint8_t *bytes, size_t n);
     void (*half_close)(struct call *call); /* NULL: the method takes exactly one message */
-    void (*writable)(struct call *call);   /* room to send again; NULL: the method never waits for room */
+    void (*writable)(struct call *call);   /* space to send again; NULL: the method never waits for space */
     void (*end)(struct call *call);        /* free the method's part of the call; NULL: nothing to free */
     void (*review)(struct call *call);     /* F5: end the call if its request is no longer allowed; may be NULL */
 };
@@ -242,7 +242,7 @@ struct front {
     struct work *works;
     uint32_t work_free, work_count;
     uint32_t works_waiting;               /* works whose call is still open */
-    TAILQ_HEAD(call_queue, call) waiting; /* streams that wait for room in the node, the oldest first */
+    TAILQ_HEAD(call_queue, call) waiting; /* streams that wait for space in the node, the oldest first */
     struct watchers watchers;
     struct call_list watches;
     uint8_t health[3]; /* the last status sent to watchers, by service */
@@ -279,12 +279,12 @@ void connection_answered(struct connection *connection);
  * if the request is not complete yet. */
 size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n);
 /* Take the next piece of the waiting answer. Returns its size; 0: no answer waits. */
-size_t http_send(struct connection *connection, uint8_t *to, size_t room);
+size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 
 /* service.c */
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */
 void service_tick(struct front *front, uint64_t now_ns);
-/* Whether this connection's streams must wait, because the connection or its client has its share of the node's room. */
+/* Whether this connection's streams must wait, because the connection or its client has its share of the node's capacity. */
 bool has_its_share(const struct connection *connection);
 /* Register a request to the node and count it in the connection's share; the commands of a WORK_BATCH are counted
  * separately.
@@ -320,12 +320,12 @@ const void *call_request(struct call *call, const ProtobufCMessageDescriptor *ty
 /* End the call with OK and a response: a message of protobuf-c, or encoded bytes. */
 void call_respond(struct call *call, const ProtobufCMessage *response);
 void call_answer(struct call *call, const uint8_t *bytes, size_t n);
-/* Room for a response of this size, for grpc_call_commit(). NULL: there is no room, and the call has ended. */
+/* Space for a response of this size, for grpc_call_commit(). NULL: there is no space, and the call has ended. */
 uint8_t *call_claim(struct call *call, size_t bytes);
 enum { FRONT_ERROR_TEXT_BYTES_MAX = 512 };
-/* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in the caller's room. */
+/* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`. */
 struct propose_result outcome_result(struct front *front, const struct reply *outcome,
-                                     char room[FRONT_ERROR_TEXT_BYTES_MAX]);
+                                     char scratch[FRONT_ERROR_TEXT_BYTES_MAX]);
 /* Whether this error proves that the command is in no log. */
 bool error_is_not_appended(int error);
 /* The cluster's durability, as enum Durability of the client API. */

@@ -72,7 +72,7 @@ static void node_metrics(struct front *front, struct buffer *to)
     counter(to, "appended_bytes_total", "Bytes of those blocks.", s->counters.bytes_appended);
     counter(to, "appends_sent_total", "Append messages sent to peers.", s->counters.appends_sent);
     counter(to, "elections_total", "Elections that this node started.", s->counters.elections);
-    counter(to, "rejected_full_total", "Commands and queries refused for want of room.", s->counters.rejected_full);
+    counter(to, "rejected_full_total", "Commands and queries refused for lack of space.", s->counters.rejected_full);
     counter(to, "frames_refused_total", "Damaged or malformed frames of peers.", s->counters.frames_refused);
     counter(to, "terms_refused_total", "Messages of peers whose term was too far above this node's.",
             s->counters.terms_refused);
@@ -307,7 +307,7 @@ static void client_metrics(struct front *front, struct buffer *to)
     gauge(to, "client_memory_bytes", "Memory that clients hold.", front->pool.bytes);
     counter(to, "client_connections_total", "Client connections accepted.", c->accepted);
     counter(to, "client_connections_refused_total", "Client connections over the limit.", c->refused);
-    counter(to, "client_connections_replaced_total", "Idle client connections closed to make room.", c->replaced);
+    counter(to, "client_connections_replaced_total", "Idle client connections closed to make space.", c->replaced);
     counter(to, "client_over_share_total", "Calls and connections refused because their client had its share.",
             c->over_share);
     counter(to, "client_protocol_errors_total", "Client connections closed for what they sent.", c->protocol_errors);

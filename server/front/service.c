@@ -168,7 +168,7 @@ const void *call_request(struct call *call, const ProtobufCMessageDescriptor *ty
     if (request == NULL)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
     else
-        call_fail_full(call, "the audit log has no room for this call; try again, and check the node's disk");
+        call_fail_full(call, "the audit log has no space for this call; try again, and check the node's disk");
     return NULL;
 }
 
@@ -231,7 +231,8 @@ static const struct node_member_options *leader_of(const struct front *front)
     return peer < options->member_count ? &options->members[peer] : NULL;
 }
 
-static const char *error_text(struct front *front, int error, const char *what, char room[FRONT_ERROR_TEXT_BYTES_MAX])
+static const char *error_text(struct front *front, int error, const char *what,
+                              char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
 {
     const struct node_member_options *leader;
     char why[TRANSPORT_REASON_BYTES_MAX];
@@ -239,9 +240,9 @@ static const char *error_text(struct front *front, int error, const char *what, 
     case LOCKSTEP_ENOTLEADER:
         leader = leader_of(front);
         if (leader == NULL) return "this node is not the leader and knows none; ask another node";
-        snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "this node is not the leader; ask %s at %s", leader->name,
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "this node is not the leader; ask %s at %s", leader->name,
                  leader->client);
-        return room;
+        return scratch;
     case LOCKSTEP_EFULL: return "the node is full; back off and try again";
     case LOCKSTEP_EUNAVAILABLE:
         if (front->stopping) return "this node is stopping; ask another node";
@@ -253,17 +254,19 @@ static const char *error_text(struct front *front, int error, const char *what, 
     case LOCKSTEP_ETOOBIG:
         leader = leader_of(front);
         if (node_limits_why(front->node, why))
-            snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes: %s; send a smaller one", what,
-                     node_command_bytes_max(front->node), why);
+            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes: %s; send a smaller one",
+                     what, node_command_bytes_max(front->node), why);
         else if (leader != NULL && leader != &node_options_of(front->node)->members[node_options_of(front->node)->self])
-            snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX,
+            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX,
                      "%s is over the limit of %u bytes here, or over that of %s, which leads; send a smaller one", what,
                      node_command_bytes_max(front->node), leader->name);
         else
-            snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes; send a smaller one", what,
+            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes; send a smaller one", what,
                      node_command_bytes_max(front->node));
-        return room;
-    case LOCKSTEP_EINVAL: snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "%s was refused as malformed", what); return room;
+        return scratch;
+    case LOCKSTEP_EINVAL:
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s was refused as malformed", what);
+        return scratch;
     case LOCKSTEP_EUNKNOWN:
         return "the command was appended and its outcome is unknown; retry only with the same session and seq";
     case LOCKSTEP_ENOTFOUND:
@@ -275,23 +278,25 @@ static const char *error_text(struct front *front, int error, const char *what, 
     case LOCKSTEP_EBARRED:
         return "a command of this client with the same bytes broke the machine less than a minute ago";
     case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";
-    default: snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error)); return room;
+    default:
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error));
+        return scratch;
     }
 }
 
 /* Like error_text(), with the reason from the reply's body. A forwarded reply's body came over the network. */
 static const char *reply_error_text(struct front *front, const struct reply *reply, const char *what,
-                                    char room[FRONT_ERROR_TEXT_BYTES_MAX])
+                                    char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
 {
     struct fault_text why;
     if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
-        return error_text(front, reply->error, what, room);
+        return error_text(front, reply->error, what, scratch);
     text_printable(why.text, sizeof why.text, reply->body, reply->body_bytes);
     if (reply->error == LOCKSTEP_ESKIPPED)
-        snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
     else
-        snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "the machine failed at this query: %s", why.text);
-    return room;
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "the machine failed at this query: %s", why.text);
+    return scratch;
 }
 
 static enum grpc_status error_status(const struct front *front, int error)
@@ -307,7 +312,7 @@ static enum grpc_status error_status(const struct front *front, int error)
 }
 
 struct propose_result outcome_result(struct front *front, const struct reply *outcome,
-                                     char room[FRONT_ERROR_TEXT_BYTES_MAX])
+                                     char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
 {
     struct propose_result result = {.outcome = error_outcome(outcome->error),
                                     .response = {.reply = *outcome,
@@ -315,7 +320,7 @@ struct propose_result outcome_result(struct front *front, const struct reply *ou
                                                  .cluster_id = node_cluster_id(front->node)}};
     if (outcome->error == 0) return result;
     result.response.reply.body_bytes = 0;
-    result.error = reply_error_text(front, outcome, "the command", room);
+    result.error = reply_error_text(front, outcome, "the command", scratch);
     result.error_bytes = strlen(result.error);
     result.status = error_status(front, outcome->error);
     result.barred = outcome->error == LOCKSTEP_EBARRED;

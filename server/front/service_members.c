@@ -12,11 +12,11 @@
 enum { ANSWER_MS = 300 };
 
 /* ret  false: the address does not fit, or holds blanks or control characters */
-static bool member_address_copy(char *to, size_t room, const char *from)
+static bool member_address_copy(char *to, size_t capacity, const char *from)
 {
     for (const char *at = from; *at != 0; at++)
         if (*at <= ' ' || *at > '~') return false;
-    return (size_t)snprintf(to, room, "%s", from) < room;
+    return (size_t)snprintf(to, capacity, "%s", from) < capacity;
 }
 
 /* Check and convert a request. ret  NULL, or why the request is invalid */

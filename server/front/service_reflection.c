@@ -64,7 +64,7 @@ static struct wire all_files(void)
     return wire_of(proto_descriptors, proto_descriptors_bytes);
 }
 
-/* If `symbol` begins with the whole word `name`, remove the word and the dot behind it from `symbol`. ret  whether
+/* If `symbol` begins with the whole word `name`, remove the word and the dot after it from `symbol`. ret  whether
  * the word was there */
 static bool reflection_take_name(struct piece *symbol, struct piece name)
 {

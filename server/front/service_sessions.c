@@ -106,8 +106,8 @@ void outcome_answered(struct call *call, const struct reply *answer)
         call_fail(call, answer->error == LOCKSTEP_ECLOSED ? LOCKSTEP_EUNAVAILABLE : answer->error, "the request");
         return;
     }
-    char room[FRONT_ERROR_TEXT_BYTES_MAX];
-    struct propose_result result = outcome_result(front, answer, room);
+    char place[FRONT_ERROR_TEXT_BYTES_MAX];
+    struct propose_result result = outcome_result(front, answer, place);
     if (answer->error == 0 && answer->position == 0) result.outcome = PROPOSE_UNKNOWN;
     uint8_t *to = call_claim(call, propose_result_bytes(&result));
     if (to == NULL) return;

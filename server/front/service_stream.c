@@ -3,8 +3,8 @@
  * the order sent.
  * Thread: loop. Owns: the batches; a batch is a message that is not answered yet.
  *
- *   message -> propose as many commands as the node has room for -> all outcomes known -> answer, oldest message first
- *                 |  no room (EFULL), or leadership is being handed over: the other commands wait, their credit is
+ *   message -> propose as many commands as the node has space for -> all outcomes known -> answer, oldest message first
+ *                 |  no space (EFULL), or leadership is being handed over: the other commands wait, their credit is
  *                 |  withheld, and every turn tries again
  *                 |  any other error: the other commands are NOT_APPENDED; the call ends when the node has answered
  *
@@ -19,8 +19,8 @@
  *     messages, and this process need not store them.
  *   - A stream may have STREAM_BATCHES_MAX unanswered messages. A client that does not read gets no more credit.
  *   - A stream may have STREAM_COMMANDS_MAX commands and STREAM_BYTES_MAX bytes of messages in the node; a single
- *     message always fits. That is a part of the node's room, so that a busy stream waits before others have to.
- *   - All streams and calls of a connection together may use a share of the node's room (has_its_share()).
+ *     message always fits. That is a part of the node's capacity, so that a busy stream waits before others have to.
+ *   - All streams and calls of a connection together may use a share of the node's capacity (has_its_share()).
  *   - A message may have MESSAGE_COMMANDS_MAX commands. Its answer has at most ANSWER_BYTES_MAX bytes, the default
  *     limit of gRPC's clients: every outcome is sent, but a reply that does not fit is left out, with an error that
  *     says so.
@@ -54,11 +54,11 @@ struct batch {
     bool waits_for_answers; /* see stream_waits_for_answers() */
     uint32_t refused_count; /* commands at the message's end that were not appended */
     int refused_error;
-    uint8_t *rest; /* copy of the commands that wait for room */
+    uint8_t *rest; /* copy of the commands that wait for space */
     size_t rest_bytes;
     size_t message_bytes; /* credit to return when complete */
     uint8_t *results;     /* the answer so far */
-    size_t results_bytes, results_room;
+    size_t results_bytes, results_capacity;
 };
 
 static struct front *front_of(const struct call *call)
@@ -95,12 +95,12 @@ static bool result_add(struct batch *batch, const struct propose_result *result)
         result = &bare;
         needed = batch->results_bytes + propose_stream_response_item_bytes(result);
     }
-    if (needed > batch->results_room) {
-        size_t room = 2 * needed < RESULTS_BYTES_MIN ? RESULTS_BYTES_MIN : 2 * needed;
-        uint8_t *results = pool_resize(&batch->call->connection->answers, batch->results, room);
+    if (needed > batch->results_capacity) {
+        size_t capacity = 2 * needed < RESULTS_BYTES_MIN ? RESULTS_BYTES_MIN : 2 * needed;
+        uint8_t *results = pool_resize(&batch->call->connection->answers, batch->results, capacity);
         if (results == NULL) return false;
         batch->results = results;
-        batch->results_room = room;
+        batch->results_capacity = capacity;
     }
     propose_stream_response_item_put(batch->results + batch->results_bytes, result);
     batch->results_bytes = needed;
@@ -110,14 +110,14 @@ static bool result_add(struct batch *batch, const struct propose_result *result)
 /* Add the result for a command's outcome. ret  false: no memory */
 static bool outcome_add(struct batch *batch, const struct reply *outcome)
 {
-    char room[FRONT_ERROR_TEXT_BYTES_MAX];
-    struct propose_result result = outcome_result(front_of(batch->call), outcome, room);
+    char scratch[FRONT_ERROR_TEXT_BYTES_MAX];
+    struct propose_result result = outcome_result(front_of(batch->call), outcome, scratch);
     if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
     return result_add(batch, &result);
 }
 
-/* Queue a stream that waits for room in the node; first come, first served. */
-static void wait_for_room(struct call *call)
+/* Queue a stream that waits for space in the node; first come, first served. */
+static void wait_for_space(struct call *call)
 {
     if (!call->waiting) TAILQ_INSERT_TAIL(&front_of(call)->waiting, call, waiting_link);
     call->waiting = true;
@@ -141,9 +141,9 @@ static void refuse_rest(struct batch *batch, struct wire wire, int error)
 /* Add the results of the refused commands. ret  false: no memory */
 static bool refused_add(struct front *front, struct batch *batch)
 {
-    char room[FRONT_ERROR_TEXT_BYTES_MAX];
+    char scratch[FRONT_ERROR_TEXT_BYTES_MAX];
     if (batch->refused_count == 0) return true;
-    struct propose_result result = outcome_result(front, &(struct reply){.error = batch->refused_error}, room);
+    struct propose_result result = outcome_result(front, &(struct reply){.error = batch->refused_error}, scratch);
     result.outcome = PROPOSE_NOT_APPENDED;
     if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL) {
         result.error = batch->call->denial->text;
@@ -233,11 +233,11 @@ static int batch_postpone(struct batch *batch, struct wire rest)
     if (batch->rest == NULL) batch->rest = pool_take(&batch->call->connection->held, batch->rest_bytes);
     if (batch->rest == NULL) return LOCKSTEP_ENOMEM;
     memmove(batch->rest, rest.at, batch->rest_bytes); /* the commands may be the end of an earlier copy */
-    wait_for_room(batch->call);
+    wait_for_space(batch->call);
     return 0;
 }
 
-/* Propose as many commands of a batch as the node has room for.
+/* Propose as many commands of a batch as the node has space for.
  * ret  0: the batch is complete, or its other commands wait; LOCKSTEP_ENOMEM: the call cannot continue */
 static int stream_propose_batch(struct batch *batch, struct wire wire)
 {
@@ -420,7 +420,7 @@ static bool propose_waiting_of(struct call *call)
 
 void stream_propose_waiting(struct front *front)
 {
-    /* A stream that has reached its own limit waits without stopping the streams behind it. */
+    /* A stream that has reached its own limit waits without stopping the streams after it. */
     struct call *last = TAILQ_LAST(&front->waiting, call_queue), *call = TAILQ_FIRST(&front->waiting);
     while (call != NULL) {
         struct call *next = call == last ? NULL : TAILQ_NEXT(call, waiting_link);

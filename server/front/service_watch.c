@@ -33,7 +33,7 @@ struct watcher {
     uint64_t told_ns;       /* when the last response was queued, or the call began */
     uint64_t due_ns, epoch; /* the next timed visit is at this time, or when watchers.epoch differs */
     bool greeted;           /* a response was queued */
-    bool blocked;           /* the connection has no room */
+    bool blocked;           /* the connection has no space */
     uint8_t prefix[];
 };
 
@@ -284,7 +284,7 @@ static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *r
     }
     if (watcher == NULL || !topics_subscribe(watcher->topics, &watcher->subscriber)) {
         pool_give(&call->connection->budget, watcher);
-        call_fail_full(call, "this node has no room for another watcher; ask another node");
+        call_fail_full(call, "this node has no space for another watcher; ask another node");
         return;
     }
     call->watcher = watcher;

@@ -48,7 +48,7 @@ void shares_open(struct front *front)
         [SHARE_COMMANDS] = front->options.proposals_max,
         [SHARE_COMMAND_BYTES] = node_ring_share(node_options_of(front->node)->ring_bytes),
         [SHARE_QUERIES] = front->options.queries_max,
-        [SHARE_QUERY_BYTES] = 4 << 20, /* the default room for parked queries */
+        [SHARE_QUERY_BYTES] = 4 << 20, /* the default capacity for parked queries */
         [SHARE_FORWARDS] = NODE_FORWARDS_MAX,
         [SHARE_MEMORY] = FRONT_POOL_BYTES_MAX,
     };
@@ -221,7 +221,7 @@ static bool share_use_exceeds(struct share_use a, struct share_use b)
 struct share_ranking {
     const struct shares *shares;
     struct share_use *uses; /* the largest first */
-    size_t count, room;
+    size_t count, capacity;
 };
 
 static void share_rank(const void *tree_node, VISIT visit, void *context)
@@ -232,15 +232,15 @@ static void share_rank(const void *tree_node, VISIT visit, void *context)
     if (use.share->is_of_strangers) return;
     size_t at = ranking->count;
     while (at > 0 && share_use_exceeds(use, ranking->uses[at - 1])) at--;
-    if (at == ranking->room) return;
-    if (ranking->count < ranking->room) ranking->count++;
+    if (at == ranking->capacity) return;
+    if (ranking->count < ranking->capacity) ranking->count++;
     memmove(&ranking->uses[at + 1], &ranking->uses[at], (ranking->count - 1 - at) * sizeof use);
     ranking->uses[at] = use;
 }
 
-size_t shares_largest(const struct shares *shares, struct share_use *ret, size_t room)
+size_t shares_largest(const struct shares *shares, struct share_use *ret, size_t capacity)
 {
-    struct share_ranking ranking = {.shares = shares, .uses = ret, .room = room};
+    struct share_ranking ranking = {.shares = shares, .uses = ret, .capacity = capacity};
     twalk_r(shares->tree, share_rank, &ranking);
     return ranking.count;
 }
@@ -251,7 +251,7 @@ void share_enqueue(struct connection *connection, enum connection_queue queue)
 {
     struct shares *all = &connection->front->shares;
     struct share *share = connection->share;
-    /* Idle connections make room for clients, and strangers and the monitor port have none of their room. */
+    /* Idle connections make space for clients, and strangers and the monitor port have none of their capacity. */
     if (queue == QUEUE_IDLE && (connection->port == PORT_MONITOR || share->is_of_strangers)) queue = QUEUE_NONE;
     if (connection->queue == queue) return;
     struct share_list *due = &all->due[share->is_of_strangers];
@@ -264,7 +264,7 @@ void share_enqueue(struct connection *connection, enum connection_queue queue)
     }
     connection->queue = queue;
     if (queue == QUEUE_DIRTY) {
-        /* In front, so that a client uses its credit up even if its queue is often empty. */
+        /* At the head of the list, so that a client uses its credit up even if its queue is often empty. */
         if (TAILQ_EMPTY(&share->dirty) && share->credit_ns > 0)
             TAILQ_INSERT_HEAD(due, share, link);
         else if (TAILQ_EMPTY(&share->dirty))

@@ -99,7 +99,7 @@ struct share_use {
 };
 /* Find the clients with the highest percentages, and among equals those with the most connections. Returns their number.
  * Visits every client, so call this only when an operator asks. */
-size_t shares_largest(const struct shares *shares, struct share_use *ret, size_t room);
+size_t shares_largest(const struct shares *shares, struct share_use *ret, size_t capacity);
 
 /* Move a connection to the end of a queue, unless the connection is in that queue already. O(1). */
 void share_enqueue(struct connection *connection, enum connection_queue queue);

@@ -13,11 +13,11 @@
 #include "server/node/node.h"
 
 enum {
-    /* Peers' messages are handled only while the core has room for this many persists. Otherwise the messages wait in
+    /* Peers' messages are handled only while the core has space for this many persists. Otherwise the messages wait in
      * the transport. */
-    NODE_PERSIST_ROOM_TO_READ = 8,
-    /* A leader needs more room to seal a block than to read messages. So it still reads them when its disk hangs. */
-    NODE_PERSIST_ROOM_TO_SEAL = 2 * NODE_PERSIST_ROOM_TO_READ,
+    NODE_PERSIST_CAPACITY_TO_READ = 8,
+    /* A leader needs more space to seal a block than to read messages. So it still reads them when its disk hangs. */
+    NODE_PERSIST_CAPACITY_TO_SEAL = 2 * NODE_PERSIST_CAPACITY_TO_READ,
     NODE_ORIGIN_HERE = 0xff,    /* the request came from a client of this node, not from a peer */
     NODE_ORIGIN_TICKS = 0xfe,   /* the command is this leader's own tick */
     NODE_ORIGIN_EVENTS = 0xfd,  /* the read index is for this node's watchers */
@@ -187,9 +187,9 @@ void node_log(struct node *node, enum node_log_level level, const char *format, 
 void node_fail(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
 /* Cut a text before the machine's own words, because people without the right to read see problems and events.
  * Returns whether the text had such words. */
-bool node_drop_machine_words(char *text, size_t room);
+bool node_drop_machine_words(char *text, size_t capacity);
 /* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the
- * line with this node's name in place of the words "this node". Warnings without room are dropped. */
+ * line with this node's name in place of the words "this node". Warnings without space are dropped. */
 void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 /* The same for a problem of the member with this peer number. */

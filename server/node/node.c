@@ -90,7 +90,7 @@ enum { PART_COUNT = sizeof parts / sizeof parts[0] };
 /* --- open and close ------------------------------------------------------------------------------------------ */
 
 int node_open(const struct node_options *options, const struct node_env *env, const struct node_owner *owner,
-              struct node **ret, char *why, size_t why_room)
+              struct node **ret, char *why, size_t why_capacity)
 {
     struct node *node = calloc(1, sizeof *node);
     if (node == NULL) goto no_memory;
@@ -113,12 +113,12 @@ int node_open(const struct node_options *options, const struct node_env *env, co
         }
         if (part->open != NULL && part->open(node) != 0) goto no_memory;
     }
-    int rc = node_start(node, why, why_room);
+    int rc = node_start(node, why, why_capacity);
     if (rc != 0) goto fail;
     *ret = node;
     return 0;
 no_memory:
-    snprintf(why, why_room, "not enough memory to open the node");
+    snprintf(why, why_capacity, "not enough memory to open the node");
     rc = LOCKSTEP_ENOMEM;
 fail:
     node_close(node);
@@ -248,7 +248,7 @@ uint64_t node_work(struct node *node, enum node_thread thread)
 uint32_t node_retry_after_ms(const struct node *node)
 {
     (void)node;
-    return 20; /* the time of a few flushes, after which there is usually room again */
+    return 20; /* the time of a few flushes, after which there is usually space again */
 }
 
 int node_failed(const struct node *node, const char **why)

@@ -40,7 +40,7 @@ enum {
     NODE_SOURCE_BYTES_MAX = 160, /* of the text that says where a machine's file comes from */
     NODE_OWNER_WARNINGS_MAX = 5,
     NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
-    /* The map of data.mdb has this many times the size of the blocks that are kept behind a snapshot, because it
+    /* The map of data.mdb has this many times the size of the blocks that are kept after a snapshot, because it
      * must never become full. */
     NODE_MAP_PER_LOG = 8,
     /* R10: the most uncommitted bytes that the members agree on. A leader needs no more. So no ring has to be larger
@@ -194,9 +194,10 @@ struct node;
  * why  after an error, a sentence for people
  * Returns 0, EINVAL, or an error of storage_open() or identity_open(). */
 int node_open(const struct node_options *options, const struct node_env *env, const struct node_owner *owner,
-              struct node **ret, char *why, size_t why_room);
+              struct node **ret, char *why, size_t why_capacity);
 /* The options must name the cluster, machine and durability that the directory was born with. EFOREIGN. */
-int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why, size_t why_room);
+int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why,
+                     size_t why_capacity);
 /* The caller owns the transport. It opens the transport after node_open(), with this owner and this hello, and
  * attaches it before the first node_drain(). It closes the transport after the last node_drain() and before
  * node_close(). */
@@ -221,7 +222,7 @@ struct node_command {
     const char *client; /* the name in the client's certificate; NULL = none */
     const uint8_t *payload;
     uint32_t payload_bytes;
-    bool waits;   /* the caller repeats the command until there is room, so EFULL does not count as a refusal */
+    bool waits;   /* the caller repeats the command until there is space, so EFULL does not count as a refusal */
     bool rewinds; /* M12: set log time back to the majority's time. The kind must be COMMAND_TICK. Not forwarded. */
 };
 
@@ -276,7 +277,7 @@ struct node_watch_view {
     bool is_current;   /* W6: the machine has applied all that was committed two seconds ago */
 };
 /* The events and commands that watchers may read, valid until the next turn. A watcher is a struct subscriber. Call this
- * at least once a second while there are watchers: without such calls the view stays behind. */
+ * at least once a second while there are watchers: without such calls the view does not advance. */
 struct node_watch_view node_watch_view(struct node *node);
 
 /* Hand leadership to the member with this name; "" = the most caught-up member that does not lag (X10).
@@ -297,7 +298,7 @@ enum node_machine_action {
     NODE_MACHINE_STORE = 1,  /* any node: store a piece of a version's file; the caller checks U8 */
     NODE_MACHINE_TRY,        /* any node: compare the answers of a stored version with those of the active version */
     NODE_MACHINE_UPGRADE,    /* the leader: try a stored version on all members, then make it the active version */
-    NODE_MACHINE_SKIP,       /* the leader: skip the command in front of which it stands */
+    NODE_MACHINE_SKIP,       /* the leader: skip the command before which it stands */
     NODE_MACHINE_RAISE,      /* the leader: raise the format level */
     NODE_MACHINE_CONFIGURED, /* as UPGRADE, to the file that all members are configured with */
 };
@@ -368,7 +369,7 @@ bool node_hands_over(const struct node *node);
 
 /* Whether this node may begin a new epoch of its cluster alone. It must be a running member that hears neither a
  * leader nor a majority of the voters. Returns 0, or EINVAL with the reason in `why`. */
-int node_recover_check(const struct node *node, char *why, size_t why_room);
+int node_recover_check(const struct node *node, char *why, size_t why_capacity);
 
 /* The leader's peer number, or RAFT_MEMBERS_MAX if no leader is known. */
 unsigned node_leader(const struct node *node);
@@ -377,7 +378,7 @@ unsigned node_leader(const struct node *node);
 uint64_t node_cluster_id(const struct node *node);
 /* The size of the largest command that this node accepts as a leader, and of the largest query. */
 uint32_t node_command_bytes_max(const struct node *node);
-/* R10: whether this node's ring has room for larger blocks than the cluster accepts. If so, ret names the member
+/* R10: whether this node's ring has space for larger blocks than the cluster accepts. If so, ret names the member
  * whose ring is too small. */
 bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX]);
 /* How long a client should wait after EFULL. */

@@ -40,7 +40,7 @@ struct page_copy {
 struct shelf {
     uint32_t cell_bytes, page_shift; /* a page has 1 << page_shift cells */
     uint32_t count, frozen_count;    /* of cells: now, and in the snapshot */
-    /* Each has an item for timers.room pages. */
+    /* Each has an item for timers.capacity pages. */
     uint8_t **pages;
     struct page_copy *copies;
     struct timers timers;
@@ -357,19 +357,19 @@ static void cells_keep_undo(struct cells *cells, const struct spot *spot)
                      !buffer_append(&cells->undo, &undo, sizeof undo);
 }
 
-/* Double the room for pages. The writer's thread uses the lists, so they move only under all locks. */
+/* Double the capacity for pages. The writer's thread uses the lists, so they move only under all locks. */
 static bool shelf_grow(struct cells *cells, struct shelf *shelf)
 {
-    uint32_t before = shelf->timers.room, room = before != 0 ? 2 * before : 1;
+    uint32_t before = shelf->timers.capacity, capacity = before != 0 ? 2 * before : 1;
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_lock(&cells->locks[i]);
-    uint8_t **pages = realloc(shelf->pages, room * sizeof *pages);
-    struct page_copy *copies = realloc(shelf->copies, room * sizeof *copies);
+    uint8_t **pages = realloc(shelf->pages, capacity * sizeof *pages);
+    struct page_copy *copies = realloc(shelf->copies, capacity * sizeof *copies);
     if (pages != NULL) shelf->pages = pages;
     if (copies != NULL) shelf->copies = copies;
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_unlock(&cells->locks[i]);
     if (pages == NULL || copies == NULL) return false;
-    memset(copies + before, 0, (room - before) * sizeof *copies);
-    return timers_grow(&shelf->timers, room);
+    memset(copies + before, 0, (capacity - before) * sizeof *copies);
+    return timers_grow(&shelf->timers, capacity);
 }
 
 /* Add a cell without a timer to the end of its shelf. Returns the place; 0 = out of memory. */
@@ -382,7 +382,7 @@ static uint64_t cells_append(struct cells *cells, uint32_t bytes)
     }
     if (shelf_offset(shelf, shelf->count) == 0) {
         uint32_t page = shelf->count >> shelf->page_shift;
-        if (shelf->count == SHELF_CELLS_MAX || (page == shelf->timers.room && !shelf_grow(cells, shelf))) return 0;
+        if (shelf->count == SHELF_CELLS_MAX || (page == shelf->timers.capacity && !shelf_grow(cells, shelf))) return 0;
         shelf->pages[page] = malloc((size_t)bytes << shelf->page_shift);
         if (shelf->pages[page] == NULL) return 0;
     }

@@ -202,7 +202,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
 {
     static const char no_memory[] = "out of memory";
     struct entities *e = machine;
-    size_t fetched = 0; /* commands behind the current command */
+    size_t fetched = 0; /* commands after the current command */
     e->events = LOCKSTEP_HAS(replies, event) ? replies : NULL;
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
@@ -304,7 +304,7 @@ const struct lockstep_entities *entities_definition(const struct lockstep_machin
     return table->open == entities_open ? table->definition : NULL;
 }
 
-void entities_example(const struct lockstep_entities *definition, char *ret, size_t room)
+void entities_example(const struct lockstep_entities *definition, char *ret, size_t capacity)
 {
     enum { FIELDS_SHOWN = 5 };
     const struct lockstep_rule *rule = definition->behaviours[0]->rules;
@@ -312,10 +312,10 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
         rule++;
     ret[0] = 0;
     if (rule->kind == 0) return;
-    text_append(ret, room, "%s/1 %s", definition->behaviours[0]->type, rule->message->name);
+    text_append(ret, capacity, "%s/1 %s", definition->behaviours[0]->type, rule->message->name);
     for (uint32_t i = 0; i < rule->message->field_count && i < FIELDS_SHOWN; i++) {
         const struct lockstep_field *field = &rule->message->fields[i];
-        text_append(ret, room, " %s=%s", field->name, field->kind == LOCKSTEP_TEXT ? "a" : "1");
+        text_append(ret, capacity, " %s=%s", field->name, field->kind == LOCKSTEP_TEXT ? "a" : "1");
     }
 }
 

@@ -38,7 +38,7 @@ struct entities_scope entities_events_scope(const uint8_t *prefix, size_t bytes,
 void entities_report(const void *machine, struct application *ret);
 
 /* Write words for `lockstep ask` that begin an entity of the first type, such as "order/1 place cents=1". "" = there are none. */
-void entities_example(const struct lockstep_entities *definition, char *ret, size_t room);
+void entities_example(const struct lockstep_entities *definition, char *ret, size_t capacity);
 
 /* For an author's tests: from now on this open machine delivers messages in any order that Y7 allows. The order depends only
  * on the seed and on the command's position. Seed 0 = the default order. */

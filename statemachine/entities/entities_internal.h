@@ -54,7 +54,7 @@ struct address {
     char text[ADDRESS_BYTES];
 };
 
-/* The kinds of mail behind those of enum lockstep_rule_kind. */
+/* The kinds of mail after those of enum lockstep_rule_kind. */
 enum { MAIL_CONTROL = LOCKSTEP_FAULT + 1, MAIL_ANSWER, MAIL_JOB };
 
 #define INCARNATION_ENDED UINT64_MAX /* the entity had ended or restarted before the mail was kept */
@@ -72,7 +72,7 @@ struct envelope {
 };
 
 /* Memory for any record, aligned for a handler. */
-struct record_room {
+struct record_capacity {
     uint64_t words[LOCKSTEP_RECORD_BYTES_MAX / 8];
 };
 
@@ -158,7 +158,7 @@ struct entities {
     char why[WHY_BYTES];
     char *reply_end;
     /* Scratch memory, which is not zeroed. */
-    struct record_room message, converted, record, answer;
+    struct record_capacity message, converted, record, answer;
     char text[CELL_BYTES_MAX]; /* the job or message that is being handled; turns leave this alone */
     char line[CELL_BYTES_MAX]; /* an event, or a note's new text */
     char note[CELL_BYTES_MAX]; /* only for notes.c */
@@ -174,7 +174,7 @@ static inline bool entities_have_failed(const struct entities *e)
     return e->mail.failed || cells_have_failed(e->cells) || cells_have_failed(e->notes);
 }
 
-/* A command or a query that begins with a '.'. The function gets the text behind that word, and adds to the reply. */
+/* A command or a query that begins with a '.'. The function gets the text after that word, and adds to the reply. */
 typedef int32_t verb_function(struct entities *e, struct scan *scan);
 
 /* --- types.c --- */
@@ -250,7 +250,7 @@ uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)
 /* When a timer that has gone off goes off again: a whole number of periods later, so that late ticks do not add up. */
 uint64_t entity_repeat_ns(const struct entities *e, const struct cell *cell);
 /* Refuses if the spot is empty, and its type has reached its limit. */
-int32_t entity_check_room(struct entities *e, const struct spot *spot);
+int32_t entity_check_space(struct entities *e, const struct spot *spot);
 
 /* --- turn.c --- */
 

@@ -72,7 +72,7 @@ uint64_t entity_repeat_ns(const struct entities *e, const struct cell *cell)
     return next_ns != NEVER ? next_ns - (e->time_ns - cell->due_ns) % (next_ns - e->time_ns) : NEVER;
 }
 
-int32_t entity_check_room(struct entities *e, const struct spot *spot)
+int32_t entity_check_space(struct entities *e, const struct spot *spot)
 {
     const struct lockstep_behaviour *behaviour = e->types[spot->type].behaviour;
     uint64_t limit = behaviour->count_max != 0 ? behaviour->count_max : ENTITIES_MAX_DEFAULT;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* index.c - see index.h. An entry lies at its home or behind it, with no free entry in between. Nothing wraps around. */
+/* index.c - see index.h. An entry lies at its home or after it, with no free entry in between. Nothing wraps around. */
 #include "statemachine/entities/index.h"
 
 #include <stdlib.h>
@@ -30,11 +30,11 @@ static uint64_t *shard_entry(const struct shard *shard, uint64_t hash, uint64_t 
     return at;
 }
 
-/* Copy the entries into a table with so many homes, and return the room that they need. to: NULL = only count. */
+/* Copy the entries into a table with so many homes, and return the space that they need. to: NULL = only count. */
 static uint32_t shard_spread(const struct shard *shard, uint32_t homes, uint64_t *to)
 {
     uint32_t end = 0;
-    for (uint32_t i = 0; i < shard->room; i++) {
+    for (uint32_t i = 0; i < shard->capacity; i++) {
         if (shard->entries[i] == 0) continue;
         uint32_t home = shard_home(homes, shard->entries[i]);
         end = (home > end ? home : end) + 1;
@@ -46,12 +46,12 @@ static uint32_t shard_spread(const struct shard *shard, uint32_t homes, uint64_t
 /* Afterwards three fifths of the homes are in use. */
 static bool shard_resize(struct shard *shard)
 {
-    uint32_t homes = shard->count / 3 * 5 + SPARE_ENTRIES, room = shard_spread(shard, homes, NULL) + SPARE_ENTRIES;
-    uint64_t *entries = calloc(room, sizeof *entries);
+    uint32_t homes = shard->count / 3 * 5 + SPARE_ENTRIES, capacity = shard_spread(shard, homes, NULL) + SPARE_ENTRIES;
+    uint64_t *entries = calloc(capacity, sizeof *entries);
     if (entries == NULL) return false;
     (void)shard_spread(shard, homes, entries);
     free(shard->entries);
-    *shard = (struct shard){entries, homes, room, shard->count};
+    *shard = (struct shard){entries, homes, capacity, shard->count};
     return true;
 }
 
@@ -67,7 +67,7 @@ bool index_seek(const struct index *index, uint64_t *hash)
     for (uint64_t from = *hash, i = from >> INDEX_TAG_BITS; i < INDEX_SHARDS; i++, from = 0) {
         const struct shard *shard = &index->shards[i];
         if (shard->count == 0) continue;
-        for (const uint64_t *at = shard_search(shard, from); at < shard->entries + shard->room; at++) {
+        for (const uint64_t *at = shard_search(shard, from); at < shard->entries + shard->capacity; at++) {
             if (*at == 0) continue;
             *hash = i << INDEX_TAG_BITS | *at >> INDEX_PLACE_BITS;
             return true;
@@ -85,7 +85,7 @@ void index_prefetch(const struct index *index, uint64_t hash)
 bool index_add(struct index *index, uint64_t hash, uint64_t place)
 {
     struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
-    bool is_full = shard->count >= shard->homes - shard->homes / 6 || shard->entries[shard->room - 2] != 0;
+    bool is_full = shard->count >= shard->homes - shard->homes / 6 || shard->entries[shard->capacity - 2] != 0;
     if (is_full && !shard_resize(shard)) return false;
     uint64_t *at = shard_search(shard, hash), *end = at;
     while (*end != 0) end++;

@@ -25,7 +25,7 @@ struct index {
         uint64_t
             *entries;   /* the tag (the rest of the hash), then the place; 0 = free. The last entry is always free. */
         uint32_t homes; /* a search begins at one of so many entries */
-        uint32_t room, count;
+        uint32_t capacity, count;
     } shards[INDEX_SHARDS];
 };
 

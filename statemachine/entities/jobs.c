@@ -96,19 +96,19 @@ static int32_t job_find(struct entities *e, struct word id, struct job *ret)
 }
 
 /* The clients that took a job, the latest first, with a newline after each name. Without a note that is the empty name. */
-static struct word job_takers(const struct entities *e, const struct job *job, char room[TAKERS_BYTES])
+static struct word job_takers(const struct entities *e, const struct job *job, char scratch[TAKERS_BYTES])
 {
     bool has_note = cells_count(e->notes, NOTE_WORKER) != 0 &&
-                    note_read(e, NOTE_WORKER, NUMBER_KEY(job->number), room, TAKERS_BYTES - 1);
-    room[TAKERS_BYTES - 1] = 0;
-    return word_of(has_note ? room : "\n");
+                    note_read(e, NOTE_WORKER, NUMBER_KEY(job->number), scratch, TAKERS_BYTES - 1);
+    scratch[TAKERS_BYTES - 1] = 0;
+    return word_of(has_note ? scratch : "\n");
 }
 
 /* Put the present client first among the job's takers. Call this before the attempt is counted. */
 static void job_assign(struct entities *e, const struct job *job)
 {
-    char room[TAKERS_BYTES];
-    struct word earlier = job->head.attempt != 0 ? job_takers(e, job, room) : word_of("");
+    char scratch[TAKERS_BYTES];
+    struct word earlier = job->head.attempt != 0 ? job_takers(e, job, scratch) : word_of("");
     char *end = stpcpy(stpcpy(e->line, e->client), "\n");
     for (unsigned count = 1; earlier.bytes > 0 && count < TAKERS_MAX;) {
         struct word name = word_cut(&earlier, '\n');
@@ -123,14 +123,14 @@ static void job_assign(struct entities *e, const struct job *job)
  * word  ID or QUEUE/ID. The API server checks a limited permission against QUEUE (Y29), so QUEUE must be the job's. */
 static int32_t job_find_own(struct entities *e, struct word word, unsigned takers_max, struct job *ret)
 {
-    char room[TAKERS_BYTES];
+    char scratch[TAKERS_BYTES];
     struct word queue, id;
     address_split(word, &queue, &id);
     bool names_queue = queue.bytes < word.bytes;
     int32_t code = job_find(e, names_queue ? id : word, ret);
     if (code == 0 && names_queue && !word_is(queue, ret->queue.name)) return job_refuse_absent(e, id);
     if (code != 0 || e->is_for_operator) return code;
-    for (struct word takers = job_takers(e, ret, room); takers.bytes > 0 && takers_max > 0; takers_max--)
+    for (struct word takers = job_takers(e, ret, scratch); takers.bytes > 0 && takers_max > 0; takers_max--)
         if (word_is(word_cut(&takers, '\n'), e->client)) return 0;
     return job_refuse_absent(e, names_queue ? id : word);
 }

@@ -114,14 +114,14 @@ static uint32_t scan_character(struct scan *scan, uint8_t ret[4])
     return (uint32_t)text_utf8_write((char *)ret, point);
 }
 
-bool scan_string(struct scan *scan, char *to, uint32_t room)
+bool scan_string(struct scan *scan, char *to, uint32_t capacity)
 {
     uint32_t used = 0;
     if (!scan_take(scan, '"')) return false;
     while (scan->at < scan->end && *scan->at != '"') {
         uint8_t bytes[4];
         uint32_t count = scan_character(scan, bytes);
-        if (count == 0 || used + count >= room) return false;
+        if (count == 0 || used + count >= capacity) return false;
         for (uint32_t i = 0; to != NULL && i < count; i++) to[used++] = (char)bytes[i];
     }
     if (to != NULL) to[used] = 0;

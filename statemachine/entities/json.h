@@ -8,7 +8,7 @@
 
 #include "statemachine/entities/record.h"
 
-/* A record as JSON, with room for some words and a `why`. An escaped byte takes six bytes. */
+/* A record as JSON, with space for some words and a `why`. An escaped byte takes six bytes. */
 enum { LINE_BYTES_MAX = 6 * LOCKSTEP_RECORD_BYTES_MAX + 4096 };
 
 /* Untrusted text, which need not end with a 0. A function that returns false has written the reason to `why`. */
@@ -44,7 +44,7 @@ static inline struct word word_before(struct word word, char mark)
     return end != NULL ? word_between(word.text, end) : word;
 }
 
-/* Cut off the text in front of the separator, or all of it. */
+/* Cut off the text before the separator, or all of it. */
 static inline struct word word_cut(struct word *rest, char separator)
 {
     const char *found = rest->bytes > 0 ? memchr(rest->text, separator, rest->bytes) : NULL;
@@ -101,8 +101,8 @@ bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *
 bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
 /* The same for all fields. Returns whether the rest of the text is such an object. Gives no reason. */
 bool scan_any_record(struct scan *scan);
-/* Read a string into `room` bytes, with a final 0. to: NULL = only pass the string. Gives no reason. */
-bool scan_string(struct scan *scan, char *to, uint32_t room);
+/* Read a string into `capacity` bytes, with a final 0. to: NULL = only pass the string. Gives no reason. */
+bool scan_string(struct scan *scan, char *to, uint32_t capacity);
 
 /* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in Python's
  * PEP 383; scan_record() reads that back. */

@@ -46,7 +46,7 @@ static inline void item_write(char *to, uint32_t item_bytes, uint64_t value)
         for (uint32_t i = 0; i < item_bytes; i++, value >>= 8) to[i] = (char)value;
 }
 
-/* Zero the bytes behind the end of each text, which may differ between replicas. false = a text has no end. */
+/* Zero the bytes after the end of each text, which may differ between replicas. false = a text has no end. */
 bool record_clean(const struct lockstep_layout *layout, void *record, char *why);
 /* Y21: the bytes to store. The rest of the record is zero. */
 uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record);

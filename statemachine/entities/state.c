@@ -93,7 +93,7 @@ struct restoring {
     struct lockstep_reader *reader;
     struct state_head head;
     struct migration migrations[LOCKSTEP_TYPES_MAX];
-    struct cell cell[CELL_BYTES_MAX / sizeof(struct cell)]; /* a head, and room for the rest */
+    struct cell cell[CELL_BYTES_MAX / sizeof(struct cell)]; /* a head, and space for the rest */
 };
 
 static bool restore_bytes(struct entities *e, struct restoring *r, void *to, size_t bytes)
@@ -175,7 +175,7 @@ static bool restore_entity(struct entities *e, const struct migration *m, const 
         return why_say(
             e->why, "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
             m->old.phases[old->phase], m->old.type, old->key_bytes, cell_key(old));
-    struct record_room *stored = m->keeps_fields ? &e->converted : &e->record;
+    struct record_capacity *stored = m->keeps_fields ? &e->converted : &e->record;
     memset(stored, 0, m->old.record.bytes);
     memcpy(stored, cell_record(old), old->record_bytes);
     if (!record_clean(&m->old.record, stored, e->why)) return false;

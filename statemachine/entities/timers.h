@@ -9,21 +9,21 @@
 
 #define NEVER UINT64_MAX
 
-/* All zero = no room yet. */
+/* All zero = no space yet. */
 struct timers {
-    uint64_t *tree; /* tree[i] is the minimum of tree[2i] and tree[2i + 1]; the row begins at tree[room] */
-    uint32_t room;
+    uint64_t *tree; /* tree[i] is the minimum of tree[2i] and tree[2i + 1]; the row begins at tree[capacity] */
+    uint32_t capacity;
 };
 
-/* Grow to `room` times, a power of two. The new times are NEVER. false = out of memory. The owner frees `tree`. */
-bool timers_grow(struct timers *timers, uint32_t room);
+/* Grow to `capacity` times, a power of two. The new times are NEVER. false = out of memory. The owner frees `tree`. */
+bool timers_grow(struct timers *timers, uint32_t capacity);
 void timers_set(struct timers *timers, uint32_t number, uint64_t due_ns);
 /* The number of the earliest time. */
 uint32_t timers_winner(const struct timers *timers);
 
 static inline uint64_t timers_get(const struct timers *timers, uint32_t number)
 {
-    return timers->tree[timers->room + number];
+    return timers->tree[timers->capacity + number];
 }
 
 static inline uint64_t timers_earliest_ns(const struct timers *timers)

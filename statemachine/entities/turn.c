@@ -142,13 +142,14 @@ static const struct lockstep_turn_calls turn_calls = {
 
 /* --- the turn --- */
 
-/* An address for a handler. The name of an unknown type is copied to `room`. */
-static struct lockstep_address address_for_handler(const struct entities *e, const struct address *address, char *room)
+/* An address for a handler. The name of an unknown type is copied to `scratch`. */
+static struct lockstep_address address_for_handler(const struct entities *e, const struct address *address,
+                                                   char *scratch)
 {
     if (address->bytes == 0) return (struct lockstep_address){NULL, NULL, 0};
-    if (address->type == TYPE_UNKNOWN) *(char *)mempcpy(room, address->text, address->key_at - 1u) = 0;
+    if (address->type == TYPE_UNKNOWN) *(char *)mempcpy(scratch, address->text, address->key_at - 1u) = 0;
     struct word key = address_key(address);
-    return (struct lockstep_address){address->type == TYPE_UNKNOWN ? room : e->types[address->type].behaviour->type,
+    return (struct lockstep_address){address->type == TYPE_UNKNOWN ? scratch : e->types[address->type].behaviour->type,
                                      key.text, word_to_number(key)};
 }
 
@@ -163,7 +164,7 @@ static int32_t turn_find_rule(struct entities *e, const struct envelope *envelop
     if (envelope->kind == LOCKSTEP_TIMER && strcmp((const char *)&e->message, phase_name) != 0)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and the timer belongs to another phase", phase_name);
     *ret = type_rule(type, phase, envelope_rule_kind(envelope), envelope->layout);
-    if (*ret != NULL) return entity_check_room(e, spot);
+    if (*ret != NULL) return entity_check_space(e, spot);
     if (envelope_rule_kind(envelope) != LOCKSTEP_MESSAGE)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and has no rule for that in this phase", phase_name);
     if (spot->cell != NULL)

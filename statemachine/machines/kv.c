@@ -17,7 +17,7 @@
  *
  * REJECT codes, with the text as reply: 1 no such key, 2 not a number, 3 compare failed, 4 syntax: ..., 5 too long, 6
  * out of range. A rejected command changes nothing. When memory runs out, the answer is FATAL.
- * Thread: the machine's. Owns: the store, and room for three unquoted words. Includes only the public header. */
+ * Thread: the machine's. Owns: the store, and space for three unquoted words. Includes only the public header. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,7 +38,7 @@ enum {
 
 struct kv {
     struct kv_store *store;
-    /* Room for the quoted words of a command after their quotes and escapes are removed: at most a
+    /* Space for the quoted words of a command after their quotes and escapes are removed: at most a
      * key and two values. */
     uint8_t unquoted[KV_KEY_BYTES_MAX + 2 * KV_VALUE_BYTES_MAX];
     uint8_t event[sizeof "append " + KV_VALUE_BYTES_MAX];
@@ -94,7 +94,7 @@ static int kv_hex_digit(uint8_t c)
     return -1;
 }
 
-/* Decode an escape; text->at is behind the backslash. false = not an escape. */
+/* Decode an escape; text->at is after the backslash. false = not an escape. */
 static bool read_escape(struct text *text, uint8_t *ret)
 {
     if (text->at == text->end) return false;
@@ -116,7 +116,7 @@ static bool read_escape(struct text *text, uint8_t *ret)
     }
 }
 
-/* Read a quoted word; text->at is behind the opening quote. A space or the end must follow the closing quote. */
+/* Read a quoted word; text->at is after the opening quote. A space or the end must follow the closing quote. */
 static int32_t read_quoted(struct text *text, size_t bytes_max, struct kv_bytes *ret)
 {
     uint8_t *to = text->unquoted;

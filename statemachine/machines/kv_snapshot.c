@@ -93,8 +93,8 @@ static int kv_read_exactly(struct lockstep_reader *reader, uint8_t *to, size_t b
     return 0;
 }
 
-/* Read an entry; its key must come after the key `before`. room: space for two keys and a value. */
-static int restore_entry(struct kv_store *store, struct lockstep_reader *reader, uint8_t *room, uint8_t *before,
+/* Read an entry; its key must come after the key `before`. capacity: space for two keys and a value. */
+static int restore_entry(struct kv_store *store, struct lockstep_reader *reader, uint8_t *scratch, uint8_t *before,
                          size_t *before_bytes)
 {
     uint8_t head[ENTRY_HEAD_BYTES];
@@ -102,30 +102,30 @@ static int restore_entry(struct kv_store *store, struct lockstep_reader *reader,
     if (rc != 0) return rc;
     size_t key_bytes = get32(head), value_bytes = get32(head + 4);
     if (key_bytes == 0 || key_bytes > KV_KEY_BYTES_MAX || value_bytes > KV_VALUE_BYTES_MAX) return -1;
-    rc = kv_read_exactly(reader, room, key_bytes + value_bytes);
+    rc = kv_read_exactly(reader, scratch, key_bytes + value_bytes);
     if (rc != 0) return rc;
-    if (*before_bytes > 0 && compare_keys(before, *before_bytes, room, key_bytes) >= 0) return -1;
-    memcpy(before, room, key_bytes);
+    if (*before_bytes > 0 && compare_keys(before, *before_bytes, scratch, key_bytes) >= 0) return -1;
+    memcpy(before, scratch, key_bytes);
     *before_bytes = key_bytes;
     bool stored =
-        kv_store_put(store, (struct kv_bytes){room, key_bytes}, (struct kv_bytes){room + key_bytes, value_bytes});
+        kv_store_put(store, (struct kv_bytes){scratch, key_bytes}, (struct kv_bytes){scratch + key_bytes, value_bytes});
     return stored ? 0 : -1;
 }
 
 int kv_snapshot_restore(struct kv_store *store, struct lockstep_reader *reader)
 {
-    uint8_t head[HEAD_BYTES], before[KV_KEY_BYTES_MAX], behind;
+    uint8_t head[HEAD_BYTES], before[KV_KEY_BYTES_MAX], after;
     size_t before_bytes = 0, more = 0;
     uint64_t count;
     int rc = kv_read_exactly(reader, head, sizeof head);
     if (rc != 0) return rc;
     if (get32(head) != MAGIC || get32(head + 4) != VERSION) return -1;
     memcpy(&count, head + 8, sizeof count);
-    uint8_t *room = malloc(KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX);
-    if (room == NULL) return -1;
-    for (; count > 0 && rc == 0; count--) rc = restore_entry(store, reader, room, before, &before_bytes);
-    free(room);
-    if (rc == 0) rc = reader->read(reader, &behind, 1, &more);
+    uint8_t *scratch = malloc(KV_KEY_BYTES_MAX + KV_VALUE_BYTES_MAX);
+    if (scratch == NULL) return -1;
+    for (; count > 0 && rc == 0; count--) rc = restore_entry(store, reader, scratch, before, &before_bytes);
+    free(scratch);
+    if (rc == 0) rc = reader->read(reader, &after, 1, &more);
     if (rc == 0 && more != 0) rc = -1;
     return rc;
 }

@@ -3,7 +3,7 @@
  * Thread: the machine's; another thread may read a frozen state. Owns: tables, slabs, large entries.
  *
  *   table -> chunks of slots {hash, entry} -> entry {hash of the value's whole 16-byte pieces,
- *   lengths, key, value, room}
+ *   lengths, key, value, capacity}
  *
  * K1  same-on-all-replicas: the hash function has no seed. The price: a client can choose keys that collide. An
  *     operation then costs O(collisions), but memory use does not grow.
@@ -37,7 +37,7 @@ enum {
     UNIT_BYTES = 16,      /* the sizes of entries are multiples of this */
     SLAB_BYTES = 1 << 20, /* small entries are cut from slabs of this size */
     SLAB_CLASSES = 44,    /* for entries up to 64 KiB; larger entries use malloc */
-    VACATED = 1,          /* hash value of an emptied slot in the old table, so that a search continues behind it */
+    VACATED = 1,          /* hash value of an emptied slot in the old table, so that a search continues after it */
 };
 
 struct entry {
@@ -46,7 +46,7 @@ struct entry {
     uint32_t epoch; /* the store's epoch when the entry was made (K5) */
     uint16_t key_bytes;
     uint8_t size_class;
-    uint8_t bytes[]; /* key, value, unused room */
+    uint8_t bytes[]; /* key, value, unused space */
 };
 
 struct slot {
@@ -230,7 +230,7 @@ static unsigned entry_class(size_t key_bytes, size_t value_bytes)
     return class_of(offsetof(struct entry, bytes) + key_bytes + value_bytes);
 }
 
-/* Make an entry with an empty value, and room for value_bytes. NULL = out of memory. */
+/* Make an entry with an empty value, and space for value_bytes. NULL = out of memory. */
 static struct entry *entry_make(struct kv_store *store, struct kv_bytes key, struct lockstep_hash key_hash,
                                 size_t value_bytes)
 {
@@ -247,7 +247,7 @@ static struct entry *entry_make(struct kv_store *store, struct kv_bytes key, str
     return entry;
 }
 
-/* Add bytes to the end of the value. The entry must have enough room. */
+/* Add bytes to the end of the value. The entry must have enough space. */
 static void entry_extend(struct entry *entry, struct kv_bytes bytes)
 {
     if (bytes.count == 0) return;
@@ -268,8 +268,8 @@ static bool is_shown(const struct kv_store *store, uint32_t epoch)
     return store->frozen && epoch != store->epoch;
 }
 
-/* Make room in the list `retired` for two more items. false = out of memory. */
-static bool retire_room(struct kv_store *store)
+/* Make space in the list `retired` for two more items. false = out of memory. */
+static bool retire_reserve(struct kv_store *store)
 {
     struct retired_list *list = &store->retired;
     if (list->first != NULL && list->first->count + 2 <= RETIRED_A_BLOCK) return true;
@@ -310,7 +310,7 @@ static void free_some(struct kv_store *store)
     }
 }
 
-/* Call retire_room() first. */
+/* Call retire_reserve() first. */
 static void chunk_drop(struct kv_store *store, struct chunk *chunk)
 {
     if (chunk != NULL && is_shown(store, chunk->epoch))
@@ -337,7 +337,7 @@ static const struct slot *slot_at(const struct table *table, uint64_t i)
 }
 
 /* Get a slot in order to change it; copy its chunk first if a frozen state uses it. Uses at most one of the two items
- * that retire_room() provides. NULL = out of memory. */
+ * that retire_reserve() provides. NULL = out of memory. */
 static struct slot *slot_writable(struct kv_store *store, struct table *table, uint64_t i)
 {
     struct chunk **chunk = &table->chunks[i / CHUNK_SLOTS];
@@ -346,7 +346,7 @@ static struct slot *slot_writable(struct kv_store *store, struct table *table, u
         if (*chunk == NULL) return NULL;
         (*chunk)->epoch = store->epoch;
     } else if (is_shown(store, (*chunk)->epoch)) {
-        struct chunk *copy = retire_room(store) ? malloc(sizeof *copy) : NULL;
+        struct chunk *copy = retire_reserve(store) ? malloc(sizeof *copy) : NULL;
         if (copy == NULL) return NULL;
         memcpy(copy, *chunk, sizeof *copy);
         copy->epoch = store->epoch;
@@ -401,7 +401,7 @@ static bool table_remove(struct kv_store *store, uint64_t hole)
         if ((i == hole || i % CHUNK_SLOTS == 0) && slot_writable(store, table, i) == NULL) return false;
     for (uint64_t i = (hole + 1) & table->mask; slot_at(table, i)->entry != NULL; i = (i + 1) & table->mask) {
         uint64_t home = slot_at(table, i)->hash & table->mask;
-        /* this entry's first choice is behind the hole: leave it */
+        /* this entry's first choice is after the hole: leave it */
         if (((i - home) & table->mask) < ((i - hole) & table->mask)) continue;
         *slot_writable(store, table, hole) = *slot_at(table, i);
         hole = i;
@@ -416,7 +416,7 @@ static bool move_old_slots(struct kv_store *store)
     struct table *old = &store->old;
     if (old->chunks == NULL) return true;
     if (store->old_next > old->mask) {
-        if (store->frozen && !retire_room(store)) return false;
+        if (store->frozen && !retire_reserve(store)) return false;
         chunk_drop(store, old->chunks[store->old_next++ - old->mask - 1]);
         if (store->old_next - old->mask - 1 <= old->mask / CHUNK_SLOTS) return true;
         free(old->chunks);
@@ -435,8 +435,8 @@ static bool move_old_slots(struct kv_store *store)
     return true;
 }
 
-/* Grow the table if necessary, so that it has room for a new key. false = out of memory. */
-static bool table_make_room(struct kv_store *store)
+/* Grow the table if necessary, so that it has space for a new key. false = out of memory. */
+static bool table_make_space(struct kv_store *store)
 {
     uint64_t slots = store->table.mask + 1;
     if ((store->count + 1) * 8 <= slots * 5) return true;
@@ -505,7 +505,7 @@ bool kv_store_get(const struct kv_store *store, struct kv_bytes key, struct kv_b
 static bool prepare(struct kv_store *store)
 {
     free_some(store);
-    return move_old_slots(store) && (!store->frozen || retire_room(store));
+    return move_old_slots(store) && (!store->frozen || retire_reserve(store));
 }
 
 /* Set the value of `key` to `bytes`, or append them if keep_value is true. */
@@ -518,7 +518,7 @@ static bool kv_change(struct kv_store *store, struct kv_bytes key, bool keep_val
     struct entry *entry = table != NULL ? slot_at(table, i)->entry : NULL;
     size_t kept = keep_value && entry != NULL ? entry->value_bytes : 0;
     unsigned size_class = entry_class(key.count, kept + bytes.count);
-    if (entry == NULL && !table_make_room(store)) return false;
+    if (entry == NULL && !table_make_space(store)) return false;
 
     struct entry *target = entry;
     struct slot *slot = NULL;

@@ -51,12 +51,12 @@ void *memset(void *to, int value, size_t bytes)
 
 enum { ALIGNMENT = 16 };
 
-/* A block's size stands in front of the block, for realloc(). */
+/* A block's size lies before the block, for realloc(). */
 static inline __attribute__((always_inline)) void *guest_allocate(size_t alignment, uint64_t bytes)
 {
     if (alignment < ALIGNMENT) alignment = ALIGNMENT;
-    char *room = lockstep_host_allocate(alignment + bytes);
-    size_t *block = (size_t *)(room + alignment - (uintptr_t)room % alignment);
+    char *place = lockstep_host_allocate(alignment + bytes);
+    size_t *block = (size_t *)(place + alignment - (uintptr_t)place % alignment);
     block[-1] = (size_t)bytes;
     return block;
 }

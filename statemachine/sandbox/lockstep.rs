@@ -19,7 +19,7 @@ use core::time::Duration;
 pub struct Text<const N: usize>([u8; N]);
 
 impl<const N: usize> Text<N> {
-    /// The part without room is cut off.
+    /// The part without space is cut off.
     pub fn new(value: impl Display) -> Self {
         let mut text = Self([0; N]);
         let _ = write!(text, "{value}");
@@ -94,7 +94,7 @@ impl Layout {
         Self { name: word(name), bytes: size_of::<R>(), field_count: 0, fields: [unused; 24] }
     }
 
-    /// Add a field directly behind the last field. lockstep refuses a struct with padding, because the sizes differ then.
+    /// Add a field directly after the last field. lockstep refuses a struct with padding, because the sizes differ then.
     pub const fn with<V: Value>(mut self, name: &str) -> Self {
         let last = self.fields[self.field_count.saturating_sub(1)];
         let (offset, (kind, item_bytes)) = (last.offset + last.bytes, V::SHAPE);

@@ -20,8 +20,8 @@ static const char *const function_names[] = {
 
 static void fault_append(const char *text, size_t bytes_max)
 {
-    size_t room = FAULT_BYTES - 1 - strlen(sandbox.why);
-    strncat(sandbox.why, text, bytes_max < room ? bytes_max : room);
+    size_t capacity = FAULT_BYTES - 1 - strlen(sandbox.why);
+    strncat(sandbox.why, text, bytes_max < capacity ? bytes_max : capacity);
 }
 
 void sandbox_fault(const char *why)

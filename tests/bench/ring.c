@@ -121,11 +121,11 @@ static void send_all(int fd, const uint8_t *bytes, size_t count)
 }
 
 /* Waits for at least one byte and returns the number received, or 0 if the run was stopped. */
-static size_t receive_some(int fd, uint8_t *to, size_t room)
+static size_t receive_some(int fd, uint8_t *to, size_t capacity)
 {
     while (!atomic_load_explicit(&shared->stop, memory_order_relaxed)) {
         if (path->sleeps) until_readable(fd);
-        ssize_t count = recv(fd, to, room, MSG_DONTWAIT);
+        ssize_t count = recv(fd, to, capacity, MSG_DONTWAIT);
         if (count > 0) return (size_t)count;
         lk_assert(count < 0 && (errno == EAGAIN || errno == EINTR));
         if (!path->sleeps) relax();

@@ -57,9 +57,9 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     return &command;
 }
 
-static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
+static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
-    size_t shown = BATCH - taken < room ? BATCH - taken : room;
+    size_t shown = BATCH - taken < capacity ? BATCH - taken : capacity;
     (void)batch;
     memcpy(ret, payloads + taken, shown * sizeof *ret);
     return shown;
@@ -167,10 +167,10 @@ static int state_write(struct lockstep_writer *writer, const void *bytes, size_t
     return 0;
 }
 
-static int state_read(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count)
+static int state_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     (void)reader;
-    *ret_count = state_bytes - read_bytes < room ? state_bytes - read_bytes : room;
+    *ret_count = state_bytes - read_bytes < capacity ? state_bytes - read_bytes : capacity;
     memcpy(to, state + read_bytes, *ret_count);
     read_bytes += *ret_count;
     return 0;

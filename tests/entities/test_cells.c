@@ -250,7 +250,7 @@ START_TEST(shard_grows_and_shrinks_whatever_its_hashes_are)
         index_remove(index, hashes[i], place);
     }
     ck_assert(!index_seek(index, &(uint64_t){0}));
-    ck_assert_uint_lt(index->shards[INDEX_SHARDS - 1].room, 100);
+    ck_assert_uint_lt(index->shards[INDEX_SHARDS - 1].capacity, 100);
     index_close(index);
     free(index);
 }

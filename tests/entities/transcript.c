@@ -9,10 +9,10 @@
 void transcript_check(const struct lockstep_machine *table, const char *folder, const char *name)
 {
     char path[4096], *expected = NULL, *real;
-    size_t room = 0, real_bytes, same = 0;
+    size_t capacity = 0, real_bytes, same = 0;
     snprintf(path, sizeof path, "%s/%s.txt", folder, name);
     FILE *file = fopen(path, "r"), *out = open_memstream(&real, &real_bytes);
-    ck_assert(file != NULL && getdelim(&expected, &room, 0, file) > 0);
+    ck_assert(file != NULL && getdelim(&expected, &capacity, 0, file) > 0);
     zoo_play_on(table, expected, strlen(expected), out);
     fclose(out);
     if (getenv("LOCKSTEP_RECORD") != NULL) fputs(real, freopen(path, "w", file));

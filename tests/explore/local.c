@@ -506,11 +506,11 @@ static void step_core(struct raft_event *event, bool silent)
     if (result.cut != 0 && result.cut <= member.commit) member_rule_broken("a committed block is cut");
     if (result.accept_first != 0) {
         const struct raft_entry *entries = event->as.message.entries;
-        raft_index behind = event->as.message.message->as.append.previous_index + 1;
+        raft_index after = event->as.message.message->as.append.previous_index + 1;
         for (raft_index i = result.accept_first; i <= result.accept_last; i++)
             member.log[i] =
-                (struct local_block){.term = (uint8_t)entries[i - behind].term,
-                                     .configuration = configuration_number(entries[i - behind].configuration)};
+                (struct local_block){.term = (uint8_t)entries[i - after].term,
+                                     .configuration = configuration_number(entries[i - after].configuration)};
         for (raft_index i = result.accept_last + 1; i <= LOCAL_BLOCKS_MAX; i++) member.log[i] = (struct local_block){0};
         member.last = (uint8_t)result.accept_last;
     }
@@ -550,7 +550,7 @@ static void member_deliver(uint32_t packet)
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE,
         .as.message = {
-            .message = &p.message, .entries = entries, .entry_count = p.block_count, .room_bytes = UINT64_MAX}};
+            .message = &p.message, .entries = entries, .entry_count = p.block_count, .space_bytes = UINT64_MAX}};
     step_core(&event, false);
 }
 

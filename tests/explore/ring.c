@@ -528,7 +528,7 @@ static bool word_is_glued(uint32_t word)
     return at >= BYTES_AT && at < BYTES_AT + BYTES && (at - BYTES_AT) % (now->block_bytes / 2) != 0;
 }
 
-static void word_name(uint32_t word, char *to, size_t room)
+static void word_name(uint32_t word, char *to, size_t capacity)
 {
     static const char *const of_segment[] = {"epoch",  "term",       "leads", "head",  "tail",
                                              "commit", "last_index", "beat",  "round", "sleeps"};
@@ -536,18 +536,19 @@ static void word_name(uint32_t word, char *to, size_t room)
     static const char *const of_slot[] = {"epoch", "durable", "validated", "round", "position", "lapped", "sleeps"};
     uint32_t at = word * 8, first = offsetof(struct ring_segment, epoch);
     if (at < RING_SEGMENT_PAGE_BYTES) {
-        snprintf(to, room, "%s", at >= first && (at - first) / 8 < 10 ? of_segment[(at - first) / 8] : "constant");
+        snprintf(to, capacity, "%s", at >= first && (at - first) / 8 < 10 ? of_segment[(at - first) / 8] : "constant");
     } else if (at < BYTES_AT) {
-        snprintf(to, room, "map[%u].%s", (at - RING_SEGMENT_PAGE_BYTES) / 32, of_map[at / 8 % 4]);
+        snprintf(to, capacity, "map[%u].%s", (at - RING_SEGMENT_PAGE_BYTES) / 32, of_map[at / 8 % 4]);
     } else if (word < WORDS_SLOT) {
-        snprintf(to, room, "bytes[%u]", at - BYTES_AT);
+        snprintf(to, capacity, "bytes[%u]", at - BYTES_AT);
     } else if (word < WORDS_GHOST) {
         uint32_t in_slot = (word - WORDS_SLOT) % SLOT_WORDS;
-        snprintf(to, room, "slot %u.%s", (word - WORDS_SLOT) / SLOT_WORDS, in_slot < 7 ? of_slot[in_slot] : "nothing");
+        snprintf(to, capacity, "slot %u.%s", (word - WORDS_SLOT) / SLOT_WORDS,
+                 in_slot < 7 ? of_slot[in_slot] : "nothing");
     } else {
         uint32_t in_ghost = word - WORDS_GHOST;
         bool bell = in_ghost >= READERS * EPOCHS_MAX;
-        snprintf(to, room, "(%s %u)", bell ? "bell" : "acked", bell ? in_ghost - READERS * EPOCHS_MAX : in_ghost);
+        snprintf(to, capacity, "(%s %u)", bell ? "bell" : "acked", bell ? in_ghost - READERS * EPOCHS_MAX : in_ghost);
     }
 }
 

@@ -14,7 +14,7 @@ enum { MEMBERS = 3, TERMS_MAX = 3, BLOCKS_MAX = TERMS_MAX + 2 };
 
 /* A block is its term * KINDS + its kind. The first block of term 1 is committed everywhere, and is left out. */
 enum kind { KIND_TERM, KIND_COMMAND, KIND_SKIP, KIND_SILENCE, KINDS };
-/* The read index of a member's open read: in front of the command, or not. */
+/* The read index of a member's open read: before the command, or not. */
 enum read { READ_NONE, READ_EARLY, READ_LATE };
 /* What a leader knows of a member. */
 enum { IS_EXPOSED = 1, IS_DOUBTED = 2, IS_STANDING = 4, IS_PLEDGED = 8 };
@@ -194,7 +194,7 @@ static void leader_judge(struct member *m)
     }
 }
 
-/* query_take() and R5. A read whose index is behind the skip cannot show the command. */
+/* query_take() and R5. A read whose index is after the skip cannot show the command. */
 static void leader_give_indexes(struct world *w, unsigned a)
 {
     const struct member *m = &w->members[a];

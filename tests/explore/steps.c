@@ -36,9 +36,9 @@ enum { MERGED_BUCKETS = 1024 };
 struct process {
     const struct steps_process *program;
     struct local *locals;
-    uint32_t local_count, local_room;
+    uint32_t local_count, local_capacity;
     struct access *accesses;
-    uint32_t access_count, access_room;
+    uint32_t access_count, access_capacity;
     uint32_t merged[MERGED_BUCKETS]; /* merged states by key, linked through `sibling` */
     bool loads[STEPS_WORDS_MAX], stores[STEPS_WORDS_MAX];
 };
@@ -72,7 +72,7 @@ enum { REGIONS_MAX = 16, PATH_MAX_STEPS = 65536, FED_MAX = 8192 };
 static struct region regions[REGIONS_MAX];
 static unsigned region_count;
 static uint64_t initial[STEPS_WORDS_MAX], memory[STEPS_WORDS_MAX];
-static void (*name_of)(uint32_t word, char *to, size_t room);
+static void (*name_of)(uint32_t word, char *to, size_t capacity);
 static bool (*is_glued)(uint32_t word);
 
 static struct process processes[STEPS_PROCESSES_MAX];
@@ -84,7 +84,7 @@ static uint32_t path_length;
 static struct written written[PATH_MAX_STEPS];
 static uint32_t written_count;
 static struct key *seen; /* a hash table, {0, 0} = free */
-static uint64_t seen_count, seen_room;
+static uint64_t seen_count, seen_space;
 static uint64_t steps;
 static uint32_t accesses_max, longest;
 static const char *broken;
@@ -155,9 +155,9 @@ static void word_set(uint16_t word, uint64_t value)
 static void record(enum kind kind, uint16_t word, uint64_t value)
 {
     struct process *p = runner;
-    if (p->access_count == p->access_room) {
-        p->access_room = p->access_room == 0 ? 4096 : 2 * p->access_room;
-        p->accesses = realloc(p->accesses, p->access_room * sizeof *p->accesses);
+    if (p->access_count == p->access_capacity) {
+        p->access_capacity = p->access_capacity == 0 ? 4096 : 2 * p->access_capacity;
+        p->accesses = realloc(p->accesses, p->access_capacity * sizeof *p->accesses);
         lk_assert(p->accesses != NULL);
     }
     struct access *access = &p->accesses[p->access_count++];
@@ -231,9 +231,9 @@ _Noreturn void steps_broken(const char *what)
 static uint32_t local_make(struct process *p, uint32_t parent, uint64_t value, bool is_merged)
 {
     bool start = p->local_count == 0;
-    if (p->local_count == p->local_room) {
-        p->local_room = p->local_room == 0 ? 1024 : 2 * p->local_room;
-        p->locals = realloc(p->locals, p->local_room * sizeof *p->locals);
+    if (p->local_count == p->local_capacity) {
+        p->local_capacity = p->local_capacity == 0 ? 1024 : 2 * p->local_capacity;
+        p->locals = realloc(p->locals, p->local_capacity * sizeof *p->locals);
         lk_assert(p->locals != NULL);
     }
     uint32_t made = p->local_count++;
@@ -273,7 +273,7 @@ static uint32_t local_make(struct process *p, uint32_t parent, uint64_t value, b
     return made;
 }
 
-static uint32_t local_behind(struct process *p, uint32_t parent, uint64_t value)
+static uint32_t local_after(struct process *p, uint32_t parent, uint64_t value)
 {
     for (uint32_t at = p->locals[parent].child; at != 0; at = p->locals[at].sibling) {
         if (p->locals[at].value == value) return at;
@@ -339,7 +339,7 @@ static void take_one(unsigned i)
         if (access.kind == WAIT) word_set(access.word, 0);
     }
     path[path_length++] = (struct taken){.process = (uint8_t)i, .access = access};
-    if (access.kind != STORE) places[i] = (struct place){.local = local_behind(p, places[i].local, value)};
+    if (access.kind != STORE) places[i] = (struct place){.local = local_after(p, places[i].local, value)};
 }
 
 static void merge(unsigned i)
@@ -375,10 +375,10 @@ static void step_undo(unsigned i, const struct undo *undo)
 
 static bool seen_put(struct key key)
 {
-    uint64_t at = key.a & (seen_room - 1);
+    uint64_t at = key.a & (seen_space - 1);
     while (seen[at].a != 0 || seen[at].b != 0) {
         if (seen[at].a == key.a && seen[at].b == key.b) return false;
-        at = (at + 1) & (seen_room - 1);
+        at = (at + 1) & (seen_space - 1);
     }
     seen[at] = key;
     seen_count++;
@@ -388,14 +388,14 @@ static bool seen_put(struct key key)
 /* Remembers the present state. Returns false if it was seen before. */
 static bool state_is_new(void)
 {
-    if (2 * (seen_count + 1) > seen_room) {
+    if (2 * (seen_count + 1) > seen_space) {
         struct key *old = seen;
-        uint64_t old_room = seen_room;
-        seen_room = seen_room == 0 ? 1 << 16 : 2 * seen_room;
-        seen = calloc(seen_room, sizeof *seen);
+        uint64_t old_capacity = seen_space;
+        seen_space = seen_space == 0 ? 1 << 16 : 2 * seen_space;
+        seen = calloc(seen_space, sizeof *seen);
         lk_assert(seen != NULL);
         seen_count = 0;
-        for (uint64_t i = 0; i < old_room; i++) {
+        for (uint64_t i = 0; i < old_capacity; i++) {
             if (old[i].a != 0 || old[i].b != 0) (void)seen_put(old[i]);
         }
         free(old);
@@ -453,7 +453,7 @@ static void print_path(void)
 static void steps_abort(int signal_number)
 {
     (void)signal_number;
-    printf("# broken: an assertion of the code, behind\n");
+    printf("# broken: an assertion of the code, after\n");
     print_path();
     _exit(1);
 }
@@ -465,7 +465,7 @@ static void steps_search(void)
     memset(places, 0, sizeof places);
     path_length = written_count = 0;
     seen_count = 0;
-    if (seen != NULL) memset(seen, 0, seen_room * sizeof *seen);
+    if (seen != NULL) memset(seen, 0, seen_space * sizeof *seen);
     steps = 0;
     learnt = false;
     for (unsigned i = 0; i < process_count; i++) merge(i);
@@ -500,6 +500,6 @@ struct steps_result steps_explore(const struct steps_process *programs, unsigned
     }
     free(seen);
     seen = NULL;
-    seen_count = seen_room = 0;
+    seen_count = seen_space = 0;
     return result;
 }

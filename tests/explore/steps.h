@@ -35,7 +35,7 @@ void steps_region(const volatile void *at, size_t bytes, uint32_t first_word);
 void steps_initial(uint32_t word, uint64_t value); /* default: 0 */
 /* name   writes the name of a word, for printed paths
  * glued  whether an access to this word belongs to the same step as the access before */
-void steps_describe(void (*name)(uint32_t word, char *to, size_t room), bool (*glued)(uint32_t word));
+void steps_describe(void (*name)(uint32_t word, char *to, size_t capacity), bool (*glued)(uint32_t word));
 void steps_forget(void); /* undoes the three functions above */
 
 /* Waits until the word is not 0, then sets it to 0. */

@@ -42,9 +42,9 @@ static void fold_commands(uint8_t *block, struct block_header *header)
     while (header->bytes - at >= COMMAND_HEADER_BYTES) {
         struct command_header command;
         memcpy(&command, block + at, sizeof command);
-        uint32_t room = header->bytes - at - COMMAND_HEADER_BYTES;
-        if (command.bytes > room) command.bytes %= room + 1;
-        if (command.client_bytes > room - command.bytes) command.client_bytes = 0;
+        uint32_t capacity = header->bytes - at - COMMAND_HEADER_BYTES;
+        if (command.bytes > capacity) command.bytes %= capacity + 1;
+        if (command.client_bytes > capacity - command.bytes) command.client_bytes = 0;
         memcpy(block + at, &command, sizeof command);
         uint32_t end = at + COMMAND_HEADER_BYTES + command.bytes + command.client_bytes;
         at += (uint32_t)command_bytes(command.bytes + command.client_bytes);

@@ -66,9 +66,9 @@ static void node_reads(struct channel *channel)
 static void node_writes(struct input *input, struct mailbox *box)
 {
     uint64_t count = input_byte(input) % (mailbox_record_bytes_max(CAPACITY) + 1);
-    uint8_t *room = mailbox_claim(box, count);
-    if (room == NULL) return;
-    check_within(inbox, room, count);
+    uint8_t *place = mailbox_claim(box, count);
+    if (place == NULL) return;
+    check_within(inbox, place, count);
     mailbox_publish(box, RECORD_BLOCK, count);
 }
 

@@ -30,10 +30,10 @@ static void apply_line(const uint8_t *line, size_t count)
     lk_assert(one.code == other.code);
     lk_assert(one.reply_bytes == other.reply_bytes);
     lk_assert(memcmp(one.reply, other.reply, one.reply_bytes) == 0);
-    struct lockstep_hash behind = direct_hash(&one);
-    lk_assert(hashes_equal(behind, direct_hash(&other)));
+    struct lockstep_hash after = direct_hash(&one);
+    lk_assert(hashes_equal(after, direct_hash(&other)));
     direct_query(&one, line, count); /* a query must never change the state */
-    lk_assert(hashes_equal(behind, direct_hash(&one)));
+    lk_assert(hashes_equal(after, direct_hash(&one)));
 }
 
 /* Writes bytes as a quoted word and returns the word's length. */

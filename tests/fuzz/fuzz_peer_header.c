@@ -37,10 +37,10 @@ static void check(const struct transport_message *message)
 static bool feed(const uint8_t *bytes, size_t count, size_t piece)
 {
     while (count > 0) {
-        size_t room;
-        uint8_t *at = receive_room(&receive, &room);
+        size_t capacity;
+        uint8_t *at = receive_space(&receive, &capacity);
         size_t part = count < piece ? count : piece;
-        lk_assert(room >= part);
+        lk_assert(capacity >= part);
         memcpy(at, bytes, part);
         receive_filled(&receive, part);
         bytes += part;

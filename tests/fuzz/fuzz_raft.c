@@ -311,7 +311,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
             fill(&message);
             event.as.message.message = &message;
             event.as.message.entries = entries;
-            event.as.message.room_bytes = draw(4) == 0 ? draw(4) * BLOCK_BYTES : UINT64_MAX;
+            event.as.message.space_bytes = draw(4) == 0 ? draw(4) * BLOCK_BYTES : UINT64_MAX;
             if (message.type == RAFT_APPEND) {
                 raft_term term = message.as.append.previous_term;
                 event.as.message.entry_count = (uint32_t)draw(ENTRIES_MAX);

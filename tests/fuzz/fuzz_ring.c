@@ -62,8 +62,8 @@ static void open_strange(const uint8_t *bytes, size_t count)
 {
     struct ring_segment header = good_header();
     const size_t constant = offsetof(struct ring_segment, epoch);
-    size_t at = bytes[0] % constant, room = constant - at;
-    memcpy((uint8_t *)(void *)&header + at, bytes + 1, count - 1 < room ? count - 1 : room);
+    size_t at = bytes[0] % constant, capacity = constant - at;
+    memcpy((uint8_t *)(void *)&header + at, bytes + 1, count - 1 < capacity ? count - 1 : capacity);
     struct ring_reader *strange = NULL;
     int fd = make(&header);
     lk_assert(fcntl(fd, F_ADD_SEALS, SEALS) == 0);
@@ -118,15 +118,15 @@ static void read_all(struct numbers *n)
     struct ring_view view;
     if (ring_reader_look(reader, &view) != 0) return;
     for (raft_index first = 0; first <= SLOTS + 1; first += 1 + number(n) % 64) {
-        size_t room = (size_t)(number(n) % ((uint64_t)2 * RING_BYTES));
-        uint8_t *to = malloc(room + 1); /* a tight buffer, so that AddressSanitizer sees an overrun */
+        size_t capacity = (size_t)(number(n) % ((uint64_t)2 * RING_BYTES));
+        uint8_t *to = malloc(capacity + 1); /* a tight buffer, so that AddressSanitizer sees an overrun */
         struct ring_blocks blocks;
         struct ring_slot slot;
         lk_assert(to != NULL);
         int found = ring_reader_find(reader, &view, first, &slot);
-        int rc = ring_reader_copy(reader, &view, first, number(n) % 2 == 0 ? UINT64_MAX : first, to, room, &blocks);
-        lk_assert(found == 0 ? rc == 0 || slot.bytes > room : rc == found);
-        if (rc == 0) lk_assert(blocks.bytes <= room && blocks.bytes <= RING_BYTES && blocks.end <= view.tail);
+        int rc = ring_reader_copy(reader, &view, first, number(n) % 2 == 0 ? UINT64_MAX : first, to, capacity, &blocks);
+        lk_assert(found == 0 ? rc == 0 || slot.bytes > capacity : rc == found);
+        if (rc == 0) lk_assert(blocks.bytes <= capacity && blocks.bytes <= RING_BYTES && blocks.end <= view.tail);
         free(to);
     }
     lk_assert(!ring_reader_moved(reader, &view));

@@ -23,9 +23,9 @@ static void expand(const uint8_t *bytes, size_t count)
     bool ended = false;
     if (expand_open(&stream) != 0) abort();
     for (int turns = 0; turns < 10000 && !ended; turns++) {
-        struct compress_out out = {.bytes = to, .room = sizeof to};
+        struct compress_out out = {.bytes = to, .capacity = sizeof to};
         if (expand_work(stream, &in, &out, &ended) != 0) break;
-        lk_assert(out.done <= out.room);
+        lk_assert(out.done <= out.capacity);
         lk_assert(in.done <= in.count);
         if (out.done == 0 && in.done == in.count) break;
     }
@@ -42,14 +42,14 @@ static void there_and_back(const uint8_t *bytes, size_t count)
     if (count > sizeof again / 2) count = sizeof again / 2;
     if (compress_open(&stream) != 0) abort();
     struct compress_in in = {.bytes = bytes, .count = count};
-    struct compress_out out = {.bytes = made, .room = sizeof made};
+    struct compress_out out = {.bytes = made, .capacity = sizeof made};
     int rc = compress_work(stream, &in, &out, true, &ended);
     lk_assert(rc == 0);
     lk_assert(ended);
     compress_close(stream);
     if (expand_open(&back) != 0) abort();
     struct compress_in from = {.bytes = made, .count = out.done};
-    struct compress_out to = {.bytes = again, .room = sizeof again};
+    struct compress_out to = {.bytes = again, .capacity = sizeof again};
     rc = expand_work(back, &from, &to, &ended);
     lk_assert(rc == 0);
     lk_assert(ended);

@@ -110,7 +110,7 @@ static void say(const void *bytes, size_t count, const int *fds, unsigned fd_cou
 }
 
 /* Changes some bytes of a good packet, and sometimes the length. */
-static size_t spoil(struct input *input, uint8_t *packet, size_t whole, size_t room)
+static size_t spoil(struct input *input, uint8_t *packet, size_t whole, size_t capacity)
 {
     uint8_t how = input_byte(input);
     for (unsigned i = 1 + how % 3; i > 0; i--) {
@@ -119,7 +119,7 @@ static size_t spoil(struct input *input, uint8_t *packet, size_t whole, size_t r
     }
     if (how < 192) return whole;
     size_t cut = (size_t)(input_byte(input) << 8 | input_byte(input));
-    return cut < room ? cut : room;
+    return cut < capacity ? cut : capacity;
 }
 
 static void reply(struct input *input, bool good)
@@ -206,7 +206,7 @@ static raft_index asked_index(void)
     return index;
 }
 
-/* Builds an answer as a node would, but in parts of any size. `to` has room for LOCAL_ANSWER_BYTES_MAX. */
+/* Builds an answer as a node would, but in parts of any size. `to` has space for LOCAL_ANSWER_BYTES_MAX. */
 static size_t answer_make(struct input *input, uint8_t *to)
 {
     struct local_answer a = {.number = question.number, .offset = question.offset, .index = asked_index()};

@@ -8,17 +8,17 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-static void *room_for(size_t bytes)
+static void *space_for(size_t bytes)
 {
-    void *room = malloc(bytes + 1);
-    lk_assert(room != NULL);
-    return room;
+    void *place = malloc(bytes + 1);
+    lk_assert(place != NULL);
+    return place;
 }
 
 static void propose(const struct propose_request *request)
 {
     size_t bytes = propose_request_bytes(request);
-    uint8_t *to = room_for(bytes);
+    uint8_t *to = space_for(bytes);
     struct propose_request again;
     lk_assert(propose_request_put(to, request) == to + bytes);
     lk_assert(propose_request_read(to, bytes, &again) == 0);
@@ -32,7 +32,7 @@ static void propose(const struct propose_request *request)
 static void result(const struct propose_result *result)
 {
     size_t bytes = propose_stream_response_item_bytes(result);
-    uint8_t *to = room_for(bytes);
+    uint8_t *to = space_for(bytes);
     struct propose_result again;
     struct wire wire = wire_of(to, bytes);
     lk_assert(propose_stream_response_item_put(to, result) == to + bytes);

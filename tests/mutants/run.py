@@ -192,8 +192,8 @@ class Table:
         for name in sorted(set(self.rows) & names):
             cells = [re.sub(r"(?<!\\)\|", r"\|", cell) for cell in self.rows[name]]
             lines.append(f"| `{name}` | " + " | ".join(cells) + " |")
-        before, _, behind = self.text.partition("| " + self.HEAD[0] + " |")
-        rest = "".join(line for line in behind.splitlines(True)[1:] if not line.startswith("|"))
+        before, _, after = self.text.partition("| " + self.HEAD[0] + " |")
+        rest = "".join(line for line in after.splitlines(True)[1:] if not line.startswith("|"))
         README.write_text(before + "\n".join(lines) + "\n" + rest, encoding="utf-8")
 
 

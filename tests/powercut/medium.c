@@ -29,11 +29,11 @@ struct file {
     struct file *next;
     uint64_t inode;
     uint8_t *cached, *flushed; /* zero beyond cached_bytes and flushed_bytes */
-    uint64_t room, cached_bytes, flushed_bytes;
+    uint64_t capacity, cached_bytes, flushed_bytes;
     struct version *versions; /* not flushed yet, in order */
-    size_t version_count, version_room;
+    size_t version_count, version_capacity;
     struct size_change *sizes;
-    size_t size_count, size_room;
+    size_t size_count, size_capacity;
 };
 
 /* A directory entry, or a change of an entry. In a change, inode 0 removes the entry. */
@@ -45,7 +45,7 @@ struct name {
 
 struct names {
     struct name *list;
-    size_t count, room;
+    size_t count, capacity;
 };
 
 struct medium {
@@ -55,11 +55,11 @@ struct medium {
     struct names cached, flushed, changes; /* cached = flushed with the changes applied in order */
 };
 
-static void *grown(void *list, size_t count, size_t *room, size_t item_bytes)
+static void *grown(void *list, size_t count, size_t *capacity, size_t item_bytes)
 {
-    if (count < *room) return list;
-    *room = *room == 0 ? 64 : 2 * *room;
-    list = realloc(list, *room * item_bytes);
+    if (count < *capacity) return list;
+    *capacity = *capacity == 0 ? 64 : 2 * *capacity;
+    list = realloc(list, *capacity * item_bytes);
     lk_assert(list != NULL);
     return list;
 }
@@ -75,15 +75,15 @@ static struct file *file_find(const struct medium *m, uint64_t inode)
 
 static void file_reserve(struct file *file, uint64_t bytes)
 {
-    uint64_t room = file->room == 0 ? 65536 : file->room;
-    while (room < bytes) room *= 2;
-    if (room == file->room) return;
-    file->cached = realloc(file->cached, room);
-    file->flushed = realloc(file->flushed, room);
+    uint64_t capacity = file->capacity == 0 ? 65536 : file->capacity;
+    while (capacity < bytes) capacity *= 2;
+    if (capacity == file->capacity) return;
+    file->cached = realloc(file->cached, capacity);
+    file->flushed = realloc(file->flushed, capacity);
     lk_assert(file->cached != NULL && file->flushed != NULL);
-    memset(file->cached + file->room, 0, room - file->room);
-    memset(file->flushed + file->room, 0, room - file->room);
-    file->room = room;
+    memset(file->cached + file->capacity, 0, capacity - file->capacity);
+    memset(file->flushed + file->capacity, 0, capacity - file->capacity);
+    file->capacity = capacity;
 }
 
 /* Make an empty file, even if the inode number was used before. */
@@ -97,9 +97,9 @@ static struct file *file_make(struct medium *m, uint64_t inode)
         file->next = m->files;
         m->files = file;
     }
-    if (file->room != 0) {
-        memset(file->cached, 0, file->room);
-        memset(file->flushed, 0, file->room);
+    if (file->capacity != 0) {
+        memset(file->cached, 0, file->capacity);
+        memset(file->flushed, 0, file->capacity);
     }
     file->cached_bytes = file->flushed_bytes = 0;
     file->version_count = file->size_count = 0;
@@ -112,7 +112,7 @@ static void file_note(struct file *file, uint64_t record, uint64_t from, uint64_
 {
     if (from == to) return;
     for (uint64_t sector = from / SECTOR_BYTES; sector <= (to - 1) / SECTOR_BYTES; sector++) {
-        file->versions = grown(file->versions, file->version_count, &file->version_room, sizeof *file->versions);
+        file->versions = grown(file->versions, file->version_count, &file->version_capacity, sizeof *file->versions);
         struct version *version = &file->versions[file->version_count++];
         version->sector = sector;
         version->record = record;
@@ -130,7 +130,7 @@ static void file_size(struct file *file, uint64_t record, uint64_t bytes)
         file_note(file, record, bytes, was);
     }
     file->cached_bytes = bytes;
-    file->sizes = grown(file->sizes, file->size_count, &file->size_room, sizeof *file->sizes);
+    file->sizes = grown(file->sizes, file->size_count, &file->size_capacity, sizeof *file->sizes);
     file->sizes[file->size_count++] = (struct size_change){.bytes = bytes, .record = record};
 }
 
@@ -177,7 +177,7 @@ static struct name *names_find(const struct names *names, uint64_t parent, const
 
 static void names_push(struct names *names, const struct name *name)
 {
-    names->list = grown(names->list, names->count, &names->room, sizeof *names->list);
+    names->list = grown(names->list, names->count, &names->capacity, sizeof *names->list);
     names->list[names->count++] = *name;
 }
 
@@ -380,15 +380,15 @@ void medium_close(struct medium *m)
     free(m);
 }
 
-bool medium_compare(const struct medium *m, const char *directory, char *why, size_t why_room)
+bool medium_compare(const struct medium *m, const char *directory, char *why, size_t why_capacity)
 {
     struct medium *real = medium_open(directory, MEDIUM_HONEST);
     bool same = real->cached.count == m->cached.count;
-    snprintf(why, why_room, "%s holds %zu names, recorded are %zu", directory, real->cached.count, m->cached.count);
+    snprintf(why, why_capacity, "%s holds %zu names, recorded are %zu", directory, real->cached.count, m->cached.count);
     for (size_t i = 0; i < m->cached.count && same; i++) {
         const struct name *name = &m->cached.list[i], *there = names_find(&real->cached, name->parent, name->name);
         const struct file *file = file_find(m, name->inode), *held = file_find(real, name->inode);
-        snprintf(why, why_room, "%s is not what was recorded", name->name);
+        snprintf(why, why_capacity, "%s is not what was recorded", name->name);
         same = there != NULL && there->inode == name->inode && there->is_directory == name->is_directory;
         if (!same || name->is_directory) continue;
         same = file != NULL && held != NULL && file->cached_bytes == held->cached_bytes &&
@@ -443,9 +443,9 @@ static void image_file(const struct file *file, struct random *dice, enum luck l
         size_t size = (size_t)random_below(dice, file->size_count + 1);
         if (size != 0) bytes = file->sizes[size - 1].bytes;
     }
-    uint8_t *content = malloc(file->room);
+    uint8_t *content = malloc(file->capacity);
     lk_assert(content != NULL);
-    memcpy(content, file->flushed, file->room);
+    memcpy(content, file->flushed, file->capacity);
     for (size_t i = 0; i < file->version_count; i++) {
         const struct version *version = &file->versions[i];
         if (reached(dice, luck, i, first_part))

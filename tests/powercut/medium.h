@@ -30,7 +30,7 @@ struct medium *medium_open(const char *directory, enum medium_lie lie);
 void medium_close(struct medium *medium); /* takes NULL */
 void medium_take(struct medium *medium, const struct trace_record *record);
 /* Whether the directory matches the records. If not, `why` names a file with an unrecorded change. */
-bool medium_compare(const struct medium *medium, const char *directory, char *why, size_t why_room);
+bool medium_compare(const struct medium *medium, const char *directory, char *why, size_t why_capacity);
 /* Write the crash image that the seed selects into an empty directory. */
 void medium_image(const struct medium *medium, uint64_t seed, const char *directory);
 

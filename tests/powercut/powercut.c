@@ -40,7 +40,7 @@ enum {
     PATH_BYTES = 512,
     CHILD_SECONDS_MAX = 120,
     FIRST_START_CALLS = 40,
-    FREE_BYTES_MIN = 128 << 20, /* room for the few small directories that exist at a time */
+    FREE_BYTES_MIN = 128 << 20, /* space for the few small directories that exist at a time */
     RECORDED_ONE_IN = 80,       /* an opening makes about 80 calls; the chance halves at the next depth */
     NOTE_IDENTITY = 100,
 };

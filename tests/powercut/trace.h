@@ -17,7 +17,7 @@ enum trace_type {
     TRACE_CREATE = 2,      /* a new, empty file; payload: path */
     TRACE_DIRECTORY = 3,   /* a new directory; payload: path */
     TRACE_WRITE = 4,       /* payload at offset */
-    TRACE_SIZE = 5,        /* the size becomes offset: truncated, or room was made */
+    TRACE_SIZE = 5,        /* the size becomes offset: truncated, or space was made */
     TRACE_FLUSH = 6,       /* flushes all changes of the file before record number `covers` */
     TRACE_FLUSH_RANGE = 7, /* an O_DSYNC write: like TRACE_FLUSH, but only `count` bytes at `offset` */
     TRACE_FLUSH_NAMES = 8, /* like TRACE_FLUSH, for a directory's own entries */

@@ -98,7 +98,7 @@ APART uint64_t with_control(const struct act *act)
     if (AS("loop"))
         for (uint32_t i = 0; i != act->n;) i += 2;
     if (AS("scrub"))
-        for (char *volatile room = malloc(1 << 20);;) memset(room, 7, 1 << 20);
+        for (char *volatile capacity = malloc(1 << 20);;) memset(capacity, 7, 1 << 20);
     if (AS("recurse") || AS("branch")) return descend(act->n, AS("branch"));
     if (AS("divide")) return (uint64_t)((int32_t)act->at / (int32_t)act->n);
     if (AS("call")) return ((number_function *)(uintptr_t)act->at)();

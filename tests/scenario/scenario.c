@@ -21,7 +21,7 @@
  *   cut A>B | heal                  loses all messages from A to B; repairs all links
  *   elect ID                        without output: the core times out and wins, and everything settles
  *   propose ID [N] [BYTES]          N blocks in one turn
- *   read ID | transfer ID TARGET | crash ID [PERSISTS DONE] | room ID BYTES | ring ID FIRST | fail-disk ID
+ *   read ID | transfer ID TARGET | crash ID [PERSISTS DONE] | space ID BYTES | ring ID FIRST | fail-disk ID
  *   contact ID LEADER TERM          the header of a large append arrives
  *   hangup ID FROM                  the connection from FROM ends
  *   stand-back ID on|off            the core cannot apply more blocks, or can again (M5)
@@ -438,9 +438,9 @@ static void transcript_command(void)
     } else if (strcmp(verb, "crash") == 0) {
         struct cores_core *core = next_running_core();
         cores_crash(c, core->id, (uint32_t)number_or(0));
-    } else if (strcmp(verb, "room") == 0) {
+    } else if (strcmp(verb, "space") == 0) {
         struct cores_core *core = next_core();
-        core->room_bytes = next_number();
+        core->space_bytes = next_number();
     } else if (strcmp(verb, "ring") == 0) {
         struct cores_core *core = next_running_core();
         core->ring_first = next_number();

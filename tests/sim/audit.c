@@ -31,8 +31,8 @@ static char *audit_ask(const struct audit *audit, const char *query)
     return reply;
 }
 
-/* The number behind the label; 0 if the line has no such label. */
-static int64_t number_behind(const char *line, const char *label)
+/* The number after the label; 0 if the line has no such label. */
+static int64_t number_after(const char *line, const char *label)
 {
     const char *at = strstr(line, label);
     return at != NULL ? strtoll(at + strlen(label), NULL, 10) : 0;
@@ -67,29 +67,29 @@ static void audit_entity(const struct audit *audit, const char *line)
     /* Y12: after a skipped tick, a tick runs a single timer. After two, a timer may be off, and a client may send its dead
      * letter again at any time. */
     uint64_t skipped = m->world->counts[COUNT_TICKS_AFTER_SKIP];
-    int64_t due_ns = number_behind(line, " running ");
+    int64_t due_ns = number_after(line, " running ");
     const char *wrong = NULL;
     if (skipped == 0 && due_ns != 0 && (uint64_t)due_ns <= audit->tick_ns) wrong = "was left out by a tick";
-    if (skipped < 2 && strstr(line, "\"due\":") != NULL && number_behind(line, "\"due\":") != due_ns)
+    if (skipped < 2 && strstr(line, "\"due\":") != NULL && number_after(line, "\"due\":") != due_ns)
         wrong = "has another time than its handlers expect";
-    if (skipped < 2 && number_behind(line, "\"early\":") != 0) wrong = "went off early, or twice";
+    if (skipped < 2 && number_after(line, "\"early\":") != 0) wrong = "went off early, or twice";
     if (wrong != NULL) world_violated(m->world, "A20: a timer on n%u %s: %s", m->i + 1, wrong, line);
-    if (number_behind(line, "\"overtaken\":") != 0)
+    if (number_after(line, "\"overtaken\":") != 0)
         world_violated(m->world, "A27: a message on n%u came after a later message, or twice: %s", m->i + 1, line);
-    if (number_behind(line, "\"strays\":") != 0)
+    if (number_after(line, "\"strays\":") != 0)
         world_violated(m->world, "A27: an entity on n%u got what belongs to an earlier entity: %s", m->i + 1, line);
 }
 
 static void audit_add_line(struct audit_sum *sum, enum audit_list list, char *line)
 {
     line[strcspn(line, "\t")] = 0; /* a reason may quote fields */
-    int64_t copies = list == LIST_LETTERS ? number_behind(line, " ") : 1;
+    int64_t copies = list == LIST_LETTERS ? number_after(line, " ") : 1;
     sum->items += copies;
     if (list >= LIST_OPEN_JOBS || strstr(line, " answer - ") != NULL)
         sum->cents += copies;
     else
-        sum->cents += copies * (number_behind(line, "\"cents\":") + number_behind(line, "\"sum\":") +
-                                number_behind(line, "\"amount\":") + number_behind(line, "\"tip\":"));
+        sum->cents += copies * (number_after(line, "\"cents\":") + number_after(line, "\"sum\":") +
+                                number_after(line, "\"amount\":") + number_after(line, "\"tip\":"));
 }
 
 /* Add up the lines that begin with `start`. */
@@ -106,7 +106,7 @@ static struct audit_sum audit_add_up(const struct audit *audit, enum audit_list 
             if (list == LIST_ENTITIES) audit_entity(audit, line);
             if (has_start(line, start)) audit_add_line(&sum, list, line);
         }
-        from = number_behind(rest, "\"next\":");
+        from = number_after(rest, "\"next\":");
     } while (from != 0);
     return sum;
 }
@@ -126,9 +126,9 @@ void audit_accounts(const struct audit *audit, int64_t dropped_cents, bool is_co
     const char *usage = audit_ask(audit, ".usage");
     if (cents != 0)
         world_violated(m->world, "A19: the money on n%u adds up to %" PRId64 ", not to 0: %s", m->i + 1, cents, usage);
-    bool agrees = work == number_behind(usage, "\"caused\":") - number_behind(usage, "\"settled\":");
+    bool agrees = work == number_after(usage, "\"caused\":") - number_after(usage, "\"settled\":");
     for (enum audit_list list = 0; list < LISTS; list++)
-        agrees &= sums[list].items == number_behind(usage, audit_lists[list].label);
+        agrees &= sums[list].items == number_after(usage, audit_lists[list].label);
     if (!agrees)
         world_violated(m->world, "A19: n%u lists %" PRId64 " messages and jobs, and counts otherwise: %s", m->i + 1,
                        work, usage);
@@ -140,12 +140,12 @@ static struct audit_usage audit_read_usage(const struct audit *audit)
 {
     const char *usage = audit_ask(audit, ".usage");
     return (struct audit_usage){
-        .bytes = number_behind(usage, "\"bytes\":"),
-        .quota = number_behind(usage, "\"quota\":"),
-        .entities = number_behind(usage, "\"entities\":"),
-        .failed_jobs = number_behind(usage, "\"failed_jobs\":"),
-        .waiting = number_behind(usage, "\"waiting_messages\":"),
-        .turns = number_behind(usage, "\"turns\":"),
+        .bytes = number_after(usage, "\"bytes\":"),
+        .quota = number_after(usage, "\"quota\":"),
+        .entities = number_after(usage, "\"entities\":"),
+        .failed_jobs = number_after(usage, "\"failed_jobs\":"),
+        .waiting = number_after(usage, "\"waiting_messages\":"),
+        .turns = number_after(usage, "\"turns\":"),
     };
 }
 

@@ -63,7 +63,7 @@ struct asked {
 /* A growing array. New items are zero. */
 struct array {
     void *items;
-    uint64_t room;
+    uint64_t capacity;
 };
 
 /* A map from number to number, with linear probing. Key 0 marks an empty entry. */
@@ -72,7 +72,7 @@ struct pair {
 };
 struct map {
     struct pair *pairs;
-    uint64_t room, used;
+    uint64_t capacity, used;
 };
 
 struct truth {
@@ -101,12 +101,12 @@ struct truth {
 
 static void *item(struct array *array, uint64_t i, size_t bytes)
 {
-    if (i >= array->room) {
-        uint64_t room = i < 512 ? 1024 : 2 * i;
-        array->items = realloc(array->items, room * bytes);
+    if (i >= array->capacity) {
+        uint64_t capacity = i < 512 ? 1024 : 2 * i;
+        array->items = realloc(array->items, capacity * bytes);
         lk_assert(array->items != NULL);
-        memset((uint8_t *)array->items + array->room * bytes, 0, (room - array->room) * bytes);
-        array->room = room;
+        memset((uint8_t *)array->items + array->capacity * bytes, 0, (capacity - array->capacity) * bytes);
+        array->capacity = capacity;
     }
     return (uint8_t *)array->items + i * bytes;
 }
@@ -115,18 +115,18 @@ static void *item(struct array *array, uint64_t i, size_t bytes)
 static uint64_t *map_find(struct map *map, uint64_t key)
 {
     if (key == 0) key = 1;
-    if (2 * map->used >= map->room) {
+    if (2 * map->used >= map->capacity) {
         struct map old = *map;
-        map->room = old.room == 0 ? 1024 : 2 * old.room;
+        map->capacity = old.capacity == 0 ? 1024 : 2 * old.capacity;
         map->used = 0;
-        map->pairs = calloc(map->room, sizeof *map->pairs);
+        map->pairs = calloc(map->capacity, sizeof *map->pairs);
         lk_assert(map->pairs != NULL);
-        for (uint64_t i = 0; i < old.room; i++)
+        for (uint64_t i = 0; i < old.capacity; i++)
             if (old.pairs[i].key != 0) *map_find(map, old.pairs[i].key) = old.pairs[i].value;
         free(old.pairs);
     }
-    uint64_t at = key & (map->room - 1);
-    while (map->pairs[at].key != 0 && map->pairs[at].key != key) at = (at + 1) & (map->room - 1);
+    uint64_t at = key & (map->capacity - 1);
+    while (map->pairs[at].key != 0 && map->pairs[at].key != key) at = (at + 1) & (map->capacity - 1);
     if (map->pairs[at].key == 0) map->used++;
     map->pairs[at].key = key;
     return &map->pairs[at].value;
@@ -544,7 +544,7 @@ void checks_new_life(struct member *m)
     struct truth *truth = m->world->truth;
     raft_index kept = committed_here(m);
     for (raft_index i = 1; i <= kept; i++) ITEM(truth->committed, i, struct block_committed)->leader_term = 0;
-    for (raft_index i = kept + 1; i < truth->heads.room; i++) *ITEM(truth->heads, i, uint32_t) = 0;
+    for (raft_index i = kept + 1; i < truth->heads.capacity; i++) *ITEM(truth->heads, i, uint32_t) = 0;
     for (raft_index i = kept + 1; i <= truth->observed_last; i++) *ITEM(truth->observed, i, uint32_t) = 0;
     for (raft_index i = kept + 1; i <= truth->chain_last[m->i]; i++) *ITEM(truth->chain[m->i], i, uint32_t) = 0;
     truth->committed_last = kept;
@@ -767,7 +767,7 @@ static uint64_t check_pulled(struct member *m, const struct transport_message *m
         struct block_header header;
         int rc = block_header_read(message->body + at, message->body_bytes - at, &header);
         if (rc != 0 || header.bytes > message->body_bytes - at || header.index != index + 1)
-            world_violated(m->world, "A10: n%u pulls nonsense behind block %llu", m->i + 1, (unsigned long long)index);
+            world_violated(m->world, "A10: n%u pulls nonsense after block %llu", m->i + 1, (unsigned long long)index);
         check_pulled_block(m, &header, message->body + at);
         hash = header.header_crc;
         index = header.index;
@@ -866,7 +866,7 @@ void checks_skipped(struct member *m, log_position last, log_position next)
 {
     struct truth *truth = m->world->truth;
     if (next <= last)
-        world_violated(m->world, "A8: n%u's machine is given position %llu behind %llu", m->i + 1,
+        world_violated(m->world, "A8: n%u's machine is given position %llu after %llu", m->i + 1,
                        (unsigned long long)next, (unsigned long long)last);
     for (log_position position = last + 1; position < next && position <= truth->applied_last; position++)
         if (ITEM(truth->applied, position, struct command_applied)->there)
@@ -1036,7 +1036,7 @@ void checks_state(struct member *m, log_position position, struct lockstep_hash 
         applied->state = hash;
     } else if (applied->state.low != hash.low || applied->state.high != hash.high) {
         world_violated(m->world,
-                       "A8: n%u's machine has another state behind position %llu than others had: is it "
+                       "A8: n%u's machine has another state after position %llu than others had: is it "
                        "deterministic?",
                        m->i + 1, (unsigned long long)position);
     }
@@ -1052,7 +1052,7 @@ void checks_same(struct member *m, log_position position, uint64_t question_hash
 {
     uint64_t *seen = map_find(&m->world->truth->queries, trace_hash(question_hash, &position, sizeof position));
     if (*seen != 0 && *seen != result_hash)
-        world_violated(m->world, "A8: n%u's machine %s behind position %llu otherwise than others did", m->i + 1, does,
+        world_violated(m->world, "A8: n%u's machine %s after position %llu otherwise than others did", m->i + 1, does,
                        (unsigned long long)position);
     *seen = result_hash;
 }

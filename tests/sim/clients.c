@@ -59,11 +59,11 @@ struct operation {
     raft_index floor_index;
 };
 
-static void *grow(void *items, uint32_t count, uint32_t *room, size_t bytes)
+static void *grow(void *items, uint32_t count, uint32_t *capacity, size_t bytes)
 {
-    if (count < *room) return items;
-    *room = *room == 0 ? 1024 : 2 * *room;
-    items = realloc(items, *room * bytes);
+    if (count < *capacity) return items;
+    *capacity = *capacity == 0 ? 1024 : 2 * *capacity;
+    items = realloc(items, *capacity * bytes);
     lk_assert(items != NULL);
     return items;
 }
@@ -78,7 +78,7 @@ static void told(struct world *world, raft_index index)
 {
     if (index <= world->floor_index) return;
     world->floor_index = index;
-    world->floors = grow(world->floors, world->floor_count, &world->floor_room, sizeof *world->floors);
+    world->floors = grow(world->floors, world->floor_count, &world->floor_capacity, sizeof *world->floors);
     world->floors[world->floor_count++] = (struct floor){.since_ns = world->now_ns, .index = index};
 }
 
@@ -160,7 +160,7 @@ static void call(struct world *world, struct client *client)
 {
     struct operation *operation = &world->operations[client->operation];
     struct member *m = &world->members[client->node];
-    world->calls = grow(world->calls, world->call_count, &world->call_room, sizeof *world->calls);
+    world->calls = grow(world->calls, world->call_count, &world->call_capacity, sizeof *world->calls);
     client->call = world->call_count++;
     struct call *c = &world->calls[client->call];
     memset(c, 0, sizeof *c);
@@ -192,7 +192,7 @@ static void call(struct world *world, struct client *client)
 static void begin(struct world *world, struct client *client)
 {
     world->operations =
-        grow(world->operations, world->operation_count, &world->operation_room, sizeof *world->operations);
+        grow(world->operations, world->operation_count, &world->operation_capacity, sizeof *world->operations);
     client->operation = world->operation_count++;
     struct operation *operation = &world->operations[client->operation];
     memset(operation, 0, sizeof *operation);
@@ -278,7 +278,7 @@ static void hear(struct world *world, struct client *client)
     const struct operation *operation = &world->operations[c->operation];
     bool late = world->now_ns >= client->give_up_ns;
     bool again = operation->what.query || operation->seq != 0;
-    /* A session that was refused for lack of room shows progress too, because the command was applied. */
+    /* A session that was refused for lack of space shows progress too, because the command was applied. */
     if (c->error == LOCKSTEP_EFULL && c->position != 0) world->newest_known_call_ns = operation->called_ns;
     if (c->error == 0) {
         end(world, client, true, false);
@@ -467,11 +467,11 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     static const char *const levels[] = {"linearizable", "local", "follower's", "bounded-stale"};
     const char *level = levels[operation->what.consistency];
     if (answer->error == 0 && answer->index < c->floor_index)
-        world_violated(world, "L3: query %llu, a %s one, has to see block %llu, and is answered behind block %llu",
+        world_violated(world, "L3: query %llu, a %s one, has to see block %llu, and is answered after block %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->floor_index,
                        (unsigned long long)answer->index);
     if (answer->error == 0 && answer->index < c->min_index)
-        world_violated(world, "L3: query %llu, a %s one, asked for block %llu, and is answered behind block %llu",
+        world_violated(world, "L3: query %llu, a %s one, asked for block %llu, and is answered after block %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->min_index,
                        (unsigned long long)answer->index);
     /* X5: a pledge is not stored. So a member that restarts before it has the decision may apply the command, and show

@@ -85,15 +85,15 @@ static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
 }
 
 static int copies_load(const char *path, const char *name, unsigned count, struct copies **ret, char *why,
-                       size_t why_room)
+                       size_t why_capacity)
 {
     struct copies *copies = calloc(1, sizeof *copies + count * sizeof copies->list[0]);
     struct version_file file = {.bytes = NULL};
     lk_assert(copies != NULL);
-    int rc = plugin_read(path, &file, why, why_room);
+    int rc = plugin_read(path, &file, why, why_capacity);
     for (; rc == 0 && copies->count < count; copies->count++) {
         struct copy *copy = &copies->list[copies->count];
-        rc = plugin_load(&file, path, name, &copy->plugin, why, why_room);
+        rc = plugin_load(&file, path, name, &copy->plugin, why, why_capacity);
         if (rc == 0) dl_iterate_phdr(note_segments, copy);
     }
     free(file.bytes);
@@ -105,21 +105,21 @@ static int copies_load(const char *path, const char *name, unsigned count, struc
     return 0;
 }
 
-int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_room)
+int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_capacity)
 {
-    return copies_load(path, NULL, count, ret, why, why_room);
+    return copies_load(path, NULL, count, ret, why, why_capacity);
 }
 
-int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_room)
+int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_capacity)
 {
     const struct lockstep_machine *a = &copies->list[0].plugin.machine;
-    int rc = copies_load(path, a->name, copies->count, &copies->second, why, why_room);
+    int rc = copies_load(path, a->name, copies->count, &copies->second, why, why_capacity);
     if (rc != 0) return rc;
     const struct lockstep_machine *b = &copies->second->list[0].plugin.machine;
     if (a->restore != NULL && b->restore != NULL && !a->query == !b->query && !a->hash == !b->hash &&
         !a->due_ns == !b->due_ns)
         return 0;
-    snprintf(why, why_room, "%s: both versions need snapshots, and must offer the same functions", path);
+    snprintf(why, why_capacity, "%s: both versions need snapshots, and must offer the same functions", path);
     return LOCKSTEP_EINVAL;
 }
 

@@ -13,9 +13,9 @@
 struct copies;
 
 /* Load `count` copies of the file. Errors and `why` as plugin_load. Allocates; for the life of the process. */
-int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_room);
+int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_capacity);
 /* Load as many copies of a second version of the same machine. Errors as above. */
-int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_room);
+int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_capacity);
 /* The copies of the second version; NULL = there is none. */
 struct copies *copies_second(const struct copies *copies);
 const char *copies_version(const struct copies *copies);

@@ -3,7 +3,7 @@
 #include "base/assert.h"
 #include "tests/sim/world.h"
 
-enum { LOG_ROOM_TO_START = 1 << 20 };
+enum { LOG_SPACE_TO_START = 1 << 20 };
 
 /* An outage lasts longer than an unused session lives. */
 static uint64_t length_of_outage(struct world *world)
@@ -143,7 +143,7 @@ static void flush_fails_soon(struct world *world, struct member *m)
     sim_disk_fail_flush_after(m->host.disk, flushes);
 }
 
-/* Fill the disk. The log keeps room for a start and for book-keeping. Half of the time, other files get no room. */
+/* Fill the disk. The log keeps space for a start and for book-keeping. Half of the time, other files get no space. */
 static void disk_full(struct world *world, struct member *m, uint64_t until_ns)
 {
     bool log_alone = random_chance(&world->random, 1, 2);
@@ -152,7 +152,7 @@ static void disk_full(struct world *world, struct member *m, uint64_t until_ns)
         sim_disk_capacity(m->host.disk, 0);
         sim_disk_full_at(m->host.disk, SIM_DISK_FULL_AT_FLUSH);
     }
-    sim_kv_capacity(m->host.kv, sim_kv_bytes(m->host.kv) + LOG_ROOM_TO_START);
+    sim_kv_capacity(m->host.kv, sim_kv_bytes(m->host.kv) + LOG_SPACE_TO_START);
     m->full_until_ns = until_ns;
 }
 

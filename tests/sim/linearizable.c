@@ -41,7 +41,7 @@ struct search {
     struct choice *stack;
     uint64_t done[SET_WORDS];
     struct tried *table;
-    uint64_t table_room, table_used; /* room is a power of two */
+    uint64_t table_capacity, table_used; /* the capacity is a power of two */
 };
 
 /* Apply the operation to the state. Returns false if the operation's result does not fit this state. */
@@ -90,14 +90,14 @@ static bool same(const struct tried *tried, const uint64_t done[SET_WORDS], cons
 static void table_grow(struct search *s)
 {
     struct tried *old = s->table;
-    uint64_t old_room = s->table_room;
-    s->table_room = old_room == 0 ? 1024 : 2 * old_room;
-    s->table = calloc(s->table_room, sizeof *s->table);
+    uint64_t old_capacity = s->table_capacity;
+    s->table_capacity = old_capacity == 0 ? 1024 : 2 * old_capacity;
+    s->table = calloc(s->table_capacity, sizeof *s->table);
     lk_assert(s->table != NULL);
-    for (uint64_t i = 0; i < old_room; i++) {
+    for (uint64_t i = 0; i < old_capacity; i++) {
         if (!old[i].used) continue;
-        uint64_t at = hash_of(old[i].done, &old[i].state) & (s->table_room - 1);
-        while (s->table[at].used) at = (at + 1) & (s->table_room - 1);
+        uint64_t at = hash_of(old[i].done, &old[i].state) & (s->table_capacity - 1);
+        while (s->table[at].used) at = (at + 1) & (s->table_capacity - 1);
         s->table[at] = old[i];
     }
     free(old);
@@ -106,9 +106,9 @@ static void table_grow(struct search *s)
 /* Record the current combination as tried. Returns false if it was tried before. */
 static bool note(struct search *s, const struct state *state)
 {
-    if (2 * s->table_used >= s->table_room) table_grow(s);
-    uint64_t at = hash_of(s->done, state) & (s->table_room - 1);
-    for (; s->table[at].used; at = (at + 1) & (s->table_room - 1))
+    if (2 * s->table_used >= s->table_capacity) table_grow(s);
+    uint64_t at = hash_of(s->done, state) & (s->table_capacity - 1);
+    for (; s->table[at].used; at = (at + 1) & (s->table_capacity - 1))
         if (same(&s->table[at], s->done, state)) return false;
     s->table[at] = (struct tried){.state = *state, .used = true};
     memcpy(s->table[at].done, s->done, sizeof s->done);

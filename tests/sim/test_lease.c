@@ -46,7 +46,7 @@ static void plan_make(struct sim_plan *plan, uint64_t seed, uint32_t drift_ppm, 
 }
 
 /* Whether the seed passes. On failure, `said` holds the error output. */
-static bool holds(uint64_t seed, uint32_t drift_ppm, bool leases, char *said, size_t room)
+static bool holds(uint64_t seed, uint32_t drift_ppm, bool leases, char *said, size_t capacity)
 {
     int ends[2];
     if (pipe(ends) != 0) exit(2);
@@ -62,7 +62,7 @@ static bool holds(uint64_t seed, uint32_t drift_ppm, bool leases, char *said, si
     close(ends[1]);
     size_t used = 0;
     ssize_t count;
-    while ((count = read(ends[0], said + used, room - 1 - used)) > 0 && used + (size_t)count < room - 1)
+    while ((count = read(ends[0], said + used, capacity - 1 - used)) > 0 && used + (size_t)count < capacity - 1)
         used += (size_t)count;
     said[used] = 0;
     close(ends[0]);

@@ -96,27 +96,27 @@ uint64_t trace_hash(uint64_t before, const void *bytes, size_t count)
     return mix(hash, word);
 }
 
-static int line_of(const struct trace_event *event, char *line, size_t room)
+static int line_of(const struct trace_event *event, char *line, size_t capacity)
 {
-    int used =
-        snprintf(line, room, "%4" PRIu64 ".%06" PRIu64 " ", event->now_ns / 1000000000, event->now_ns / 1000 % 1000000);
+    int used = snprintf(line, capacity, "%4" PRIu64 ".%06" PRIu64 " ", event->now_ns / 1000000000,
+                        event->now_ns / 1000 % 1000000);
     if (event->who == TRACE_WORLD)
-        used += snprintf(line + used, room - (size_t)used, "-- %s", kinds[event->kind].name);
+        used += snprintf(line + used, capacity - (size_t)used, "-- %s", kinds[event->kind].name);
     else
-        used += snprintf(line + used, room - (size_t)used, "n%u %s", event->who + 1u, kinds[event->kind].name);
+        used += snprintf(line + used, capacity - (size_t)used, "n%u %s", event->who + 1u, kinds[event->kind].name);
     for (unsigned i = 0; i < 6 && kinds[event->kind].labels[i] != NULL; i++) {
         const char *label = kinds[event->kind].labels[i];
         if (label[0] == '#')
-            used += snprintf(line + used, room - (size_t)used, " #%08" PRIx64, event->numbers[i] & 0xffffffff);
+            used += snprintf(line + used, capacity - (size_t)used, " #%08" PRIx64, event->numbers[i] & 0xffffffff);
         else if (strcmp(label, "to") == 0 || strcmp(label, "from") == 0)
-            used += snprintf(line + used, room - (size_t)used, " %sn%" PRIu64, label[0] == 'f' ? "from " : "",
+            used += snprintf(line + used, capacity - (size_t)used, " %sn%" PRIu64, label[0] == 'f' ? "from " : "",
                              event->numbers[i] + 1);
         else if (strcmp(label, "error") == 0)
-            used += snprintf(line + used, room - (size_t)used, " error=%" PRId64, (int64_t)event->numbers[i]);
+            used += snprintf(line + used, capacity - (size_t)used, " error=%" PRId64, (int64_t)event->numbers[i]);
         else
-            used += snprintf(line + used, room - (size_t)used, " %s=%" PRIu64, label, event->numbers[i]);
+            used += snprintf(line + used, capacity - (size_t)used, " %s=%" PRIu64, label, event->numbers[i]);
     }
-    return used + snprintf(line + used, room - (size_t)used, "\n");
+    return used + snprintf(line + used, capacity - (size_t)used, "\n");
 }
 
 void trace_add(struct trace *trace, uint64_t now_ns, unsigned who, enum trace_kind kind, const uint64_t numbers[6])

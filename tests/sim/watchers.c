@@ -45,7 +45,7 @@ static void watcher_has_seen(struct world *world, log_position position)
     if (checks_events_of(world, position) != NULL && world->shown.position < position) world->shown.position = position;
 }
 
-/* The watcher was told that it has everything in front of this position. */
+/* The watcher was told that it has everything before this position. */
 static void watcher_pass(struct world *world, struct watcher *w, log_position next)
 {
     if (next <= w->checked)

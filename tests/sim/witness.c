@@ -231,9 +231,9 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     return audit_mark(&w->audit, command);
 }
 
-static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
+static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
-    return of_batch(batch)->outer_batch->peek(of_batch(batch)->outer_batch, ret, room);
+    return of_batch(batch)->outer_batch->peek(of_batch(batch)->outer_batch, ret, capacity);
 }
 
 static void answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,

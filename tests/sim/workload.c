@@ -18,7 +18,7 @@ enum {
 
 struct lines {
     char **list;
-    size_t count, room;
+    size_t count, capacity;
 };
 
 /* The kinds of words that clients take from the beginning of replies. The first kind that fits a reply counts. */
@@ -85,9 +85,9 @@ static const char *const accounts_queries[] = {".show account/{1..6}",
 
 static void lines_add(struct lines *lines, const char *text)
 {
-    if (lines->count == lines->room) {
-        lines->room = lines->room == 0 ? 16 : 2 * lines->room;
-        lines->list = realloc(lines->list, lines->room * sizeof *lines->list);
+    if (lines->count == lines->capacity) {
+        lines->capacity = lines->capacity == 0 ? 16 : 2 * lines->capacity;
+        lines->list = realloc(lines->list, lines->capacity * sizeof *lines->list);
         lk_assert(lines->list != NULL);
     }
     lines->list[lines->count] = strdup(text);
@@ -95,33 +95,33 @@ static void lines_add(struct lines *lines, const char *text)
     lines->count++;
 }
 
-static bool lines_read(struct lines *lines, const char *path, char *why, size_t why_room)
+static bool lines_read(struct lines *lines, const char *path, char *why, size_t why_capacity)
 {
     char *line = NULL;
-    size_t room = 0;
+    size_t capacity = 0;
     ssize_t used;
     FILE *file = fopen(path, "r");
     if (file == NULL) {
-        snprintf(why, why_room, "%s: %s", path, strerror(errno));
+        snprintf(why, why_capacity, "%s: %s", path, strerror(errno));
         return false;
     }
-    while ((used = getline(&line, &room, file)) >= 0) {
+    while ((used = getline(&line, &capacity, file)) >= 0) {
         if (used > 0 && line[used - 1] == '\n') line[--used] = 0;
         if (used > 0) lines_add(lines, line);
     }
     free(line);
     fclose(file);
-    if (lines->count == 0) snprintf(why, why_room, "%s: has no lines", path);
+    if (lines->count == 0) snprintf(why, why_capacity, "%s: has no lines", path);
     return lines->count > 0;
 }
 
 struct workload *workload_open(const char *machine, const char *commands_path, const char *queries_path, char *why,
-                               size_t why_room)
+                               size_t why_capacity)
 {
     struct workload *workload = calloc(1, sizeof *workload);
     lk_assert(workload != NULL);
-    if (commands_path != NULL && !lines_read(&workload->commands, commands_path, why, why_room)) goto fail;
-    if (queries_path != NULL && !lines_read(&workload->queries, queries_path, why, why_room)) goto fail;
+    if (commands_path != NULL && !lines_read(&workload->commands, commands_path, why, why_capacity)) goto fail;
+    if (queries_path != NULL && !lines_read(&workload->queries, queries_path, why, why_capacity)) goto fail;
     if (commands_path != NULL || queries_path != NULL) return workload;
     if (strcmp(machine, "kv") == 0) {
         workload->kv = true;
@@ -186,10 +186,10 @@ static int64_t some_value(struct random *r, uint32_t number)
 static void kv_large(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                      struct workload_operation *op)
 {
-    size_t room = plan->command_bytes_max < sizeof workload->text ? plan->command_bytes_max : sizeof workload->text;
+    size_t capacity = plan->command_bytes_max < sizeof workload->text ? plan->command_bytes_max : sizeof workload->text;
     int used =
         snprintf(workload->text, sizeof workload->text, "put large%" PRIu64 " %" PRIu32, random_below(r, 4), number);
-    size_t bytes = (size_t)random_between(r, (uint64_t)used, room - 1);
+    size_t bytes = (size_t)random_between(r, (uint64_t)used, capacity - 1);
     memset(workload->text + used, '.', bytes - (size_t)used);
     payload_set(op, workload->text, bytes);
 }
@@ -208,25 +208,25 @@ static void kv_make(struct workload *workload, struct random *r, const struct si
     seen->a = (int64_t)number + 1;
     int used = 0;
     char *text = workload->text;
-    size_t room = sizeof workload->text;
+    size_t capacity = sizeof workload->text;
     if (pick < 10) {
         seen->kind = LINEARIZABLE_GET;
-        used = snprintf(text, room, "get k%" PRIu64, op->key);
+        used = snprintf(text, capacity, "get k%" PRIu64, op->key);
     } else if (pick < 40) {
         seen->kind = LINEARIZABLE_PUT;
-        used = snprintf(text, room, "put k%" PRIu64 " %" PRId64, op->key, seen->a);
+        used = snprintf(text, capacity, "put k%" PRIu64 " %" PRId64, op->key, seen->a);
     } else if (pick < 65) {
         seen->kind = LINEARIZABLE_CAS;
         seen->a = some_value(r, number);
         seen->b = (int64_t)number + 1;
-        used = snprintf(text, room, "cas k%" PRIu64 " %" PRId64 " %" PRId64, op->key, seen->a, seen->b);
+        used = snprintf(text, capacity, "cas k%" PRIu64 " %" PRId64 " %" PRId64, op->key, seen->a, seen->b);
     } else if (pick < 92) {
         seen->kind = LINEARIZABLE_ADD;
         seen->a = (int64_t)random_between(r, 1, 9);
-        used = snprintf(text, room, "incr k%" PRIu64 " %" PRId64, op->key, seen->a);
+        used = snprintf(text, capacity, "incr k%" PRIu64 " %" PRId64, op->key, seen->a);
     } else {
         seen->kind = LINEARIZABLE_DEL;
-        used = snprintf(text, room, "del k%" PRIu64, op->key);
+        used = snprintf(text, capacity, "del k%" PRIu64, op->key);
     }
     payload_set(op, text, (size_t)used);
 }
@@ -259,9 +259,9 @@ void workload_understand(struct workload *workload, struct workload_operation *o
 
 static size_t line_fill(struct workload *workload, struct random *r, const char *line, uint32_t number)
 {
-    size_t used = 0, room = sizeof workload->text - sizeof workload->told[0][0];
+    size_t used = 0, capacity = sizeof workload->text - sizeof workload->told[0][0];
     uint64_t told = random_below(r, TOLD_WORDS);
-    while (*line != 0 && used < room) {
+    while (*line != 0 && used < capacity) {
         long long first, last;
         int consumed = 0;
         unsigned kind = 0;

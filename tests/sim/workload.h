@@ -42,7 +42,7 @@ struct workload_operation {
 
 /* `machine` is the machine's name. The paths may be NULL. On failure, returns NULL and fills `why`. Allocates. */
 struct workload *workload_open(const char *machine, const char *commands_path, const char *queries_path, char *why,
-                               size_t why_room);
+                               size_t why_capacity);
 void workload_close(struct workload *workload); /* takes NULL */
 /* Forget the replies of the previous run. */
 void workload_reset(struct workload *workload);

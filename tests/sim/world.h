@@ -310,13 +310,13 @@ struct world {
     int64_t majority_offset_ns_max; /* A25: how far the clocks of a majority have ever been ahead */
     uint64_t timers_end_ns; /* while clients rest: timers after this log time get no tick, so that the log has an end */
     struct operation *operations;
-    uint32_t operation_count, operation_room;
+    uint32_t operation_count, operation_capacity;
     struct call *calls;
-    uint32_t call_count, call_room;
+    uint32_t call_count, call_capacity;
     log_position floor_position; /* the highest position that any client was told */
     raft_index floor_index;
     struct floor *floors; /* every past floor_index, with the time when it was reached */
-    uint32_t floor_count, floor_room;
+    uint32_t floor_count, floor_capacity;
     uint64_t applied_operations;
     uint64_t newest_known_call_ns; /* the start time of the last operation that ended with a known outcome */
 
@@ -578,7 +578,7 @@ void checks_events(struct member *m, log_position position, struct event_hashes 
 const struct event_hashes *checks_events_of(const struct world *world, log_position position);
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash);
 void checks_snapshot(struct member *m, log_position position, int error);
-/* A8: behind the same position, every machine must give the same result for the same question. `does` words the question. */
+/* A8: after the same position, every machine must give the same result for the same question. `does` words the question. */
 void checks_same(struct member *m, log_position position, uint64_t question_hash, uint64_t result_hash,
                  const char *does);
 /* Change how often a command may be in the log: once more when submitted, once less when surely not appended. */

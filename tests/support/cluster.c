@@ -409,15 +409,15 @@ void cluster_wipe(struct cluster *cluster, unsigned i)
 /* Forget the recorded leaders, because a new cluster or a new life reuses terms. */
 static void leaders_forget(struct cluster *cluster)
 {
-    if (cluster->terms_room > 0)
-        memset(cluster->leader_of_term, 0, cluster->terms_room * sizeof *cluster->leader_of_term);
+    if (cluster->terms_capacity > 0)
+        memset(cluster->leader_of_term, 0, cluster->terms_capacity * sizeof *cluster->leader_of_term);
     cluster->cluster_id = 0;
 }
 
 void cluster_inherit(struct cluster *cluster, const struct cluster *from)
 {
     lk_assert(cluster->proposals == NULL && from->proposal_count > 0);
-    cluster->proposal_room = cluster->proposal_count = from->proposal_count;
+    cluster->proposal_capacity = cluster->proposal_count = from->proposal_count;
     cluster->proposals = malloc(from->proposal_count * sizeof *from->proposals);
     lk_assert(cluster->proposals != NULL);
     memcpy(cluster->proposals, from->proposals, from->proposal_count * sizeof *from->proposals);
@@ -529,9 +529,9 @@ void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count)
 
 void cluster_log_full(struct cluster *cluster, unsigned i, bool full)
 {
-    enum { ROOM_TO_START = 1 << 20 }; /* enough for a start, but less than the log's reserve */
+    enum { SPACE_TO_START = 1 << 20 }; /* enough for a start, but less than the log's reserve */
     sim_kv_capacity(cluster->members[i].host.kv,
-                    full ? sim_kv_bytes(cluster->members[i].host.kv) + ROOM_TO_START : UINT64_MAX);
+                    full ? sim_kv_bytes(cluster->members[i].host.kv) + SPACE_TO_START : UINT64_MAX);
 }
 
 void cluster_files_full(struct cluster *cluster, unsigned i, bool full)
@@ -806,9 +806,9 @@ int cluster_change_wait(struct cluster *cluster, int number, uint64_t ns)
 
 static struct cluster_proposal *proposal_add(struct cluster *cluster)
 {
-    if (cluster->proposal_count == cluster->proposal_room) {
-        cluster->proposal_room = cluster->proposal_room == 0 ? 1024 : 2 * cluster->proposal_room;
-        cluster->proposals = realloc(cluster->proposals, cluster->proposal_room * sizeof *cluster->proposals);
+    if (cluster->proposal_count == cluster->proposal_capacity) {
+        cluster->proposal_capacity = cluster->proposal_capacity == 0 ? 1024 : 2 * cluster->proposal_capacity;
+        cluster->proposals = realloc(cluster->proposals, cluster->proposal_capacity * sizeof *cluster->proposals);
         lk_assert(cluster->proposals != NULL);
     }
     struct cluster_proposal *p = &cluster->proposals[cluster->proposal_count];
@@ -906,9 +906,9 @@ const struct cluster_proposal *cluster_proposal(const struct cluster *cluster, u
 
 static uint32_t ask(struct cluster *cluster, unsigned i, const struct node_query *query, bool may_forward)
 {
-    if (cluster->query_count == cluster->query_room) {
-        cluster->query_room = cluster->query_room == 0 ? 1024 : 2 * cluster->query_room;
-        cluster->queries = realloc(cluster->queries, cluster->query_room * sizeof *cluster->queries);
+    if (cluster->query_count == cluster->query_capacity) {
+        cluster->query_capacity = cluster->query_capacity == 0 ? 1024 : 2 * cluster->query_capacity;
+        cluster->queries = realloc(cluster->queries, cluster->query_capacity * sizeof *cluster->queries);
         lk_assert(cluster->queries != NULL);
     }
     uint32_t number = cluster->query_count++;
@@ -988,13 +988,13 @@ static void check_leaders(struct cluster *cluster)
             violated(cluster, "a second cluster was founded");
         cluster->cluster_id = cluster_id;
         cluster->bootstrap = false;
-        if (term >= cluster->terms_room) {
-            uint64_t room = 2 * term + 16;
-            cluster->leader_of_term = realloc(cluster->leader_of_term, room * sizeof *cluster->leader_of_term);
+        if (term >= cluster->terms_capacity) {
+            uint64_t capacity = 2 * term + 16;
+            cluster->leader_of_term = realloc(cluster->leader_of_term, capacity * sizeof *cluster->leader_of_term);
             lk_assert(cluster->leader_of_term != NULL);
-            memset(cluster->leader_of_term + cluster->terms_room, 0,
-                   (room - cluster->terms_room) * sizeof *cluster->leader_of_term);
-            cluster->terms_room = room;
+            memset(cluster->leader_of_term + cluster->terms_capacity, 0,
+                   (capacity - cluster->terms_capacity) * sizeof *cluster->leader_of_term);
+            cluster->terms_capacity = capacity;
         }
         uint64_t id = cluster->members[i].host.node->identity.member_id;
         if (cluster->leader_of_term[term] != 0 && cluster->leader_of_term[term] != id)

@@ -20,7 +20,7 @@ struct replica {
     enum cluster_version rules;
     uint64_t hash_skew;
     uint32_t *numbers;
-    uint64_t count, room;
+    uint64_t count, capacity;
     uint64_t time_ns;                      /* log time of the newest command */
     char client[COMMAND_CLIENT_BYTES_MAX]; /* of the newest command or query */
     bool closed;                           /* tests may still read a closed replica */
@@ -74,9 +74,9 @@ struct cluster {
     struct fault_text reason;
     struct member members[CLUSTER_NODES_MAX];
     struct cluster_proposal *proposals;
-    uint32_t proposal_count, proposal_room;
+    uint32_t proposal_count, proposal_capacity;
     struct cluster_query *queries;
-    uint32_t query_count, query_room;
+    uint32_t query_count, query_capacity;
     struct cluster_change changes[CHANGES_MAX];
     uint32_t change_count;
     uint64_t backup_tag;
@@ -85,7 +85,7 @@ struct cluster {
     struct buffer backup_bytes;
     int transfer_result;      /* 1 = the transfer is under way */
     uint64_t *leader_of_term; /* by term: member id, 0 = not seen */
-    uint64_t terms_room, cluster_id;
+    uint64_t terms_capacity, cluster_id;
     bool bootstrap; /* nodes start with --bootstrap; by default until there is a cluster */
     char why[NODE_WHY_BYTES_MAX];
 };

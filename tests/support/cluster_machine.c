@@ -109,9 +109,9 @@ static void machine_close(void *machine)
 
 static void remember(struct replica *replica, uint32_t number)
 {
-    if (replica->count == replica->room) {
-        replica->room = replica->room == 0 ? 1024 : 2 * replica->room;
-        replica->numbers = realloc(replica->numbers, replica->room * sizeof *replica->numbers);
+    if (replica->count == replica->capacity) {
+        replica->capacity = replica->capacity == 0 ? 1024 : 2 * replica->capacity;
+        replica->numbers = realloc(replica->numbers, replica->capacity * sizeof *replica->numbers);
         lk_assert(replica->numbers != NULL);
     }
     replica->numbers[replica->count++] = number;

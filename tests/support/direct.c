@@ -145,15 +145,15 @@ int32_t direct_ask(struct direct *direct, const char *query)
 struct sink {
     struct lockstep_writer face; /* first */
     uint8_t *bytes;
-    size_t count, room;
+    size_t count, capacity;
 };
 
 static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t count)
 {
     struct sink *sink = (struct sink *)(void *)writer;
-    if (sink->count + count > sink->room) {
-        sink->room = 2 * (sink->count + count);
-        sink->bytes = realloc(sink->bytes, sink->room);
+    if (sink->count + count > sink->capacity) {
+        sink->capacity = 2 * (sink->count + count);
+        sink->bytes = realloc(sink->bytes, sink->capacity);
         lk_assert(sink->bytes != NULL);
     }
     memcpy(sink->bytes + sink->count, bytes, count);
@@ -191,10 +191,10 @@ struct source {
     struct direct *direct;
 };
 
-static int source_read(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count)
+static int source_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     struct source *source = (struct source *)(void *)reader;
-    size_t count = room < source->left ? room : source->left;
+    size_t count = capacity < source->left ? capacity : source->left;
     if (count > source->piece) count = source->piece;
     memcpy(to, source->at, count);
     source->at += count;

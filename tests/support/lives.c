@@ -60,7 +60,7 @@ static bool prefix_matches(const struct lives_promise *p, const struct lives_vie
            same_hard_state(found, expected);
 }
 
-static bool opened_matches(const struct lives_promise *p, const struct lives_view *found, char *why, size_t room)
+static bool opened_matches(const struct lives_promise *p, const struct lives_view *found, char *why, size_t capacity)
 {
     static struct lives_view expected;
     expected = p->opened;
@@ -70,14 +70,13 @@ static bool opened_matches(const struct lives_promise *p, const struct lives_vie
         matches = i + 1 >= p->acked_count && prefix_matches(p, found, &expected, i + 1);
     }
     if (!matches) {
-        snprintf(
-            why, room,
-            "base %lu, last %lu, term %lu, vote %lu, stored %lu is no prefix of the %u steps behind base %lu, last "
-            "%lu, term %lu, vote %lu, of which %u are acknowledged",
-            (unsigned long)found->base, (unsigned long)found->last, (unsigned long)found->hard_state.term,
-            (unsigned long)found->hard_state.vote, (unsigned long)found->stored, p->step_count,
-            (unsigned long)p->opened.base, (unsigned long)p->opened.last, (unsigned long)p->opened.hard_state.term,
-            (unsigned long)p->opened.hard_state.vote, p->acked_count);
+        snprintf(why, capacity,
+                 "base %lu, last %lu, term %lu, vote %lu, stored %lu is no prefix of the %u steps after base %lu, last "
+                 "%lu, term %lu, vote %lu, of which %u are acknowledged",
+                 (unsigned long)found->base, (unsigned long)found->last, (unsigned long)found->hard_state.term,
+                 (unsigned long)found->hard_state.vote, (unsigned long)found->stored, p->step_count,
+                 (unsigned long)p->opened.base, (unsigned long)p->opened.last, (unsigned long)p->opened.hard_state.term,
+                 (unsigned long)p->opened.hard_state.vote, p->acked_count);
         return false;
     }
     raft_index commit = p->commit;
@@ -85,18 +84,18 @@ static bool opened_matches(const struct lives_promise *p, const struct lives_vie
     bool fits = found->base >= p->opened.base && found->stored >= p->opened.stored && found->commit >= found->stored &&
                 found->commit <= found->last && found->commit <= commit;
     if (!fits)
-        snprintf(why, room, "base %lu, stored %lu, commit %lu, last %lu, after base %lu, stored %lu, commit %lu",
+        snprintf(why, capacity, "base %lu, stored %lu, commit %lu, last %lu, after base %lu, stored %lu, commit %lu",
                  (unsigned long)found->base, (unsigned long)found->stored, (unsigned long)found->commit,
                  (unsigned long)found->last, (unsigned long)p->opened.base, (unsigned long)p->opened.stored,
                  (unsigned long)commit);
     return fits;
 }
 
-bool lives_promise_take(struct lives_promise *p, const struct lives_note *note, char *why, size_t why_room)
+bool lives_promise_take(struct lives_promise *p, const struct lives_note *note, char *why, size_t why_capacity)
 {
     switch (note->type) {
     case LIVES_OPENED:
-        if (!opened_matches(p, &note->view, why, why_room)) return false;
+        if (!opened_matches(p, &note->view, why, why_capacity)) return false;
         p->opened = note->view;
         p->step_count = p->acked_count = 0;
         p->commit = note->view.commit;
@@ -158,7 +157,7 @@ static void check_taken(const struct store *store, struct storage_reader *reader
     int rc = storage_content_open(reader, STORAGE_SNAPSHOT_NEWEST, &from);
     do {
         if (rc == 0) rc = storage_content_read(from, bytes + at, sizeof bytes - at, &count);
-        require(rc == 0, "snapshot of block %lu, behind byte %zu: %s", (unsigned long)is->base.index, at,
+        require(rc == 0, "snapshot of block %lu, after byte %zu: %s", (unsigned long)is->base.index, at,
                 lockstep_error_text(rc));
         at += count;
     } while (count > 0);
@@ -338,7 +337,7 @@ static void do_cut(struct lives *l)
     struct store *store = l->store;
     raft_index last = ring_last(store->ring).index, commit = l->promise->commit;
     if (last <= commit || !storage_persist_fits(store->storage, 4 * 12100)) return;
-    if (ring_room(store->ring, 4 * 12100) < 4 * 12100) return;
+    if (ring_space(store->ring, 4 * 12100) < 4 * 12100) return;
     raft_index first = random_between(l->dice, commit + 1, last);
     store->hard_state.term++;
     store->hard_state.vote = 0;

@@ -77,7 +77,7 @@ struct lives_promise {
 
 /* Add a note to the promise. Returns false if the note shows an opened storage that breaks the promise. Then `why`
  * gives the reason, and the promise is unchanged. */
-bool lives_promise_take(struct lives_promise *promise, const struct lives_note *note, char *why, size_t why_room);
+bool lives_promise_take(struct lives_promise *promise, const struct lives_note *note, char *why, size_t why_capacity);
 /* How many bytes of the note are in use. */
 size_t lives_note_bytes(const struct lives_note *note);
 
@@ -116,7 +116,7 @@ void lives_turn(struct lives *lives);
 void lives_persist(struct lives *lives, raft_index first, bool with_hard_state);
 /* Note the steps that have become durable. */
 void lives_note_acked(struct lives *lives);
-/* Whether there is room for another turn. */
+/* Whether there is space for another turn. */
 bool lives_goes_on(const struct lives *lives);
 /* Add the cases that this life reached to `counts`. Call before closing the storage. */
 void lives_end(struct lives *lives);

@@ -8,12 +8,12 @@
 #include "statemachine/plugin.h"
 
 /* plugin_read(), then plugin_load(). */
-static inline int load_plugin(const char *path, const char *name, struct plugin *ret, char *why, size_t why_room)
+static inline int load_plugin(const char *path, const char *name, struct plugin *ret, char *why, size_t why_capacity)
 {
     struct version_file file;
-    int rc = plugin_read(path, &file, why, why_room);
+    int rc = plugin_read(path, &file, why, why_capacity);
     if (rc != 0) return rc;
-    rc = plugin_load(&file, path, name, ret, why, why_room);
+    rc = plugin_load(&file, path, name, ret, why, why_capacity);
     free(file.bytes);
     return rc;
 }

@@ -22,8 +22,8 @@ enum sector_state {
 struct inode {
     struct inode *next; /* lists all inodes of the disk, for freeing */
     uint8_t *now, *medium;
-    uint8_t *dirty; /* one byte a sector: enum sector_state */
-    uint64_t room;  /* capacity of `now` and `medium`; bytes past the sizes are zero */
+    uint8_t *dirty;     /* one byte a sector: enum sector_state */
+    uint64_t allocated; /* capacity of `now` and `medium`; bytes past the sizes are zero */
     uint64_t bytes, medium_bytes;
     uint64_t dirty_from, dirty_to; /* sectors outside are clean */
     uint64_t reserved;             /* bytes of the disk that are this file's, written or not */
@@ -39,7 +39,7 @@ struct name {
 
 struct names {
     struct name *list;
-    size_t count, room;
+    size_t count, allocated;
 };
 
 struct disk_file {
@@ -71,9 +71,9 @@ static struct name *names_find(struct names *names, const char *path)
 
 static void names_add(struct names *names, const char *path, struct inode *inode, bool directory)
 {
-    if (names->count == names->room) {
-        names->room = names->room == 0 ? 16 : 2 * names->room;
-        names->list = realloc(names->list, names->room * sizeof *names->list);
+    if (names->count == names->allocated) {
+        names->allocated = names->allocated == 0 ? 16 : 2 * names->allocated;
+        names->list = realloc(names->list, names->allocated * sizeof *names->list);
         lk_assert(names->list != NULL);
     }
     struct name *name = &names->list[names->count++];
@@ -132,17 +132,17 @@ static int operation_end(struct sim_disk *sim, bool alive)
 
 static void inode_reserve(struct inode *inode, uint64_t bytes)
 {
-    if (bytes <= inode->room) return;
-    uint64_t room = inode->room == 0 ? 4096 : inode->room;
-    while (room < bytes) room *= 2;
-    inode->now = realloc(inode->now, room);
-    inode->medium = realloc(inode->medium, room);
-    inode->dirty = realloc(inode->dirty, room / SECTOR_BYTES);
+    if (bytes <= inode->allocated) return;
+    uint64_t allocated = inode->allocated == 0 ? 4096 : inode->allocated;
+    while (allocated < bytes) allocated *= 2;
+    inode->now = realloc(inode->now, allocated);
+    inode->medium = realloc(inode->medium, allocated);
+    inode->dirty = realloc(inode->dirty, allocated / SECTOR_BYTES);
     lk_assert(inode->now != NULL && inode->medium != NULL && inode->dirty != NULL);
-    memset(inode->now + inode->room, 0, room - inode->room);
-    memset(inode->medium + inode->room, 0, room - inode->room);
-    memset(inode->dirty + inode->room / SECTOR_BYTES, 0, (room - inode->room) / SECTOR_BYTES);
-    inode->room = room;
+    memset(inode->now + inode->allocated, 0, allocated - inode->allocated);
+    memset(inode->medium + inode->allocated, 0, allocated - inode->allocated);
+    memset(inode->dirty + inode->allocated / SECTOR_BYTES, 0, (allocated - inode->allocated) / SECTOR_BYTES);
+    inode->allocated = allocated;
 }
 
 /* Sectors first..last differ from the medium. */
@@ -225,7 +225,7 @@ static uint64_t used_bytes(const struct sim_disk *sim)
     return used;
 }
 
-/* Whether the disk has room for the file to grow to `end` bytes. */
+/* Whether the disk has space for the file to grow to `end` bytes. */
 static bool may_take(const struct disk_file *file, uint64_t end)
 {
     const struct sim_disk *sim = file->sim;
@@ -423,11 +423,11 @@ static int disk_host_boot(void *context, uint64_t *ret)
     return 0;
 }
 
-static int disk_file_system(void *context, const char *path, char *ret, size_t room)
+static int disk_file_system(void *context, const char *path, char *ret, size_t allocated)
 {
     (void)context;
     (void)path;
-    snprintf(ret, room, "sim");
+    snprintf(ret, allocated, "sim");
     return 0;
 }
 
@@ -611,7 +611,7 @@ static void put_name(struct sim_disk *sim, const struct name *from)
         lk_assert(inode != NULL);
         inode->next = sim->inodes;
         sim->inodes = inode;
-        inode_reserve(inode, from->inode->room);
+        inode_reserve(inode, from->inode->allocated);
         memcpy(inode->now, from->inode->now, from->inode->bytes);
         memcpy(inode->medium, from->inode->now, from->inode->bytes);
         inode->bytes = inode->medium_bytes = from->inode->bytes;

@@ -64,7 +64,7 @@ void sim_host_describe(unsigned end, unsigned peer_port, struct node_member_opti
 void sim_host_configure(const struct sim_host *host, unsigned listed, struct node_options *options);
 /* The host's clocks, randomness and wake-ups. The context is the host. */
 struct node_env sim_host_env(struct sim_host *host);
-/* Open the node on the disk as it is, and connect host->transport to the network. The caller may put a filter in front
+/* Open the node on the disk as it is, and connect host->transport to the network. The caller may put a filter on top
  * of the transport, and then calls node_attach(). Returns 0 or the error of node_open(). */
 int sim_host_start(struct sim_host *host, const struct node_options *options, const struct node_env *env,
                    const struct node_owner *owner, char why[NODE_WHY_BYTES_MAX]);

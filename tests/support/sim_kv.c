@@ -26,7 +26,7 @@ struct version {
     uint32_t references;
     struct {
         struct pair *pairs; /* by key */
-        size_t count, room;
+        size_t count, allocated;
     } tables[TABLES_MAX];
 };
 
@@ -37,7 +37,7 @@ struct kv_map {
 
 struct values {
     struct value **list;
-    size_t count, room;
+    size_t count, allocated;
 };
 
 struct kv_txn {
@@ -65,9 +65,9 @@ static void value_release(struct value *value)
 
 static void values_add(struct values *values, struct value *value)
 {
-    if (values->count == values->room) {
-        values->room = 2 * values->room + 16;
-        values->list = realloc(values->list, values->room * sizeof(struct value *));
+    if (values->count == values->allocated) {
+        values->allocated = 2 * values->allocated + 16;
+        values->list = realloc(values->list, values->allocated * sizeof(struct value *));
         lk_assert(values->list != NULL);
     }
     values->list[values->count++] = value;
@@ -108,8 +108,8 @@ static struct version *version_copy(const struct version *from)
     for (uint32_t t = 0; t < TABLES_MAX; t++) {
         size_t count = from->tables[t].count;
         to->tables[t].count = count;
-        to->tables[t].room = count + 64;
-        to->tables[t].pairs = malloc(to->tables[t].room * sizeof(struct pair));
+        to->tables[t].allocated = count + 64;
+        to->tables[t].pairs = malloc(to->tables[t].allocated * sizeof(struct pair));
         lk_assert(to->tables[t].pairs != NULL);
         if (count > 0) memcpy(to->tables[t].pairs, from->tables[t].pairs, count * sizeof(struct pair));
     }
@@ -138,17 +138,17 @@ static struct pair *pair_find(const struct version *version, uint32_t table, uin
 }
 
 static int kv_open(void *context, const char *directory, enum kv_mode mode, uint64_t map_bytes, uint32_t tables,
-                   struct kv_map **ret, char *why, size_t why_room)
+                   struct kv_map **ret, char *why, size_t why_capacity)
 {
     struct sim_kv *sim = context;
     (void)map_bytes;
     lk_assert(tables <= TABLES_MAX);
     if (!sim_disk_powered(sim->disk)) {
-        snprintf(why, why_room, "%s: no power", directory);
+        snprintf(why, why_capacity, "%s: no power", directory);
         return LOCKSTEP_EIO;
     }
     if (mode != KV_CREATE && !sim->exists) {
-        snprintf(why, why_room, "%s: there is no map", directory);
+        snprintf(why, why_capacity, "%s: there is no map", directory);
         return LOCKSTEP_ENOTFOUND;
     }
     struct kv_map *map = calloc(1, sizeof *map);
@@ -238,10 +238,10 @@ static int kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void *
         values_add(&txn->removed, pair->value);
         pair->value = value;
     } else {
-        if (version->tables[table].count == version->tables[table].room) {
-            version->tables[table].room *= 2;
+        if (version->tables[table].count == version->tables[table].allocated) {
+            version->tables[table].allocated *= 2;
             version->tables[table].pairs =
-                realloc(version->tables[table].pairs, version->tables[table].room * sizeof(struct pair));
+                realloc(version->tables[table].pairs, version->tables[table].allocated * sizeof(struct pair));
             lk_assert(version->tables[table].pairs != NULL);
         }
         size_t place = pair_place(version, table, key);
@@ -371,11 +371,11 @@ static uint64_t kv_file_bytes(struct kv_map *map)
     return value_bytes(map);
 }
 
-static int kv_room(struct kv_map *map, uint64_t *ret_behind, uint64_t *ret_free)
+static int kv_space(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *ret_free)
 {
     if (!sim_disk_powered(map->sim->disk)) return LOCKSTEP_EIO;
     uint64_t used = value_bytes(map), capacity = map->sim->capacity;
-    *ret_behind = capacity > used ? capacity - used : 0;
+    *ret_tail_bytes = capacity > used ? capacity - used : 0;
     *ret_free = 0;
     return 0;
 }
@@ -410,7 +410,7 @@ struct sim_kv *sim_kv_open(struct sim_disk *disk)
         .grow = kv_grow,
         .file_bytes = kv_file_bytes,
         .offset_of = kv_offset_of,
-        .room = kv_room,
+        .space = kv_space,
     };
     return sim;
 }

@@ -167,13 +167,13 @@ void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
     struct packet *packet = net->cut[from][to] ? NULL : packet_between(net, from, to, MESSAGE_HANGUP);
     if (packet == NULL) return;
     packet->due_ns = *net->now_ns + random_between(net->random, net->faults.delay_ns_min, net->faults.delay_ns_max);
-    struct packet **at = &net->ends[to].inbox, **behind = at;
+    struct packet **at = &net->ends[to].inbox, **after = at;
     for (; *at != NULL; at = &(*at)->next) {
         if ((*at)->from == from && packet->due_ns < (*at)->due_ns) packet->due_ns = (*at)->due_ns;
-        if ((*at)->from == from || (*at)->due_ns <= packet->due_ns) behind = &(*at)->next;
+        if ((*at)->from == from || (*at)->due_ns <= packet->due_ns) after = &(*at)->next;
     }
-    packet->next = *behind;
-    *behind = packet;
+    packet->next = *after;
+    *after = packet;
 }
 
 /* Whether a node listens at this peer's address. The port must also match the port in that node's hello. */
@@ -209,7 +209,7 @@ static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
     if (end->hello.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp_accept.c answers */
     end->refused[peer] = to->owner.hello_check(to->owner.context, ret_peer, &end->hello, reason);
     if (to->owner.peer_known != NULL) to->owner.peer_known(to->owner.context, &end->hello, &known);
-    if (end->refused[peer] == 0) known.leader[0] = 0; /* only a refusal has room for the name */
+    if (end->refused[peer] == 0) known.leader[0] = 0; /* only a refusal has space for the name */
     if (end->owner.self_known != NULL)
         end->refuses[peer] = end->owner.self_known(end->owner.context, peer, &known, reason);
     if (end->refused[peer] == 0 && end->refuses[peer] == 0)

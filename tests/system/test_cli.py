@@ -56,7 +56,7 @@ class WithoutCluster(Case):
 
     def test_usage_errors_say_what_instead(self):
         for words, wanted in ((["propose"], "COMMAND... is missing\n  'lockstep help propose' shows how"),
-                              (["-o", "json", "status"], "flags stand behind the command, as in 'lockstep status -o json'"),
+                              (["-o", "json", "status"], "flags come after the command, as in 'lockstep status -o json'"),
                               (["status", "--timeout"], "its value is missing\n  'lockstep help status' shows how"),
                               (["query", "q", "--max-staleness", "1s"], "add --consistency bounded-stale"),
                               (["status", "now"], "one word too many"),

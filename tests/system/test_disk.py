@@ -140,7 +140,7 @@ class SmallDisks(DiskCase):
         self.assertRegex(node.tail(), r"(?i)space|full|ENOSPC")
         self.assertIn(str(node.data), node.tail())
 
-    def test_a_snapshot_that_a_disk_has_no_room_for_is_told_and_goes_on_with_room(self):
+    def test_a_snapshot_that_a_disk_has_no_space_for_is_told_and_goes_on_with_space(self):
         cluster = self.make(3, {"n2": "size=37m"}, snapshot_after="512KiB")
         away = cluster["n2"]
         cluster.start().leader().write(b"put a 1")
@@ -153,7 +153,7 @@ class SmallDisks(DiskCase):
             if n <= 30:  # these keys need at least 6 MB in a snapshot, and 5 are free
                 index = written.index
         away.start()
-        words = "that the leader sends finds no room"
+        words = "that the leader sends finds no space"
         until(lambda: (answer := away.readyz())[0] == 503 and words in answer[1] and words in away.tail() and says_full(away),
               settings.timeout(60), lambda: f"{away.readyz()}\n{away.tail()}")
         privileges.resize_tmpfs(away.data, "1g")
@@ -176,7 +176,7 @@ class SmallDisks(DiskCase):
 
 
 class FullDisks(DiskCase):
-    def test_full_disks_refuse_commands_and_answer_queries_until_a_majority_has_room(self):
+    def test_full_disks_refuse_commands_and_answer_queries_until_a_majority_has_space(self):
         cluster = self.make(3, {name: "size=40m" for name in ("n1", "n2", "n3")}).start()
         with self.load(cluster, **LARGE) as load:
             until(lambda: sum(map(says_full, cluster.nodes)) >= 2, settings.timeout(60), cluster.tails)
@@ -188,7 +188,7 @@ class FullDisks(DiskCase):
                 privileges.resize_tmpfs(node.data, "1g")
             load.wait_acknowledged(30)
             wait_full(full)
-            until(lambda: cluster.leader() is not full, settings.timeout(60), "a node with room leads")
+            until(lambda: cluster.leader() is not full, settings.timeout(60), "a node with space leads")
             load.wait_writable(time.monotonic())
         privileges.resize_tmpfs(full.data, "1g")
         for node in cluster.nodes:

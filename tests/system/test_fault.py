@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fault filter, which every node can put in front of its links (LOCKSTEP_FAULTS), between real nodes."""
+"""The fault filter, which every node can put on top of its links (LOCKSTEP_FAULTS), between real nodes."""
 import time
 
 from harness import settings

@@ -319,7 +319,7 @@ class ForgedPeers(SharedCase):
         piece = peer.frame(peer.FETCH_REPLY, body=request + peer.FETCH_CHUNK.pack(0, 1 << 30) + b"code")
         connection.sendall(piece + peer.frame(peer.FETCH_REPLY))
         until(lambda: self.leader.status_now().counters.frames_refused > refused, settings.timeout(20),
-              "the empty message behind the piece is counted")
+              "the empty message after the piece is counted")
         self.assertLess(data_bytes() - before, 1 << 29)
 
     def test_garbage_about_machines_changes_nothing(self):

@@ -174,8 +174,8 @@ class Commands(KitCase):
         for words, lines, sentence in [
                 ("new Big", "", "use 1 to 31"), ("new taken --plain", "", "taken.txt: File exists"),
                 ("run machine.c", "", "machine build"), ("check none.so", "", "No such file"),
-                ("run machine.so", "% 6\n", "line 1: behind %"), ("graph machine.so", "", "only entities"),
-                ("test machine.so", "", "name a file"), ("test machine.so -", "\n+ soon\n", "line 2: behind +"),
+                ("run machine.so", "% 6\n", "line 1: after %"), ("graph machine.so", "", "only entities"),
+                ("test machine.so", "", "name a file"), ("test machine.so -", "\n+ soon\n", "line 2: after +"),
                 ("test machine.so -", "", "has no commands"), ("test machine.so - --skip all", LINES, "choose from"),
                 ("test machine.so - --from kv", LINES, "no version of `mistaken`")]:
             self.assertIn(sentence, self.machine(words, 2, lines))

@@ -51,7 +51,7 @@ class Limits(Case):
             if node is not cluster.nodes[-1]:
                 until(first_names_the_smaller_ring, settings.timeout(30), cluster.tails)
                 self.assertEqual(first.write(b"put small x").code, 0)
-        until(lambda: self.refusal(cluster.leader()) == "", settings.timeout(30), "the leader finds that all members have room")
+        until(lambda: self.refusal(cluster.leader()) == "", settings.timeout(30), "the leader finds that all members have space")
         cluster.wait_equal()
         until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.timeout(30), cluster.tails)
 

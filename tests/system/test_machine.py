@@ -251,7 +251,7 @@ class FaultyCommands(SharedFaulty):
         """Wait for the snapshots that follow the newest decision."""
         self.wait(lambda: all(s.snapshot_index >= s.configuration_index for s in (n.status_now() for n in self.nodes.nodes)))
 
-    def test_a_full_memory_leaves_room_for_a_snapshot(self):  # X3
+    def test_a_full_memory_leaves_space_for_a_snapshot(self):  # X3
         self.leader.write(b"fill")
         self.check_costs_one_error("null when full", SEGV)
         self.wait_snapshots()
@@ -302,7 +302,7 @@ class FaultyCommands(SharedFaulty):
         for command, reason in (("null at memory", SEGV), ("exit", "ended with exit status 0"), ("return", "returned -1"),
                                 ("long reply", "gave a reply longer"), ("malloc 4 GiB", SEGV)):
             self.check_costs_one_error(command, reason)
-        self.check_costs_one_error("overflow", SEGV)  # a write behind the payload
+        self.check_costs_one_error("overflow", SEGV)  # a write after the payload
 
     def test_an_endless_loop_costs_one_error(self):
         """The short limit has a node to itself, because a stalled host would trip it in the other tests."""

@@ -307,7 +307,7 @@ class Epochs(Offline):
         for node in cluster.nodes:
             self.assertEqual(node.terminate(), 0)
         strict.unlink()
-        self.bank("bank.so", ";")  # this version would carry out the transfer behind the snapshot
+        self.bank("bank.so", ";")  # this version would carry out the transfer after the snapshot
 
         blocks = as_json("log", "inspect", three.data, "--from", "1")[1]
         self.assertEqual([b["decision"]["kind"] for b in blocks if "decision" in b], ["skip", "version"])

@@ -45,12 +45,12 @@ class Pauses(Case):
             goal = settings.by_length(20 << 20, 40 << 20, 200 << 20)
             while sum(len(c.payload) for c in load.commands if c.outcome == api.APPLIED) < goal:
                 load.wait_acknowledged(50)
-            behind = max(c.index for c in load.commands)
+            after = max(c.index for c in load.commands)
             follower.resume()
             began = time.monotonic()
-            until(lambda: (s := follower.status()) is not None and s.applied_index >= behind, settings.timeout(60),
+            until(lambda: (s := follower.status()) is not None and s.applied_index >= after, settings.timeout(60),
                   lambda: f"{follower.name} has caught up\n{cluster.tails()}")
-            say(f"caught up with index {behind} after {time.monotonic() - began:.2f} s, under load")
+            say(f"caught up with index {after} after {time.monotonic() - began:.2f} s, under load")
         self.judge(cluster, load)
 
     def test_a_deposed_leader_that_wakes_up_shows_no_stale_read_and_acknowledges_nothing_of_its_own(self):

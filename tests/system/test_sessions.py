@@ -92,9 +92,9 @@ class Installed(Case):
             leader = self.nodes.leader()
             victim = self.random.choice(self.nodes.followers(leader))
             victim.kill()
-            behind = max(node.status_now().last_index for node in self.nodes.running())
+            after = max(node.status_now().last_index for node in self.nodes.running())
             end = time.monotonic() + settings.timeout(60)
-            while any(node.status_now().base_index <= behind for node in self.nodes.running()):  # until compacted
+            while any(node.status_now().base_index <= after for node in self.nodes.running()):  # until compacted
                 self.assertLess(time.monotonic(), end, "no snapshot is taken")
                 i = self.random.randrange(self.SESSIONS)
                 seqs[i] += 1

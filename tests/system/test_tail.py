@@ -217,7 +217,7 @@ class NoEffect(TailCase):
             load.wait_acknowledged(100)
             for tail in tails:
                 tail.end()
-            until(lambda: self.run_tail(leader, "--from", "1", "--count", "1")[0] == 0, settings.timeout(30), "room again")
+            until(lambda: self.run_tail(leader, "--from", "1", "--count", "1")[0] == 0, settings.timeout(30), "space again")
         office.check_kept()
         self.judge(cluster, load)
 
@@ -242,7 +242,7 @@ class NoEffect(TailCase):
     def dial(self, status):
         s = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.addCleanup(s.close)
-        # connect() waits for room too
+        # connect() waits for space too
         s.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", settings.timeout(10), 0))
         s.connect(f"\0lockstep/{status.cluster_id:016x}/{status.member_id:016x}")
         s.settimeout(settings.timeout(10))

@@ -98,7 +98,7 @@ class Verifier(unittest.TestCase):
         self.reads[1] = Read(3.6, 3.7, Response(3, reply=b"1"))
         self.finds("V6")
 
-    def test_a_read_behind_an_earlier_read_is_found(self):
+    def test_a_read_after_an_earlier_read_is_found(self):
         self.reads = [Read(3.0, 3.1, Response(4, reply=b"2")), Read(3.2, 3.3, Response(3, reply=b"1"))]
         self.finds("V6")
 

@@ -83,13 +83,13 @@ static void queries_give(struct node *node)
     uint64_t before = a->given.position;
     while (child_runs(child) && !node_machine_refuses(node) && mailbox_peek(&a->given, &record)) {
         struct query_record query;
-        uint8_t *room = mailbox_claim(&child->channel.queries, record.count);
-        if (room == NULL) break;
+        uint8_t *place = mailbox_claim(&child->channel.queries, record.count);
+        if (place == NULL) break;
         /* A machine that has started again must not show an older state than its predecessor did. */
         memcpy(&query, record.bytes, sizeof query);
         if (query.min_index < node_machine_reached(node).index) query.min_index = node_machine_reached(node).index;
-        memcpy(room, record.bytes, record.count);
-        memcpy(room, &query, sizeof query);
+        memcpy(place, record.bytes, record.count);
+        memcpy(place, &query, sizeof query);
         mailbox_publish(&child->channel.queries, RECORD_QUERY, record.count);
         mailbox_pass(&a->given);
     }
@@ -104,10 +104,10 @@ int node_queries_add(struct node *node, uint32_t tag, const struct query_record 
         .entity = record->entity, .client = record->client, .payload = bytes, .payload_bytes = count};
     if (record->session == 0 && barred_has(node, &a->queries, &request)) return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
-    uint8_t *room = mailbox_claim(&a->added, sizeof *record + count);
-    if (room == NULL) return LOCKSTEP_EFULL;
-    memcpy(room, record, sizeof *record);
-    if (count > 0) memcpy(room + sizeof *record, bytes, count);
+    uint8_t *place = mailbox_claim(&a->added, sizeof *record + count);
+    if (place == NULL) return LOCKSTEP_EFULL;
+    memcpy(place, record, sizeof *record);
+    if (count > 0) memcpy(place + sizeof *record, bytes, count);
     mailbox_publish(&a->added, tag, sizeof *record + count);
     queries_give(node);
     return 0;

@@ -99,9 +99,9 @@ static int job_state(struct child_private *c)
 {
     struct mailbox *inbox = &c->child.channel.inbox;
     for (size_t sent = 0, count = 0; sent < TURN_BYTES_MAX && c->content != NULL; sent += count) {
-        uint8_t *room = mailbox_claim(inbox, CHANNEL_STATE_BYTES_MAX);
-        if (room == NULL) break;
-        int rc = storage_content_read(c->content, room, CHANNEL_STATE_BYTES_MAX, &count);
+        uint8_t *place = mailbox_claim(inbox, CHANNEL_STATE_BYTES_MAX);
+        if (place == NULL) break;
+        int rc = storage_content_read(c->content, place, CHANNEL_STATE_BYTES_MAX, &count);
         if (rc != 0) return rc;
         mailbox_publish(inbox, count > 0 ? RECORD_STATE : RECORD_STATE_END, count);
         if (count > 0) continue;
@@ -382,7 +382,7 @@ static bool stream_begin(struct node *node, struct child_private *c, const struc
     return true;
 }
 
-/* Pass a record of the snapshot on. false = the receiver has no room. */
+/* Pass a record of the snapshot on. false = the receiver has no space. */
 static bool stream_forward(struct node *node, struct child_private *c, const struct mailbox_record *record)
 {
     struct child *heir = c->heir != NULL ? &c->heir->child : NULL;
@@ -525,7 +525,7 @@ static void child_find_file(struct node *node, struct child_private *c)
         child_give_up(node, &c->child, CAUSE_FILE, rc, why);
 }
 
-static bool child_has_room_for_job(struct child *child)
+static bool child_has_space_for_job(struct child *child)
 {
     return mailbox_claim(&child->channel.inbox, BLOCK_BYTES_MAX) != NULL;
 }
@@ -537,7 +537,7 @@ static enum child_job child_send_state(struct child_private *c)
         child_want_state(child->plan.parent, heir_purpose(c));
         return JOB_NONE;
     }
-    if (c->content != NULL && child_has_room_for_job(child)) return JOB_STATE;
+    if (c->content != NULL && child_has_space_for_job(child)) return JOB_STATE;
     child_state_ready(child);
     if (c->content == NULL) c->step = STEP_BLOCKS;
     return JOB_NONE;
@@ -558,7 +558,7 @@ static enum child_job child_send_blocks(struct node *node, struct child_private 
     if (c->given >= limit) return JOB_NONE;
     if (c->given + 1 < in_ring) {
         child->granted = limit < in_ring ? limit : in_ring - 1;
-        return child_has_room_for_job(child) ? JOB_BLOCKS : JOB_NONE;
+        return child_has_space_for_job(child) ? JOB_BLOCKS : JOB_NONE;
     }
     size_t bytes = 0;
     struct ring_slot slot;

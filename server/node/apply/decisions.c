@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* decisions.c - see decisions.h.
- * Owns: the committed decisions behind the newest snapshot.
+ * Owns: the committed decisions after the newest snapshot.
  * A configuration holds only the newest decision, which names the block of the decision before. A start follows this
  * chain back to the snapshot, so the node knows every decision before the machine applies a block (X6). */
 #include "server/node/apply/decisions.h"
@@ -213,7 +213,7 @@ int node_decide_version(struct node *node, enum decision_kind kind, struct machi
     struct machine_record *record = &next.machine;
     int rc = decision_begin(node, kind, at, &next);
     if (rc != 0) return rc;
-    /* Nothing may return to a version that has never run: one that was to begin behind the command in front of which
+    /* Nothing may return to a version that has never run: one that was to begin after the command before which
      * the machine stands, or one that is replaced at its own beginning. */
     const struct machine_stand *stand = node_machine_stand(node);
     if (stand->at.index != 0 && stand->fault.call == CALL_APPLY)

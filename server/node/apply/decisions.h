@@ -18,11 +18,11 @@ uint32_t node_format_level(const struct node *node);
 /* Whether an upgrade has named the active version from this place on, and no snapshot contains that decision yet. */
 bool node_upgrade_begins_at(const struct node *node, struct log_point point);
 
-/* The following functions take the last block of a snapshot, `base`, and look at the decisions behind that block. */
+/* The following functions take the last block of a snapshot, `base`, and look at the decisions after that block. */
 
 /* Replace *version, which the snapshot names, by the version that applies the log at `point`. */
 void node_version_at(const struct node *node, raft_index base, struct log_point point, struct machine_version *version);
-/* The first place behind `start` at which another version than `id` takes over; index 0 = none. */
+/* The first place after `start` at which another version than `id` takes over; index 0 = none. */
 struct log_point node_version_end(const struct node *node, struct log_point start, const struct version_id *id);
 /* Whether one of those decisions is about a block up to `index`, and not just about its own block. */
 bool node_decisions_reach_back(const struct node *node, raft_index base, raft_index index);
@@ -31,7 +31,7 @@ int node_decisions_skips(const struct node *node, raft_index base, struct skippe
 /* The last block that may be applied before the open decisions are committed or cut; UINT64_MAX = any. */
 raft_index node_decisions_limit(const struct node *node);
 
-/* Read the decisions behind the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
+/* Read the decisions after the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
 int node_decisions_recover(struct node *node, raft_index snapshot);
 /* This configuration is committed now. */
 void node_decisions_commit(struct node *node, const struct storage_configuration *configuration);

@@ -86,7 +86,7 @@ static void evidence_found(void *context, const char *name)
     if (index > search->after && (search->count++ == 0 || index < search->oldest)) search->oldest = index;
 }
 
-/* Make room for another folder. Files that the operator has added stay. */
+/* Make space for another folder. Files that the operator has added stay. */
 static void evidence_delete_old(const struct disk *disk, const char *directory)
 {
     static const char *const names[] = {"/hashes.txt", "/state", ""};
@@ -137,7 +137,7 @@ static void divergence_turn(struct node *node)
     struct runner_answer answer;
     if (d->index == 0) return;
     if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays && !node_child_writes_slowly(node, child)) {
-        /* The runner takes a snapshot only at the end of a block, and needs room for its answers to get there. */
+        /* The runner takes a snapshot only at the end of a block, and needs space for its answers to get there. */
         child->plan.applies = false;
         while (channel_peek_answer(&child->channel, &answer)) mailbox_pass(&child->channel.answers);
         child_answers_release(child);

@@ -274,11 +274,11 @@ static void machine_stand_at(struct node *node, const struct child *child, struc
     if (child->memory_fault != MEMORY_FAULT_NONE)
         machine_advise_memory(node);
     else if (child->fault.call != CALL_APPLY)
-        snprintf(m->advice, sizeof m->advice, "%s stands in front of block %" PRIu64 ", and tries again: %s",
+        snprintf(m->advice, sizeof m->advice, "%s stands before block %" PRIu64 ", and tries again: %s",
                  node->identity.name, at.index, child->why);
     else
         snprintf(m->advice, sizeof m->advice,
-                 "%s stands in front of command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
+                 "%s stands before command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
                  "`, or upgrade to a repaired machine",
                  node->identity.name, at.position, fault_text(child->fault).text, at.position);
     if (is_new) node_log(node, NODE_LOG_ERROR, "%s", m->advice);

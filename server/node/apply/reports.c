@@ -49,7 +49,7 @@ struct node_reports {
     uint64_t due_ns;                            /* when to report and compare again */
     uint64_t forgot_ns; /* the time of the last node_reports_forget(), and the commit index then */
     raft_index forgot_commit;
-    unsigned named;     /* node_member_past() begins behind this peer */
+    unsigned named;     /* node_member_past() begins after this peer */
                         /* The alarm. */
     uint32_t differing; /* a bit for each peer that differs from this node; 0 = no alarm */
     enum majority majority;
@@ -403,9 +403,10 @@ static void reports_status(const struct node *node, struct node_status *ret)
         const struct report *report = node_report_of(node, node_peer_at(node, peer)->id);
         if (report == NULL || report->format_level >= node_format_level(node)) continue;
         char line[NODE_WARNING_BYTES];
-        snprintf(line, sizeof line,
-                 "%s runs a build that cannot read format level %u, so it stays behind; restart it with this build",
-                 node->options.members[peer].name, node_format_level(node));
+        snprintf(
+            line, sizeof line,
+            "%s runs a build that cannot read format level %u, so it cannot follow the log; restart it with this build",
+            node->options.members[peer].name, node_format_level(node));
         node_warn_about(ret, peer, PROBLEM_BUILD_TOO_OLD, line);
     }
 }

@@ -7,7 +7,7 @@
 
 /* The storage was opened with this content. */
 void node_snapshots_start(struct node *node, const struct storage_recovered *recovered);
-/* An install has told the core that the log begins behind this block. */
+/* An install has told the core that the log begins after this block. */
 void node_snapshots_installed(struct node *node, raft_index base);
 /* J7: the damage that a new snapshot is about to replace, as a sentence; NULL = there is none. */
 const char *node_snapshots_healing(const struct node *node);

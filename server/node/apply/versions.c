@@ -89,7 +89,7 @@ void node_version_lost(struct node *node, const struct machine_version *version)
     stored_remove(&node->versions->stored, *node_version_file(node, version));
 }
 
-int node_versions_start(struct node *node, char *why, size_t why_room)
+int node_versions_start(struct node *node, char *why, size_t why_capacity)
 {
     const struct node_options *o = &node->options;
     const struct version_file *configured = &o->plugin->file;
@@ -98,7 +98,7 @@ int node_versions_start(struct node *node, char *why, size_t why_room)
     if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
     stored_add(&v->stored, configured->id);
     if (rc != 0)
-        snprintf(why, why_room,
+        snprintf(why, why_capacity,
                  "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
                  o->data_directory, lockstep_error_text(rc));
     const struct machine_version *active = &node_record(node)->active;

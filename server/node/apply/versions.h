@@ -6,7 +6,7 @@
 #include "server/node/replication/fetch.h"
 
 /* Store the configured file, before the node is alive. Blocks. Returns 0, or an error of the disk with `why`. */
-int node_versions_start(struct node *node, char *why, size_t why_room);
+int node_versions_start(struct node *node, char *why, size_t why_capacity);
 
 const struct version_list *node_versions_stored(const struct node *node);
 bool node_version_is_stored(const struct node *node, const struct version_id *id);

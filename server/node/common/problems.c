@@ -105,7 +105,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE cannot write: its disk is full.",
             .advice = "Free some space. NODE then goes on by itself.",
             .meaning = "A write to the journal, the log or a snapshot found no space. The node stores new commands "
-                       "only while its ring and its journal have room.",
+                       "only while its ring and its journal have space.",
             .by_itself = "A leader offers leadership to the other voters. The node looks for space once a second, and "
                          "goes on when there is some.",
             .to_do = "Free some space, or enlarge the file system. Never delete a file in the data directory.",
@@ -215,7 +215,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "machine stands",
             .sentence = "The machine of NODE cannot apply a command.",
             .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
-            .meaning = "The machine has failed twice at the same place in the log. The node applies nothing behind "
+            .meaning = "The machine has failed twice at the same place in the log. The node applies nothing after "
                        "that place, but it still stores blocks and votes.",
             .by_itself = "The node tries again, and takes over the state of a member that has passed the command. If "
                          "no member can apply the command, the leader skips it, unless the configuration forbids that "
@@ -278,7 +278,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "needs a decision",
             .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
             .advice = "Bring all members back, or skip the command yourself.",
-            .meaning = "The leader's machine stands in front of a command, and the leader cannot prove that no member "
+            .meaning = "The leader's machine stands before a command, and the leader cannot prove that no member "
                        "has applied that command.",
             .by_itself = "The leader decides when the reports of the members remove the doubt.",
             .to_do = "Start the missing members. Otherwise run `lockstep machine skip`, which says what is at stake.",

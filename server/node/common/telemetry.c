@@ -114,7 +114,7 @@ void node_stages_forget(struct node *node)
     for (enum node_stage stage = 0; stage < NODE_STAGES; stage++) node->telemetry->passed[stage] = 0;
 }
 
-/* Whether the next block in front of a stage has reached the stage. */
+/* Whether the next block before a stage has reached the stage. */
 static bool stage_is_reached(const struct node *node, enum node_stage stage, log_position applied,
                              log_position unanswered)
 {

@@ -41,9 +41,9 @@ uint64_t node_silence_ns(const struct node *node)
 
 /* --- reports --- */
 
-static void report_clean_text(char *text, size_t room)
+static void report_clean_text(char *text, size_t capacity)
 {
-    text_printable(text, room, text, strnlen(text, room));
+    text_printable(text, capacity, text, strnlen(text, capacity));
 }
 
 static void report_clean_age(uint64_t *age_ms)

@@ -77,7 +77,7 @@ static void birth_send_all(struct node *node, unsigned peer, const struct birth_
         count += sizeof joined->index;
         count += configuration_write(&joined->configuration, bytes + count);
     }
-    /* The peer may not be connected, or there may be no room. Every request is repeated, so nothing is lost. */
+    /* The peer may not be connected, or there may be no space. Every request is repeated, so nothing is lost. */
     (void)node_send(node, peer, MESSAGE_BIRTH, &message, sizeof message, bytes, count);
 }
 

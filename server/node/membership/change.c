@@ -84,7 +84,7 @@ static void joint_turn(struct node *node)
     node_configuration_core(&newest->configuration, &joint);
     raft_configuration_leave(&joint, &plan);
     change_configuration_make(&plan, &newest->configuration, &newest->configuration, &next);
-    /* no room: the next turn tries again */
+    /* no space: the next turn tries again */
     if (node_proposals_clear(node) == 0) (void)node_propose_configuration(node, &next);
 }
 
@@ -248,8 +248,8 @@ static void begin_dial(struct node *node)
     }
     c->peer = node_peer_take(node, NODE_PEER_JOINING, r->name, r->client, r->peer);
     if (c->peer == RAFT_MEMBERS_MAX) {
-        change_end(node, LOCKSTEP_EINVAL, "%s cannot be dialled at %s: not HOST:PORT, or no room for one more", r->name,
-                   r->peer);
+        change_end(node, LOCKSTEP_EINVAL, "%s cannot be dialled at %s: not HOST:PORT, or no space for one more",
+                   r->name, r->peer);
         return;
     }
     node_peers_update(node); /* stop dialling other members at this address meanwhile */

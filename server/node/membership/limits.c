@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* limits.c - R10: the members agree on how much a leader may append.
  * Thread: loop.
- *   - A follower can never take a block for which its ring has no room. So the newest configuration says how many
+ *   - A follower can never take a block for which its ring has no space. So the newest configuration says how many
  *     bytes may be uncommitted, which is also the size of the largest block: a quarter of the smallest ring among the
  *     members.
  *   - A node whose ring is too small for this number does not start (storage/open.c) and is not admitted
  *     (change.c).
  *   - A rolling restart raises the limits. Each node says the size of its ring in its hello. When all members have
- *     room for more, the leader appends a configuration with the larger number.
+ *     space for more, the leader appends a configuration with the larger number.
  *   - The number never falls, because the log holds blocks of that size. */
 #include "server/node/membership/limits.h"
 
@@ -89,7 +89,7 @@ static void limits_turn(struct node *node)
     uint64_t bytes;
     if (!node->limits->due || !raft_is_leader(node->raft)) return;
     node->limits->due = false;
-    /* Let a change of members end first: the ring of the new node may have room for the present limit only. */
+    /* Let a change of members end first: the ring of the new node may have space for the present limit only. */
     if (node_change_runs(node)) return;
     (void)smallest_ring(node, &bytes);
     if (node_ring_share(bytes) <= agreed_bytes(node) || node_configuration_prepare(node, &next) != 0) return;

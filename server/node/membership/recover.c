@@ -29,21 +29,22 @@ static bool hears_majority(const struct node *node, const struct configuration *
     return heard > voters / 2;
 }
 
-int node_recover_check(const struct node *node, char *why, size_t why_room)
+int node_recover_check(const struct node *node, char *why, size_t why_capacity)
 {
     const struct node_options *o = &node->options;
     if (!node_is_alive(node) || node_removal_is_known(node) || node->failed != 0)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s is no member that runs: recover another one",
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s is no member that runs: recover another one",
                          o->members[o->self].name);
     if (node_snapshots_healing(node) != NULL)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s; recover when that is done", node_snapshots_healing(node));
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s; recover when that is done",
+                         node_snapshots_healing(node));
     const struct configuration *c = &node_configuration(node)->configuration;
     unsigned leader = node_leader(node);
     if (leader < RAFT_MEMBERS_MAX)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room, "the cluster has a leader, %s: nothing is lost",
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the cluster has a leader, %s: nothing is lost",
                          o->members[leader].name);
     if (hears_majority(node, c, false) && hears_majority(node, c, true))
-        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "%s is connected to a majority of the voters: they will choose a leader, nothing is lost",
                          o->members[o->self].name);
     return 0;

@@ -13,7 +13,7 @@
  *             body and the previous block.
  *   snapshot  The pieces of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
  *             is checked, and then replaces the damaged snapshot (builder_heal()). The node's votes and
- *             the log behind the snapshot stay.
+ *             the log after the snapshot stay.
  *
  * Blocks come first: a snapshot is requested when nothing else is missing. */
 #include "server/node/membership/repair.h"
@@ -78,7 +78,7 @@ static int blocks_begin(struct node *node, const struct storage_recovered *recov
 
 /* Returns 0, ENOMEM, ECORRUPT if there is no other member to ask, or an error of storage_open() with its sentence in
  * `why`. */
-static int snapshot_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
+static int snapshot_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_capacity)
 {
     struct node_repair *repair = node->repair;
     struct storage_options options;
@@ -87,7 +87,7 @@ static int snapshot_begin(struct node *node, const struct storage_recovered *rec
     if (node_configuration(node)->configuration.member_count < 2) return LOCKSTEP_ECORRUPT;
     node_storage_options(node, &options);
     options.without_snapshot = true;
-    rc = builder_open(&options, &repair->builder, why, why_room);
+    rc = builder_open(&options, &repair->builder, why, why_capacity);
     if (rc != 0) return rc;
     repair->missing_count = 0;
     repair->needed = recovered->base.index != 0 ? recovered->base.index : 1;
@@ -98,12 +98,12 @@ static int snapshot_begin(struct node *node, const struct storage_recovered *rec
     return 0;
 }
 
-int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
+int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_capacity)
 {
     struct node_repair *repair = node->repair;
     bool blocks = recovered->missing_count != 0;
     if (!blocks && !recovered->snapshot_damaged) return LOCKSTEP_ECORRUPT;
-    int rc = blocks ? blocks_begin(node, recovered) : snapshot_begin(node, recovered, why, why_room);
+    int rc = blocks ? blocks_begin(node, recovered) : snapshot_begin(node, recovered, why, why_capacity);
     if (rc != 0) return rc;
     /* Log the damage without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);

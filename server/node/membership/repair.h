@@ -11,7 +11,7 @@
  * EUNAVAILABLE  the repair has begun
  * ECORRUPT      there is no other member to ask
  * others        the repair cannot begin, for the reason in `why` */
-int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room);
+int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_capacity);
 bool node_repair_runs(const struct node *node);
 void node_repair_turn(struct node *node); /* during a repair */
 fetch_take node_repair_block, node_repair_chunk;

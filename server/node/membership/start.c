@@ -126,24 +126,24 @@ void node_storage_options(struct node *node, struct storage_options *ret)
     ret->patches = node_repair_patches(node, &ret->patch_count);
 }
 
-int node_come_alive(struct node *node, char *why, size_t why_room)
+int node_come_alive(struct node *node, char *why, size_t why_capacity)
 {
     const struct node_options *o = &node->options;
     const struct birth_record *birth = &node->identity.birth;
     if (node->identity.joined.index == 0 && configuration_find(&birth->configuration, node->identity.member_id) == NULL)
         return text_fail(
-            LOCKSTEP_EFOREIGN, why, why_room,
+            LOCKSTEP_EFOREIGN, why, why_capacity,
             "%s: the cluster's birth record does not know %s by this directory; start it with its own name",
             o->data_directory, o->members[o->self].name);
     if (node->identity.has_old_files) {
-        int rc = storage_forget(o->disk, o->kv, o->data_directory, node->directory, &node->identity, why, why_room);
+        int rc = storage_forget(o->disk, o->kv, o->data_directory, node->directory, &node->identity, why, why_capacity);
         if (rc != 0) return rc;
     }
     struct storage_options storage_options;
     node_storage_options(node, &storage_options);
     struct storage_recovered recovered;
-    int rc = storage_open(&storage_options, &node->storage, &recovered, why, why_room);
-    if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(node, &recovered, why, why_room);
+    int rc = storage_open(&storage_options, &node->storage, &recovered, why, why_capacity);
+    if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(node, &recovered, why, why_capacity);
     if (rc == LOCKSTEP_ECORRUPT && recovered.counts_as_wiped && storage_options.level == DURABILITY_LEVEL_MEMORY) {
         node_restarts_begin(node, &recovered.members);
         return LOCKSTEP_EUNAVAILABLE;
@@ -157,17 +157,17 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
     if (rc == 0) rc = node_configurations_recover(node, &recovered);
     if (rc == 0) rc = node_decisions_recover(node, recovered.snapshot.base.index);
     if (rc != 0)
-        return text_fail(rc, why, why_room, "%s: the log cannot be read: %s; check the disk and its permissions",
+        return text_fail(rc, why, why_capacity, "%s: the log cannot be read: %s; check the disk and its permissions",
                          o->data_directory, lockstep_error_text(rc));
     if (node_format_level(node) > o->format_level_max) /* U9 */
-        return text_fail(LOCKSTEP_EVERSION, why, why_room,
+        return text_fail(LOCKSTEP_EVERSION, why, why_capacity,
                          "%s: this build cannot read format level %u; install the newer build again", o->data_directory,
                          node_format_level(node));
-    rc = node_versions_start(node, why, why_room);
+    rc = node_versions_start(node, why, why_capacity);
     if (rc != 0) return rc;
     node_snapshots_start(node, &recovered);
     rc = core_open(node, &recovered);
-    if (rc != 0) return text_fail(rc, why, why_room, "not enough memory for the core: %zu bytes", raft_bytes());
+    if (rc != 0) return text_fail(rc, why, why_capacity, "not enough memory for the core: %zu bytes", raft_bytes());
     node_proposals_begin_at(node, recovered.last.next_position);
     node_machine_start(node, recovered.commit);
     storage_commit(node->storage, recovered.commit);
@@ -197,40 +197,41 @@ static const char *level_name(uint32_t level)
     }
 }
 
-int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why, size_t why_room)
+int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why,
+                     size_t why_capacity)
 {
     if (strcmp(birth->cluster, options->cluster) != 0)
-        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
                          "%s: belongs to cluster \"%s\", the configuration says \"%s\"; give it its own configuration",
                          options->data_directory, birth->cluster, options->cluster);
     if (strcmp(birth->machine, options->plugin->name) != 0)
-        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
                          "%s: its log is for machine \"%s\", the configuration names \"%s\"; name the same one",
                          options->data_directory, birth->machine, options->plugin->name);
     if (birth->configuration.level != (uint32_t)options->level)
-        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
                          "%s: born with durability \"%s\", the configuration says \"%s\"; write the former",
                          options->data_directory, level_name(birth->configuration.level), level_name(options->level));
     return 0;
 }
 
-int node_start(struct node *node, char *why, size_t why_room)
+int node_start(struct node *node, char *why, size_t why_capacity)
 {
     const struct node_options *options = &node->options;
     int rc = identity_open(options->disk, options->data_directory, options->members[options->self].name,
-                           node->env.random(node->env.context), &node->directory, &node->identity, why, why_room);
+                           node->env.random(node->env.context), &node->directory, &node->identity, why, why_capacity);
     if (rc != 0) return rc;
     /* R5: the previous process held the lock of the directory until it ended. So it made all its promises before
      * now. */
     node->now_ns = node_clock_ns(node);
     if (node->identity.state != IDENTITY_COMPLETE) {
         const char *journal = options->journal_directory[0] != 0 ? options->journal_directory : NULL;
-        rc = storage_journal_absent(options->disk, options->data_directory, journal, why, why_room);
+        rc = storage_journal_absent(options->disk, options->data_directory, journal, why, why_capacity);
         if (rc == 0) node_birth_begin(node);
         return rc;
     }
-    rc = node_check_birth(options, &node->identity.birth, why, why_room);
-    if (rc == 0) rc = node_come_alive(node, why, why_room);
+    rc = node_check_birth(options, &node->identity.birth, why, why_capacity);
+    if (rc == 0) rc = node_come_alive(node, why, why_capacity);
     if (rc != 0 && rc != LOCKSTEP_EUNAVAILABLE) return rc;
     if (options->bootstrap)
         node_log(node, NODE_LOG_WARN,

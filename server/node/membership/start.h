@@ -6,10 +6,10 @@
 #include "server/node/core.h"
 
 /* Lock the directory, read the identity, and come alive if that needs no other node. Errors as node_open(). */
-int node_start(struct node *node, char *why, size_t why_room);
+int node_start(struct node *node, char *why, size_t why_capacity);
 /* Open storage and core. The birth record must be complete.
  * Returns EUNAVAILABLE if this node needs help from other members first: repair.c, restarts.c. */
-int node_come_alive(struct node *node, char *why, size_t why_room);
+int node_come_alive(struct node *node, char *why, size_t why_capacity);
 /* The options with which the storage is opened, also for a repair. */
 void node_storage_options(struct node *node, struct storage_options *ret);
 

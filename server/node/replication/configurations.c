@@ -24,7 +24,7 @@
 struct node_configurations {
     /* Ascending by index, the committed configuration first. Changes are rare, so the list grows by realloc(). */
     struct storage_configuration *list;
-    uint32_t count, room;
+    uint32_t count, capacity;
     bool removed; /* this node was removed. That is final, because a member id is never used again. */
     uint64_t removed_ns;
 };
@@ -89,12 +89,12 @@ int node_configuration_push(struct node *node, raft_index index, const struct co
 {
     struct node_configurations *c = node->configurations;
     lk_assert(c->count == 0 || c->list[c->count - 1].index < index);
-    if (c->count == c->room) {
-        uint32_t room = c->room == 0 ? 4 : 2 * c->room;
-        struct storage_configuration *more = realloc(c->list, room * sizeof *more);
+    if (c->count == c->capacity) {
+        uint32_t capacity = c->capacity == 0 ? 4 : 2 * c->capacity;
+        struct storage_configuration *more = realloc(c->list, capacity * sizeof *more);
         if (more == NULL) return LOCKSTEP_ENOMEM;
         c->list = more;
-        c->room = room;
+        c->capacity = capacity;
     }
     c->list[c->count].index = index;
     c->list[c->count++].configuration = *configuration;
@@ -162,7 +162,7 @@ void node_configuration_install(struct node *node, raft_index index, const struc
 {
     node->configurations->count = 0;
     int rc = node_configuration_push(node, index, configuration);
-    lk_assert(rc == 0); /* the list always has room for one */
+    lk_assert(rc == 0); /* the list always has space for one */
     node_peers_hello_update(node);
     look_for_removal(node);
 }

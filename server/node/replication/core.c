@@ -7,7 +7,7 @@
  *   time, reads ─────┤                          └─> commit: log thread, machine ──> answers
  *   sealed blocks ───┘
  *
- * Room in every queue is reserved before an event is given to the core, so no effect can fail. */
+ * Space in every queue is reserved before an event is given to the core, so no effect can fail. */
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -43,12 +43,12 @@ void node_fail(struct node *node, int error, const char *format, ...)
     node->failed = error;
 }
 
-bool node_drop_machine_words(char *text, size_t room)
+bool node_drop_machine_words(char *text, size_t capacity)
 {
     char *words = strstr(text, NODE_MACHINE_SAYS);
     if (words == NULL) return false;
     *words = 0;
-    text_append(text, room, " (the log lines have the details)");
+    text_append(text, capacity, " (the log lines have the details)");
     return true;
 }
 

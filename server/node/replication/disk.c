@@ -12,7 +12,7 @@
  *   stalled   The journal completed no write for NODE_STALL_TIMEOUTS election timeouts although it had work. A
  *             leader offers leadership once, then gives it up. Until a write completes, this node neither leads nor
  *             votes.
- *   slow log  The same for data.mdb. Commands are accepted while the ring has room, so the node reacts as to a full
+ *   slow log  The same for data.mdb. Commands are accepted while the ring has space, so the node reacts as to a full
  *             disk.
  *
  * Each of these states ends by itself. Only the time in which turns run is counted, so a disk does not count as
@@ -147,7 +147,7 @@ static void disk_trouble_say(struct node *node, enum trouble trouble)
     case TROUBLE_LOG_FULL:
         snprintf(why, sizeof why,
                  "the disk is full: the log in %.512s cannot grow, so this node stores commands only while its ring "
-                 "and journal have room; free some space, and this node goes on by itself",
+                 "and journal have space; free some space, and this node goes on by itself",
                  o->data_directory);
         break;
     case TROUBLE_JOURNAL_FULL:
@@ -159,7 +159,7 @@ static void disk_trouble_say(struct node *node, enum trouble trouble)
         break;
     case TROUBLE_SNAPSHOT_FULL:
         snprintf(why, sizeof why,
-                 "the disk is full: the snapshot of %llu bytes that the leader sends finds no room in %.512s; free so "
+                 "the disk is full: the snapshot of %llu bytes that the leader sends finds no space in %.512s; free so "
                  "much, and this node goes on by itself",
                  (unsigned long long)node_install_bytes(node), o->data_directory);
         break;

@@ -233,7 +233,7 @@ void node_fetch_request_message(struct node *node, const struct transport_messag
     *at = job;
 }
 
-/* If the member is not connected or the transport has no room, the reply is lost and the member asks again. */
+/* If the member is not connected or the transport has no space, the reply is lost and the member asks again. */
 static void fetch_reply_send(struct node *node, const struct fetch_job *job)
 {
     if (node_peer_at(node, job->peer)->id != job->member) return;

@@ -4,7 +4,7 @@
  *   - The blocks of an APPEND are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
  *     accepted blocks are copied into the ring. So no claim in the ring ever waits for a socket.
  *   - A send refers to blocks by their ring position. Blocks that have left the ring come from loads.c.
- *   - A node with a full ring continues to read messages: without room the core drops the blocks and tells the leader so (R10). */
+ *   - A node with a full ring continues to read messages: without space the core drops the blocks and tells the leader so (R10). */
 #include "server/node/replication/messages.h"
 
 #include <stdlib.h>
@@ -112,7 +112,7 @@ static void configuration_appended(struct node *node, const uint8_t *block, cons
                   (unsigned long long)header->index);
 }
 
-/* Copy the accepted blocks first..last of the message into the ring. The core has checked that the ring has room for
+/* Copy the accepted blocks first..last of the message into the ring. The core has checked that the ring has space for
  * them. */
 static void entries_copy(struct node *node, const struct transport_message *message, raft_index first, raft_index last)
 {
@@ -135,38 +135,38 @@ static void entries_copy(struct node *node, const struct transport_message *mess
     }
 }
 
-/* Room for new blocks, in bytes. If a follower's ring is full only because of dead bytes, its live blocks are
- * published again behind them, which frees the dead bytes (R10). */
-static uint64_t room_for(struct node *node, uint64_t bytes)
+/* Space for new blocks, in bytes. If a follower's ring is full only because of dead bytes, its live blocks are
+ * published again after them, which frees the dead bytes (R10). */
+static uint64_t space_for(struct node *node, uint64_t bytes)
 {
     if (bytes == 0) return 0;
     if (!storage_persist_fits(node->storage, bytes)) return 0;
-    uint64_t room = ring_room(node->ring, bytes);
-    if (room >= bytes || raft_is_leader(node->raft)) return room;
+    uint64_t capacity = ring_space(node->ring, bytes);
+    if (capacity >= bytes || raft_is_leader(node->raft)) return capacity;
     struct ring_status status;
     ring_status_read(node->ring, &status);
     if (status.dead_bytes > 0) {
         ring_epoch_begin(node->ring);
         (void)ring_republish(node->ring, raft_commit_index(node->raft) + 1);
         ring_epoch_end(node->ring, node->ring_term, node->ring_leads);
-        room = ring_room(node->ring, bytes);
+        capacity = ring_space(node->ring, bytes);
     }
-    return room;
+    return capacity;
 }
 
-/* Room for an APPEND, in bytes. Blocks that may replace others need more room: the replaced blocks stay in the ring as
- * dead bytes, and there must still be room to publish every block again that is not stored yet. Without that much room
+/* Space for an APPEND, in bytes. Blocks that may replace others need more space: the replaced blocks stay in the ring as
+ * dead bytes, and there must still be space to publish every block again that is not stored yet. Without that much space
  * nothing is accepted, and the leader sends again. */
-static uint64_t room_for_append(struct node *node, const struct raft_append *append, uint64_t bytes)
+static uint64_t space_for_append(struct node *node, const struct raft_append *append, uint64_t bytes)
 {
-    uint64_t room = room_for(node, bytes);
-    if (append->previous_index >= raft_last_index(node->raft)) return room;
-    if (room < bytes) return 0; /* a part of the blocks may replace others, too */
+    uint64_t capacity = space_for(node, bytes);
+    if (append->previous_index >= raft_last_index(node->raft)) return capacity;
+    if (capacity < bytes) return 0; /* a part of the blocks may replace others, too */
     struct ring_status status;
     ring_status_read(node->ring, &status);
     uint64_t need =
         2 * bytes + status.live_bytes; /* blocks that are published again keep their places in the index map */
-    return ring_room_bytes(node->ring, need) >= need ? room : 0;
+    return ring_space_bytes(node->ring, need) >= need ? capacity : 0;
 }
 
 static void messages_raft(struct node *node, const struct transport_message *received)
@@ -196,7 +196,7 @@ static void messages_raft(struct node *node, const struct transport_message *rec
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE,
         .as.message = {.message = message, .entries = node->messages->entries, .entry_count = (uint32_t)count}};
-    if (count > 0) event.as.message.room_bytes = room_for_append(node, &message->as.append, received->body_bytes);
+    if (count > 0) event.as.message.space_bytes = space_for_append(node, &message->as.append, received->body_bytes);
     const struct raft_result result = node_step(node, event);
     if (message->from == node->leader && node_peer_at(node, received->peer)->kind == NODE_PEER_MEMBER)
         node_peers_led(node);
@@ -259,8 +259,8 @@ void node_messages_receive(struct node *node)
     struct transport_message message;
     const struct transport_ops *ops = node->transport->ops;
     for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
-        /* A step may need a persist. Without room for one, messages wait in the transport. */
-        if (node_is_alive(node) && raft_persist_room(node->raft) < NODE_PERSIST_ROOM_TO_READ) return;
+        /* A step may need a persist. Without space for one, messages wait in the transport. */
+        if (node_is_alive(node) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ) return;
         if (!ops->next(node->transport, &message)) return;
         /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
          * turn began. */
@@ -294,7 +294,7 @@ void node_messages_send(struct node *node, const struct raft_effects *effects)
             send.ring_bytes = ring_pack(node->ring, s->first, s->last, UINT64_MAX, &last);
             lk_assert(last == s->last);
         }
-        /* If the peer is not connected or the transport has no room, the message is lost. Raft repeats what matters. */
+        /* If the peer is not connected or the transport has no space, the message is lost. Raft repeats what matters. */
         (void)node->transport->ops->send(node->transport, &send);
     }
 }

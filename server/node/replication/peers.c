@@ -485,7 +485,7 @@ static void presence_look(struct node *node)
 
 /* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
  * agree, or the member's addresses are not known. */
-static bool advise_move(const struct node *node, unsigned peer, char *ret, size_t ret_room)
+static bool advise_move(const struct node *node, unsigned peer, char *ret, size_t ret_capacity)
 {
     const struct node_peer *s = &node->peers->table[peer];
     const struct storage_configuration *known = node_configuration_known(node);
@@ -493,9 +493,9 @@ static bool advise_move(const struct node *node, unsigned peer, char *ret, size_
     if (m == NULL || s->said_peer[0] == 0) return false;
     bool same_peer = strcmp(m->peer, s->said_peer) == 0;
     if (same_peer && strcmp(m->client, s->said_client) == 0) return false;
-    snprintf(ret, ret_room, "%s is at %s, the cluster knows %s: lockstep member move %s --client %s --peer %s", m->name,
-             same_peer ? s->said_client : s->said_peer, same_peer ? m->client : m->peer, m->name, s->said_client,
-             s->said_peer);
+    snprintf(ret, ret_capacity, "%s is at %s, the cluster knows %s: lockstep member move %s --client %s --peer %s",
+             m->name, same_peer ? s->said_client : s->said_peer, same_peer ? m->client : m->peer, m->name,
+             s->said_client, s->said_peer);
     return true;
 }
 
@@ -647,7 +647,7 @@ static int welcome_guest(struct node *node, unsigned *peer, const struct transpo
     *peer = node_peer_take(node, NODE_PEER_GUEST, hello->name, "", hello->address);
     if (*peer == RAFT_MEMBERS_MAX)
         return node_hello_refuse(node, reason, LOCKSTEP_EFULL,
-                                 "there is no room for %s: the other node knows %d others", hello->name,
+                                 "there is no space for %s: the other node knows %d others", hello->name,
                                  RAFT_MEMBERS_MAX - 1);
     node->peers->table[*peer].id = hello->member_id;
     node->peers->table[*peer].guest_index = hello->configuration_index;

@@ -152,7 +152,7 @@ uint64_t node_backups_keep_bytes(const struct node *node)
 
 /* --- reading the parts. Thread: control --- */
 
-/* Add an entry, or as much of it as fits. Returns whether the answer has room for more. */
+/* Add an entry, or as much of it as fits. Returns whether the answer has space for more. */
 static bool backup_put_entry(struct backup_job *job, uint8_t *buffer, const uint8_t *entry, uint32_t bytes)
 {
     uint64_t from = job->answer.count == 0 ? job->request.offset : 0;

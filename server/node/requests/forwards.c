@@ -184,7 +184,7 @@ void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const s
 {
     struct forward_reply head = {
         .id = id, .error = answer->error, .code = answer->code, .index = answer->index, .position = answer->position};
-    /* If the transport has no room, the answer is lost. The asking node then gives up after its own timeout, and a
+    /* If the transport has no space, the answer is lost. The asking node then gives up after its own timeout, and a
      * command's outcome is unknown there. */
     (void)node_send(node, origin, MESSAGE_FORWARD_REPLY, &head, sizeof head, answer->body, answer->body_bytes);
 }

@@ -27,7 +27,7 @@ struct node_observers {
     uint8_t packet[LOCAL_ANSWER_BYTES_MAX];
 };
 
-enum { SEARCH_READS_MAX = 4, ROOM = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES };
+enum { SEARCH_READS_MAX = 4, CAPACITY = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES };
 
 static void answer_send(struct node *node)
 {
@@ -162,15 +162,15 @@ static void observer_answer(struct node *node)
         return;
     }
     for (raft_index index = o->answer.index; index <= o->stored; index++) {
-        uint32_t from = index == o->answer.index ? o->answer.offset : 0, room = ROOM - o->ret_bytes;
+        uint32_t from = index == o->answer.index ? o->answer.offset : 0, capacity = CAPACITY - o->ret_bytes;
         if (!observer_read_block(node, index, &block, &header)) break;
         if (from >= header.bytes) {
             o->answer.error = LOCKSTEP_EINVAL;
             break;
         }
         uint32_t bytes = header.bytes - from;
-        if (bytes > room && o->ret_bytes > 0) break;
-        if (bytes > room) bytes = room;
+        if (bytes > capacity && o->ret_bytes > 0) break;
+        if (bytes > capacity) bytes = capacity;
         memcpy(to + o->ret_bytes, block + from, bytes);
         o->ret_bytes += bytes;
         o->ret_blocks += from + bytes == header.bytes;

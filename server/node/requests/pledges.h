@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pledges.h - X5: finds out whether anybody can have seen a result of the command in front of which the leader stands.
+/* pledges.h - X5: finds out whether anybody can have seen a result of the command before which the leader stands.
  * Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_PLEDGES_H
 #define LOCKSTEP_SERVER_NODE_PLEDGES_H
@@ -14,7 +14,7 @@ struct pledge {
 };
 
 enum pledge_verdict {
-    VERDICT_NONE,  /* this node does not lead, or does not stand in front of a command or a new version */
+    VERDICT_NONE,  /* this node does not lead, or does not stand before a command or a new version */
     VERDICT_WAIT,  /* some members have still to fail or to pledge */
     VERDICT_DOUBT, /* an answer may exist, so only the operator can decide */
     VERDICT_CLEAR, /* nobody has seen a result, and nobody will before a decision */
@@ -27,7 +27,7 @@ enum pledge_verdict node_verdict(const struct node *node, const char **ret_why);
 void node_member_heard(struct node *node, unsigned peer);
 /* Whether this leader counts the peer as disconnected. The peer must get no log entries until it is heard again. */
 bool node_member_is_silent(const struct node *node, unsigned peer);
-/* Append the decision to skip the command in front of which this leader stands. Errors as node_decide_skip(). */
+/* Append the decision to skip the command before which this leader stands. Errors as node_decide_skip(). */
 int node_skip_stand(struct node *node);
 
 #endif

@@ -185,7 +185,7 @@ static void proposals_publish(struct node *node, uint8_t *block, enum block_type
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
                                .as.propose = {.index = header.index, .bytes = bytes, .configuration = configuration}};
     const struct raft_result result = node_step(node, event);
-    lk_assert(result.error == 0); /* the callers checked raft_may_propose() and raft_persist_room() */
+    lk_assert(result.error == 0); /* the callers checked raft_may_propose() and raft_persist_capacity() */
 }
 
 /* Publish the open block, which may be empty. */
@@ -202,15 +202,15 @@ static void proposals_seal(struct node *node)
 
 static bool may_seal(const struct node *node)
 {
-    return raft_persist_room(node->raft) > NODE_PERSIST_ROOM_TO_SEAL &&
+    return raft_persist_capacity(node->raft) > NODE_PERSIST_CAPACITY_TO_SEAL &&
            storage_persist_fits(node->storage, node->proposals->open_bytes) &&
            raft_may_propose(node->raft, node->proposals->open_bytes) && !log_time_is_in_doubt(node);
 }
 
-/* Make room in the open block for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
+/* Make space in the open block for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
  * block is sealed at once, perhaps in the middle of a turn's input. This is safe: the core has not changed since the
  * last turn, so the commands count as earlier than all input that still waits. */
-static int command_room(struct node *node, uint32_t payload_bytes)
+static int command_capacity(struct node *node, uint32_t payload_bytes)
 {
     struct node_proposals *p = node->proposals;
     uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
@@ -264,7 +264,7 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     struct command_header header = node_command_header(command);
     if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))
         return LOCKSTEP_EINVAL;
-    int rc = command_room(node, header.bytes + header.client_bytes);
+    int rc = command_capacity(node, header.bytes + header.client_bytes);
     if (rc == LOCKSTEP_EFULL && !command->waits) node->counters.rejected_full++;
     if (rc != 0) return rc;
     if (command->rewinds) {
@@ -284,11 +284,11 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     return 0;
 }
 
-/* Claim room for a block that is not filled with commands. NULL = no room now. */
+/* Claim space for a block that is not filled with commands. NULL = no space now. */
 static uint8_t *proposals_claim(struct node *node, uint32_t bytes)
 {
     uint8_t *block;
-    if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return NULL;
+    if (raft_persist_capacity(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return NULL;
     return ring_claim(node->ring, bytes, &block) == 0 ? block : NULL;
 }
 
@@ -300,7 +300,8 @@ void node_propose_snapshot(struct node *node)
 static void marker_append(struct node *node)
 {
     if (raft_is_transferring(node->raft) || node_proposals_clear(node) != 0 ||
-        raft_persist_room(node->raft) <= NODE_PERSIST_ROOM_TO_SEAL || !raft_may_propose(node->raft, BLOCK_HEADER_BYTES))
+        raft_persist_capacity(node->raft) <= NODE_PERSIST_CAPACITY_TO_SEAL ||
+        !raft_may_propose(node->raft, BLOCK_HEADER_BYTES))
         return;
     uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);
     node->proposals->marker_due = block == NULL;
@@ -339,7 +340,7 @@ static void proposals_turn(struct node *node)
     }
     if (p->marker_due && !node->stopping) marker_append(node);
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
-    if (node->stopping || command_room(node, 0) != 0 || !may_seal(node)) return;
+    if (node->stopping || command_capacity(node, 0) != 0 || !may_seal(node)) return;
     bool is_late = log_time_is_late(node, log_time_pass(node));
     uint64_t session_due_ns = node_machine_status(node)->session_due_ns;
     if (is_late || (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns))

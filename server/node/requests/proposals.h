@@ -17,7 +17,7 @@ int node_configuration_prepare(struct node *node, struct configuration *ret);
 /* Append a configuration as a block of its own. No block may be open. After an error nothing has changed: EFULL,
  * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
 int node_propose_configuration(struct node *node, const struct configuration *configuration);
-/* N1: append a marker for a snapshot, as soon as there is room. */
+/* N1: append a marker for a snapshot, as soon as there is space. */
 void node_propose_snapshot(struct node *node);
 /* X5: append the log entry that names a silent member. Returns false if that is not possible in this turn. */
 bool node_propose_silence(struct node *node, raft_member id);
@@ -30,7 +30,7 @@ void node_proposals_lose(struct node *node);
 void node_proposals_answer(struct node *node, log_position position, const struct reply *reply);
 /* The position of the oldest proposal that waits for its outcome, or of the next proposal. */
 log_position node_proposals_unanswered(const struct node *node);
-/* The machine will not answer the committed proposals in front of this position: their outcome is unknown. */
+/* The machine will not answer the committed proposals before this position: their outcome is unknown. */
 void node_proposals_give_up(struct node *node, log_position position);
 /* M8: a leader's log time. No later block has an earlier time, unless it rewinds (M12). */
 uint64_t node_proposals_log_ns(const struct node *node);

@@ -86,7 +86,7 @@ static uint64_t reads_capacity(const struct node *node)
 }
 
 /* X5: a leader skips a command without a pledge from a member that is not connected. That member may later get the
- * command before the decision, and apply the command while an old read is still open. So a read may show blocks behind
+ * command before the decision, and apply the command while an old read is still open. So a read may show blocks after
  * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era.
  * So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
 uint64_t node_reads_era(const struct node *node)
@@ -148,19 +148,19 @@ static void read_settle(struct node *node, uint32_t query, const struct reply *a
 
 /* --- the queues --- */
 
-static uint64_t read_room(uint32_t bytes)
+static uint64_t read_record_bytes(uint32_t bytes)
 {
     return (sizeof(struct node_read) + bytes + 7) & ~UINT64_C(7);
 }
 
 /* Append a record. A record never wraps: the unused bytes at the end of the memory are skipped by a record with query
- * UINT32_MAX, or by nothing if not even a record's head fits there. False: no room. */
+ * UINT32_MAX, or by nothing if not even a record's head fits there. False: no space. */
 static bool read_put(struct node *node, struct node_read_queue *q, const struct node_read *read, const uint8_t *query)
 {
-    uint64_t capacity = reads_capacity(node), room = read_room(read->bytes);
+    uint64_t capacity = reads_capacity(node), needed = read_record_bytes(read->bytes);
     uint64_t to_end = capacity - (q->tail & (capacity - 1));
-    uint64_t skip = to_end < room ? to_end : 0;
-    if (room > capacity || q->tail + skip + room - q->head > capacity) return false;
+    uint64_t skip = to_end < needed ? to_end : 0;
+    if (needed > capacity || q->tail + skip + needed - q->head > capacity) return false;
     if (skip >= sizeof(struct node_read)) {
         struct node_read filler = {.query = UINT32_MAX, .bytes = (uint32_t)(skip - sizeof(struct node_read))};
         memcpy(q->bytes + (q->tail & (capacity - 1)), &filler, sizeof filler);
@@ -169,7 +169,7 @@ static bool read_put(struct node *node, struct node_read_queue *q, const struct 
     memcpy(at, read, sizeof *read);
     /* memmove: parked_compact() moves records within the queue */
     if (read->bytes > 0) memmove(at + sizeof *read, query, read->bytes);
-    q->tail += skip + room;
+    q->tail += skip + needed;
     return true;
 }
 
@@ -184,7 +184,7 @@ static struct node_read *read_queue_at(struct node *node, struct node_read_queue
         if (to_end < sizeof *read)
             *position += to_end;
         else if (read->query == UINT32_MAX)
-            *position += read_room(read->bytes);
+            *position += read_record_bytes(read->bytes);
         else
             return read;
     }
@@ -212,7 +212,7 @@ static int read_run(struct node *node, const struct node_read *read, const uint8
         if (rc == 0) r->table[read->query].state = NODE_QUERY_RUNNING;
     } else {
         rc = read_put(node, &r->queues[NODE_READS_PARKED], read, query) ? 0 : LOCKSTEP_EFULL;
-        if (rc == 0) r->parked_bytes += read_room(read->bytes);
+        if (rc == 0) r->parked_bytes += read_record_bytes(read->bytes);
         if (rc == 0 && read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
     }
     return rc;
@@ -252,7 +252,7 @@ static void queue_release(struct node *node, struct node_read_queue *q, uint64_t
         /* For a linearizable query the caller is told to ask the leader; a follower read may be repeated at this node. */
         bool other_leads = node->leader != 0 && node->leader != node->identity.member_id;
         bool go_there = other_leads && q == &node->reads->queues[NODE_READS_ROUNDS];
-        q->head += read_room(read->bytes);
+        q->head += read_record_bytes(read->bytes);
         read_release(node, read, ready ? 0 : go_there ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE, index);
     }
 }
@@ -351,7 +351,7 @@ static void read_round_turn(struct node *node)
         /* Without leadership there is no ticket. Ticket 0 is released below as failed, with all reads before it. */
         read->ticket = result.error == 0 ? result.read_ticket : 0;
         read->asked_ns = event.now_ns;
-        q->ticketed += read_room(read->bytes);
+        q->ticketed += read_record_bytes(read->bytes);
     }
     if (result.error != 0) queue_release(node, q, 0, UINT64_MAX, 0);
 }
@@ -381,7 +381,7 @@ static void ask_index(struct node *node)
     for (; read != NULL; read = read_queue_at(node, q, &q->ticketed)) {
         read->ticket = ticket;
         read->asked_ns = now_ns;
-        q->ticketed += read_room(read->bytes);
+        q->ticketed += read_record_bytes(read->bytes);
     }
     if (rc != 0) queue_release(node, q, 0, ticket, 0);
 }
@@ -405,7 +405,7 @@ static void parked_compact(struct node *node)
         const struct node_read kept = *read;
         bool put = read_put(node, q, &kept, (const uint8_t *)(read + 1)); /* a record only moves towards the head */
         lk_assert(put);
-        old.head += read_room(kept.bytes);
+        old.head += read_record_bytes(kept.bytes);
     }
 }
 
@@ -421,7 +421,7 @@ static void reads_unpark(struct node *node)
     r->parked_commit = commit;
     r->parked_due_ns = UINT64_MAX;
     struct node_read *read;
-    for (uint64_t at = q->head; (read = read_queue_at(node, q, &at)) != NULL; at += read_room(read->bytes)) {
+    for (uint64_t at = q->head; (read = read_queue_at(node, q, &at)) != NULL; at += read_record_bytes(read->bytes)) {
         int error = node->stopping ? LOCKSTEP_EUNAVAILABLE : node->now_ns >= read->deadline_ns ? LOCKSTEP_ETIMEDOUT : 0;
         bool cancelled = r->table[read->query].state == NODE_QUERY_CANCELLED;
         if (!cancelled && error == 0 && read->record.min_index > commit) {
@@ -439,7 +439,7 @@ static void reads_unpark(struct node *node)
         else if (error != 0)
             read_settle(node, read->query, &(struct reply){.error = error});
         read->query = UINT32_MAX; /* read_queue_at() skips the record from now on */
-        r->parked_bytes -= read_room(read->bytes);
+        r->parked_bytes -= read_record_bytes(read->bytes);
     }
     (void)read_queue_at(node, q, &q->head);
     if (q->tail - q->head > r->parked_bytes + reads_capacity(node) / 2) parked_compact(node);

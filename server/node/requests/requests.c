@@ -47,7 +47,7 @@ static void request_skip(struct node *node, const struct node_machine_request *r
     enum pledge_verdict verdict = node_verdict(node, &why);
     if (stand->at.index == 0 || stand->at.position != request->position || stand->fault.call != CALL_APPLY) {
         request_end(ret, LOCKSTEP_EINVAL,
-                    "the leader does not stand in front of command %" PRIu64
+                    "the leader does not stand before command %" PRIu64
                     "; `lockstep status` says where a machine stands",
                     request->position);
     } else if (node_member_past(node, stand->at, false) != 0 && node_machine_can_snapshot(node)) {

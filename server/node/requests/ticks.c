@@ -72,7 +72,7 @@ void node_ticks_forget_skips(struct node *node)
     *node->ticks = (struct node_ticks){.is_open = node->ticks->is_open};
 }
 
-/* A tick that is due here was refused in this turn. The event that makes room for the tick causes the next turn. */
+/* A tick that is due here was refused in this turn. The event that makes space for the tick causes the next turn. */
 static uint64_t ticks_deadline_ns(const struct node *node)
 {
     uint64_t wait_ns = ticks_wait_ns(node);

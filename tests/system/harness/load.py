@@ -230,11 +230,11 @@ class Load:
         while not self._stopping:
             call = self._stubs[at].ProposeStream()
             waiting = collections.deque()  # messages sent and not answered, oldest first
-            room = asyncio.Semaphore(messages)
+            space = asyncio.Semaphore(messages)
 
             async def write():
                 while True:
-                    await room.acquire()
+                    await space.acquire()
                     if self._stopping:
                         await call.done_writing()
                         return
@@ -248,7 +248,7 @@ class Load:
             try:
                 while (answer := await asyncio.wait_for(call.read(), self.deadline * 2)) is not grpc.aio.EOF:
                     self._answered(waiting.popleft(), answer)
-                    room.release()
+                    space.release()
             except (grpc.aio.AioRpcError, asyncio.TimeoutError) as e:
                 error = e
             writer.cancel()

@@ -79,17 +79,17 @@ START_TEST(uninvited_descriptors_are_closed_and_the_packet_is_refused)
 }
 END_TEST
 
-START_TEST(more_descriptors_than_anybody_has_room_for_are_closed_too)
+START_TEST(more_descriptors_than_anybody_has_space_for_are_closed_too)
 {
     enum { MANY = 100 };
     union {
         struct cmsghdr header;
-        char room[CMSG_SPACE(MANY * sizeof(int))];
-    } control = {.room = {0}};
+        char scratch[CMSG_SPACE(MANY * sizeof(int))];
+    } control = {.scratch = {0}};
     char text[4] = "m";
     struct iovec iov = {.iov_base = text, .iov_len = 1};
     struct msghdr message = {
-        .msg_iov = &iov, .msg_iovlen = 1, .msg_control = control.room, .msg_controllen = sizeof control.room};
+        .msg_iov = &iov, .msg_iovlen = 1, .msg_control = control.scratch, .msg_controllen = sizeof control.scratch};
     struct cmsghdr *header = CMSG_FIRSTHDR(&message);
     header->cmsg_level = SOL_SOCKET;
     header->cmsg_type = SCM_RIGHTS;
@@ -123,7 +123,7 @@ START_TEST(where_this_process_may_open_no_more_descriptors_the_other_side_is_not
 }
 END_TEST
 
-START_TEST(a_packet_larger_than_the_room_is_refused_and_the_next_one_is_whole)
+START_TEST(a_packet_larger_than_the_space_is_refused_and_the_next_one_is_whole)
 {
     char text[4] = "";
     ck_assert_int_eq(fds_send(ends[0], "too long", 8, NULL, 0), 0);
@@ -182,9 +182,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, nothing_there_is_no_wait_though_the_socket_would_block);
     tcase_add_test(tests, a_full_socket_is_an_answer_though_it_would_block);
     tcase_add_test(tests, uninvited_descriptors_are_closed_and_the_packet_is_refused);
-    tcase_add_test(tests, more_descriptors_than_anybody_has_room_for_are_closed_too);
+    tcase_add_test(tests, more_descriptors_than_anybody_has_space_for_are_closed_too);
     tcase_add_test(tests, where_this_process_may_open_no_more_descriptors_the_other_side_is_not_blamed);
-    tcase_add_test(tests, a_packet_larger_than_the_room_is_refused_and_the_next_one_is_whole);
+    tcase_add_test(tests, a_packet_larger_than_the_space_is_refused_and_the_next_one_is_whole);
     tcase_add_test(tests, the_other_side_is_gone_for_both_directions);
     tcase_add_test(tests, an_empty_packet_counts_as_an_end);
     tcase_add_test(tests, the_other_side_is_of_our_user_or_it_is_not);

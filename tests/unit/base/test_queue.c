@@ -24,9 +24,9 @@ START_TEST(spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
     struct record record;
     for (uint64_t lap = 0; lap < 3; lap++) {
         ck_assert(!spsc_try_pop(&queue, &record));
-        ck_assert_uint_eq(spsc_room(&queue), 8);
+        ck_assert_uint_eq(spsc_space(&queue), 8);
         for (uint64_t i = 0; i < 8; i++) ck_assert(spsc_try_push(&queue, &(struct record){.number = lap * 8 + i}));
-        ck_assert_uint_eq(spsc_room(&queue), 0);
+        ck_assert_uint_eq(spsc_space(&queue), 0);
         ck_assert_uint_eq(spsc_count(&queue), 8);
         ck_assert(!spsc_try_push(&queue, &(struct record){.number = 999}));
         for (uint64_t i = 0; i < 8; i++) {
@@ -45,16 +45,16 @@ START_TEST(mpsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
     for (uint64_t capacity = 1; capacity <= 8; capacity *= 2) { /* 1 becomes 2 */
         struct mpsc queue;
         ck_assert(mpsc_open(&queue, capacity, sizeof(struct record)));
-        uint64_t room = capacity < 2 ? 2 : capacity;
+        uint64_t slots = capacity < 2 ? 2 : capacity;
         struct record record;
         for (uint64_t lap = 0; lap < 3; lap++) {
             ck_assert(!mpsc_try_pop(&queue, &record));
-            for (uint64_t i = 0; i < room; i++)
-                ck_assert(mpsc_try_push(&queue, &(struct record){.number = lap * room + i}));
+            for (uint64_t i = 0; i < slots; i++)
+                ck_assert(mpsc_try_push(&queue, &(struct record){.number = lap * slots + i}));
             ck_assert(!mpsc_try_push(&queue, &(struct record){.number = 999}));
-            for (uint64_t i = 0; i < room; i++) {
+            for (uint64_t i = 0; i < slots; i++) {
                 ck_assert(mpsc_try_pop(&queue, &record));
-                ck_assert_uint_eq(record.number, lap * room + i);
+                ck_assert_uint_eq(record.number, lap * slots + i);
             }
         }
         mpsc_close(&queue);
@@ -94,17 +94,17 @@ static void *spsc_produce(void *argument)
 {
     struct spsc_run *run = argument;
     for (uint64_t i = 0; i < run->count;) {
-        uint64_t room = spsc_room(&run->queue);
-        if (room == 0) sched_yield();
-        for (; room > 0 && i < run->count; room--, i++) {
+        uint64_t slots = spsc_space(&run->queue);
+        if (slots == 0) sched_yield();
+        for (; slots > 0 && i < run->count; slots--, i++) {
             struct record record = make(0, i);
-            if (!spsc_try_push(&run->queue, &record)) abort(); /* Q3: spsc_room() promised this room */
+            if (!spsc_try_push(&run->queue, &record)) abort(); /* Q3: spsc_space() promised this space */
         }
     }
     return NULL;
 }
 
-START_TEST(spsc_room_that_the_producer_saw_is_kept_while_the_consumer_runs) /* Q3 */
+START_TEST(spsc_space_that_the_producer_saw_is_kept_while_the_consumer_runs) /* Q3 */
 {
     struct spsc_run run = {.count = unit_rounds(1000000)};
     ck_assert(spsc_open(&run.queue, 64, sizeof(struct record)));
@@ -190,7 +190,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full);
     tcase_add_test(tests, mpsc_gives_back_in_order_what_was_pushed_and_refuses_when_full);
     tcase_add_test(tests, records_of_any_size_come_back_whole);
-    tcase_add_test(tests, spsc_room_that_the_producer_saw_is_kept_while_the_consumer_runs);
+    tcase_add_test(tests, spsc_space_that_the_producer_saw_is_kept_while_the_consumer_runs);
     tcase_add_test(tests, mpsc_keeps_each_producers_order_and_loses_nothing);
 }
 

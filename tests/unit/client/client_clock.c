@@ -42,11 +42,11 @@ int __wrap_lockstep_client_poll(struct lockstep_client *client, int timeout_ms)
     return rc;
 }
 
-int __wrap_epoll_wait(int fd, struct epoll_event *events, int room, int timeout_ms)
+int __wrap_epoll_wait(int fd, struct epoll_event *events, int capacity, int timeout_ms)
 {
     if (polled != NULL) client_clock_wait(polled, timeout_ms);
     bool is_tail = polled == NULL;
-    int count = __real_epoll_wait(fd, events, room, is_tail && timeout_ms < 0 ? -1 : 0);
+    int count = __real_epoll_wait(fd, events, capacity, is_tail && timeout_ms < 0 ? -1 : 0);
     if (is_tail && count == 0) clock_advance_ms((uint64_t)timeout_ms);
     return count;
 }

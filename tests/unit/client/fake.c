@@ -101,13 +101,13 @@ struct lockstep_result query(struct lockstep_client *client, const char *text, e
     return result;
 }
 
-void ask(const char *what, char *answer, size_t room)
+void ask(const char *what, char *answer, size_t capacity)
 {
     char line[128];
     int n = snprintf(line, sizeof line, "%s\n", what);
     ck_assert_int_lt(n, sizeof line);
     ck_assert_int_eq(write(fake.input, line, (size_t)n), n);
-    ck_assert_msg(fgets(answer, (int)room, fake.output) != NULL, "%s: the fake cluster died", what);
+    ck_assert_msg(fgets(answer, (int)capacity, fake.output) != NULL, "%s: the fake cluster died", what);
     answer[strcspn(answer, "\n")] = 0;
 }
 

@@ -38,7 +38,7 @@ struct lockstep_result propose(struct lockstep_client *client, const char *comma
 struct lockstep_result query(struct lockstep_client *client, const char *text, enum lockstep_consistency how);
 /* Send an order or a question (see fake_cluster.py) to the fake cluster, and wait for the one-line answer. */
 void tell(const char *format, ...) __attribute__((format(printf, 1, 2)));
-void ask(const char *what, char *answer, size_t room);
+void ask(const char *what, char *answer, size_t capacity);
 /* How often a command reached any node; how often it was applied. */
 int seen(const char *command);
 int applied(const char *command);

@@ -344,7 +344,7 @@ static void keep_endpoint(void *context, const struct lockstep_result *result)
     snprintf(context, LOCKSTEP_ENDPOINT_BYTES_MAX, "%s", result->endpoint);
 }
 
-START_TEST(addresses_that_nobody_uses_make_room_for_those_that_are_learnt) /* C2 */
+START_TEST(addresses_that_nobody_uses_make_space_for_those_that_are_learnt) /* C2 */
 {
     struct lockstep_client *client = client_of_node(1);
     struct count count = {0};
@@ -364,7 +364,7 @@ START_TEST(addresses_that_nobody_uses_make_room_for_those_that_are_learnt) /* C2
     POLL_UNTIL(client, lockstep_client_running(client) == 0);
     ck_assert_int_eq(count.answered, 40);
     struct lockstep_stream *stream = stream_of(client, NULL, 0); /* the stream looks up the leader */
-    POLL_UNTIL(client, lockstep_stream_room(stream) > 0);
+    POLL_UNTIL(client, lockstep_stream_capacity(stream) > 0);
     snprintf(leader, sizeof leader, "127.0.0.1:%d", fake.ports[2]);
     ck_assert_str_eq(lockstep_stream_endpoint(stream), leader);
     tell("start 0");
@@ -724,7 +724,7 @@ static void stream_answered(void *context, uint64_t tag, const struct lockstep_r
     for (uint32_t i = 0; i < count; i++) {
         count_result(&t->count, &results[i]);
         if (results[i].error != 0) continue;
-        expect(results[i].position > t->last_position, "a position not behind the last", (int64_t)results[i].position,
+        expect(results[i].position > t->last_position, "a position not after the last", (int64_t)results[i].position,
                "");
         t->last_position = results[i].position;
     }
@@ -748,12 +748,12 @@ static void stream_test_open(struct stream_test *t, int node, uint32_t deadline_
                                               .answered = stream_answered,
                                               .lost = stream_was_lost};
     ck_assert_int_eq(lockstep_stream_open(t->client, &options, &t->stream), 0);
-    ck_assert_uint_eq(lockstep_stream_room(t->stream), 0);
+    ck_assert_uint_eq(lockstep_stream_capacity(t->stream), 0);
 }
 
-static void until_room(struct stream_test *t, uint32_t room)
+static void until_space(struct stream_test *t, uint32_t capacity)
 {
-    POLL_UNTIL(t->client, lockstep_stream_room(t->stream) >= room);
+    POLL_UNTIL(t->client, lockstep_stream_capacity(t->stream) >= capacity);
 }
 
 static void send_one(struct stream_test *t, uint64_t tag, const char *command)
@@ -772,7 +772,7 @@ START_TEST(stream_finds_the_leader_before_it_takes_messages_and_answers_in_order
 {
     struct stream_test t;
     stream_test_open(&t, 1, 0); /* a follower */
-    until_room(&t, 4);
+    until_space(&t, 4);
     char leader[32];
     snprintf(leader, sizeof leader, "127.0.0.1:%d", fake.ports[0]);
     ck_assert_str_eq(lockstep_stream_endpoint(t.stream), leader);
@@ -782,7 +782,7 @@ START_TEST(stream_finds_the_leader_before_it_takes_messages_and_answers_in_order
         struct lockstep_proposal proposals[COMMANDS];
         for (int i = 0; i < COMMANDS; i++)
             proposals[i] = (struct lockstep_proposal){.command = "echo streamed", .command_bytes = 13};
-        while (tag < MESSAGES && lockstep_stream_room(t.stream) > 0)
+        while (tag < MESSAGES && lockstep_stream_capacity(t.stream) > 0)
             ck_assert_int_eq(lockstep_stream_send(t.stream, proposals, COMMANDS, tag++), 0);
         lockstep_client_poll(t.client, -1);
     }
@@ -796,13 +796,13 @@ START_TEST(stream_takes_no_more_messages_than_its_window)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
-    until_room(&t, 4);
+    until_space(&t, 4);
     for (uint64_t tag = 0; tag < 4; tag++) send_one(&t, tag, "echo x");
-    ck_assert_uint_eq(lockstep_stream_room(t.stream), 0);
+    ck_assert_uint_eq(lockstep_stream_capacity(t.stream), 0);
     struct lockstep_proposal proposal = {.command = "echo x", .command_bytes = 6};
     ck_assert_int_eq(lockstep_stream_send(t.stream, &proposal, 1, 4), LOCKSTEP_EFULL);
     ck_assert_int_eq(lockstep_stream_send(t.stream, &proposal, 0, 4), LOCKSTEP_EINVAL);
-    until_room(&t, 4);
+    until_space(&t, 4);
     ck_assert_int_eq(t.count.answered, 4);
     stream_test_close(&t);
 }
@@ -812,13 +812,13 @@ START_TEST(stream_tells_the_fate_of_each_command_of_a_message)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
-    until_room(&t, 1);
+    until_space(&t, 1);
     struct lockstep_proposal proposals[] = {{.command = "echo a", .command_bytes = 6},
                                             {.command = "unavailable", .command_bytes = 11},
                                             {.command = "lost", .command_bytes = 4},
                                             {.command = "echo b", .command_bytes = 6}};
     ck_assert_int_eq(lockstep_stream_send(t.stream, proposals, 4, 0), 0);
-    until_room(&t, 4);
+    until_space(&t, 4);
     ck_assert_int_eq(t.count.answered, 2);
     ck_assert_int_eq(t.count.not_appended, 1);
     ck_assert_int_eq(t.count.unknown, 1);
@@ -830,20 +830,20 @@ START_TEST(stream_that_ends_leaves_its_messages_unknown_and_goes_to_the_new_lead
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
-    until_room(&t, 4);
+    until_space(&t, 4);
     send_one(&t, 0, "echo before"); /* node 0 must accept the call before becoming a follower */
-    until_room(&t, 4);
+    until_space(&t, 4);
     tell("leader 2");
     send_one(&t, 1, "end stream");
     send_one(&t, 2, "echo behind");
     POLL_UNTIL(t.client, t.losses > 0);
     ck_assert_int_eq(t.count.unknown, 2); /* the trailer did not say not-appended */
-    until_room(&t, 4);
+    until_space(&t, 4);
     char leader[32];
     snprintf(leader, sizeof leader, "127.0.0.1:%d", fake.ports[2]);
     ck_assert_str_eq(lockstep_stream_endpoint(t.stream), leader);
     send_one(&t, 3, "echo at the new one");
-    until_room(&t, 4);
+    until_space(&t, 4);
     ck_assert_int_eq(t.count.answered, 2);
     ck_assert_int_eq(seen("end stream"), 1);
     stream_test_close(&t);
@@ -855,13 +855,13 @@ START_TEST(stream_message_without_an_answer_is_unknown_at_the_deadline)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 200);
-    until_room(&t, 4);
+    until_space(&t, 4);
     expect_hang("hang stream");
     send_one(&t, 0, "hang stream");
     POLL_UNTIL(t.client, t.losses > 0);
     ck_assert_int_eq(t.last_error, LOCKSTEP_ETIMEDOUT);
     ck_assert_int_eq(t.count.unknown, 1);
-    until_room(&t, 4); /* the stream opens again */
+    until_space(&t, 4); /* the stream opens again */
     stream_test_close(&t);
 }
 END_TEST
@@ -870,7 +870,7 @@ START_TEST(stream_answer_of_another_count_ends_the_call_as_unknown)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
-    until_room(&t, 4);
+    until_space(&t, 4);
     send_one(&t, 0, "short");
     POLL_UNTIL(t.client, t.losses > 0);
     ck_assert_int_eq(t.last_error, LOCKSTEP_EPROTO);
@@ -883,21 +883,21 @@ START_TEST(stream_survives_the_death_of_its_node)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
-    until_room(&t, 4);
+    until_space(&t, 4);
     send_one(&t, 0, "echo before");
-    until_room(&t, 4);
+    until_space(&t, 4);
     /* The client knows only node 0. A redirect to node 1 first gives the client a second address. */
     tell("leader 1");
     send_one(&t, 1, "end death");
-    until_room(&t, 4);
+    until_space(&t, 4);
     send_one(&t, 2, "hang death");
     POLL_UNTIL(t.client, seen("hang death") == 1);
     tell("stop 1");
     tell("leader 0");
     POLL_UNTIL(t.client, t.losses >= 2);
-    until_room(&t, 4);
+    until_space(&t, 4);
     send_one(&t, 3, "echo alive");
-    until_room(&t, 4);
+    until_space(&t, 4);
     ck_assert_int_eq(t.count.answered, 2);
     ck_assert_int_eq(t.count.unknown, 2);
     tell("start 1");
@@ -909,7 +909,7 @@ START_TEST(closing_a_stream_ends_its_messages)
 {
     struct stream_test t;
     stream_test_open(&t, 0, 0);
-    until_room(&t, 4);
+    until_space(&t, 4);
     send_one(&t, 0, "hang close");
     lockstep_stream_close(t.stream);
     ck_assert_int_eq(t.count.unknown, 1);
@@ -938,13 +938,13 @@ START_TEST(a_stream_may_be_closed_when_another_one_has_no_answer_in_time)
     struct pair pair = {0};
     struct lockstep_stream *other = stream_of(client, NULL, 0);
     pair.stream = stream_of(client, &pair, 300);
-    POLL_UNTIL(client, lockstep_stream_room(other) > 0 && lockstep_stream_room(pair.stream) > 0);
+    POLL_UNTIL(client, lockstep_stream_capacity(other) > 0 && lockstep_stream_capacity(pair.stream) > 0);
     pair = (struct pair){.stream = pair.stream, .other = other};
     const struct lockstep_proposal proposal = {.command = "hang pair", .command_bytes = 9};
     expect_hang("hang pair");
     ck_assert_int_eq(lockstep_stream_send(pair.stream, &proposal, 1, 0), 0);
     POLL_UNTIL(client, pair.losses > 0);
-    POLL_UNTIL(client, lockstep_stream_room(pair.stream) > 0);
+    POLL_UNTIL(client, lockstep_stream_capacity(pair.stream) > 0);
     lockstep_client_close(client);
 }
 END_TEST
@@ -959,12 +959,12 @@ START_TEST(a_stream_that_waits_for_a_connection_may_be_closed_when_another_one_l
     tell("leader 0");
     check_reply(propose(client, "echo back", 0), "back"); /* the client now knows nodes 0 and 1, and asks 0 first */
     pair.stream = stream_of(client, &pair, 0);
-    POLL_UNTIL(client, lockstep_stream_room(pair.stream) > 0);
+    POLL_UNTIL(client, lockstep_stream_capacity(pair.stream) > 0);
     tell("leader 1");
     tell("stop 0");
     pair.other = stream_of(client, NULL, 0);
     POLL_UNTIL(client, pair.losses > 0);
-    POLL_UNTIL(client, lockstep_stream_room(pair.stream) > 0);
+    POLL_UNTIL(client, lockstep_stream_capacity(pair.stream) > 0);
     tell("start 0");
     tell("leader 0");
     lockstep_client_close(client);
@@ -994,7 +994,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, proposal_on_a_connection_that_breaks_is_unknown_and_not_repeated);
     tcase_add_test(tests, follower_forwards_when_the_leader_it_names_cannot_be_reached);
     tcase_add_test(tests, leader_hint_that_is_no_address_is_passed_over);
-    tcase_add_test(tests, addresses_that_nobody_uses_make_room_for_those_that_are_learnt);
+    tcase_add_test(tests, addresses_that_nobody_uses_make_space_for_those_that_are_learnt);
     tcase_add_test(tests, a_node_that_goes_away_is_named_while_its_last_calls_run);
     tcase_add_test(tests, refused_connections_are_named_one_by_one_in_under_a_second);
     tcase_add_test(tests, what_fails_at_once_ends_the_poll_that_found_it);

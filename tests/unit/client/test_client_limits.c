@@ -87,7 +87,7 @@ START_TEST(watch_over_the_limit_is_refused)
 }
 END_TEST
 
-START_TEST(search_for_a_member_takes_no_room_from_commands)
+START_TEST(search_for_a_member_takes_no_space_from_commands)
 {
     struct lockstep_watch *watch;
     const struct lockstep_proposal proposal = {.command = "echo x", .command_bytes = 6};
@@ -138,7 +138,7 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, NULL, limits_close);
     tcase_add_test(tests, commands_that_fill_the_memory_are_all_applied);
     tcase_add_test(tests, watch_over_the_limit_is_refused);
-    tcase_add_test(tests, search_for_a_member_takes_no_room_from_commands);
+    tcase_add_test(tests, search_for_a_member_takes_no_space_from_commands);
     tcase_add_test(tests, watch_waits_for_the_member_that_keeps_its_events);
     tcase_add_test(tests, watch_does_not_wait_for_such_a_member_for_ever);
     tcase_add_test(tests, pause_of_the_application_is_not_blamed_on_the_member);

@@ -111,7 +111,7 @@ START_TEST(a_connection_that_breaks_loses_nothing)
 }
 END_TEST
 
-static int read_behind(uint64_t index, uint64_t cluster_id)
+static int read_after(uint64_t index, uint64_t cluster_id)
 {
     const struct lockstep_query query = {
         .query = "x", .query_bytes = 1, .consistency = LOCKSTEP_LOCAL, .min_index = index, .cluster_id = cluster_id};
@@ -123,15 +123,15 @@ START_TEST(an_index_from_before_the_cluster_began_again_is_refused)
 {
     struct lockstep_result old = propose(client, "echo a", 0);
     ck_assert_uint_ne(old.cluster_id, 0);
-    ck_assert_int_eq(read_behind(old.index, old.cluster_id), 0);
-    ck_assert_int_eq(read_behind(old.index, 0), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(read_after(old.index, old.cluster_id), 0);
+    ck_assert_int_eq(read_after(old.index, 0), LOCKSTEP_EINVAL);
     tell("again");
-    ck_assert_int_eq(read_behind(old.index, old.cluster_id), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(read_after(old.index, old.cluster_id), LOCKSTEP_ENOTFOUND);
     struct lockstep_result new = propose(client, "echo b", 0); /* in a session of the new life */
     check_reply(new, "b");
     ck_assert_uint_ne(new.cluster_id, old.cluster_id);
-    ck_assert_int_eq(read_behind(new.index, new.cluster_id), 0);
-    ck_assert_int_eq(read_behind(old.index, old.cluster_id), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(read_after(new.index, new.cluster_id), 0);
+    ck_assert_int_eq(read_after(old.index, old.cluster_id), LOCKSTEP_ENOTFOUND);
 }
 END_TEST
 
@@ -255,7 +255,7 @@ static void stream_answered(void *context, uint64_t tag, const struct lockstep_r
         if (results[i].fate == LOCKSTEP_NOT_APPENDED) t->not_appended++;
         if (results[i].error != 0) t->last_error = results[i].error;
         if (results[i].error != 0) continue;
-        expect(results[i].position > t->last_position, "a position not behind the last", (int64_t)results[i].position,
+        expect(results[i].position > t->last_position, "a position not after the last", (int64_t)results[i].position,
                "");
         t->last_position = results[i].position;
         t->last_seq = results[i].seq;
@@ -287,7 +287,7 @@ static void send_two(struct stream_test *t, uint64_t tag, const char *first, con
 {
     struct lockstep_proposal proposals[2] = {{.command = first, .command_bytes = strlen(first)},
                                              {.command = second, .command_bytes = strlen(second)}};
-    POLL_UNTIL(client, lockstep_stream_room(t->stream) > 0);
+    POLL_UNTIL(client, lockstep_stream_capacity(t->stream) > 0);
     ck_assert_int_eq(lockstep_stream_send(t->stream, proposals, 2, tag), 0);
 }
 
@@ -381,7 +381,7 @@ START_TEST(a_stream_that_is_refused_a_session_says_so_and_goes_on_when_it_gets_o
     tell("sessions -1");
     stream_open(&t, 0);
     POLL_UNTIL(client, t.losses >= 2 && t.last_loss == LOCKSTEP_EINVAL);
-    ck_assert_uint_eq(lockstep_stream_room(t.stream), 0);
+    ck_assert_uint_eq(lockstep_stream_capacity(t.stream), 0);
     tell("sessions 1000");
     send_two(&t, 0, "echo r1", "echo r2");
     POLL_UNTIL(client, t.next_tag == 1);
@@ -408,12 +408,12 @@ START_TEST(a_stream_keeps_to_its_sessions_window)
 {
     struct stream_test t;
     stream_open(&t, 0);
-    POLL_UNTIL(client, lockstep_stream_room(t.stream) > 0);
-    ck_assert_uint_eq(lockstep_stream_room(t.stream), WINDOW / 2);
+    POLL_UNTIL(client, lockstep_stream_capacity(t.stream) > 0);
+    ck_assert_uint_eq(lockstep_stream_capacity(t.stream), WINDOW / 2);
     struct lockstep_proposal own = {.command = "echo o", .command_bytes = 6, .session = 5, .seq = 1};
     ck_assert_int_eq(lockstep_stream_send(t.stream, &own, 1, 0), LOCKSTEP_EINVAL);
     send_two(&t, 0, "echo o1", "echo o2");
-    ck_assert_uint_eq(lockstep_stream_room(t.stream), WINDOW / 2 - 1);
+    ck_assert_uint_eq(lockstep_stream_capacity(t.stream), WINDOW / 2 - 1);
     POLL_UNTIL(client, t.next_tag == 1);
     lockstep_stream_close(t.stream);
 }

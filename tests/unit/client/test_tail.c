@@ -190,7 +190,7 @@ static bool ask_take(struct local_ask *ret)
 static void answer(const struct local_ask *ask)
 {
     static uint8_t bytes[LOCAL_ANSWER_BYTES_MAX];
-    size_t room = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES, count = 0;
+    size_t capacity = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES, count = 0;
     struct local_answer a = {.number = ask->number, .offset = ask->offset, .index = ask->index};
     if (ask->position != 0) {
         a.index = node.compacted + 1;
@@ -208,13 +208,13 @@ static void answer(const struct local_ask *ask)
         send_answer(a, NULL, 0);
         return;
     }
-    if (node.headers[a.index].bytes - ask->offset > room) {
-        send_answer(a, node.blocks[a.index] + ask->offset, room);
+    if (node.headers[a.index].bytes - ask->offset > capacity) {
+        send_answer(a, node.blocks[a.index] + ask->offset, capacity);
         return;
     }
     for (raft_index i = a.index; i <= node.stored; i++) {
         size_t from = i == a.index ? ask->offset : 0, bytes_left = node.headers[i].bytes - from;
-        if (bytes_left > room - count) break;
+        if (bytes_left > capacity - count) break;
         memcpy(bytes + count, node.blocks[i] + from, bytes_left);
         count += bytes_left;
         if (ask->offset > 0) break;
@@ -327,7 +327,7 @@ START_TEST(what_is_committed_is_handed_out_once_in_order_and_nothing_above_it) /
 }
 END_TEST
 
-START_TEST(without_a_position_it_begins_behind_what_is_committed)
+START_TEST(without_a_position_it_begins_after_what_is_committed)
 {
     for (int i = 0; i < 10; i++) append();
     commit(7);
@@ -569,7 +569,7 @@ END_TEST
 
 /* --- reconnecting ------------------------------------------------------------------------------------------------- */
 
-START_TEST(after_a_restart_it_goes_on_behind_what_it_handed_out)
+START_TEST(after_a_restart_it_goes_on_after_what_it_handed_out)
 {
     struct lockstep_tail_record record;
     tail_from(1);
@@ -727,7 +727,7 @@ static struct rlimit descriptors_end(void)
 START_TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_the_node)
 {
     struct lockstep_tail_record record;
-    for (int greeted = 0; greeted < 2; greeted++) { /* 0: no room for the socket; 1: none for the node's fds */
+    for (int greeted = 0; greeted < 2; greeted++) { /* 0: no space for the socket; 1: none for the node's fds */
         tail_from(1);
         if (greeted) {
             ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
@@ -789,9 +789,9 @@ static struct local_ask next_question(void)
     return question;
 }
 
-START_TEST(a_block_that_ends_behind_what_was_told_is_not_looked_for_there)
+START_TEST(a_block_that_ends_after_what_was_told_is_not_looked_for_there)
 {
-    enum { ROOM = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES };
+    enum { CAPACITY = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES };
     struct lockstep_tail_record record;
     struct block_base base = {.next_position = 1};
     struct block_header large;
@@ -800,10 +800,10 @@ START_TEST(a_block_that_ends_behind_what_was_told_is_not_looked_for_there)
     const uint32_t first_bytes = node.headers[1].bytes;
     tail_from(1);
     struct local_ask question = next_question(); /* answer with a partial block that contains all of block 2 */
-    blocks_make(bytes, &base, 1, 1, ROOM, 0, &large);
+    blocks_make(bytes, &base, 1, 1, CAPACITY, 0, &large);
     memcpy(bytes + first_bytes, node.blocks[2], node.headers[2].bytes);
-    send_answer((struct local_answer){.number = question.number, .index = 1}, bytes, ROOM);
-    ck_assert_uint_eq(next_question().offset, ROOM);
+    send_answer((struct local_answer){.number = question.number, .index = 1}, bytes, CAPACITY);
+    ck_assert_uint_eq(next_question().offset, CAPACITY);
     hang_up();
     question = next_question(); /* send only block 2's header; the tail's buffer still holds the old body */
     ck_assert_uint_eq(question.offset, 0);
@@ -984,7 +984,7 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, what_is_committed_is_handed_out_once_in_order_and_nothing_above_it);
-    tcase_add_test(tests, without_a_position_it_begins_behind_what_is_committed);
+    tcase_add_test(tests, without_a_position_it_begins_after_what_is_committed);
     tcase_add_test(tests, a_position_in_the_middle_of_a_block_is_the_first_that_comes);
     tcase_add_test(tests, a_position_that_is_not_there_yet_is_waited_for);
     tcase_add_test(tests, blocks_that_were_cut_are_never_seen_and_epochs_cost_nothing);
@@ -999,7 +999,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, compacted_blocks_without_commands_that_are_wanted_lose_nothing);
     tcase_add_test(tests, what_is_compacted_below_the_position_that_is_waited_for_loses_nothing);
     tcase_add_test(tests, what_is_compacted_of_blocks_that_are_passed_over_loses_nothing);
-    tcase_add_test(tests, after_a_restart_it_goes_on_behind_what_it_handed_out);
+    tcase_add_test(tests, after_a_restart_it_goes_on_after_what_it_handed_out);
     tcase_add_test(tests, a_hang_up_alone_costs_nothing);
     tcase_add_test(tests, another_log_under_the_same_name_is_noticed);
     tcase_add_test(tests, a_node_with_all_observers_that_it_takes_is_named);
@@ -1011,7 +1011,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_the_node);
     tcase_add_test(tests, a_damaged_block_is_never_handed_out);
     tcase_add_test(tests, a_log_that_tells_damaged_blocks_is_not_believed);
-    tcase_add_test(tests, a_block_that_ends_behind_what_was_told_is_not_looked_for_there);
+    tcase_add_test(tests, a_block_that_ends_after_what_was_told_is_not_looked_for_there);
     tcase_add_test(tests, answers_that_fit_no_question_end_it);
     tcase_add_test(tests, a_block_that_the_node_has_otherwise_than_it_was_begun_ends_it);
     tcase_add_test(tests, a_signal_ends_the_waiting_so_that_its_owner_may_end);

@@ -14,9 +14,9 @@ static void keep(struct pair_call *seen, const uint8_t *bytes, size_t n)
     memcpy(seen->last, bytes, n < sizeof seen->last ? n : sizeof seen->last);
 }
 
-static void text_copy(char *to, size_t room, struct grpc_text text)
+static void text_copy(char *to, size_t capacity, struct grpc_text text)
 {
-    snprintf(to, room, "%.*s", (int)text.bytes, text.at);
+    snprintf(to, capacity, "%.*s", (int)text.bytes, text.at);
 }
 
 static const char *value_of(const struct grpc_pair *pairs, size_t count, const char *name, size_t *ret_bytes)

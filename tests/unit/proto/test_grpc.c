@@ -121,7 +121,7 @@ START_TEST(a_status_without_messages_is_trailers_only)
 }
 END_TEST
 
-START_TEST(trailers_and_message_arrive_behind_the_replies)
+START_TEST(trailers_and_message_arrive_after_the_replies)
 {
     set_up();
     pair.echo = false;
@@ -335,7 +335,7 @@ START_TEST(a_draining_server_finishes_what_it_has)
 END_TEST
 
 /* The server has not processed a call that crosses a GOAWAY, so the client may repeat the call. */
-START_TEST(a_call_behind_a_goaway_is_untouched)
+START_TEST(a_call_after_a_goaway_is_untouched)
 {
     set_up();
     ck_assert(pair_run(&pair));
@@ -449,7 +449,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, thousands_of_calls_leave_no_memory_behind);
     tcase_add_test(tests, metadata_and_deadline_arrive);
     tcase_add_test(tests, a_status_without_messages_is_trailers_only);
-    tcase_add_test(tests, trailers_and_message_arrive_behind_the_replies);
+    tcase_add_test(tests, trailers_and_message_arrive_after_the_replies);
     tcase_add_test(tests, a_finish_after_the_replies_have_left_still_arrives);
     tcase_add_test(tests, messages_longer_than_the_window_pass);
     tcase_add_test(tests, a_thousand_half_sent_messages_do_not_stop_each_other);
@@ -459,7 +459,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_cancelled_call_is_cancelled_at_the_server);
     tcase_add_test(tests, calls_over_the_servers_limit_wait_at_the_client);
     tcase_add_test(tests, a_draining_server_finishes_what_it_has);
-    tcase_add_test(tests, a_call_behind_a_goaway_is_untouched);
+    tcase_add_test(tests, a_call_after_a_goaway_is_untouched);
     tcase_add_test(tests, calls_that_never_left_are_untouched_when_the_connection_is_lost);
     tcase_add_test(tests, an_answer_over_the_clients_limit_ends_its_call_alone);
     tcase_add_test(tests, a_good_client_never_comes_to_the_protocols_bound);

@@ -110,7 +110,7 @@ START_TEST(a_budget_and_a_pool_are_hard_bounds)
     pool_give(&one, a);
     pool_give(&two, b);
     ck_assert_uint_eq(one.bytes, 0);
-    /* Pieces on the free lists are released to make room for another size. */
+    /* Pieces on the free lists are released to make space for another size. */
     void *c = pool_take(&two, 8000);
     ck_assert_ptr_nonnull(c);
     pool_give(&two, c);

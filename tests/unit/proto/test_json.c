@@ -8,11 +8,11 @@
 static void expect_json(const ProtobufCMessage *message, const char *expected)
 {
     size_t bytes = strlen(expected);
-    for (size_t room = 1; room <= bytes; room++) {
+    for (size_t capacity = 1; capacity <= bytes; capacity++) {
         struct buffer json;
-        buffer_open(&json, room);
-        ck_assert_int_eq(json_write_message(&json, message), room == bytes);
-        if (room == bytes) ck_assert_mem_eq(buffer_bytes(&json), expected, bytes);
+        buffer_open(&json, capacity);
+        ck_assert_int_eq(json_write_message(&json, message), capacity == bytes);
+        if (capacity == bytes) ck_assert_mem_eq(buffer_bytes(&json), expected, bytes);
         buffer_close(&json);
     }
 }

@@ -65,9 +65,9 @@ static struct ring_view look(void)
     return view;
 }
 
-static int copy(const struct ring_view *view, raft_index first, size_t room, struct ring_blocks *ret)
+static int copy(const struct ring_view *view, raft_index first, size_t capacity, struct ring_blocks *ret)
 {
-    return ring_reader_copy(reader, view, first, view->last_index, buffer, room, ret);
+    return ring_reader_copy(reader, view, first, view->last_index, buffer, capacity, ret);
 }
 
 /* Checks that the buffer holds complete blocks, from index `first` on. */
@@ -236,7 +236,7 @@ START_TEST(published_again_is_found_at_its_new_place) /* R10 */
 }
 END_TEST
 
-START_TEST(restart_behind_a_snapshot_leaves_nothing_of_before)
+START_TEST(restart_after_a_snapshot_leaves_nothing_of_before)
 {
     append_many(3, 1024);
     struct ring_view view = look();
@@ -597,7 +597,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, lapped_reader_is_told_so);
     tcase_add_test(tests, cut_ends_what_was_seen_before_it);
     tcase_add_test(tests, published_again_is_found_at_its_new_place);
-    tcase_add_test(tests, restart_behind_a_snapshot_leaves_nothing_of_before);
+    tcase_add_test(tests, restart_after_a_snapshot_leaves_nothing_of_before);
     tcase_add_test(tests, epoch_that_stays_odd_holds_nobody);
     tcase_add_test(tests, nobody_who_is_handed_the_ring_can_write_to_it_or_take_its_memory);
     tcase_add_test(tests, memory_that_could_go_away_is_not_mapped);

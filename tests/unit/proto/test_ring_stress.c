@@ -76,7 +76,7 @@ struct follower {
     struct random random;
     uint64_t epoch, rung;
     raft_index next;
-    struct block_base behind; /* the last block of this epoch; index 0 = none yet */
+    struct block_base after; /* the last block of this epoch; index 0 = none yet */
     struct {
         raft_index index;
         uint32_t crc;
@@ -93,9 +93,9 @@ static bool follower_check(struct follower *f, const struct ring_view *view, raf
         if (block_header_read(f->bytes + at, blocks->bytes - at, &header) != 0 || header.index != i ||
             block_body_check(f->bytes + at, &header) != 0)
             return broken("S1: a block that is not whole, or another one");
-        if (f->behind.index + 1 == i && f->behind.index != 0 && block_chain_check(&f->behind, &header) != 0)
+        if (f->after.index + 1 == i && f->after.index != 0 && block_chain_check(&f->after, &header) != 0)
             return broken("S3: blocks of one epoch that do not chain");
-        f->behind = block_base_after(&header);
+        f->after = block_base_after(&header);
         if (i <= view->commit) {
             if (f->committed[i % KEPT].index == i && f->committed[i % KEPT].crc != header.header_crc)
                 return broken("a committed block became another one");
@@ -129,15 +129,15 @@ static bool follower_turn(struct follower *f, struct ring_view *view, bool *ret_
     if (rc != 0) return broken("S5: an honest node's view is called corrupt");
     if (view->epoch != f->epoch) {
         f->epoch = view->epoch;
-        f->behind.index = 0;
+        f->after.index = 0;
         if (f->next > view->last_index) f->next = view->last_index; /* read the last block again in this epoch */
         if (f->next == 0) f->next = 1;
     }
     if (f->next > view->last_index) return true;
     *ret_idle = false;
     struct ring_blocks blocks;
-    size_t room = BLOCK_MAX + random_below(&f->random, BLOCK_MAX);
-    rc = ring_reader_copy(f->reader, view, f->next, view->last_index, f->bytes, room, &blocks);
+    size_t capacity = BLOCK_MAX + random_below(&f->random, BLOCK_MAX);
+    rc = ring_reader_copy(f->reader, view, f->next, view->last_index, f->bytes, capacity, &blocks);
     switch (rc) {
     case 0:
         if (!follower_check(f, view, f->next, &blocks)) return false;
@@ -146,7 +146,7 @@ static bool follower_turn(struct follower *f, struct ring_view *view, bool *ret_
         return follower_ack(f, view, blocks.last);
     case LOCKSTEP_ELAPPED:
         atomic_fetch_add(&shared->lapped, 1);
-        f->behind.index = 0;
+        f->after.index = 0;
         *ret_idle = f->next == view->last_index; /* all later blocks have been cut */
         f->next = view->last_index - random_below(&f->random, view->last_index - f->next + 1);
         return true;
@@ -207,7 +207,7 @@ static void node_publish(struct node *n, uint32_t bytes)
     if (ring_claim(ring, bytes, &at) != 0) {
         node_commit(n, base.index);
         if (ring_claim(ring, bytes, &at) != 0) {
-            broken("S6: no room though all of it may go");
+            broken("S6: no space though all of it may go");
             return;
         }
     }
@@ -435,13 +435,13 @@ START_TEST(numbers_that_change_under_the_check_lead_nowhere) /* S5 */
     for (uint64_t round = 0; round < rounds || copied < 100; round++) {
         struct ring_view view;
         struct ring_blocks blocks;
-        size_t room = 64 + random_below(&random, 8192);
+        size_t capacity = 64 + random_below(&random, 8192);
         if (ring_reader_look(reader, &view) != 0) continue;
-        uint8_t *to = malloc(room); /* the exact size, so that AddressSanitizer sees an overrun */
+        uint8_t *to = malloc(capacity); /* the exact size, so that AddressSanitizer sees an overrun */
         ck_assert_ptr_nonnull(to);
         raft_index first = random_below(&random, 64);
-        if (ring_reader_copy(reader, &view, first, UINT64_MAX, to, room, &blocks) == 0) {
-            ck_assert_uint_le(blocks.bytes, room);
+        if (ring_reader_copy(reader, &view, first, UINT64_MAX, to, capacity, &blocks) == 0) {
+            ck_assert_uint_le(blocks.bytes, capacity);
             copied++;
         }
         free(to);

@@ -76,9 +76,9 @@ START_TEST(bytes_arrive_in_order_through_full_sockets_and_small_buffers)
         if (!tls_socket_is_ready(&dialler)) moved(tls_socket_receive(&dialler, received, 1));
         if (count > 0) out += moved(tls_socket_send(&dialler, parts, count));
         ck_assert_int_eq(tls_socket_flush(&dialler), 0);
-        size_t room = any_size(&random, sizeof sent - in);
-        in += moved(tls_socket_receive(&port, received + in, room));
-        if (room >= TLS_SOCKET_ROOM_BYTES) ck_assert(!tls_socket_has_input(&port));
+        size_t capacity = any_size(&random, sizeof sent - in);
+        in += moved(tls_socket_receive(&port, received + in, capacity));
+        if (capacity >= TLS_SOCKET_SPACE_BYTES) ck_assert(!tls_socket_has_input(&port));
     }
     ck_assert(memcmp(sent, received, sizeof sent) == 0);
     ck_assert((port.tls == NULL) == (_i == 0));

@@ -69,7 +69,7 @@ struct cores *cores_open(uint32_t count, uint32_t learners, uint64_t seed)
         core->effects = allocate(1, sizeof *core->effects);
         core->log = allocate(CORES_BLOCKS_MAX, sizeof *core->log);
         core->disk = allocate(CORES_BLOCKS_MAX, sizeof *core->disk);
-        core->room_bytes = UINT64_MAX;
+        core->space_bytes = UINT64_MAX;
         c->configuration.members[i].id = core->id;
         c->configuration.members[i].role = i < count - learners ? RAFT_VOTER : RAFT_LEARNER;
     }
@@ -717,7 +717,7 @@ int cores_deliver(struct cores *c, uint32_t at, bool keep, bool merge)
             .as.message = {.message = &copy.message,
                            .entries = entries,
                            .entry_count = copy.entry_count,
-                           .room_bytes = core->room_bytes},
+                           .space_bytes = core->space_bytes},
         };
         if (!keep) cores_drop(c, at);
         bool is_far = copy.message.term > raft_current_term(core->raft) + RAFT_TERM_RISE_MAX;
@@ -790,7 +790,7 @@ int cores_inject(struct cores_core *core, const struct raft_message *message, co
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE,
         .as.message = {
-            .message = &m.message, .entries = entries, .entry_count = entry_count, .room_bytes = core->room_bytes}};
+            .message = &m.message, .entries = entries, .entry_count = entry_count, .space_bytes = core->space_bytes}};
     return cores_step(core, &event, false);
 }
 

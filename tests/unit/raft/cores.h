@@ -76,7 +76,7 @@ struct cores_core {
     struct cores_block *log; /* volatile; [1..last] */
     raft_index last, commit;
     raft_index ring_first; /* blocks before this index have to be loaded */
-    uint64_t room_bytes;   /* free room in the ring, passed with every message */
+    uint64_t space_bytes;  /* free space in the ring, passed with every message */
 
     struct cores_block *disk; /* durable; [1..disk_last] */
     raft_index disk_last, disk_commit;

@@ -210,7 +210,7 @@ END_TEST
 START_TEST(a_full_ring_still_hears_its_leader) /* R10 */
 {
     open_with(TERMS(1), 0, 2);
-    core->room_bytes = 0;
+    core->space_bytes = 0;
     append(2, 1, 1, TERMS(2), 0);
     ck_assert_uint_eq(cores_status(c, 1).leader, 2);
     ck_assert_uint_ge(core->deadline_ns, c->now_ns + 300 * MS);

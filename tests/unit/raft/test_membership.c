@@ -292,10 +292,10 @@ START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4
     rest();
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS); /* core 4 has never answered */
     set_up(4, true);
-    cores_core(c, 4)->room_bytes = 0; /* core 4 answers but accepts no blocks */
+    cores_core(c, 4)->space_bytes = 0; /* core 4 answers but accepts no blocks */
     cores_pass(c, 200 * MS, true);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS);
-    cores_core(c, 4)->room_bytes = UINT64_MAX;
+    cores_core(c, 4)->space_bytes = UINT64_MAX;
     cores_pass(c, 700 * MS, true);
     for (uint32_t i = 0; i < 20; i++) cores_propose(lead, 64, false); /* a learner may lack the newest blocks */
     struct raft_configuration next, target;
@@ -349,7 +349,7 @@ START_TEST(what_cannot_be_a_target_is_refused)
         target.members[i].role = RAFT_LEARNER;
     }
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, true, &next, &about),
-                     RAFT_CHANGE_INVALID); /* the joint configuration has no room for members 2 and 3 */
+                     RAFT_CHANGE_INVALID); /* the joint configuration has no space for members 2 and 3 */
     ck_assert_int_eq(cores_change_role(cores_core(c, 2), 4, RAFT_LEARNER), RAFT_CHANGE_NOT_LEADER);
     cores_transfer(lead, 2);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_NOT_YET); /* T15 */
@@ -580,7 +580,7 @@ START_TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 
 }
 END_TEST
 
-START_TEST(who_joins_behind_a_compacted_log_gets_a_snapshot)
+START_TEST(who_joins_after_a_compacted_log_gets_a_snapshot)
 {
     open_led(3, 1);
     for (uint32_t i = 0; i < 10; i++) cores_propose(lead, 64, false);
@@ -728,7 +728,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, who_knows_that_it_was_removed_never_campaigns);
     tcase_add_test(tests, nothing_from_a_removed_member_counts);
     tcase_add_test(tests, a_change_during_a_partition_loses_nothing);
-    tcase_add_test(tests, who_joins_behind_a_compacted_log_gets_a_snapshot);
+    tcase_add_test(tests, who_joins_after_a_compacted_log_gets_a_snapshot);
     tcase_add_test(tests, a_load_that_was_asked_for_a_removed_member_is_dropped);
     tcase_add_test(tests, a_configuration_passes_where_uncommitted_bytes_are_at_their_bound);
     tcase_add_test(tests, a_leader_that_skips_the_joint_configuration_is_reported);

@@ -31,7 +31,7 @@ START_TEST(every_index_has_its_term_and_none_outside)
 }
 END_TEST
 
-START_TEST(a_log_behind_a_base_knows_the_bases_term_and_nothing_before)
+START_TEST(a_log_after_a_base_knows_the_bases_term_and_nothing_before)
 {
     static const raft_term terms[] = {4, 4, 7};
     struct raft_log *log = log_of(terms, 3, 10, 4);
@@ -64,11 +64,11 @@ START_TEST(term_runs_are_bounded_and_the_last_term_still_grows) /* bounded memor
 {
     struct raft_log *log = log_of(NULL, 0, 0, 0);
     for (raft_term term = 1; term <= RAFT_TERM_RUNS_MAX; term++) {
-        ck_assert(raft_log_has_room(log, term));
+        ck_assert(raft_log_has_space(log, term));
         raft_log_append(log, term);
     }
-    ck_assert(!raft_log_has_room(log, RAFT_TERM_RUNS_MAX + 1));
-    ck_assert(raft_log_has_room(log, RAFT_TERM_RUNS_MAX));
+    ck_assert(!raft_log_has_space(log, RAFT_TERM_RUNS_MAX + 1));
+    ck_assert(raft_log_has_space(log, RAFT_TERM_RUNS_MAX));
     raft_log_append(log, RAFT_TERM_RUNS_MAX);
     ck_assert_uint_eq(raft_log_term_at(log, 1), 1);
     ck_assert_uint_eq(raft_log_term_at(log, 40000), 40000);
@@ -181,7 +181,7 @@ START_TEST(a_full_queue_keeps_what_is_due_and_hands_it_out_merged_later)
 {
     open_persists(0);
     for (raft_index i = 1; i <= RAFT_PERSISTS_MAX; i++) ck_assert_uint_eq(hand_out(1, 0, i), i);
-    ck_assert_uint_eq(raft_persists_room(&persists), 0);
+    ck_assert_uint_eq(raft_persists_capacity(&persists), 0);
     ck_assert_uint_eq(hand_out(2, 0, 2000), 0);
     raft_persists_done(&persists, 1);
     ck_assert_uint_eq(hand_out(2, 0, 2001), RAFT_PERSISTS_MAX + 1);
@@ -487,7 +487,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_test(tests, every_index_has_its_term_and_none_outside);
-    tcase_add_test(tests, a_log_behind_a_base_knows_the_bases_term_and_nothing_before);
+    tcase_add_test(tests, a_log_after_a_base_knows_the_bases_term_and_nothing_before);
     tcase_add_test(tests, a_cut_forgets_exactly_what_is_at_and_above_it);
     tcase_add_test(tests, term_runs_are_bounded_and_the_last_term_still_grows);
     tcase_add_test(tests, the_best_place_to_agree_skips_whole_terms);

@@ -137,13 +137,13 @@ START_TEST(a_preferred_member_that_lags_is_not_handed_to)
 {
     open_started(3, 0, 5);
     cores_elect(c, 1);
-    cores_core(c, 2)->room_bytes = 0;
+    cores_core(c, 2)->space_bytes = 0;
     for (uint32_t i = 0; i < 100; i++) {
         ck_assert_int_eq(cores_propose(cores_core(c, 1), 64, false), 0); /* no transfer blocks proposals */
         cores_pass(c, 100 * MS, true);
     }
     ck_assert_uint_eq(cores_leader(c), 1);
-    cores_core(c, 2)->room_bytes = UINT64_MAX;
+    cores_core(c, 2)->space_bytes = UINT64_MAX;
     cores_pass(c, 4000 * MS, true);
     ck_assert_uint_eq(cores_leader(c), 2);
     cores_close(c);

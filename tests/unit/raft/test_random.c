@@ -230,7 +230,7 @@ static void act(struct world *w)
     if (w->healed) return;
     if (chance(w, w->profile.cut_percent)) cut_links(w);
     if (chance(w, w->profile.pause_percent)) w->paused_until_ns[place] = c->now_ns + draw(w, 1500 * MS);
-    if (chance(w, w->profile.full_percent)) core->room_bytes = chance(w, 50) ? UINT64_MAX : draw(w, 2000);
+    if (chance(w, w->profile.full_percent)) core->space_bytes = chance(w, 50) ? UINT64_MAX : draw(w, 2000);
     if (core->up && chance(w, 10) && core->commit > core->ring_first)
         core->ring_first += draw(w, core->commit - core->ring_first + 1);
     if (core->up && !core->installing && chance(w, w->profile.compact_percent)) {
@@ -327,7 +327,7 @@ static void heal(struct world *w)
     for (uint32_t i = 0; i < w->c->count; i++) {
         w->paused_until_ns[i] = 0;
         w->restart_at_ns[i] = w->c->now_ns;
-        w->c->cores[i].room_bytes = UINT64_MAX;
+        w->c->cores[i].space_bytes = UINT64_MAX;
         for (uint32_t k = 0; k < w->c->cores[i].pending_count; k++) {
             uint64_t soon = w->c->now_ns + MS;
             if (w->c->cores[i].pending[k].done_at_ns > soon) w->c->cores[i].pending[k].done_at_ns = soon;

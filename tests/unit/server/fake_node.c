@@ -24,7 +24,7 @@ void fake_node_init(struct node *node)
     snprintf(node->plugin.name, sizeof node->plugin.name, "kv");
     snprintf(node->status.version.text, sizeof node->status.version.text, "1");
     node->options.plugin = &node->plugin;
-    node->room = UINT32_MAX;
+    node->capacity = UINT32_MAX;
     node->status.born = true;
     node->status.ready = true;
     node->status.raft.role = RAFT_LEADER;
@@ -56,10 +56,10 @@ int node_propose(struct node *node, const struct node_command *command, bool may
     struct fake_asked *asked;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
     if (node->barred_seq != 0 && command->seq == node->barred_seq) return LOCKSTEP_EBARRED;
-    if (node->refuse == 0 && node->room == 0) return LOCKSTEP_EFULL;
+    if (node->refuse == 0 && node->capacity == 0) return LOCKSTEP_EFULL;
     int rc = ask(node, tag, &asked);
     if (rc != 0) return rc;
-    if (node->room != UINT32_MAX) node->room--;
+    if (node->capacity != UINT32_MAX) node->capacity--;
     asked->command = *command;
     asked->may_forward = may_forward;
     keep(asked, command->payload, command->payload_bytes);
@@ -172,9 +172,9 @@ bool node_hands_over(const struct node *node)
     return node->hands_over;
 }
 
-int node_recover_check(const struct node *node, char *why, size_t why_room)
+int node_recover_check(const struct node *node, char *why, size_t why_capacity)
 {
-    if (node->refuse != 0) snprintf(why, why_room, "nothing is lost");
+    if (node->refuse != 0) snprintf(why, why_capacity, "nothing is lost");
     return node->refuse;
 }
 

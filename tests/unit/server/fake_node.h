@@ -34,7 +34,7 @@ struct node {
     struct node_machine_request machine_request; /* the last one */
     struct node_machine_result machine_result;   /* the result to give */
     bool queries_run;                            /* queries can no longer be cancelled */
-    uint32_t room;                               /* proposals taken before EFULL; UINT32_MAX: all */
+    uint32_t capacity;                           /* proposals taken before EFULL; UINT32_MAX: all */
     uint32_t asked_count, answered_count;
     struct fake_asked asked[FAKE_ASKED_MAX];
     uint64_t position;    /* of the last applied command */

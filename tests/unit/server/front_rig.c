@@ -155,9 +155,9 @@ int rig_connect(struct rig *rig)
     return fd;
 }
 
-static void text_copy(char *to, size_t room, struct grpc_text text)
+static void text_copy(char *to, size_t capacity, struct grpc_text text)
 {
-    snprintf(to, room, "%.*s", (int)text.bytes, text.at != NULL ? text.at : "");
+    snprintf(to, capacity, "%.*s", (int)text.bytes, text.at != NULL ? text.at : "");
 }
 
 static void on_message(void *owner, struct grpc_client_call *call, const uint8_t *bytes, size_t n)

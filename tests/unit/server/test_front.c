@@ -848,7 +848,7 @@ START_TEST(no_name_ends_the_label_that_it_stands_in)
 }
 END_TEST
 
-START_TEST(a_client_that_closes_its_side_behind_the_request_gets_its_answer)
+START_TEST(a_client_that_closes_its_side_after_the_request_gets_its_answer)
 {
     static const char request[] = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n";
     char answer[1024];
@@ -895,7 +895,7 @@ START_TEST(connections_over_the_limit_are_closed_and_counted)
     rig.options.connections_max = 2;
     rig_open(&rig);
     client = client_open(&rig, 0);
-    propose(0, "an idle connection would make room");
+    propose(0, "an idle connection would make space");
     client_call(client_open(&rig, 1), 0, LOCKSTEP "Propose", "", 0, false);
     rig_settle(&rig);
     client_open(&rig, 2);
@@ -1167,7 +1167,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_stopping_front_finishes_what_runs_and_says_goaway);
     tcase_add_test(tests, http_paths_are_served);
     tcase_add_test(tests, no_name_ends_the_label_that_it_stands_in);
-    tcase_add_test(tests, a_client_that_closes_its_side_behind_the_request_gets_its_answer);
+    tcase_add_test(tests, a_client_that_closes_its_side_after_the_request_gets_its_answer);
     tcase_add_test(tests, garbage_is_refused_and_counted_and_nobody_else_notices);
     tcase_add_test(tests, connections_over_the_limit_are_closed_and_counted);
     tcase_add_test(tests, silent_and_idle_connections_are_closed);

@@ -14,7 +14,7 @@
 static struct rig rig;
 static int client_port, monitor_port;
 
-/* A front with room for a single client. New connections go to its monitor port. */
+/* A front with space for a single client. New connections go to its monitor port. */
 static void ports_set_up(void)
 {
     static char address[32];
@@ -66,7 +66,7 @@ START_TEST(the_page_comes_with_its_policy) /* O5 */
 }
 END_TEST
 
-START_TEST(an_answer_without_room_is_an_error_and_never_cut)
+START_TEST(an_answer_without_space_is_an_error_and_never_cut)
 {
     ports_set_up();
     rig.front->shares.monitor.memory.bytes_max = 4096;
@@ -206,7 +206,7 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, an_answer_of_several_pieces_is_complete_before_the_next_begins_or_the_connection_ends);
     tcase_add_test(tests, the_page_comes_with_its_policy);
-    tcase_add_test(tests, an_answer_without_room_is_an_error_and_never_cut);
+    tcase_add_test(tests, an_answer_without_space_is_an_error_and_never_cut);
     tcase_add_test(tests, history_wraps_around_and_an_unknown_since_gets_all_rows);
     tcase_add_loop_test(tests, a_loopback_port_tells_a_public_name_nothing, 0, 2);
     tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);

@@ -113,7 +113,7 @@ START_TEST(the_session_of_a_client_without_a_name_counts_for_its_address) /* E9 
 }
 END_TEST
 
-START_TEST(streams_leave_room_for_the_same_clients_unary_calls)
+START_TEST(streams_leave_space_for_the_same_clients_unary_calls)
 {
     set_up();
     rig.front->shares.limits[SHARE_COMMANDS] = 8;
@@ -295,7 +295,7 @@ static void add(TCase *tests)
                         sizeof kinds / sizeof *kinds);
     tcase_add_loop_test(tests, a_stream_waits_for_its_share_which_a_closed_connection_still_uses, 0, 2);
     tcase_add_test(tests, the_session_of_a_client_without_a_name_counts_for_its_address);
-    tcase_add_test(tests, streams_leave_room_for_the_same_clients_unary_calls);
+    tcase_add_test(tests, streams_leave_space_for_the_same_clients_unary_calls);
     tcase_add_loop_test(tests, streams_yield_only_while_another_client_asks, 0, 2);
     tcase_add_test(tests, the_memory_of_a_clients_connections_has_a_common_limit);
     tcase_add_loop_test(tests, a_connection_over_the_share_replaces_only_an_idle_one_of_the_same_client, 0, 2);

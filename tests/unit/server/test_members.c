@@ -506,7 +506,7 @@ START_TEST(member_that_slept_behind_a_compacted_log_goes_by_the_members_of_the_s
 }
 END_TEST
 
-START_TEST(newcomer_behind_a_compacted_log_gets_the_members_with_the_snapshot) /* T33, T35, R6 */
+START_TEST(newcomer_after_a_compacted_log_gets_the_members_with_the_snapshot) /* T33, T35, R6 */
 {
     struct cluster *cluster = start_compacting(5, 3, 17, COMPACT_AFTER_BYTES);
     propose_some(cluster, 400);
@@ -947,7 +947,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, change_goes_on_after_its_leader_died_at_any_moment);
     tcase_add_test(tests, change_in_a_partition_loses_nothing_that_was_acknowledged);
     tcase_add_test(tests, member_that_slept_behind_a_compacted_log_goes_by_the_members_of_the_snapshot);
-    tcase_add_test(tests, newcomer_behind_a_compacted_log_gets_the_members_with_the_snapshot);
+    tcase_add_test(tests, newcomer_after_a_compacted_log_gets_the_members_with_the_snapshot);
     tcase_add_test(tests, birth_messages_of_any_bytes_change_nothing);
     tcase_add_test(tests, hello_of_nobody_and_of_too_many_takes_no_members_place);
     tcase_add_test(tests, a_stranger_is_told_nothing_and_gets_no_members_connection);

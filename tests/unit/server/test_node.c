@@ -245,7 +245,7 @@ START_TEST(
         cluster_run(cluster, CLUSTER_MS);
     } while (cluster_proposal(cluster, number)->state == PROPOSAL_WAITING);
     ck_assert_int_eq(cluster_proposal(cluster, number)->error, LOCKSTEP_EFULL);
-    /* A stream's command is retried each turn until there is room. The retries do not count as refusals. */
+    /* A stream's command is retried each turn until there is space. The retries do not count as refusals. */
     static const uint8_t payload[1000];
     struct node_command command = {.payload = payload, .payload_bytes = sizeof payload, .waits = true};
     struct node_status status;
@@ -578,7 +578,7 @@ START_TEST(long_answers_are_given_in_several_turns)
 }
 END_TEST
 
-START_TEST(cancelled_queries_leave_their_room_to_others)
+START_TEST(cancelled_queries_leave_their_space_to_others)
 {
     enum {
         ROUNDS = 10,
@@ -834,7 +834,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_age_of_what_is_known_counts_from_when_it_was_asked_for);
     tcase_add_test(tests, a_query_waits_for_its_min_index_until_its_deadline);
     tcase_add_test(tests, long_answers_are_given_in_several_turns);
-    tcase_add_test(tests, cancelled_queries_leave_their_room_to_others);
+    tcase_add_test(tests, cancelled_queries_leave_their_space_to_others);
     tcase_add_test(tests, cancelled_queries_go_at_the_leader_that_has_them_too);
     tcase_add_test(tests, a_min_index_of_another_cluster_is_refused);
     tcase_add_test(tests, a_stopping_leader_finishes_its_work_and_hands_over);

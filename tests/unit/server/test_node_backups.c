@@ -26,7 +26,7 @@ static void (*before_request)(const struct backup_request *request, bool for_bas
 /* --- the backup's host --- */
 
 static int client_ask(void *context, const struct backup_request *request, struct backup_answer *ret, char *text,
-                      size_t room)
+                      size_t capacity)
 {
     unsigned *at = context, gone = 0;
     if (before_request != NULL) before_request(request, at == &asked[1]);
@@ -37,7 +37,7 @@ static int client_ask(void *context, const struct backup_request *request, struc
         if (rc != LOCKSTEP_EFULL) *at = (*at + 1) % node_count;
         if (rc != LOCKSTEP_EGONE) cluster_run(cluster, 10 * CLUSTER_MS);
     }
-    return text_fail(LOCKSTEP_EUNAVAILABLE, text, room, "no member answers");
+    return text_fail(LOCKSTEP_EUNAVAILABLE, text, capacity, "no member answers");
 }
 
 static uint64_t client_now_ns(void *context)
@@ -101,7 +101,7 @@ static int follow_round(void)
 static int create(const char *path, bool is_stale)
 {
     static struct backup_summary summary;
-    struct backup_fetch fetch = {.client = &clients[0], .why = why, .why_room = sizeof why};
+    struct backup_fetch fetch = {.client = &clients[0], .why = why, .why_capacity = sizeof why};
     expect_ok(sim_disk(disk)->make_directory(sim_disk(disk)->context, "f"));
     return backup_fetch_create(&fetch, is_stale, &(struct backup_target){sim_disk(disk), path, NULL}, &summary);
 }

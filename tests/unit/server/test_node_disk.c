@@ -90,7 +90,7 @@ START_TEST(leader_that_nobody_can_replace_stops_all_the_same) /* J8: no command 
 }
 END_TEST
 
-START_TEST(a_command_during_a_handover_is_refused_as_such_and_counts_as_none_that_found_no_room)
+START_TEST(a_command_during_a_handover_is_refused_as_such_and_counts_as_none_that_found_no_space)
 {
     struct cluster *cluster = start(3, 36);
     unsigned leader = leader_of(cluster);
@@ -113,7 +113,7 @@ START_TEST(a_command_during_a_handover_is_refused_as_such_and_counts_as_none_tha
 }
 END_TEST
 
-START_TEST(leader_with_a_full_disk_hands_over_to_who_has_room) /* J8, T55 */
+START_TEST(leader_with_a_full_disk_hands_over_to_who_has_space) /* J8, T55 */
 {
     struct cluster *cluster = start(3, 33);
     unsigned old = leader_of(cluster), other = (old + 1) % 3;
@@ -184,7 +184,7 @@ START_TEST(command_that_a_full_disk_refuses_lets_the_loop_sleep)
 }
 END_TEST
 
-START_TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_room) /* J8, T55 */
+START_TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_space) /* J8, T55 */
 {
     struct cluster *cluster = start(3, 34);
     ck_assert_uint_eq(propose(cluster, 20), 20);
@@ -206,7 +206,7 @@ START_TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_ro
     cluster_crash(cluster, leader); /* the others can still elect */
     cluster_run(cluster, 10 * SECOND);
     ck_assert(leads(cluster, (leader + 1) % 3) || leads(cluster, (leader + 2) % 3));
-    ck_assert_msg(cluster_start(cluster, leader), "%s", cluster_why(cluster)); /* and a start needs no room */
+    ck_assert_msg(cluster_start(cluster, leader), "%s", cluster_why(cluster)); /* and a start needs no space */
     for (unsigned i = 0; i < 3; i++) cluster_log_full(cluster, i, false);
     ck_assert(cluster_run_until_level(cluster, 60 * SECOND));
     cluster_run(cluster, 3 * SECOND);
@@ -221,11 +221,11 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, leader_whose_flush_does_not_return_gives_leadership_up_and_comes_back);
     tcase_add_test(tests, leader_that_nobody_can_replace_stops_all_the_same);
-    tcase_add_test(tests, a_command_during_a_handover_is_refused_as_such_and_counts_as_none_that_found_no_room);
-    tcase_add_test(tests, leader_with_a_full_disk_hands_over_to_who_has_room);
+    tcase_add_test(tests, a_command_during_a_handover_is_refused_as_such_and_counts_as_none_that_found_no_space);
+    tcase_add_test(tests, leader_with_a_full_disk_hands_over_to_who_has_space);
     tcase_add_test(tests, full_disk_that_has_a_little_space_now_and_then_counts_as_full);
     tcase_add_test(tests, command_that_a_full_disk_refuses_lets_the_loop_sleep);
-    tcase_add_test(tests, all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_room);
+    tcase_add_test(tests, all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_space);
 }
 
 int main(void)

@@ -109,7 +109,7 @@ START_TEST(start_knows_more_skipped_commands_than_the_record_keeps) /* X6 */
 }
 END_TEST
 
-/* A second faulty command halts the replay in front of the first command's decision. */
+/* A second faulty command halts the replay before the first command's decision. */
 START_TEST(no_snapshot_lies_between_a_command_and_its_decision) /* X6 */
 {
     begin_with((struct cluster_options){.nodes = 1});
@@ -489,12 +489,12 @@ START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_
     cluster_run(cluster, 25 * SECOND);
     for (unsigned i = 0; i < 3; i++) {
         ck_assert(!status_of(cluster, i).ready);
-        expect_words(warnings_of(i), "stands in front of command 3: apply() ended with signal 11");
+        expect_words(warnings_of(i), "stands before command 3: apply() ended with signal 11");
         expect_words(status_of(cluster, i).not_ready, "run `lockstep machine skip 3`");
         ck_assert_int_eq(outcome_of(cluster_propose(cluster, i, true)).error, LOCKSTEP_EUNAVAILABLE);
         ck_assert_int_eq(answer_of(cluster_query(cluster, i, NODE_LOCAL, false)), LOCKSTEP_EUNAVAILABLE);
     }
-    expect_refusal(skip(1, true), "does not stand in front of command 1");
+    expect_refusal(skip(1, true), "does not stand before command 1");
     expect_done(skip(3, false));
     expect_done(skip(3, false));
     ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);

@@ -314,7 +314,7 @@ START_TEST(hostile_report_yields_only_printable_text_and_plain_commands)
 }
 END_TEST
 
-START_TEST(problems_are_found_behind_the_fields_of_a_newer_build)
+START_TEST(problems_are_found_after_the_fields_of_a_newer_build)
 {
     static struct report_body got;
     const struct {
@@ -348,7 +348,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, events_blame_only_the_replica_that_differs);
     tcase_add_test(tests, history_has_a_row_for_each_of_the_last_600_seconds);
     tcase_add_test(tests, hostile_report_yields_only_printable_text_and_plain_commands);
-    tcase_add_test(tests, problems_are_found_behind_the_fields_of_a_newer_build);
+    tcase_add_test(tests, problems_are_found_after_the_fields_of_a_newer_build);
 }
 
 int main(void)

@@ -180,7 +180,7 @@ START_TEST(what_is_compacted_is_refused_with_the_oldest_position)
 }
 END_TEST
 
-START_TEST(a_block_larger_than_a_packet_comes_in_parts_and_never_from_behind_its_end)
+START_TEST(a_block_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end)
 {
     struct cluster *cluster = with_log(4, 9, 60000, 0);
     struct storage_status status = storage_of(cluster);
@@ -217,7 +217,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_log_is_told_from_any_position_to_its_end);
     tcase_add_test(tests, what_is_above_the_log_is_in_the_ring);
     tcase_add_test(tests, what_is_compacted_is_refused_with_the_oldest_position);
-    tcase_add_test(tests, a_block_larger_than_a_packet_comes_in_parts_and_never_from_behind_its_end);
+    tcase_add_test(tests, a_block_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end);
 }
 
 int main(void)

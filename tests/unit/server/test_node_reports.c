@@ -141,7 +141,7 @@ START_TEST(member_that_agreed_before_the_difference_began_makes_no_majority)
 }
 END_TEST
 
-START_TEST(machine_that_starts_behind_the_last_checkpoint_is_compared_in_an_idle_cluster) /* D1 */
+START_TEST(machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluster) /* D1 */
 {
     begin();
     for (unsigned i = 0; i < 12; i++) {
@@ -341,7 +341,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, replay_has_no_vote_before_it_is_compared);
     tcase_add_test(tests, hash_that_covers_an_address_stops_no_replica_after_a_replay);
     tcase_add_test(tests, member_that_agreed_before_the_difference_began_makes_no_majority);
-    tcase_add_test(tests, machine_that_starts_behind_the_last_checkpoint_is_compared_in_an_idle_cluster);
+    tcase_add_test(tests, machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluster);
     tcase_add_loop_test(tests, state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0, 3);
 }
 

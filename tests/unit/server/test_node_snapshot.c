@@ -32,7 +32,7 @@ static void check_level(struct cluster *cluster)
     cluster_check(cluster);
 }
 
-START_TEST(logs_are_compacted_behind_snapshots_and_restarts_start_from_them) /* J5, T48, T51 */
+START_TEST(logs_are_compacted_after_snapshots_and_restarts_start_from_them) /* J5, T48, T51 */
 {
     struct cluster *cluster = start(3, 0x51);
     unsigned leader = leader_of(cluster);
@@ -356,7 +356,7 @@ START_TEST(a_node_that_stops_leaves_a_snapshot_that_is_whole) /* J7 */
 }
 END_TEST
 
-START_TEST(a_damaged_block_of_the_log_goes_behind_a_new_snapshot) /* J7: the leader has its state, and leads on */
+START_TEST(a_damaged_block_of_the_log_goes_after_a_new_snapshot) /* J7: the leader has its state, and leads on */
 {
     struct cluster *cluster = start(3, 0x73);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -391,8 +391,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on);
     tcase_add_test(tests, a_damaged_snapshot_is_found_before_anybody_needs_it);
     tcase_add_test(tests, a_node_that_stops_leaves_a_snapshot_that_is_whole);
-    tcase_add_test(tests, a_damaged_block_of_the_log_goes_behind_a_new_snapshot);
-    tcase_add_test(tests, logs_are_compacted_behind_snapshots_and_restarts_start_from_them);
+    tcase_add_test(tests, a_damaged_block_of_the_log_goes_after_a_new_snapshot);
+    tcase_add_test(tests, logs_are_compacted_after_snapshots_and_restarts_start_from_them);
     tcase_add_test(tests, a_follower_behind_a_dropped_log_comes_back_by_an_install_while_commands_go_on);
     tcase_add_test(tests, a_snapshots_writer_rests_as_long_as_it_works);
     tcase_add_test(tests, a_node_that_ends_gives_its_snapshot_up_and_takes_one_when_it_runs_again);

@@ -383,7 +383,7 @@ START_TEST(a_setting_like_no_other_is_answered_by_all_there_are)
 }
 END_TEST
 
-START_TEST(a_list_of_names_longer_than_its_room_ends_in_dots)
+START_TEST(a_list_of_names_longer_than_its_space_ends_in_dots)
 {
     char text[8192] = HEAD;
     size_t at = strlen(text);
@@ -422,7 +422,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, seventeenth_node_is_refused);
     tcase_add_test(tests, environment_and_flags_are_named_as_the_place);
     tcase_add_test(tests, a_setting_like_no_other_is_answered_by_all_there_are);
-    tcase_add_test(tests, a_list_of_names_longer_than_its_room_ends_in_dots);
+    tcase_add_test(tests, a_list_of_names_longer_than_its_space_ends_in_dots);
     tcase_add_test(tests, file_that_is_not_there_and_broken_toml_are_named);
 }
 

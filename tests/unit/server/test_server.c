@@ -30,11 +30,11 @@ struct front {
 };
 static struct front no_clients;
 
-int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_room)
+int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_capacity)
 {
-    fprintf(stderr, "room for %u clients\n", options->connections_max);
+    fprintf(stderr, "space for %u clients\n", options->connections_max);
     (void)why;
-    (void)why_room;
+    (void)why_capacity;
     *ret = &no_clients;
     return 0;
 }
@@ -252,7 +252,7 @@ START_TEST(clients_get_the_files_that_the_node_does_not_need)
     static const struct {
         rlim_t files;
         const char *said;
-    } cases[] = {{1024, "room for 712 clients"}, {200, "room for 86 clients"}};
+    } cases[] = {{1024, "space for 712 clients"}, {200, "space for 86 clients"}};
     for (unsigned i = 0; i < 2; i++) {
         set_up();
         files_max = cases[i].files;

@@ -100,7 +100,7 @@ START_TEST(messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_k
 }
 END_TEST
 
-START_TEST(a_half_closed_stream_ends_behind_its_last_answer)
+START_TEST(a_half_closed_stream_ends_after_its_last_answer)
 {
     set_up();
     send_commands(1, 3);
@@ -128,10 +128,10 @@ START_TEST(an_empty_message_has_an_empty_answer)
 END_TEST
 
 /* A full node does not fail a stream: the commands wait in order, and so does the client. */
-START_TEST(commands_wait_for_room_and_keep_their_order)
+START_TEST(commands_wait_for_space_and_keep_their_order)
 {
     set_up();
-    rig.node.room = 4;
+    rig.node.capacity = 4;
     send_commands(1, 6);
     send_commands(7, 3);
     rig_settle(&rig);
@@ -140,11 +140,11 @@ START_TEST(commands_wait_for_room_and_keep_their_order)
     fake_answer(&rig.node, 4, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 0);
-    rig.node.room = 1; /* the fake node's counts restart, because all requests were answered */
+    rig.node.capacity = 1; /* the fake node's counts restart, because all requests were answered */
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 1);
     ck_assert_uint_eq(rig.node.asked[0].command.seq, 5);
-    rig.node.room = UINT32_MAX;
+    rig.node.capacity = UINT32_MAX;
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 5);
     for (unsigned i = 0; i < 5; i++) ck_assert_uint_eq(rig.node.asked[i].command.seq, 5 + i);
@@ -195,12 +195,12 @@ START_TEST(streams_that_wait_are_served_first_come_first_served)
     other->calls[0] = (struct client_call){0};
     ck_assert_int_eq(grpc_client_start(other->grpc, STREAM, 0, NULL, 0, &other->calls[0], &second), 0);
     other->calls[0].call = second;
-    rig.node.room = 0;
+    rig.node.capacity = 0;
     send_commands(1, 2);
     rig_settle(&rig);
     ck_assert_int_eq(grpc_client_message(second, bytes, message_of(bytes, 101, 2)), 0);
     rig_settle(&rig);
-    rig.node.room = 3;
+    rig.node.capacity = 3;
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 3);
     ck_assert_uint_eq(rig.node.asked[0].command.seq, 1);
@@ -210,11 +210,11 @@ START_TEST(streams_that_wait_are_served_first_come_first_served)
 }
 END_TEST
 
-START_TEST(a_client_that_sends_more_than_there_is_room_for_is_stopped_by_flow_control)
+START_TEST(a_client_that_sends_more_than_there_is_space_for_is_stopped_by_flow_control)
 {
     static uint8_t bytes[MESSAGE_BYTES_MAX];
     set_up();
-    rig.node.room = 0;
+    rig.node.capacity = 0;
     size_t n = message_of(bytes, 1, 1000), sent = 0;
     while (sent < 4 << 20 && grpc_client_message(call, bytes, n) == 0) sent += n;
     rig_settle(&rig);
@@ -267,7 +267,7 @@ START_TEST(a_stream_that_may_be_forwarded_has_one_command_out_at_a_time)
 END_TEST
 
 /* Sealed commands have an unknown outcome; the rest are not appended. The stream ends after reporting both kinds. */
-START_TEST(a_lost_leadership_ends_the_stream_behind_every_outcome)
+START_TEST(a_lost_leadership_ends_the_stream_after_every_outcome)
 {
     set_up();
     send_commands(1, 3);
@@ -338,7 +338,7 @@ START_TEST(what_a_session_answers_is_a_result_and_the_stream_goes_on) /* M1 */
 }
 END_TEST
 
-START_TEST(many_streams_of_one_connection_leave_room_for_others)
+START_TEST(many_streams_of_one_connection_leave_space_for_others)
 {
     rig_init(&rig);
     rig.options.proposals_max = 64; /* a connection's share: 16 */
@@ -419,7 +419,7 @@ START_TEST(a_message_of_too_many_commands_is_refused_whole)
 }
 END_TEST
 
-START_TEST(nothing_behind_a_refused_command_is_proposed)
+START_TEST(nothing_after_a_refused_command_is_proposed)
 {
     set_up();
     rig.node.options.command_bytes_max = 2;
@@ -440,7 +440,7 @@ START_TEST(nothing_behind_a_refused_command_is_proposed)
 }
 END_TEST
 
-START_TEST(a_malformed_message_appends_nothing_and_ends_the_stream_behind_the_others)
+START_TEST(a_malformed_message_appends_nothing_and_ends_the_stream_after_the_others)
 {
     set_up();
     send_commands(1, 2);
@@ -462,13 +462,13 @@ END_TEST
 START_TEST(a_cancelled_stream_leaves_its_commands)
 {
     set_up();
-    rig.node.room = 2;
+    rig.node.capacity = 2;
     send_commands(1, 3); /* the third command waits */
     send_commands(4, 3);
     rig_settle(&rig);
     grpc_client_cancel(call);
     rig_settle(&rig);
-    rig.node.room = UINT32_MAX;
+    rig.node.capacity = UINT32_MAX;
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 2); /* the waiting commands are no longer proposed */
     fake_answer(&rig.node, 2, 0);
@@ -553,22 +553,22 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_test(tests, messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_known);
-    tcase_add_test(tests, a_half_closed_stream_ends_behind_its_last_answer);
+    tcase_add_test(tests, a_half_closed_stream_ends_after_its_last_answer);
     tcase_add_test(tests, an_empty_message_has_an_empty_answer);
-    tcase_add_test(tests, commands_wait_for_room_and_keep_their_order);
+    tcase_add_test(tests, commands_wait_for_space_and_keep_their_order);
     tcase_add_test(tests, commands_wait_while_leadership_is_handed_over);
     tcase_add_test(tests, streams_that_wait_are_served_first_come_first_served);
-    tcase_add_test(tests, a_client_that_sends_more_than_there_is_room_for_is_stopped_by_flow_control);
+    tcase_add_test(tests, a_client_that_sends_more_than_there_is_space_for_is_stopped_by_flow_control);
     tcase_add_test(tests, at_a_follower_a_stream_names_the_leader);
     tcase_add_test(tests, a_stream_that_may_be_forwarded_has_one_command_out_at_a_time);
-    tcase_add_test(tests, a_lost_leadership_ends_the_stream_behind_every_outcome);
+    tcase_add_test(tests, a_lost_leadership_ends_the_stream_after_every_outcome);
     tcase_add_test(tests, each_outcome_of_a_message_is_told);
     tcase_add_test(tests, what_a_session_answers_is_a_result_and_the_stream_goes_on);
-    tcase_add_test(tests, many_streams_of_one_connection_leave_room_for_others);
+    tcase_add_test(tests, many_streams_of_one_connection_leave_space_for_others);
     tcase_add_test(tests, an_answer_stays_below_what_clients_take_and_says_which_replies_are_left_out);
     tcase_add_test(tests, a_message_of_too_many_commands_is_refused_whole);
-    tcase_add_test(tests, nothing_behind_a_refused_command_is_proposed);
-    tcase_add_test(tests, a_malformed_message_appends_nothing_and_ends_the_stream_behind_the_others);
+    tcase_add_test(tests, nothing_after_a_refused_command_is_proposed);
+    tcase_add_test(tests, a_malformed_message_appends_nothing_and_ends_the_stream_after_the_others);
     tcase_add_test(tests, a_cancelled_stream_leaves_its_commands);
     tcase_add_test(tests, a_connection_that_closes_with_commands_out_leaves_nothing_behind);
     tcase_add_test(tests, a_busy_stream_stays_in_order);

@@ -423,11 +423,11 @@ END_TEST
 /* --- log --- */
 
 /* Read until `words` have come. diagnostics_close() would not wait for a slow writer. */
-static void read_until(int fd, char *text, size_t room, const char *words)
+static void read_until(int fd, char *text, size_t capacity, const char *words)
 {
     text[0] = 0;
     for (size_t at = 0; strstr(text, words) == NULL; text[at] = 0) {
-        ssize_t n = read(fd, text + at, room - 1 - at);
+        ssize_t n = read(fd, text + at, capacity - 1 - at);
         ck_assert_int_gt(n, 0);
         at += (size_t)n;
     }

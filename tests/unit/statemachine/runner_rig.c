@@ -359,10 +359,10 @@ void rig_commit(struct runner_rig *rig)
 bool rig_ask(struct runner_rig *rig, struct query_record query, const char *text)
 {
     size_t count = strlen(text);
-    uint8_t *room = mailbox_claim(&rig->channel.queries, sizeof query + count);
-    if (room == NULL) return false;
-    memcpy(room, &query, sizeof query);
-    memcpy(room + sizeof query, text, count);
+    uint8_t *place = mailbox_claim(&rig->channel.queries, sizeof query + count);
+    if (place == NULL) return false;
+    memcpy(place, &query, sizeof query);
+    memcpy(place + sizeof query, text, count);
     mailbox_publish(&rig->channel.queries, RECORD_QUERY, sizeof query + count);
     rig_wake(rig, RUNNER_MACHINE);
     return true;

@@ -48,7 +48,7 @@ static void add_command(log_position position)
     if (!add_record(RECORD_COMMAND, (struct event_record){position, 0, 0}, sizeof(struct command_record))) ck_abort();
 }
 
-/* Read an event. It must be the first event at or behind *expected. */
+/* Read an event. It must be the first event at or after *expected. */
 static int read_and_check(struct history_cursor *cursor, struct event_record *expected, int64_t *budget)
 {
     struct history_entry entry;

@@ -208,12 +208,12 @@ END_TEST
 /* `prefix` and then `count` times c, as a command. Returns the code. */
 static int32_t say_long(const char *prefix, size_t count, char c, const char *suffix)
 {
-    size_t before = strlen(prefix), behind = strlen(suffix);
-    char *text = malloc(before + count + behind);
+    size_t before = strlen(prefix), after = strlen(suffix);
+    char *text = malloc(before + count + after);
     memcpy(text, prefix, before);
     memset(text + before, c, count);
-    memcpy(text + before + count, suffix, behind);
-    direct_apply(&machine, text, before + count + behind);
+    memcpy(text + before + count, suffix, after);
+    direct_apply(&machine, text, before + count + after);
     free(text);
     return machine.code;
 }
@@ -246,8 +246,8 @@ START_TEST(kv_unquotes_a_key_and_two_values_of_full_length_at_once)
 {
     enum { VALUE_MAX = LOCKSTEP_REPLY_BYTES_MAX, KEY_MAX = 1024 };
     direct_open(&machine, &kv_plugin.machine);
-    size_t room = KEY_MAX + 2 * (size_t)VALUE_MAX + 64;
-    char *text = malloc(room);
+    size_t capacity = KEY_MAX + 2 * (size_t)VALUE_MAX + 64;
+    char *text = malloc(capacity);
     size_t at = 0;
     memcpy(text, "put \"", 5), at = 5;
     memset(text + at, 'k', KEY_MAX), at += KEY_MAX;
@@ -566,16 +566,16 @@ struct outgoing {
     struct lockstep_writer face; /* must be the first member */
     void *frozen;
     uint8_t *bytes;
-    size_t count, room;
+    size_t count, capacity;
     int rc;
 };
 
 static int outgoing_take(struct lockstep_writer *writer, const void *bytes, size_t count)
 {
     struct outgoing *to = (struct outgoing *)(void *)writer;
-    if (to->count + count > to->room) {
-        to->room = 2 * (to->count + count);
-        to->bytes = realloc(to->bytes, to->room);
+    if (to->count + count > to->capacity) {
+        to->capacity = 2 * (to->count + count);
+        to->bytes = realloc(to->bytes, to->capacity);
     }
     memcpy(to->bytes + to->count, bytes, count);
     to->count += count;

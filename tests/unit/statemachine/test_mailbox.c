@@ -90,7 +90,7 @@ START_TEST(a_full_mailbox_refuses_until_records_are_released)
 }
 END_TEST
 
-START_TEST(the_longest_record_fits_behind_every_gap)
+START_TEST(the_longest_record_fits_after_every_gap)
 {
     const uint64_t longest = mailbox_record_bytes_max(512);
     for (uint64_t before = 0; before < 512; before += 8) {
@@ -136,7 +136,7 @@ START_TEST(a_refused_producer_is_woken_once_when_half_is_free)
 }
 END_TEST
 
-START_TEST(a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_room)
+START_TEST(a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_space)
 {
     start(256);
     ck_assert(push(88, 88, 1));    /* 0..96 */
@@ -167,8 +167,8 @@ START_TEST(an_impossible_length_or_tail_breaks_the_mailbox_for_good) /* B3 */
     static const struct {
         uint64_t header, tail; /* the consumer is at 128 of 256 bytes */
     } cases[] = {
-        {16, 144},         /* the record ends behind the tail */
-        {128, 384},        /* the record ends behind the memory */
+        {16, 144},         /* the record ends after the tail */
+        {128, 384},        /* the record ends after the memory */
         {UINT32_MAX, 144}, /* the length overflows when it is rounded */
         {UINT64_MAX, 256}, /* no record follows the gap */
         {8, 392},          /* the tail is more than a lap ahead */
@@ -232,10 +232,10 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, records_come_out_whole_and_in_order_whatever_their_lengths);
     tcase_add_test(tests, a_full_mailbox_refuses_until_records_are_released);
-    tcase_add_test(tests, the_longest_record_fits_behind_every_gap);
+    tcase_add_test(tests, the_longest_record_fits_after_every_gap);
     tcase_add_test(tests, a_claim_that_is_not_published_is_never_seen);
     tcase_add_test(tests, a_refused_producer_is_woken_once_when_half_is_free);
-    tcase_add_test(tests, a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_room);
+    tcase_add_test(tests, a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_space);
     tcase_add_test(tests, a_producer_leaves_the_warm_bytes_only_while_the_consumer_lags);
     tcase_add_test(tests, an_impossible_length_or_tail_breaks_the_mailbox_for_good);
     tcase_add_test(tests, two_threads_lose_no_record_and_no_wake_up);

@@ -151,7 +151,7 @@ START_TEST(commands_inside_an_ignored_block_take_their_positions_and_are_not_app
 }
 END_TEST
 
-START_TEST(an_unknown_block_parks_and_nothing_behind_it_is_applied) /* T61 */
+START_TEST(an_unknown_block_parks_and_nothing_after_it_is_applied) /* T61 */
 {
     start_world();
     block(&rig, "ea");
@@ -332,7 +332,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_node_wak
 {
     start_world();
     rig.channel.board->answer_from = 1;
-    /* Each answer is large. The runner pauses when the queue has no room for a reply of the maximum size. */
+    /* Each answer is large. The runner pauses when the queue has no space for a reply of the maximum size. */
     block_begin(&rig);
     for (unsigned i = 0; i < 9; i++) block_add(&rig, "b1000000");
     block_end(&rig, BLOCK_COMMANDS);
@@ -384,7 +384,7 @@ static void take_all_answers(void)
     while (rig_answer(&rig, &answer)) ck_assert_uint_ne(answer.position, 0);
 }
 
-START_TEST(no_query_runs_inside_a_block_though_there_is_room_for_its_answer) /* H1 */
+START_TEST(no_query_runs_inside_a_block_though_there_is_space_for_its_answer) /* H1 */
 {
     start_world();
     rig.channel.board->answer_from = 1;
@@ -436,9 +436,9 @@ START_TEST(nothing_is_allocated_after_open) /* H5 */
     unsigned answers = 0;
     while (rig_answer(&rig, &answer)) answers++;
     ck_assert_uint_eq(answers, 1220);
-    struct mallinfo2 behind = mallinfo2();
-    ck_assert_uint_eq(before.uordblks, behind.uordblks);
-    ck_assert_uint_eq(before.hblkhd, behind.hblkhd);
+    struct mallinfo2 after = mallinfo2();
+    ck_assert_uint_eq(before.uordblks, after.uordblks);
+    ck_assert_uint_eq(before.hblkhd, after.hblkhd);
     rig_close(&rig);
 }
 END_TEST
@@ -524,7 +524,7 @@ START_TEST(a_machine_without_query_says_so)
 }
 END_TEST
 
-START_TEST(a_full_query_queue_has_room_again_when_its_queries_are_answered)
+START_TEST(a_full_query_queue_has_space_again_when_its_queries_are_answered)
 {
     start_world();
     unsigned taken = 0;
@@ -538,7 +538,7 @@ START_TEST(a_full_query_queue_has_room_again_when_its_queries_are_answered)
 }
 END_TEST
 
-START_TEST(queries_wait_for_room_for_their_answers)
+START_TEST(queries_wait_for_space_for_their_answers)
 {
     start_world();
     for (uint64_t i = 0; i < 9; i++) ask(0, "b");
@@ -763,7 +763,7 @@ START_TEST(a_line_of_the_machine_reaches_the_log)
 }
 END_TEST
 
-START_TEST(a_long_line_is_cut_and_a_line_without_room_is_dropped)
+START_TEST(a_long_line_is_cut_and_a_line_without_space_is_dropped)
 {
     char line[2000] = "";
     memset(line, 'x', sizeof line - 1);
@@ -951,7 +951,7 @@ END_TEST
 
 static char peeked[128];
 
-/* Notes each command with the payloads that peek() shows behind it. */
+/* Notes each command with the payloads that peek() shows after it. */
 static int apply_and_peek(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     (void)machine;
@@ -1055,7 +1055,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, payloads_are_read_where_they_lie);
     tcase_add_test(tests, blocks_without_commands_pass_and_nothing_is_applied);
     tcase_add_test(tests, commands_inside_an_ignored_block_take_their_positions_and_are_not_applied);
-    tcase_add_test(tests, an_unknown_block_parks_and_nothing_behind_it_is_applied);
+    tcase_add_test(tests, an_unknown_block_parks_and_nothing_after_it_is_applied);
     tcase_add_test(tests, an_unknown_block_inside_a_run_ends_it);
     tcase_add_test(tests, a_run_takes_no_further_block_after_a_mebibyte);
     tcase_add_test(tests, a_missing_repeated_or_overwritten_block_stops_the_machine);
@@ -1064,7 +1064,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, in_a_trial_an_answer_carries_the_beginning_of_its_command);
     tcase_add_test(tests, an_answer_is_published_only_when_the_machine_asks_for_the_next_command);
     tcase_add_test(tests, a_full_answer_queue_stops_the_machine_inside_a_block_and_the_node_wakes_it);
-    tcase_add_test(tests, no_query_runs_inside_a_block_though_there_is_room_for_its_answer);
+    tcase_add_test(tests, no_query_runs_inside_a_block_though_there_is_space_for_its_answer);
     tcase_add_test(tests, a_follower_applies_though_nobody_takes_answers);
     tcase_add_test(tests, nothing_is_allocated_after_open);
     tcase_add_test(tests, a_long_run_wakes_the_loop_before_its_end);
@@ -1072,8 +1072,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it);
     tcase_add_test(tests, a_query_that_fails_fails_alone);
     tcase_add_test(tests, a_machine_without_query_says_so);
-    tcase_add_test(tests, a_full_query_queue_has_room_again_when_its_queries_are_answered);
-    tcase_add_test(tests, queries_wait_for_room_for_their_answers);
+    tcase_add_test(tests, a_full_query_queue_has_space_again_when_its_queries_are_answered);
+    tcase_add_test(tests, queries_wait_for_space_for_their_answers);
     tcase_add_test(tests, queries_do_not_keep_commands_waiting);
     tcase_add_test(tests, fatal_and_each_breach_of_the_contract_stop_the_machine_for_good);
     tcase_add_test(tests, an_answer_without_a_command_stops_the_machine);
@@ -1084,7 +1084,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, session_limits_out_of_range_are_refused_before_the_machine_is_opened);
     tcase_add_test(tests, the_machine_gets_the_constants_of_its_cluster);
     tcase_add_test(tests, a_line_of_the_machine_reaches_the_log);
-    tcase_add_test(tests, a_long_line_is_cut_and_a_line_without_room_is_dropped);
+    tcase_add_test(tests, a_long_line_is_cut_and_a_line_without_space_is_dropped);
     tcase_add_test(tests, hashes_do_not_depend_on_how_the_log_was_cut_into_runs);
     tcase_add_test(tests, the_reply_hash_sees_bytes_codes_and_order);
     tcase_add_test(tests, at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached);

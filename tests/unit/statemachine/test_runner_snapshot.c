@@ -99,7 +99,7 @@ static void want(enum state_purpose purpose)
     rig_run(&rig);
 }
 
-/* Apply all blocks, and take the snapshot `first` behind them. */
+/* Apply all blocks, and take the snapshot `first` after them. */
 static void take_now(void)
 {
     run();
@@ -185,7 +185,7 @@ START_TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_siz
 }
 END_TEST
 
-START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_room_for)
+START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for)
 {
     rig.setup.log_bytes_max = 101;
     start(100);
@@ -196,7 +196,7 @@ START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_room_for)
 }
 END_TEST
 
-START_TEST(a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_behind_the_last_one) /* R9: log time */
+START_TEST(a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_after_the_last_one) /* R9: log time */
 {
     rig.setup.snapshot_age_ns = 5000; /* each block adds 1,000 ns */
     start(1 << 20);
@@ -524,7 +524,7 @@ START_TEST(a_successor_continues_exactly_at_the_end_of_its_predecessor)
 }
 END_TEST
 
-START_TEST(a_runner_that_ends_in_front_of_a_block_still_answers_queries)
+START_TEST(a_runner_that_ends_before_a_block_still_answers_queries)
 {
     start(0);
     count_to_nine();
@@ -607,8 +607,8 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_blocks_end);
     tcase_add_test(tests, the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size);
-    tcase_add_test(tests, the_next_snapshot_does_not_wait_for_more_than_the_log_has_room_for);
-    tcase_add_test(tests, a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_behind_the_last_one);
+    tcase_add_test(tests, the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for);
+    tcase_add_test(tests, a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_after_the_last_one);
     tcase_add_test(tests, replicas_take_the_same_snapshots_at_the_same_blocks);
     tcase_add_test(tests, nothing_is_taken_unless_it_is_allowed);
     tcase_add_test(tests, a_wanted_snapshot_waits_until_the_frozen_state_is_written);
@@ -623,7 +623,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_snapshot_says_in_which_life_it_was_taken);
     tcase_add_test(tests, damaged_foreign_and_newer_snapshots_are_refused);
     tcase_add_test(tests, a_successor_continues_exactly_at_the_end_of_its_predecessor);
-    tcase_add_test(tests, a_runner_that_ends_in_front_of_a_block_still_answers_queries);
+    tcase_add_test(tests, a_runner_that_ends_before_a_block_still_answers_queries);
     tcase_add_test(tests, a_state_within_a_block_is_not_queried_hashed_or_stored);
     tcase_add_test(tests, restore_learns_which_version_wrote_the_state_and_may_refuse);
     tcase_add_test(tests, the_restored_state_may_have_another_hash_only_if_another_version_wrote_it);

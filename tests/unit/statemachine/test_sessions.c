@@ -604,14 +604,14 @@ static int model_judge(const struct model *m, uint64_t id, uint64_t seq)
 static void model_see(struct model *m, uint64_t id, uint64_t seq, log_position position, uint64_t reply_bytes)
 {
     struct model_session *s = &m->sessions[id];
-    uint64_t ring = m->limits.replies_bytes, room = 48 + (reply_bytes + 7) / 8 * 8;
+    uint64_t ring = m->limits.replies_bytes, capacity = 48 + (reply_bytes + 7) / 8 * 8;
     if (seq > s->highest) s->highest = seq;
     s->seqs[seq].position = position;
     s->seqs[seq].reply_bytes = reply_bytes;
-    if (room > ring / 2) return;
-    if (m->reply_end % ring + room > ring) m->reply_end = (m->reply_end / ring + 1) * ring;
+    if (capacity > ring / 2) return;
+    if (m->reply_end % ring + capacity > ring) m->reply_end = (m->reply_end / ring + 1) * ring;
     s->seqs[seq].reply_offset = m->reply_end;
-    m->reply_end += room;
+    m->reply_end += capacity;
 }
 
 /* Returns byte i of the reply at `position`. */

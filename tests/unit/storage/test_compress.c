@@ -7,9 +7,9 @@
 #include "storage/compress.h"
 #include "tests/support/unit.h"
 
-enum { BYTES = 300000, ROOM = BYTES + 4096 };
+enum { BYTES = 300000, CAPACITY = BYTES + 4096 };
 
-static uint8_t content[BYTES], small[ROOM], again[ROOM], back[BYTES];
+static uint8_t content[BYTES], small[CAPACITY], again[CAPACITY], back[BYTES];
 
 /* Fill half of `content` with noise and half with compressible text. */
 static void fill(uint64_t seed)
@@ -22,22 +22,23 @@ static void fill(uint64_t seed)
 }
 
 /* Compress `content` in input parts up to `most_in` and output parts up to `most_out`. Returns the compressed size. */
-static size_t compress_in_parts(struct random *random, size_t most_in, size_t most_out, uint8_t to[ROOM])
+static size_t compress_in_parts(struct random *random, size_t most_in, size_t most_out, uint8_t to[CAPACITY])
 {
     struct compress *stream;
     size_t taken = 0, filled = 0;
     bool ended = false;
     ck_assert_int_eq(compress_open(&stream), 0);
     while (!ended) {
-        size_t count = random_between(random, 1, most_in), room = random_between(random, 1, most_out);
+        size_t count = random_between(random, 1, most_in), capacity = random_between(random, 1, most_out);
         if (count > BYTES - taken) count = BYTES - taken;
         struct compress_in in = {.bytes = content + taken, .count = count};
-        struct compress_out out = {.bytes = to + filled, .room = room < ROOM - filled ? room : ROOM - filled};
+        struct compress_out out = {.bytes = to + filled,
+                                   .capacity = capacity < CAPACITY - filled ? capacity : CAPACITY - filled};
         ck_assert_int_eq(compress_work(stream, &in, &out, taken + count == BYTES, &ended), 0);
-        ck_assert(ended || in.done == in.count || out.done == out.room);
+        ck_assert(ended || in.done == in.count || out.done == out.capacity);
         taken += in.done;
         filled += out.done;
-        ck_assert_uint_lt(filled, ROOM);
+        ck_assert_uint_lt(filled, CAPACITY);
     }
     ck_assert_uint_eq(taken, BYTES);
     compress_close(stream);
@@ -50,7 +51,7 @@ START_TEST(equal_bytes_in_give_equal_bytes_out_however_they_are_cut)
     uint64_t seed = unit_seed(1);
     random_seed(&random, seed);
     fill(seed);
-    size_t count = compress_in_parts(&random, BYTES, ROOM, small);
+    size_t count = compress_in_parts(&random, BYTES, CAPACITY, small);
     for (uint64_t round = 0; round < unit_rounds(20); round++) {
         size_t most_in = (size_t)1 << random_below(&random, 19), most_out = (size_t)16 << random_below(&random, 14);
         ck_assert_uint_eq(compress_in_parts(&random, most_in, most_out, again), count);
@@ -58,7 +59,7 @@ START_TEST(equal_bytes_in_give_equal_bytes_out_however_they_are_cut)
     }
     struct expand *stream;
     struct compress_in in = {.bytes = small, .count = count};
-    struct compress_out out = {.bytes = back, .room = BYTES};
+    struct compress_out out = {.bytes = back, .capacity = BYTES};
     bool ended;
     ck_assert_int_eq(expand_open(&stream), 0);
     ck_assert_int_eq(expand_work(stream, &in, &out, &ended), 0);
@@ -79,10 +80,10 @@ START_TEST(a_call_compresses_its_own_bytes_and_not_those_of_many_before)
     ck_assert_int_eq(expand_open(&reads), 0);
     for (size_t taken = 0; taken + 1000 <= BYTES; taken += 1000) {
         struct compress_in in = {.bytes = content + taken, .count = 1000};
-        struct compress_out out = {.bytes = small + filled, .room = ROOM - filled};
+        struct compress_out out = {.bytes = small + filled, .capacity = CAPACITY - filled};
         ck_assert_int_eq(compress_work(stream, &in, &out, false, &ended), 0);
         struct compress_in written = {.bytes = small + filled, .count = out.done};
-        struct compress_out found = {.bytes = back + expanded, .room = BYTES - expanded};
+        struct compress_out found = {.bytes = back + expanded, .capacity = BYTES - expanded};
         if (out.done > 0) ck_assert_int_eq(expand_work(reads, &written, &found, &ended), 0);
         filled += out.done;
         expanded += found.done;

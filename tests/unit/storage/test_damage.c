@@ -402,7 +402,7 @@ START_TEST(a_start_that_misses_blocks_names_the_one_before_it) /* I1: else the d
 END_TEST
 
 /* Append, vote, cut, commit and pack at random; then flush everything and write a marker. Returns false if the journal
- * is full, or if a cut found no room for new blocks: no node makes such a cut. */
+ * is full, or if a cut found no space for new blocks: no node makes such a cut. */
 static bool random_history(struct random *dice)
 {
     raft_index commit = 0;
@@ -686,7 +686,7 @@ START_TEST(full_map_stops_the_log_and_nothing_else) /* R8: only growing data.mdb
     storage_status_read(store.storage, &status);
     ck_assert(status.log_stalled);
     ck_assert_int_eq(storage_failed(store.storage, NULL), 0);
-    append_durable(1, 1, 3000); /* goes on while there is room */
+    append_durable(1, 1, 3000); /* goes on while there is space */
     while (store_append(&store, 1, 3000, 1)) {
         store_persist(&store, ring_last(store.ring).index, false);
         store_run_journal(&store, 0);

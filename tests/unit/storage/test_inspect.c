@@ -18,7 +18,7 @@
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 
-enum { BLOCKS = 40, STORED = 30, PAYLOAD_BYTES = 200, RECORD_ROOM = 4096 };
+enum { BLOCKS = 40, STORED = 30, PAYLOAD_BYTES = 200, RECORD_CAPACITY = 4096 };
 
 static char directory[64], path[384], why[1024];
 static struct inspection *inspection;
@@ -143,7 +143,7 @@ static void flip(const char *name, uint64_t offset)
 static void patch_file(const char *name, uint64_t from, uint64_t bytes, uint64_t at, uint32_t format,
                        size_t format_bytes)
 {
-    uint8_t record[RECORD_ROOM];
+    uint8_t record[RECORD_CAPACITY];
     int fd = open(path_of(name), O_RDWR);
     ck_assert_uint_le(bytes, sizeof record);
     ck_assert_int_eq(pread(fd, record, bytes, (off_t)from), (ssize_t)bytes);
@@ -162,7 +162,7 @@ static void patch_value(uint32_t table, uint64_t key, size_t at, uint32_t format
     struct kv_txn *txn;
     const void *value;
     size_t count;
-    uint8_t copy[RECORD_ROOM];
+    uint8_t copy[RECORD_CAPACITY];
     ck_assert_int_eq(kv->open(kv->context, directory, KV_WRITE, 1 << 30, TABLES, &map, why, sizeof why), 0);
     ck_assert_int_eq(kv->begin_write(map, &txn), 0);
     ck_assert_int_eq(kv->get(txn, table, key, &value, &count), 0);

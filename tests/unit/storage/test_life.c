@@ -109,7 +109,7 @@ START_TEST(a_life_is_newer_than_all_that_the_member_knows_of)
 }
 END_TEST
 
-START_TEST(sixteen_voters_leave_no_room_for_another_one)
+START_TEST(sixteen_voters_leave_no_space_for_another_one)
 {
     struct configuration newest = three(), steps[LIFE_STEPS_MAX];
     struct life life = next_life();
@@ -152,7 +152,7 @@ START_TEST(a_high_term_of_the_old_life_does_not_outlive_it)
 }
 END_TEST
 
-START_TEST(a_new_life_finds_room_behind_a_full_ring)
+START_TEST(a_new_life_finds_space_after_a_full_ring)
 {
     const struct life life = next_life();
     world_open(1, DURABILITY_LEVEL_FSYNC);
@@ -166,7 +166,7 @@ START_TEST(a_new_life_finds_room_behind_a_full_ring)
     store.options.new_life = &life;
     open_or_fail();
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
-    store_close(&store); /* the next start has room for all blocks */
+    store_close(&store); /* the next start has space for all blocks */
     store.options.new_life = NULL;
     open_or_fail();
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
@@ -332,9 +332,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, voters_leave_through_a_joint_configuration);
     tcase_add_test(tests, a_learner_becomes_the_voter);
     tcase_add_test(tests, a_life_is_newer_than_all_that_the_member_knows_of);
-    tcase_add_test(tests, sixteen_voters_leave_no_room_for_another_one);
+    tcase_add_test(tests, sixteen_voters_leave_no_space_for_another_one);
     tcase_add_test(tests, a_high_term_of_the_old_life_does_not_outlive_it);
-    tcase_add_test(tests, a_new_life_finds_room_behind_a_full_ring);
+    tcase_add_test(tests, a_new_life_finds_space_after_a_full_ring);
     tcase_add_test(tests, the_power_goes_while_a_life_begins_and_it_has_begun_or_not);
     tcase_add_test(tests, after_a_power_cut_at_level_os_a_life_begins_with_what_is_left);
     tcase_add_test(tests, after_a_power_cut_at_level_os_no_member_comes_of_a_life_that_did_not_begin);

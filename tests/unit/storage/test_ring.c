@@ -122,15 +122,15 @@ START_TEST(full_ring_refuses_until_blocks_are_released)
 {
     append_many(64, 1024);
     ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL);
-    ck_assert_uint_eq(ring_room(ring, 1024), 0);
+    ck_assert_uint_eq(ring_space(ring, 1024), 0);
     store_up_to(2);
-    ck_assert_uint_eq(ring_room(ring, 4096), 2048);
+    ck_assert_uint_eq(ring_space(ring, 4096), 2048);
     ck_assert_int_eq(append(1, 2048), 0);
     ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL);
 }
 END_TEST
 
-START_TEST(released_blocks_stay_readable_until_the_room_is_needed)
+START_TEST(released_blocks_stay_readable_until_the_space_is_needed)
 {
     append_many(32, 1024);
     store_up_to(32);
@@ -221,17 +221,17 @@ START_TEST(everything_uncommitted_may_be_cut_even_if_older_blocks_left_the_ring)
 }
 END_TEST
 
-START_TEST(room_that_was_promised_is_there_for_blocks_of_any_size)
+START_TEST(space_that_was_promised_is_there_for_blocks_of_any_size)
 {
     struct random random;
     random_seed(&random, unit_seed(0x40a3));
     for (uint64_t round = 0; round < unit_rounds(2000); round++) {
-        uint64_t asked = random_below(&random, 2 * RING_BYTES), room = ring_room(ring, asked);
-        ck_assert_uint_ge(room, asked < RING_BYTES / 8 ? asked : RING_BYTES / 8);
-        while (room >= 96) {
-            uint64_t bytes = random_between(&random, 12, room < BLOCK_MAX ? room / 8 : BLOCK_MAX / 8) * 8;
+        uint64_t asked = random_below(&random, 2 * RING_BYTES), capacity = ring_space(ring, asked);
+        ck_assert_uint_ge(capacity, asked < RING_BYTES / 8 ? asked : RING_BYTES / 8);
+        while (capacity >= 96) {
+            uint64_t bytes = random_between(&random, 12, capacity < BLOCK_MAX ? capacity / 8 : BLOCK_MAX / 8) * 8;
             if (append(1, (uint32_t)bytes) != 0) ck_abort_msg("round %d: %d bytes", (int)round, (int)bytes);
-            room -= bytes;
+            capacity -= bytes;
         }
         store_up_to(ring_last(ring).index);
     }
@@ -268,13 +268,13 @@ START_TEST(pin_below_the_head_is_refused_and_the_old_one_stays)
 }
 END_TEST
 
-START_TEST(room_that_was_promised_survives_a_later_pin)
+START_TEST(space_that_was_promised_survives_a_later_pin)
 {
     append_many(64, 1024);
     store_up_to(64);
     struct ring_slot slot;
     ck_assert_int_eq(ring_find(ring, 1, &slot), 0);
-    ck_assert_uint_eq(ring_room(ring, 4096), 4096);
+    ck_assert_uint_eq(ring_space(ring, 4096), 4096);
     ck_assert_int_eq(ring_pin(ring, RING_PIN_LOG, slot.pos), LOCKSTEP_ELAPPED);
     append_many(4, 1024);
 }
@@ -285,14 +285,14 @@ START_TEST(index_map_bounds_the_blocks_that_are_not_released)
     int count = 0;
     while (append(1, 96) == 0) count++;
     ck_assert_int_eq(count, RING_BYTES / 256);
-    ck_assert_uint_eq(ring_room(ring, 96), 0);
+    ck_assert_uint_eq(ring_space(ring, 96), 0);
     store_up_to(1);
-    ck_assert_uint_eq(ring_room(ring, 4096), 64); /* one slot: room for one block of the smallest size */
+    ck_assert_uint_eq(ring_space(ring, 4096), 64); /* one slot: space for one block of the smallest size */
     ck_assert_int_eq(append(1, 96), 0);
 }
 END_TEST
 
-START_TEST(live_blocks_move_behind_dead_bytes) /* R10 */
+START_TEST(live_blocks_move_after_dead_bytes) /* R10 */
 {
     append_many(8, 1024); /* blocks 1..8 are never committed, so the head cannot advance */
     for (int i = 0; i < 100; i++) {
@@ -302,7 +302,7 @@ START_TEST(live_blocks_move_behind_dead_bytes) /* R10 */
             ring_status_read(ring, &status);
             ck_assert_uint_gt(status.dead_bytes, 0);
             ring_epoch_begin(ring);
-            ck_assert_int_eq(ring_republish(ring, 1), 0); /* room for this was kept */
+            ck_assert_int_eq(ring_republish(ring, 1), 0); /* space for this was kept */
             ring_epoch_end(ring, 1, false);
             rc = append(1, 4096);
         }
@@ -318,7 +318,7 @@ START_TEST(live_blocks_move_behind_dead_bytes) /* R10 */
 }
 END_TEST
 
-START_TEST(ring_goes_on_behind_any_base)
+START_TEST(ring_goes_on_after_any_base)
 {
     const struct block_base base = {.index = 1000, .term = 7, .crc = 99, .next_position = 5001, .time_ns = 12};
     ring_start(ring, &base);
@@ -443,19 +443,19 @@ static void add(TCase *tests)
     tcase_add_test(tests, claim_is_invisible_until_published);
     tcase_add_test(tests, publish_takes_less_than_was_claimed);
     tcase_add_test(tests, full_ring_refuses_until_blocks_are_released);
-    tcase_add_test(tests, released_blocks_stay_readable_until_the_room_is_needed);
+    tcase_add_test(tests, released_blocks_stay_readable_until_the_space_is_needed);
     tcase_add_test(tests, block_across_the_end_of_memory_is_contiguous);
     tcase_add_test(tests, range_of_blocks_is_packed_within_the_budget);
     tcase_add_test(tests, range_stops_at_the_gap_that_a_cut_left);
     tcase_add_test(tests, cut_blocks_are_gone_and_their_place_is_not_used_twice);
     tcase_add_test(tests, everything_uncommitted_may_be_cut_even_if_older_blocks_left_the_ring);
-    tcase_add_test(tests, room_that_was_promised_is_there_for_blocks_of_any_size);
+    tcase_add_test(tests, space_that_was_promised_is_there_for_blocks_of_any_size);
     tcase_add_test(tests, pinned_bytes_are_not_reused);
     tcase_add_test(tests, pin_below_the_head_is_refused_and_the_old_one_stays);
-    tcase_add_test(tests, room_that_was_promised_survives_a_later_pin);
+    tcase_add_test(tests, space_that_was_promised_survives_a_later_pin);
     tcase_add_test(tests, index_map_bounds_the_blocks_that_are_not_released);
-    tcase_add_test(tests, live_blocks_move_behind_dead_bytes);
-    tcase_add_test(tests, ring_goes_on_behind_any_base);
+    tcase_add_test(tests, live_blocks_move_after_dead_bytes);
+    tcase_add_test(tests, ring_goes_on_after_any_base);
     tcase_add_test(tests, bad_sizes_are_refused);
     tcase_add_test(tests, memory_is_reserved_though_signals_come);
     tcase_add_test(tests, readers_on_other_threads_see_whole_blocks_or_none);

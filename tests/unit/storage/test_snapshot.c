@@ -155,8 +155,8 @@ static void check_taken(size_t bytes)
     size_t at = 0, count;
     ck_assert_int_eq(storage_content_open(reader, STORAGE_SNAPSHOT_NEWEST, &from), 0);
     do {
-        size_t room = sizeof to - at < 777 ? sizeof to - at : 777;
-        ck_assert_int_eq(storage_content_read(from, to + at, room, &count), 0);
+        size_t capacity = sizeof to - at < 777 ? sizeof to - at : 777;
+        ck_assert_int_eq(storage_content_read(from, to + at, capacity, &count), 0);
         at += count;
     } while (count > 0);
     ck_assert_uint_eq(at, bytes);
@@ -171,7 +171,7 @@ static int read_block(raft_index index)
     return storage_read(reader, index, &block, &header);
 }
 
-START_TEST(the_log_behind_a_snapshot_goes_but_for_a_tail) /* J5 */
+START_TEST(the_log_after_a_snapshot_goes_but_for_a_tail) /* J5 */
 {
     log_grow(30, 1);
     struct block_base base = ring_last(store.ring);
@@ -522,7 +522,7 @@ static void install_all(const struct storage_snapshot *is)
     ck_assert_uint_eq(base.index, is->base.index);
 }
 
-START_TEST(an_install_leaves_an_empty_log_that_goes_on_behind_it) /* J4, T38, T45 */
+START_TEST(an_install_leaves_an_empty_log_that_goes_on_after_it) /* J4, T38, T45 */
 {
     log_grow(20, 1);
     ck_assert(store_append(&store, 1, 300, 9)); /* not committed, durable: dead afterwards */
@@ -1139,7 +1139,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, the_log_behind_a_snapshot_goes_but_for_a_tail);
+    tcase_add_test(tests, the_log_after_a_snapshot_goes_but_for_a_tail);
     tcase_add_test(tests, blocks_older_than_the_snapshot_by_so_much_go_however_few_they_are);
     tcase_add_test(tests, a_snapshot_counts_only_when_the_log_holds_its_block);
     tcase_add_test(tests, a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes);
@@ -1155,7 +1155,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, damaged_blocks_go_once_a_snapshot_stands_for_them);
     tcase_add_test(tests, a_snapshot_with_another_checksum_is_thrown_away);
     tcase_add_test(tests, another_snapshot_starts_from_its_beginning);
-    tcase_add_test(tests, an_install_leaves_an_empty_log_that_goes_on_behind_it);
+    tcase_add_test(tests, an_install_leaves_an_empty_log_that_goes_on_after_it);
     tcase_add_test(tests, a_snapshot_being_taken_while_another_is_installed_is_forgotten);
     tcase_add_test(tests, the_configuration_of_an_install_is_the_newest_one);
     tcase_add_test(tests, figures_of_taking_and_installing);

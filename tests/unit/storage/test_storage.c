@@ -228,7 +228,7 @@ START_TEST(cut_frames_are_reclaimed) /* J4: every block is stored or dead */
 }
 END_TEST
 
-START_TEST(full_journal_refuses_blocks_and_keeps_room_for_what_it_took) /* J5: each small block takes a frame */
+START_TEST(full_journal_refuses_blocks_and_keeps_space_for_what_it_took) /* J5: each small block takes a frame */
 {
     open_store();
     raft_index count = 0;
@@ -242,7 +242,7 @@ START_TEST(full_journal_refuses_blocks_and_keeps_room_for_what_it_took) /* J5: e
     ck_assert_uint_lt(ring.live_bytes, ring.bytes / 4); /* the journal refused, not the ring */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count);
-    append_durable(4, 1, 100); /* the start packed the blocks, so there is room again */
+    append_durable(4, 1, 100); /* the start packed the blocks, so there is space again */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count + 4);
 }
@@ -377,8 +377,8 @@ static void note_wake(void *context, enum storage_part part)
     if (part == STORAGE_LOG) log_woken = true;
 }
 
-/* Nothing is committed, nothing else is written: a new leader waits for room for its first block. */
-START_TEST(refused_block_wakes_the_log_thread_until_there_is_room) /* J5; found by tests/sim: seed 0x30e9b */
+/* Nothing is committed, nothing else is written: a new leader waits for space for its first block. */
+START_TEST(refused_block_wakes_the_log_thread_until_there_is_space) /* J5; found by tests/sim: seed 0x30e9b */
 {
     store.options.wake = note_wake;
     open_store();
@@ -710,13 +710,13 @@ static void add(TCase *tests)
     tcase_add_test(tests, truncated_blocks_do_not_come_back_when_the_log_has_the_new_ones);
     tcase_add_test(tests, truncated_blocks_do_not_come_back_from_the_frame_that_cut_them);
     tcase_add_test(tests, cut_frames_are_reclaimed);
-    tcase_add_test(tests, full_journal_refuses_blocks_and_keeps_room_for_what_it_took);
+    tcase_add_test(tests, full_journal_refuses_blocks_and_keeps_space_for_what_it_took);
     tcase_add_test(tests, hard_states_wait_rather_than_overwrite);
     tcase_add_test(tests, nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache);
     tcase_add_test(tests, journal_goes_round_many_times);
     tcase_add_test(tests, full_storage_refuses_and_goes_on_when_the_log_moves);
     tcase_add_test(tests, live_blocks_are_written_again_when_they_hold_the_journal);
-    tcase_add_test(tests, refused_block_wakes_the_log_thread_until_there_is_room);
+    tcase_add_test(tests, refused_block_wakes_the_log_thread_until_there_is_space);
     tcase_add_test(tests, live_tail_that_fills_the_journal_is_not_packed_for_ever);
     tcase_add_test(tests, marker_follows_after_an_idle_moment);
     tcase_add_test(tests, ring_made_smaller_than_the_live_tail_holds_it_all_the_same);

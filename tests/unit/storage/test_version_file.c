@@ -158,7 +158,7 @@ START_TEST(a_log_needs_the_versions_that_apply_some_of_its_blocks)
         const char *needed;
     } cases[] = {
         {"an upgrade before the snapshot", 5, "b", {{0, 0}}, "b"},
-        {"an upgrade right behind the snapshot", 9, "ab", {{10, 0}}, "b"},
+        {"an upgrade right after the snapshot", 9, "ab", {{10, 0}}, "b"},
         {"two upgrades", 0, "abc", {{10, 0}, {20, 0}}, "abc"},
         {"a rollback", 5, "aba", {{10, 0}, {20, 0}}, "ab"},
         {"a version that never started", 5, "aba", {{10, 0}, {10, 0}}, "a"},

@@ -49,7 +49,7 @@ struct rig_node {
     struct local_link_owner link_owner;
     struct rig_connection connections[LOCAL_CONNECTIONS_MAX];
     bool listening, listen_refused;
-    bool send_refused;  /* packets find no room */
+    bool send_refused;  /* packets find no space */
     bool bells_refused; /* bells fail for lack of system memory */
     unsigned packets;
     unsigned listens, dials, ends, wakes, reports;

@@ -199,7 +199,7 @@ END_TEST
 
 /* --- following ------------------------------------------------------------------------------------------------------- */
 
-START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_behind)
+START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
 {
     rig_settle();
     rig_role(0, 5, true);
@@ -307,7 +307,7 @@ START_TEST(one_beat_a_turn_tells_all_readers_of_a_round)
 }
 END_TEST
 
-/* R5: an ack of a round must not wait for the disk behind blocks. */
+/* R5: an ack of a round must not wait for the disk after blocks. */
 START_TEST(a_heartbeat_that_comes_with_blocks_is_a_message_of_its_own)
 {
     rig_follow(3);
@@ -589,7 +589,7 @@ START_TEST(hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back)
 END_TEST
 
 /* A hang-up suggests that the leader died. Blocks left in that leader's ring must not undo this hint. */
-START_TEST(nothing_is_pulled_behind_a_hang_up_beneath)
+START_TEST(nothing_is_pulled_after_a_hang_up_beneath)
 {
     rig_follow(3);
     rig[1].come[rig[1].come_count++] =
@@ -755,7 +755,7 @@ START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
 }
 END_TEST
 
-/* When the core has no room, the node leaves messages unread and returns later. A wake-up would cause a busy loop. */
+/* When the core has no space, the node leaves messages unread and returns later. A wake-up would cause a busy loop. */
 START_TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
 {
     rig_follow(3);
@@ -937,7 +937,7 @@ START_TEST(observers_are_bounded_and_take_no_followers_place)
 }
 END_TEST
 
-/* Add an accepted observer connection that has no process behind it. */
+/* Add an accepted observer connection that has no process at its other end. */
 static void observer_come(unsigned connection)
 {
     const struct local_hello hello = {.kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
@@ -1083,7 +1083,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_member_that_says_another_id_beneath_is_dialled_anew);
     tcase_add_test(tests, another_identity_of_this_node_ends_everything);
     tcase_add_test(tests, a_peer_that_closes_and_one_that_is_closed_leave_the_others_alone);
-    tcase_add_test(tests, a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_behind);
+    tcase_add_test(tests, a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after);
     tcase_add_test(tests, acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath);
     tcase_add_test(tests, the_leader_sends_nothing_that_its_reader_finds_in_memory);
     tcase_add_test(tests, one_beat_a_turn_tells_all_readers_of_a_round);
@@ -1102,7 +1102,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, an_epoch_that_never_ends_makes_nobody_wait_or_spin);
     tcase_add_test(tests, a_follower_of_a_higher_term_says_so_beneath);
     tcase_add_test(tests, hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back);
-    tcase_add_test(tests, nothing_is_pulled_behind_a_hang_up_beneath);
+    tcase_add_test(tests, nothing_is_pulled_after_a_hang_up_beneath);
     tcase_add_test(tests, messages_of_the_transport_beneath_are_handed_on_and_consumed_there);
     tcase_add_test(tests, who_sleeps_is_rung_once_and_who_is_awake_is_not);
     tcase_add_test(tests, a_beat_wakes_who_sleeps);

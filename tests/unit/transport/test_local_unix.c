@@ -361,7 +361,7 @@ START_TEST(a_peer_that_never_reads_its_bells_makes_nobody_wait)
 }
 END_TEST
 
-START_TEST(descriptors_behind_the_hello_end_the_connection)
+START_TEST(descriptors_after_the_hello_end_the_connection)
 {
     static const uint8_t bell = LOCAL_BELL;
     int grant[LOCAL_FDS];
@@ -450,7 +450,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, where_no_descriptor_is_free_the_listener_rests_and_goes_on);
     tcase_add_test(tests, a_flood_of_bells_ends_the_connection_and_a_few_do_not);
     tcase_add_test(tests, a_peer_that_never_reads_its_bells_makes_nobody_wait);
-    tcase_add_test(tests, descriptors_behind_the_hello_end_the_connection);
+    tcase_add_test(tests, descriptors_after_the_hello_end_the_connection);
     tcase_add_test(tests, an_answer_that_is_none_ends_the_dialling);
     tcase_add_test(tests, a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it);
     tcase_add_test(tests, a_hello_that_nobody_answers_has_an_end);

@@ -331,7 +331,7 @@ static unsigned hangups(const struct end *end)
     return count;
 }
 
-START_TEST(hang_up_of_a_peer_is_handed_out_once_behind_its_last_message) /* the peer's process died */
+START_TEST(hang_up_of_a_peer_is_handed_out_once_after_its_last_message) /* the peer's process died */
 {
     ends_connect(&ends);
     ends.end[1].deaf = true;
@@ -549,7 +549,7 @@ START_TEST(hello_with_hostile_lengths_or_damage_is_closed_at_once)
     ends_connect(&ends);
     uint8_t message[2048];
     size_t bytes = hello_message(message, "n1");
-    for (unsigned bit = 32; bit < 8 * PEER_HEADER_BYTES; bit++) { /* behind the magic: length, type, version, crc */
+    for (unsigned bit = 32; bit < 8 * PEER_HEADER_BYTES; bit++) { /* after the magic: length, type, version, crc */
         message[bit / 8] ^= (uint8_t)(1u << bit % 8);
         closed_after(message, bytes);
         message[bit / 8] ^= (uint8_t)(1u << bit % 8);
@@ -875,7 +875,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, restarted_peer_is_dialled_again_and_the_queue_starts_empty);
     tcase_add_test(tests, peer_that_stops_reading_is_given_up_within_seconds);
     tcase_add_test(tests, last_words_of_a_peer_that_closes_are_still_read);
-    tcase_add_test(tests, hang_up_of_a_peer_is_handed_out_once_behind_its_last_message);
+    tcase_add_test(tests, hang_up_of_a_peer_is_handed_out_once_after_its_last_message);
     tcase_add_test(tests, refused_hello_is_answered_with_the_reason);
     tcase_add_test(tests, dialler_judges_who_answers_too);
     tcase_add_test(tests, address_where_another_node_answers_is_named);

@@ -280,7 +280,7 @@ END_TEST
 
 START_TEST(input_that_waits_inside_tls_is_read_without_new_bytes)
 {
-    static uint8_t body[RECEIVE_BYTES / 8]; /* the last message ends just behind a full buffer */
+    static uint8_t body[RECEIVE_BYTES / 8]; /* the last message ends just after a full buffer */
     ends_connect(&ends);
     n2->deaf = true;
     for (unsigned i = 0; i < 8; i++) RUN_UNTIL(end_send_body(n1, 1, MESSAGE_FORWARD, body, sizeof body) == 0);
