@@ -167,7 +167,7 @@ static void bench_print_json(const struct report *r)
         json_object(&json, "leader"); /* includes the warm-up */
         json_number(&json, "blocks", r->after.blocks_appended - r->before.blocks_appended);
         json_number(&json, "flushes", r->after.flushes - r->before.flushes);
-        json_number(&json, "appends_inflight_max", r->after.appends_inflight_max);
+        json_number(&json, "append_entries_inflight_max", r->after.append_entries_inflight_max);
         json_end(&json);
     }
     json_number(&json, "nodes", r->nodes);

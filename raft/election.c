@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* election.c - roles and terms: pre-vote, vote, check-quorum.
+/* election.c - leader election, roles and terms: PreVote, RequestVote, CheckQuorum.
  * Thread: the core's. Owns: role, hard state, leader, election timers.
  *
  *   FOLLOWER, PRECANDIDATE, CANDIDATE -> PRECANDIDATE: a voter heard no leader for a timeout, or its leader hung up and
- *                                                      sent nothing more [prevote_start]
+ *                                                      sent nothing more [pre_vote_start]
  *   PRECANDIDATE -> CANDIDATE: a majority would vote for this node [raft_campaign]
  *   FOLLOWER -> CANDIDATE: the leader hands over [raft_campaign, transfer]
  *   CANDIDATE -> LEADER: a majority has voted for this node, and its own vote is durable [become_leader]
@@ -28,7 +28,8 @@
  * Source: thesis 3.4, 4.2.3, 9.6; etcd raft. */
 #include "raft/internal.h"
 
-static bool is_up_to_date(const struct raft *r, const struct raft_vote_request *vote)
+/* The election restriction (paper 5.4.1; thesis 3.6.1): whether the candidate's log is at least as up-to-date as ours. */
+static bool is_up_to_date(const struct raft *r, const struct raft_request_vote *vote)
 {
     raft_term ours = raft_log_last_term(&r->log);
     if (vote->last_term != ours) return vote->last_term > ours;
@@ -90,7 +91,7 @@ static bool is_majority_granted(const struct raft *r)
 
 bool raft_may_campaign(const struct raft *r)
 {
-    if (r->hard.term == RAFT_NUMBER_MAX) return false; /* R12: there is no higher term */
+    if (r->hard_state.term == RAFT_NUMBER_MAX) return false; /* R12: there is no higher term */
     /* A leaving voter campaigns until it knows that its removal is committed: it may be the only voter with that block
      * (thesis 4.2.2). */
     bool voter =
@@ -98,7 +99,7 @@ bool raft_may_campaign(const struct raft *r)
         (!raft_membership_is_committed(r) && raft_configuration_is_voter(&r->configuration_before, r->options.self));
     /* A leader needs a free term run for the first block of its term. */
     return r->installing == 0 && /* T13, T40 */
-           !r->abstains && !r->stands_back && voter && raft_log_has_space(&r->log, r->hard.term + 1);
+           !r->abstains && !r->stands_back && voter && raft_log_has_space(&r->log, r->hard_state.term + 1);
 }
 
 static void ask_all_voters(struct raft *r)
@@ -119,10 +120,10 @@ static void grant_own_vote(struct raft *r)
 
 static void set_term(struct raft *r, raft_term term, raft_member vote)
 {
-    lk_assert(term > r->hard.term);
-    lk_assert(term - r->hard.term <= RAFT_TERM_RISE_MAX); /* R12 */
-    r->hard = (struct raft_hard_state){.term = term, .vote = vote};
-    r->commit_floor = r->commit;
+    lk_assert(term > r->hard_state.term);
+    lk_assert(term - r->hard_state.term <= RAFT_TERM_RISE_MAX); /* R12 */
+    r->hard_state = (struct raft_hard_state){.term = term, .vote = vote};
+    r->commit_floor = r->commit_index;
     r->validated = 0;
     r->ack = (struct ack_due){0};
     r->grant_to = 0;
@@ -133,7 +134,7 @@ static void set_role(struct raft *r, enum raft_role role, raft_member leader)
 {
     if (r->role == role && r->leader == leader) return;
     if (r->role == RAFT_LEADER) {
-        r->commit_floor = r->commit;
+        r->commit_floor = r->commit_index;
         raft_read_fail_all(r);
         raft_transfer_end(r, -1);
     }
@@ -147,8 +148,8 @@ static void set_role(struct raft *r, enum raft_role role, raft_member leader)
 
 void raft_become_follower(struct raft *r, raft_term term, raft_member leader)
 {
-    lk_assert(term >= r->hard.term);
-    if (term > r->hard.term) {
+    lk_assert(term >= r->hard_state.term);
+    if (term > r->hard_state.term) {
         raft_transfer_end(r, 1); /* a higher term ends the transfer */
         set_term(r, term, 0);
     }
@@ -158,7 +159,7 @@ void raft_become_follower(struct raft *r, raft_term term, raft_member leader)
 static void become_leader(struct raft *r)
 {
     lk_assert(r->role == RAFT_CANDIDATE);
-    lk_assert(r->persists.durable.term == r->hard.term && r->persists.durable.vote == r->options.self);
+    lk_assert(r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == r->options.self);
     set_role(r, RAFT_LEADER, r->options.self);
     r->quorum_due_ns = r->now_ns + r->options.election_timeout_ns_min;
     raft_lead_start(r);
@@ -175,14 +176,14 @@ static void count_votes(struct raft *r)
 
 void raft_campaign(struct raft *r, bool transfer)
 {
-    set_term(r, r->hard.term + 1, r->options.self);
+    set_term(r, r->hard_state.term + 1, r->options.self);
     set_role(r, RAFT_CANDIDATE, 0);
     restart_election_timer(r);
     r->campaign_transfer = transfer;
     ask_all_voters(r);
 }
 
-static void prevote_start(struct raft *r)
+static void pre_vote_start(struct raft *r)
 {
     set_role(r, RAFT_PRECANDIDATE, 0); /* this node forgets its leader (T5) */
     restart_election_timer(r);
@@ -196,53 +197,59 @@ static void answer_vote_request(struct raft *r, const struct raft_message *m, en
 {
     struct raft_message out = raft_message_to(r, m->from, type);
     out.term = r->persists.durable.term;
-    out.as.vote_reply = (struct raft_vote_reply){.campaign_term = m->as.vote.campaign_term, .granted = granted};
+    out.as.vote_response =
+        (struct raft_request_vote_response){.campaign_term = m->as.vote.campaign_term, .granted = granted};
     raft_reply(r, &out);
 }
 
-void raft_election_prevote(struct raft *r, const struct raft_message *m)
+/* Handles PreVote (thesis 9.6): tells whether this node would grant its vote, and changes nothing. */
+void raft_handle_pre_vote(struct raft *r, const struct raft_message *m)
 {
-    bool granted = m->as.vote.campaign_term > r->hard.term && is_up_to_date(r, &m->as.vote) &&
+    bool granted = m->as.vote.campaign_term > r->hard_state.term && is_up_to_date(r, &m->as.vote) &&
                    !has_leader_apart_from(r, m->from) && !r->abstains;
-    answer_vote_request(r, m, RAFT_PREVOTE_REPLY, granted);
+    answer_vote_request(r, m, RAFT_PRE_VOTE_RESPONSE, granted);
 }
 
-void raft_election_vote(struct raft *r, const struct raft_message *m)
+/* Handles RequestVote (paper 5.2, 5.4.1 and figure 2; thesis 3.4): grants one vote per term, to a candidate whose log is
+ * up-to-date. A node that hears a leader ignores the request (thesis 4.2.3). */
+void raft_handle_request_vote(struct raft *r, const struct raft_message *m)
 {
     if (!m->as.vote.transfer && has_promised_others(r, m->from)) return;
-    if (m->term > r->hard.term) {
+    if (m->term > r->hard_state.term) {
         if (!m->as.vote.transfer && has_leader_apart_from(r, m->from)) return;
         raft_become_follower(r, m->term, 0);
     }
-    bool may = m->term == r->hard.term && (r->hard.vote == m->from || (r->hard.vote == 0 && r->leader == 0));
+    bool may =
+        m->term == r->hard_state.term && (r->hard_state.vote == m->from || (r->hard_state.vote == 0 && r->leader == 0));
     if (may && !r->abstains && is_up_to_date(r, &m->as.vote)) {
-        if (r->hard.vote == 0) {
+        if (r->hard_state.vote == 0) {
             set_role(r, RAFT_FOLLOWER, 0);
-            r->hard.vote = m->from;
+            r->hard_state.vote = m->from;
         }
         restart_election_timer(r);
-        if (r->persists.durable.term == r->hard.term && r->persists.durable.vote == m->from)
-            answer_vote_request(r, m, RAFT_VOTE_REPLY, true);
+        if (r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == m->from)
+            answer_vote_request(r, m, RAFT_REQUEST_VOTE_RESPONSE, true);
         else
             r->grant_to = m->from; /* R7: raft_election_persisted() answers when the vote is durable */
     } else if (r->persists.durable.term >= m->term) {
-        answer_vote_request(r, m, RAFT_VOTE_REPLY, false);
+        answer_vote_request(r, m, RAFT_REQUEST_VOTE_RESPONSE, false);
     } /* else: no answer yet. The candidate asks again, and by then our term is durable (R1) */
 }
 
-void raft_election_reply(struct raft *r, const struct raft_message *m)
+/* Handles RequestVoteResponse and PreVoteResponse (paper 5.2; thesis 3.4, 9.6): counts the vote. */
+void raft_handle_vote_response(struct raft *r, const struct raft_message *m)
 {
-    if (m->term > r->hard.term) {
+    if (m->term > r->hard_state.term) {
         raft_become_follower(r, m->term, 0);
         return;
     }
-    bool pre = m->type == RAFT_PREVOTE_REPLY;
+    bool pre = m->type == RAFT_PRE_VOTE_RESPONSE;
     if (r->role != (pre ? RAFT_PRECANDIDATE : RAFT_CANDIDATE)) return;
-    if (m->as.vote_reply.campaign_term != r->hard.term + pre) return; /* an answer to an older campaign (T2) */
-    if (!pre && r->persists.durable.term != r->hard.term) return;     /* this node has not asked yet */
+    if (m->as.vote_response.campaign_term != r->hard_state.term + pre) return; /* an answer to an older campaign (T2) */
+    if (!pre && r->persists.durable.term != r->hard_state.term) return;        /* this node has not asked yet */
     uint32_t i = raft_configuration_find(&r->configuration, m->from);
     if (i == r->configuration.count) return;
-    r->members[i].vote = m->as.vote_reply.granted ? VOTE_GRANTED : VOTE_REFUSED;
+    r->members[i].vote = m->as.vote_response.granted ? VOTE_GRANTED : VOTE_REFUSED;
     count_votes(r);
 }
 
@@ -254,7 +261,7 @@ void raft_election_far_term(struct raft *r, raft_member from)
 {
     bool is_member = raft_configuration_find(&r->configuration, from) < r->configuration.count;
     bool rises = r->role == RAFT_LEADER ? is_member && !raft_lead_hears(r, from) : !has_leader_apart_from(r, 0);
-    if (rises) raft_become_follower(r, r->hard.term + RAFT_TERM_RISE_MAX, 0);
+    if (rises) raft_become_follower(r, r->hard_state.term + RAFT_TERM_RISE_MAX, 0);
 }
 
 void raft_election_hear_leader(struct raft *r)
@@ -297,7 +304,7 @@ void raft_election_hangup(struct raft *r, raft_member from)
     if (turn_ns < r->election_deadline_ns) r->election_deadline_ns = turn_ns;
 }
 
-/* A leader without answers from a majority stops, because there may be a newer leader (thesis 6.2). */
+/* CheckQuorum: a leader without answers from a majority steps down, because there may be a newer leader (thesis 6.2). */
 static void check_quorum(struct raft *r)
 {
     uint64_t heard[RAFT_MEMBERS_MAX];
@@ -305,7 +312,7 @@ static void check_quorum(struct raft *r)
         heard[i] = r->configuration.members[i].id == r->options.self ? r->now_ns : r->members[i].progress.heard_ns;
     uint64_t quorum_heard_ns = raft_quorum_reached(&r->configuration, heard);
     if (r->now_ns - quorum_heard_ns >= r->options.election_timeout_ns_min)
-        raft_become_follower(r, r->hard.term, 0);
+        raft_become_follower(r, r->hard_state.term, 0);
     else
         r->quorum_due_ns = quorum_heard_ns + r->options.election_timeout_ns_min;
 }
@@ -318,7 +325,7 @@ void raft_election_time(struct raft *r)
     }
     if (r->now_ns >= r->election_deadline_ns) {
         if (raft_may_campaign(r)) {
-            prevote_start(r);
+            pre_vote_start(r);
             return;
         }
         if (r->role == RAFT_FOLLOWER) set_role(r, RAFT_FOLLOWER, 0); /* learners forget a silent leader, too */
@@ -336,10 +343,10 @@ void raft_election_time(struct raft *r)
 
 void raft_election_persisted(struct raft *r)
 {
-    if (r->persists.durable.term != r->hard.term) return;
+    if (r->persists.durable.term != r->hard_state.term) return;
     if (r->grant_to != 0 && r->persists.durable.vote == r->grant_to) {
-        struct raft_message m = raft_message_to(r, r->grant_to, RAFT_VOTE_REPLY);
-        m.as.vote_reply = (struct raft_vote_reply){.campaign_term = r->hard.term, .granted = true};
+        struct raft_message m = raft_message_to(r, r->grant_to, RAFT_REQUEST_VOTE_RESPONSE);
+        m.as.vote_response = (struct raft_request_vote_response){.campaign_term = r->hard_state.term, .granted = true};
         raft_reply(r, &m);
         r->grant_to = 0;
     }
@@ -349,17 +356,20 @@ void raft_election_persisted(struct raft *r)
     }
 }
 
+/* Sends the PreVote or RequestVote messages that are due. */
 void raft_election_take(struct raft *r, struct raft_effects *fx)
 {
     if (r->role != RAFT_PRECANDIDATE && r->role != RAFT_CANDIDATE) return;
     bool pre = r->role == RAFT_PRECANDIDATE;
-    if (!pre && r->persists.durable.term != r->hard.term) return; /* R1: the requests wait until our term is durable */
+    if (!pre && r->persists.durable.term != r->hard_state.term)
+        return; /* R1: the requests wait until our term is durable */
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         if (r->members[i].vote != VOTE_ASK) continue;
-        struct raft_message m = raft_message_to(r, r->configuration.members[i].id, pre ? RAFT_PREVOTE : RAFT_VOTE);
+        struct raft_message m =
+            raft_message_to(r, r->configuration.members[i].id, pre ? RAFT_PRE_VOTE : RAFT_REQUEST_VOTE);
         m.term = r->persists.durable.term;
-        m.as.vote = (struct raft_vote_request){
-            .campaign_term = r->hard.term + pre,
+        m.as.vote = (struct raft_request_vote){
+            .campaign_term = r->hard_state.term + pre,
             .last_index = r->log.last_index,
             .last_term = raft_log_last_term(&r->log),
             .transfer = !pre && r->campaign_transfer,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* follower.c - compares a leader's appends and heartbeats with our log, and acknowledges them.
+/* follower.c - compares a leader's AppendEntries and heartbeats with our log, and acknowledges them.
  * Thread: the core's. Owns: the validated index, the next ack.
  * - R2: an ack covers neither blocks from an earlier leader that this leader has not validated, nor blocks that are not
  *   durable (T19, T21).
@@ -7,7 +7,7 @@
  * - R6: a configuration is in force from the moment its block is accepted until the block is cut.
  * - R10: blocks that do not fit into the ring are dropped, and the ack says so. The log is cut only if the replacement
  *   fits.
- * - The log is cut only at a block that contradicts ours. Late and repeated appends do not remove matching blocks
+ * - The log is cut only at a block that contradicts ours. Late and repeated AppendEntries do not remove matching blocks
  *   (T20).
  * - A leader that contradicts a committed block, or a block that was validated in this term, proves damage. So does a
  *   second leader in one term. Both return EPROTO and change nothing (T14).
@@ -17,7 +17,7 @@
 
 int raft_follow(struct raft *r, const struct raft_message *m)
 {
-    if (m->term == r->hard.term && r->leader != 0 && r->leader != m->from) return LOCKSTEP_EPROTO;
+    if (m->term == r->hard_state.term && r->leader != 0 && r->leader != m->from) return LOCKSTEP_EPROTO;
     raft_become_follower(r, m->term, m->from);
     raft_election_hear_leader(r);
     return 0;
@@ -29,10 +29,11 @@ void raft_follow_validate(struct raft *r, raft_index index)
     if (r->validated < index) r->validated = index;
 }
 
+/* A follower's commit rule (paper figure 2): commitIndex = min(leaderCommit, the last entry that is known to match). */
 void raft_follow_commit(struct raft *r, raft_index leader_commit)
 {
     raft_index commit = leader_commit < r->validated ? leader_commit : r->validated;
-    if (r->commit < commit) r->commit = commit;
+    if (r->commit_index < commit) r->commit_index = commit;
 }
 
 void raft_follow_round(struct raft *r, uint64_t round)
@@ -42,12 +43,12 @@ void raft_follow_round(struct raft *r, uint64_t round)
 
 static bool is_well_formed(const struct raft_message *m, const struct raft_entry *entries, uint32_t count)
 {
-    const struct raft_append *a = &m->as.append;
-    if (a->previous_term > m->term || a->last_index < a->previous_index) return false;
-    if (count > a->last_index - a->previous_index) return false;
-    raft_term term = a->previous_term;
+    const struct raft_append_entries *a = &m->as.append;
+    if (a->prev_log_term > m->term || a->last_index < a->prev_log_index) return false;
+    if (count > a->last_index - a->prev_log_index) return false;
+    raft_term term = a->prev_log_term;
     for (uint32_t i = 0; i < count; i++) {
-        if (entries[i].index != a->previous_index + 1 + i) return false;
+        if (entries[i].index != a->prev_log_index + 1 + i) return false;
         if (entries[i].term < term || entries[i].term > m->term || entries[i].term == 0) return false;
         if (entries[i].configuration != NULL && !raft_configuration_is_valid(entries[i].configuration)) return false;
         term = entries[i].term;
@@ -55,17 +56,17 @@ static bool is_well_formed(const struct raft_message *m, const struct raft_entry
     return true;
 }
 
-static void refuse_append(struct raft *r, const struct raft_append *a)
+static void reject_append_entries(struct raft *r, const struct raft_append_entries *a)
 {
     r->ack.rejected = true;
-    r->ack.rejected_index = a->previous_index;
-    r->ack.hint_index = raft_log_last_at_or_below(&r->log, a->previous_index, a->previous_term);
+    r->ack.rejected_index = a->prev_log_index;
+    r->ack.hint_index = raft_log_last_at_or_below(&r->log, a->prev_log_index, a->prev_log_term);
     r->ack.hint_term = raft_log_term_at(&r->log, r->ack.hint_index);
 }
 
 raft_index raft_follow_settled(const struct raft *r)
 {
-    raft_index settled = r->commit > r->validated ? r->commit : r->validated;
+    raft_index settled = r->commit_index > r->validated ? r->commit_index : r->validated;
     return settled > r->configuration_before_index ? settled : r->configuration_before_index;
 }
 
@@ -97,10 +98,13 @@ static void accept_blocks(struct raft *r, const struct raft_entry *entries, uint
     raft_follow_validate(r, r->log.last_index);
 }
 
-int raft_follow_append(struct raft *r, const struct raft_event *event, struct raft_result *ret)
+/* Handles AppendEntries (paper 5.3 and figure 2; thesis 3.5): checks that our log matches at prev_log_index, replaces
+ * conflicting entries, appends the new ones and follows the leader's commit index. step_message() has already answered
+ * a message of an older term. */
+int raft_handle_append_entries(struct raft *r, const struct raft_event *event, struct raft_result *ret)
 {
     const struct raft_message *m = event->as.message.message;
-    const struct raft_append *a = &m->as.append;
+    const struct raft_append_entries *a = &m->as.append;
     const struct raft_entry *entries = event->as.message.entries;
     uint32_t count = event->as.message.entry_count;
     const struct raft_log *log = &r->log;
@@ -114,11 +118,11 @@ int raft_follow_append(struct raft *r, const struct raft_event *event, struct ra
         return 0;
     }
 
-    if (a->previous_index > log->last_index) {
-        refuse_append(r, a);
-    } else if (a->previous_index >= log->base_index && raft_log_term_at(log, a->previous_index) != a->previous_term) {
-        if (a->previous_index <= raft_follow_settled(r)) return LOCKSTEP_EPROTO;
-        refuse_append(r, a);
+    if (a->prev_log_index > log->last_index) {
+        reject_append_entries(r, a);
+    } else if (a->prev_log_index >= log->base_index && raft_log_term_at(log, a->prev_log_index) != a->prev_log_term) {
+        if (a->prev_log_index <= raft_follow_settled(r)) return LOCKSTEP_EPROTO;
+        reject_append_entries(r, a);
     } else {
         uint32_t same = 0;
         for (; same < count && entries[same].index <= log->last_index; same++) {
@@ -128,7 +132,7 @@ int raft_follow_append(struct raft *r, const struct raft_event *event, struct ra
         bool contradicts = same < count && entries[same].index <= log->last_index;
         if (contradicts && entries[same].index <= raft_follow_settled(r)) return LOCKSTEP_EPROTO;
         if (same < count && !raft_membership_may_accept(r, entries + same, count - same)) return LOCKSTEP_EPROTO;
-        raft_follow_validate(r, a->previous_index + same);
+        raft_follow_validate(r, a->prev_log_index + same);
         if (same < count) accept_blocks(r, entries + same, count - same, event->as.message.space_bytes, ret);
     }
     raft_follow_commit(r, a->commit);
@@ -137,7 +141,8 @@ int raft_follow_append(struct raft *r, const struct raft_event *event, struct ra
     return 0;
 }
 
-int raft_follow_heartbeat(struct raft *r, const struct raft_message *m)
+/* Handles a heartbeat, the paper's AppendEntries without entries (paper 5.2; thesis 3.4). */
+int raft_handle_heartbeat(struct raft *r, const struct raft_message *m)
 {
     const struct raft_heartbeat *h = &m->as.heartbeat;
     if (h->match_term > m->term) return LOCKSTEP_EINVAL;
@@ -164,12 +169,13 @@ void raft_follow_persisted(struct raft *r, raft_index durable_before)
     if (durable_validated(r, r->persists.durable_index) > durable_validated(r, durable_before)) r->ack.due = true;
 }
 
+/* Sends the AppendEntriesResponse that is due. */
 void raft_follow_take(struct raft *r, struct raft_effects *fx)
 {
     if (!r->ack.due || r->role != RAFT_FOLLOWER || r->leader == 0) return;
-    if (r->persists.durable.term != r->hard.term) return; /* R1: the ack waits */
-    struct raft_message m = raft_message_to(r, r->leader, RAFT_ACK);
-    m.as.ack = (struct raft_ack){
+    if (r->persists.durable.term != r->hard_state.term) return; /* R1: the ack waits */
+    struct raft_message m = raft_message_to(r, r->leader, RAFT_APPEND_ENTRIES_RESPONSE);
+    m.as.ack = (struct raft_append_entries_response){
         .durable_index = durable_validated(r, r->persists.durable_index),
         .validated_index = r->validated,
         .rejected = r->ack.rejected,

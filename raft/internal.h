@@ -51,14 +51,14 @@ struct reads {
     uint64_t round; /* the running round; 0 = none */
     raft_index round_index;
     uint64_t sent_ns[LEASE_ROUNDS]; /* when round k began, at index k % LEASE_ROUNDS */
-    bool lease_over;                /* this leader has sent TIMEOUT_NOW: no more leases in this term */
+    bool lease_over;                /* this leader has sent TimeoutNow: no more leases in this term */
 };
 
 struct transfer {
     raft_member target; /* 0 = no transfer is running */
     uint64_t deadline_ns;
-    bool asked;   /* TIMEOUT_NOW was sent, or leaves with the next take */
-    bool ask_due; /* send TIMEOUT_NOW with the next take */
+    bool asked;   /* TimeoutNow was sent, or leaves with the next take */
+    bool ask_due; /* send TimeoutNow with the next take */
     int done;     /* raft_effects.transfer_done of the next take */
 };
 
@@ -77,7 +77,7 @@ struct raft {
     raft_member avoided[RAFT_MEMBERS_MAX]; /* RAFT_EVENT_AVOID */
 
     enum raft_role role;
-    struct raft_hard_state hard; /* current; only persists.durable may be promised to peers */
+    struct raft_hard_state hard_state; /* current; only persists.durable may be promised to peers */
     raft_member leader;
     uint64_t contact_ns; /* when the leader was last heard, append headers included */
     bool leader_hung_up; /* the leader's connection has ended since contact_ns */
@@ -90,14 +90,14 @@ struct raft {
 
     struct raft_log log;
     struct raft_persists persists;
-    raft_index commit;
+    raft_index commit_index; /* the paper's commitIndex */
     raft_index commit_floor; /* the commit index when this term began, or when our leadership ended */
 
     /* while following */
     raft_index validated; /* R2: the last block that this term's leader has shown to match; 0 = none yet */
     struct ack_due ack;
     raft_index installing;     /* the snapshot between INSTALL and INSTALLED; 0 = none */
-    raft_index install_commit; /* the highest commit index that an INSTALL has named */
+    raft_index install_commit; /* the highest commit index that an InstallSnapshot has named */
 
     /* while leading */
     raft_index term_first_index; /* this term's first block; last_index + 1 until it is proposed */
@@ -115,7 +115,7 @@ struct raft {
     raft_index configuration_index, configuration_before_index;
     bool configuration_changed;              /* since the take before */
     struct member members[RAFT_MEMBERS_MAX]; /* members[i] belongs to configuration.members[i] */
-    uint32_t appends_inflight_max;
+    uint32_t append_entries_inflight_max;
 
     /* for the next take */
     bool must_take;
@@ -143,9 +143,9 @@ void raft_campaign(struct raft *r, bool transfer);
 /* Whether this node may campaign. Only voters do (T11). */
 bool raft_may_campaign(const struct raft *r);
 void raft_election_open(struct raft *r, uint64_t promise_ns);
-void raft_election_prevote(struct raft *r, const struct raft_message *m);
-void raft_election_vote(struct raft *r, const struct raft_message *m);
-void raft_election_reply(struct raft *r, const struct raft_message *m);
+void raft_handle_pre_vote(struct raft *r, const struct raft_message *m);
+void raft_handle_request_vote(struct raft *r, const struct raft_message *m);
+void raft_handle_vote_response(struct raft *r, const struct raft_message *m);
 /* R12: a message was refused because its term is too far above ours. Raises our term if R12 allows that. */
 void raft_election_far_term(struct raft *r, raft_member from);
 void raft_election_hear_leader(struct raft *r);
@@ -166,8 +166,8 @@ void raft_follow_commit(struct raft *r, raft_index leader_commit);
  * block of the previous configuration. A replaced configuration is always committed, even if this node does not know
  * that. */
 raft_index raft_follow_settled(const struct raft *r);
-int raft_follow_append(struct raft *r, const struct raft_event *event, struct raft_result *ret);
-int raft_follow_heartbeat(struct raft *r, const struct raft_message *m);
+int raft_handle_append_entries(struct raft *r, const struct raft_event *event, struct raft_result *ret);
+int raft_handle_heartbeat(struct raft *r, const struct raft_message *m);
 void raft_follow_persisted(struct raft *r, raft_index durable_before);
 void raft_follow_take(struct raft *r, struct raft_effects *fx);
 
@@ -175,20 +175,20 @@ void raft_follow_take(struct raft *r, struct raft_effects *fx);
 void raft_lead_start(struct raft *r);
 int raft_lead_propose(struct raft *r, raft_index index, uint32_t bytes, const struct raft_configuration *configuration);
 /* members[i] has joined with the configuration block at `index`. */
-void raft_lead_welcome(struct raft *r, uint32_t i, raft_index index);
+void raft_lead_add_member(struct raft *r, uint32_t i, raft_index index);
 /* Whether the peer has sent nothing for an election timeout. */
 bool raft_lead_is_silent(const struct raft *r, const struct progress *p);
 /* Whether this member has answered this leader within an election timeout. False if `id` is not a member. */
 bool raft_lead_hears(const struct raft *r, raft_member id);
 /* Whether members[i] has stored all blocks that our log had a heartbeat ago. */
 bool raft_lead_is_caught_up(const struct raft *r, uint32_t i);
-int raft_lead_ack(struct raft *r, const struct raft_message *m);
+int raft_handle_append_entries_response(struct raft *r, const struct raft_message *m);
 /* Returns the size of blocks first..last in bytes. All of them are in the ring, because they were uncommitted until
  * now. */
 uint64_t raft_lead_bytes_of(const struct raft *r, raft_index first, raft_index last);
 void raft_lead_loaded(struct raft *r, const struct raft_event *event);
 /* Raises the commit index to the last block that is durable on a majority (R4). */
-void raft_lead_commit(struct raft *r);
+void raft_advance_commit_index(struct raft *r);
 void raft_lead_take(struct raft *r, struct raft_effects *fx);
 uint64_t raft_lead_deadline(const struct raft *r);
 /* R5: whether this node leads and a block of its term is committed. */
@@ -197,8 +197,8 @@ bool raft_lead_established(const struct raft *r);
 /* snapshot.c */
 /* Whether this peer needs a snapshot, because the next block for it is compacted. */
 bool raft_install_needed(const struct raft *r, const struct progress *p);
-void raft_install_send(struct raft *r, uint32_t i, struct raft_effects *fx);
-int raft_install_receive(struct raft *r, const struct raft_message *m, struct raft_result *ret);
+void raft_send_install_snapshot(struct raft *r, uint32_t i, struct raft_effects *fx);
+int raft_handle_install_snapshot(struct raft *r, const struct raft_message *m, struct raft_result *ret);
 int raft_install_begin(struct raft *r, const struct raft_event *event);
 void raft_install_end(struct raft *r, const struct raft_event *event);
 
@@ -232,7 +232,7 @@ bool raft_transfer_is_retired(const struct raft *r);
 void raft_transfer_acked(struct raft *r);
 void raft_transfer_time(struct raft *r);
 void raft_transfer_end(struct raft *r, int done);
-void raft_transfer_timeout_now(struct raft *r, const struct raft_message *m);
+void raft_handle_timeout_now(struct raft *r, const struct raft_message *m);
 void raft_transfer_take(struct raft *r, struct raft_effects *fx);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* membership.c - the configuration in force, and how a leader changes it.
+/* membership.c - the configuration in force, and how a leader changes it by joint consensus.
  * Thread: the core's. Owns: the configuration in force and its predecessor.
  * - R6: a configuration is in force as soon as its block is appended, on the leader and on followers. If the block is
  *   cut, the predecessor returns (T31, T32).
@@ -27,7 +27,7 @@ static void configuration_replace(struct raft *r, const struct raft_configuratio
             r->members[i] = before[was];
         } else {
             memset(&r->members[i], 0, sizeof r->members[i]);
-            if (r->role == RAFT_LEADER) raft_lead_welcome(r, i, index);
+            if (r->role == RAFT_LEADER) raft_lead_add_member(r, i, index);
         }
     }
     r->configuration = *next;
@@ -78,7 +78,7 @@ bool raft_membership_may_accept(const struct raft *r, const struct raft_entry *e
 
 bool raft_membership_is_committed(const struct raft *r)
 {
-    return r->configuration_index <= r->commit;
+    return r->configuration_index <= r->commit_index;
 }
 
 void raft_configuration_read(const struct raft *r, bool committed, struct raft_configuration *ret)
@@ -93,7 +93,8 @@ bool raft_membership_leaves_joint(const struct raft *r)
            raft_configuration_is_joint(&r->configuration);
 }
 
-/* ret  the joint configuration that leads from `old` to `target`
+/* Joint consensus (paper 6; thesis 4.3): makes the configuration that the paper calls C_old,new.
+ * ret  the joint configuration that leads from `old` to `target`
  * Returns false if there is no space for the leaving members. */
 static bool configuration_make_joint(const struct raft_configuration *old, const struct raft_configuration *target,
                                      struct raft_configuration *ret)
@@ -162,5 +163,6 @@ void raft_membership_check(const struct raft *r)
     lk_assert(r->configuration_index <= r->log.last_index);
     lk_assert(r->configuration_before_index <= r->configuration_index);
     if (before->count > 0) lk_assert(raft_configuration_is_valid(before) && raft_configuration_may_follow(before, now));
-    if (raft_lead_established(r)) lk_assert(r->configuration_before_index <= r->commit); /* one change at a time */
+    if (raft_lead_established(r))
+        lk_assert(r->configuration_before_index <= r->commit_index); /* one change at a time */
 }

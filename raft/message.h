@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* message.h - the messages that cores send to each other. A message contains only values: no pointers, no blocks. The
- * peer protocol (proto/) transmits these fields. The blocks of an APPEND follow as bytes; the receiving node checks
+ * peer protocol (proto/) transmits these fields. The blocks of an AppendEntries follow as bytes; the receiving node checks
  * them before the core sees the message. */
 #ifndef LOCKSTEP_RAFT_MESSAGE_H
 #define LOCKSTEP_RAFT_MESSAGE_H
@@ -12,38 +12,38 @@
 
 /* These numbers are sent to peers, so a new type goes last. */
 enum raft_message_type {
-    RAFT_PREVOTE = 1,
-    RAFT_PREVOTE_REPLY,
-    RAFT_VOTE,
-    RAFT_VOTE_REPLY,
-    RAFT_APPEND,
-    RAFT_HEARTBEAT,
-    RAFT_ACK, /* answers RAFT_APPEND and RAFT_HEARTBEAT; also sent whenever a flush completes */
-    RAFT_TIMEOUT_NOW,
-    RAFT_INSTALL, /* InstallSnapshot: the peer needs compacted blocks, and has to fetch a snapshot */
+    RAFT_PRE_VOTE = 1, /* PreVote */
+    RAFT_PRE_VOTE_RESPONSE,
+    RAFT_REQUEST_VOTE, /* RequestVote */
+    RAFT_REQUEST_VOTE_RESPONSE,
+    RAFT_APPEND_ENTRIES,          /* AppendEntries */
+    RAFT_HEARTBEAT,               /* the paper's AppendEntries without entries */
+    RAFT_APPEND_ENTRIES_RESPONSE, /* "ack" for short; also answers a heartbeat, and is sent whenever a flush completes */
+    RAFT_TIMEOUT_NOW,             /* TimeoutNow: the leader asks the receiver to campaign at once */
+    RAFT_INSTALL_SNAPSHOT,        /* InstallSnapshot: the peer needs compacted entries, and has to fetch a snapshot */
     RAFT_MESSAGE_TYPES,
 };
 
-/* A PREVOTE asks about campaign_term = term + 1, but the sender stays in its term. A VOTE has campaign_term = term. */
-struct raft_vote_request {
+/* A PreVote asks about campaign_term = term + 1, but the sender stays in its term. A RequestVote has campaign_term = term. */
+struct raft_request_vote {
     raft_term campaign_term;
-    raft_index last_index;
-    raft_term last_term;
+    raft_index last_index; /* the paper's lastLogIndex */
+    raft_term last_term;   /* lastLogTerm */
     bool transfer; /* the leader asked for this election, so the receiver's promise to the leader does not count */
 };
 
-struct raft_vote_reply {
+struct raft_request_vote_response {
     raft_term campaign_term; /* copied from the request; a candidate ignores replies to earlier campaigns */
     bool granted;
 };
 
-/* Blocks previous_index + 1 to last_index follow the message. */
-struct raft_append {
-    raft_index previous_index;
-    raft_term previous_term;
+/* Blocks prev_log_index + 1 to last_index follow the message. */
+struct raft_append_entries {
+    raft_index prev_log_index; /* the paper's prevLogIndex */
+    raft_term prev_log_term;   /* prevLogTerm */
     raft_index last_index;
-    raft_index commit;
-    uint64_t round; /* the newest read round; 0 = none */
+    raft_index commit; /* leaderCommit */
+    uint64_t round;    /* the newest read round; 0 = none */
 };
 
 /* match_index, match_term: the newest block that the follower has acknowledged to this leader. */
@@ -54,11 +54,11 @@ struct raft_heartbeat {
     uint64_t round;
 };
 
-struct raft_ack {
+struct raft_append_entries_response {
     raft_index durable_index; /* the last block that is both validated and durable; the leader counts this for commit */
     raft_index validated_index; /* the last block that this term's leader has shown to match. No promise: the leader
-                                 * uses this number to distinguish a slow disk from a lost append */
-    raft_index rejected_index;  /* previous_index of the rejected append; 0 = none was rejected */
+                                 * uses this number to distinguish a slow disk from a lost AppendEntries */
+    raft_index rejected_index;  /* prev_log_index of the rejected AppendEntries; 0 = none was rejected */
     raft_index hint_index;      /* after a rejection: where the leader should try next, and the follower's term there */
     raft_term hint_term;
     uint64_t round; /* the newest round that the follower has seen */
@@ -67,9 +67,9 @@ struct raft_ack {
 };
 
 /* The leader's log begins after block `index`. A snapshot of that block or a later one lets the follower continue. */
-struct raft_install {
-    raft_index index;
-    raft_term term;
+struct raft_install_snapshot {
+    raft_index index; /* the paper's lastIncludedIndex, as a lower limit */
+    raft_term term;   /* lastIncludedTerm */
     raft_index commit;
     uint64_t round;
 };
@@ -79,12 +79,12 @@ struct raft_message {
     raft_member from, to;
     raft_term term; /* the sender's term */
     union {
-        struct raft_vote_request vote; /* PREVOTE, VOTE */
-        struct raft_vote_reply vote_reply;
-        struct raft_append append;
+        struct raft_request_vote vote; /* PreVote, RequestVote */
+        struct raft_request_vote_response vote_response;
+        struct raft_append_entries append;
         struct raft_heartbeat heartbeat;
-        struct raft_ack ack;
-        struct raft_install install;
+        struct raft_append_entries_response ack;
+        struct raft_install_snapshot install;
     } as;
 };
 

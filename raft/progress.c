@@ -12,7 +12,7 @@ static raft_index index_max(raft_index a, raft_index b)
 static void to_probe(struct progress *p, raft_index next)
 {
     p->state = RAFT_PROGRESS_PROBE;
-    p->next = index_max(next, p->match + 1);
+    p->next_index = index_max(next, p->match_index + 1);
     p->probe_sent = false;
     p->mark_round = 0;
     p->window_head = p->window_count = 0;
@@ -21,9 +21,9 @@ static void to_probe(struct progress *p, raft_index next)
 
 void raft_progress_open(struct progress *p, raft_index next, uint64_t now_ns)
 {
-    p->match = 0;
+    p->match_index = 0;
     p->heard_ns = p->active_since_ns = now_ns;
-    p->round = p->born_round = 0;
+    p->round = p->first_round = 0;
     p->pause_until_ns = p->backoff_ns = p->install_due_ns = 0;
     /* A requested load will still be answered. */
     if (p->load == PROGRESS_LOAD_READY) p->load = PROGRESS_LOAD_NONE;
@@ -46,7 +46,7 @@ uint64_t raft_progress_budget(const struct progress *p, const struct raft_option
 
 void raft_progress_sent(struct progress *p, raft_index last_index, uint64_t bytes)
 {
-    lk_assert(last_index >= p->next);
+    lk_assert(last_index >= p->next_index);
     if (p->state == RAFT_PROGRESS_PROBE) {
         p->probe_sent = true; /* `next` stays until the peer answers */
         return;
@@ -56,20 +56,20 @@ void raft_progress_sent(struct progress *p, raft_index last_index, uint64_t byte
     p->window[at].last_index = last_index;
     p->window[at].bytes = bytes;
     p->window_bytes += bytes;
-    p->next = last_index + 1;
+    p->next_index = last_index + 1;
 }
 
 void raft_progress_heartbeat(struct progress *p, uint64_t round)
 {
-    bool outstanding = p->state == RAFT_PROGRESS_PROBE ? p->probe_sent : p->next - 1 > p->match;
+    bool outstanding = p->state == RAFT_PROGRESS_PROBE ? p->probe_sent : p->next_index - 1 > p->match_index;
     if (!outstanding || p->mark_round != 0) return;
-    p->mark_index = p->next - 1;
+    p->mark_index = p->next_index - 1;
     p->mark_round = round + 1;
 }
 
 static void window_release(struct progress *p)
 {
-    while (p->window_count > 0 && p->window[p->window_head].last_index <= p->match) {
+    while (p->window_count > 0 && p->window[p->window_head].last_index <= p->match_index) {
         p->window_bytes -= p->window[p->window_head].bytes;
         p->window_head = (p->window_head + 1) % PROGRESS_WINDOW_MAX;
         p->window_count--;
@@ -77,27 +77,29 @@ static void window_release(struct progress *p)
 }
 
 /* The peer's ring was full, so the peer dropped the blocks. Probes again, each time after a longer pause. */
-static void progress_full(struct progress *p, const struct raft_ack *ack, const struct raft_options *options,
-                          uint64_t now_ns)
+static void progress_full(struct progress *p, const struct raft_append_entries_response *ack,
+                          const struct raft_options *options, uint64_t now_ns)
 {
-    if (now_ns < p->pause_until_ns) return; /* an append that was sent before the pause began */
+    if (now_ns < p->pause_until_ns) return; /* an AppendEntries that was sent before the pause began */
     p->backoff_ns = p->backoff_ns == 0 ? options->heartbeat_ns / 16 + 1 : p->backoff_ns * 2;
     if (p->backoff_ns > options->election_timeout_ns_min) p->backoff_ns = options->election_timeout_ns_min;
     p->pause_until_ns = now_ns + p->backoff_ns;
     to_probe(p, ack->validated_index + 1);
 }
 
-static void progress_refused(struct progress *p, const struct raft_ack *ack, const struct raft_log *log)
+static void progress_refused(struct progress *p, const struct raft_append_entries_response *ack,
+                             const struct raft_log *log)
 {
-    if (ack->rejected_index <= p->match) return; /* an old ack: the peer has this block by now */
-    if (p->state == RAFT_PROGRESS_PROBE && ack->rejected_index != p->next - 1) return; /* an answer to an older probe */
-    if (ack->rejected_index >= p->next) return; /* an answer to an older append */
+    if (ack->rejected_index <= p->match_index) return; /* an old ack: the peer has this block by now */
+    if (p->state == RAFT_PROGRESS_PROBE && ack->rejected_index != p->next_index - 1)
+        return;                                       /* an answer to an older probe */
+    if (ack->rejected_index >= p->next_index) return; /* an answer to an older AppendEntries */
     raft_index fits = ack->hint_index < ack->rejected_index ? ack->hint_index : ack->rejected_index - 1;
     fits = raft_log_last_at_or_below(log, fits, ack->hint_term);
     to_probe(p, index_max(fits, ack->validated_index) + 1);
 }
 
-static void progress_lost(struct progress *p, const struct raft_ack *ack)
+static void progress_lost(struct progress *p, const struct raft_append_entries_response *ack)
 {
     if (p->state == RAFT_PROGRESS_PROBE)
         p->probe_sent = false; /* repeat the probe */
@@ -110,22 +112,22 @@ void raft_progress_again(struct progress *p)
     if (p->state == RAFT_PROGRESS_PROBE)
         p->probe_sent = false; /* keep `next`: match may still be 0 after an election */
     else
-        to_probe(p, p->match + 1);
+        to_probe(p, p->match_index + 1);
 }
 
-void raft_progress_ack(struct progress *p, const struct raft_ack *ack, const struct raft_log *log,
+void raft_progress_ack(struct progress *p, const struct raft_append_entries_response *ack, const struct raft_log *log,
                        const struct raft_options *options, uint64_t now_ns)
 {
     bool was_silent = now_ns - p->heard_ns >= options->election_timeout_ns_min;
-    lk_assert(p->match < p->next);
+    lk_assert(p->match_index < p->next_index);
     lk_assert(ack->durable_index <= ack->validated_index && ack->validated_index <= log->last_index);
     p->heard_ns = now_ns;
     if (p->round < ack->round) p->round = ack->round;
-    if (p->match < ack->durable_index) p->match = ack->durable_index; /* old and repeated acks are normal */
+    if (p->match_index < ack->durable_index) p->match_index = ack->durable_index; /* old and repeated acks are normal */
     window_release(p);
 
     if (p->state == RAFT_PROGRESS_PROBE) {
-        bool took = ack->validated_index >= p->next, fits = ack->validated_index >= p->next - 1;
+        bool took = ack->validated_index >= p->next_index, fits = ack->validated_index >= p->next_index - 1;
         if (took) p->backoff_ns = p->pause_until_ns = 0;
         /* Otherwise the probe is not answered yet, or the peer's ring is full. */
         if (took || (fits && !p->probe_sent && p->pause_until_ns == 0)) {
@@ -133,19 +135,19 @@ void raft_progress_ack(struct progress *p, const struct raft_ack *ack, const str
             p->mark_round = 0;
         }
     }
-    p->next = index_max(p->next, index_max(p->match, ack->validated_index) + 1);
+    p->next_index = index_max(p->next_index, index_max(p->match_index, ack->validated_index) + 1);
 
     if (ack->full)
         progress_full(p, ack, options, now_ns);
     else if (ack->rejected)
         progress_refused(p, ack, log);
-    else if (was_silent && (p->state == RAFT_PROGRESS_PROBE || ack->validated_index < p->next - 1))
-        progress_lost(p, ack); /* the peer was away: appends in that time are lost */
+    else if (was_silent && (p->state == RAFT_PROGRESS_PROBE || ack->validated_index < p->next_index - 1))
+        progress_lost(p, ack); /* the peer was away: AppendEntries in that time are lost */
     else if (p->mark_round != 0 && ack->round >= p->mark_round) {
         p->mark_round = 0;
         if (p->state == RAFT_PROGRESS_PROBE || ack->validated_index < p->mark_index) progress_lost(p, ack);
     }
-    lk_assert(p->match < p->next);
+    lk_assert(p->match_index < p->next_index);
 }
 
 void raft_progress_loaded(struct progress *p, raft_index first, raft_index last, uint64_t bytes, uint64_t retry_at_ns)
@@ -163,18 +165,18 @@ void raft_progress_loaded(struct progress *p, raft_index first, raft_index last,
 
 void raft_progress_check(const struct progress *p, raft_index last_index)
 {
-    lk_assert(p->match < p->next);
-    lk_assert(p->next <= last_index + 1);
+    lk_assert(p->match_index < p->next_index);
+    lk_assert(p->next_index <= last_index + 1);
     lk_assert(p->state == RAFT_PROGRESS_PROBE || p->state == RAFT_PROGRESS_REPLICATE);
     if (p->state == RAFT_PROGRESS_PROBE) lk_assert(p->window_count == 0);
     uint64_t bytes = 0;
-    raft_index before = p->match;
+    raft_index before = p->match_index;
     for (uint32_t i = 0; i < p->window_count; i++) {
         uint32_t at = (p->window_head + i) % PROGRESS_WINDOW_MAX;
         lk_assert(p->window[at].last_index > before);
         before = p->window[at].last_index;
         bytes += p->window[at].bytes;
     }
-    lk_assert(before < p->next);
+    lk_assert(before < p->next_index);
     lk_assert(bytes == p->window_bytes);
 }

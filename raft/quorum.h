@@ -2,13 +2,13 @@
 /* quorum.h - majorities of voters. No other file counts votes.
  * Every count works the same way: each voter has a number, and the question is which number a majority has reached. The
  * number is the last durable block (commit), the last answered round (reads), the time of the last message
- * (check-quorum), or 1 for a granted vote (elections). */
+ * (CheckQuorum), or 1 for a granted vote (elections). */
 #ifndef LOCKSTEP_RAFT_QUORUM_H
 #define LOCKSTEP_RAFT_QUORUM_H
 
 #include "raft/raft.h"
 
-/* Returns the largest x such that a majority of the voters has a value >= x. In a joint configuration, a majority of
+/* Returns the largest x such that a majority of the voters has a value >= x. Under joint consensus, a majority of
  * the old voters and a majority of the new voters must have such values. Returns 0 without voters.
  * values  values[i] belongs to members[i]; learners are skipped
  * O(members^2), with at most 16 members. */

@@ -7,7 +7,7 @@
 #include "raft/internal.h"
 
 static_assert(RAFT_SENDS_MAX >= REPLIES_MAX + 1 + (RAFT_MEMBERS_MAX - 1) * (RAFT_APPENDS_PER_PEER_MAX + 1),
-              "one take: replies, one TIMEOUT_NOW, and appends and a heartbeat to each peer");
+              "one take: replies, one TimeoutNow, and AppendEntries and a heartbeat to each peer");
 
 size_t raft_bytes(void)
 {
@@ -33,25 +33,25 @@ struct raft *raft_open(void *memory, const struct raft_options *options, const s
     r->options = *options;
     r->now_ns = now_ns;
     r->role = RAFT_FOLLOWER;
-    r->hard = start->hard_state;
+    r->hard_state = start->hard_state;
     raft_log_open(&r->log, start);
     lk_assert(raft_log_last_term(&r->log) <= start->hard_state.term);
     raft_persists_open(&r->persists, start);
-    r->commit = r->commit_floor = start->commit;
+    r->commit_index = r->commit_floor = start->commit;
     r->configuration = start->configuration;
     r->configuration_index = start->configuration_index;
     r->configuration_before = start->configuration_before;
     r->configuration_before_index = start->configuration_before_index;
     raft_election_open(r, start->promise_ns);
-    if (start->campaigns_at_once && r->hard.term == 0) r->election_deadline_ns = r->now_ns;
+    if (start->campaigns_at_once && r->hard_state.term == 0) r->election_deadline_ns = r->now_ns;
     r->shown.role = r->role;
-    r->shown.term = r->hard.term;
+    r->shown.term = r->hard_state.term;
     return r;
 }
 
 struct raft_message raft_message_to(const struct raft *r, raft_member to, enum raft_message_type type)
 {
-    return (struct raft_message){.type = (uint8_t)type, .from = r->options.self, .to = to, .term = r->hard.term};
+    return (struct raft_message){.type = (uint8_t)type, .from = r->options.self, .to = to, .term = r->hard_state.term};
 }
 
 void raft_reply(struct raft *r, const struct raft_message *message)
@@ -74,7 +74,7 @@ void raft_emit(struct raft_effects *fx, const struct raft_message *message)
 static void answer_old_leader(struct raft *r, const struct raft_message *m)
 {
     if (r->persists.durable.term <= m->term) return;
-    struct raft_message out = raft_message_to(r, m->from, RAFT_ACK);
+    struct raft_message out = raft_message_to(r, m->from, RAFT_APPEND_ENTRIES_RESPONSE);
     out.term = r->persists.durable.term;
     raft_reply(r, &out);
 }
@@ -84,13 +84,13 @@ static bool is_sane(const struct raft *r, const struct raft_message *m)
     if (m->from == 0 || m->from == r->options.self || m->to != r->options.self || m->term > RAFT_NUMBER_MAX)
         return false;
     switch (m->type) {
-    case RAFT_PREVOTE: return m->as.vote.campaign_term > m->term && m->as.vote.campaign_term <= RAFT_NUMBER_MAX;
-    case RAFT_VOTE: return m->as.vote.campaign_term == m->term && m->as.vote.last_term < m->term;
-    case RAFT_APPEND:
+    case RAFT_PRE_VOTE: return m->as.vote.campaign_term > m->term && m->as.vote.campaign_term <= RAFT_NUMBER_MAX;
+    case RAFT_REQUEST_VOTE: return m->as.vote.campaign_term == m->term && m->as.vote.last_term < m->term;
+    case RAFT_APPEND_ENTRIES:
         return m->as.append.last_index <= RAFT_NUMBER_MAX &&
-               (m->as.append.previous_index == 0) == (m->as.append.previous_term == 0);
-    case RAFT_INSTALL: {
-        const struct raft_install *s = &m->as.install;
+               (m->as.append.prev_log_index == 0) == (m->as.append.prev_log_term == 0);
+    case RAFT_INSTALL_SNAPSHOT: {
+        const struct raft_install_snapshot *s = &m->as.install;
         return s->index > 0 && s->index <= s->commit && s->commit <= RAFT_NUMBER_MAX && s->term > 0 &&
                s->term <= m->term;
     }
@@ -103,30 +103,30 @@ static int step_message(struct raft *r, const struct raft_event *event, struct r
 {
     const struct raft_message *m = event->as.message.message;
     if (!is_sane(r, m)) return LOCKSTEP_EINVAL;
-    if (m->term > r->hard.term + RAFT_TERM_RISE_MAX) { /* R12 */
+    if (m->term > r->hard_state.term + RAFT_TERM_RISE_MAX) { /* R12 */
         raft_election_far_term(r, m->from);
         ret->far_term = true;
         return LOCKSTEP_EINVAL;
     }
     switch ((enum raft_message_type)m->type) {
-    case RAFT_PREVOTE: raft_election_prevote(r, m); return 0;
-    case RAFT_VOTE: raft_election_vote(r, m); return 0;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY: raft_election_reply(r, m); return 0;
-    case RAFT_APPEND:
+    case RAFT_PRE_VOTE: raft_handle_pre_vote(r, m); return 0;
+    case RAFT_REQUEST_VOTE: raft_handle_request_vote(r, m); return 0;
+    case RAFT_PRE_VOTE_RESPONSE:
+    case RAFT_REQUEST_VOTE_RESPONSE: raft_handle_vote_response(r, m); return 0;
+    case RAFT_APPEND_ENTRIES:
     case RAFT_HEARTBEAT:
-    case RAFT_INSTALL:
-        if (m->term < r->hard.term) {
+    case RAFT_INSTALL_SNAPSHOT:
+        if (m->term < r->hard_state.term) {
             answer_old_leader(r, m);
             return 0;
         }
-        if (m->type == RAFT_INSTALL) return raft_install_receive(r, m, ret);
-        return m->type == RAFT_APPEND ? raft_follow_append(r, event, ret) : raft_follow_heartbeat(r, m);
-    case RAFT_ACK:
-        if (m->term > r->hard.term) raft_become_follower(r, m->term, 0);
-        if (m->term < r->hard.term || r->role != RAFT_LEADER) return 0;
-        return raft_lead_ack(r, m);
-    case RAFT_TIMEOUT_NOW: raft_transfer_timeout_now(r, m); return 0;
+        if (m->type == RAFT_INSTALL_SNAPSHOT) return raft_handle_install_snapshot(r, m, ret);
+        return m->type == RAFT_APPEND_ENTRIES ? raft_handle_append_entries(r, event, ret) : raft_handle_heartbeat(r, m);
+    case RAFT_APPEND_ENTRIES_RESPONSE:
+        if (m->term > r->hard_state.term) raft_become_follower(r, m->term, 0);
+        if (m->term < r->hard_state.term || r->role != RAFT_LEADER) return 0;
+        return raft_handle_append_entries_response(r, m);
+    case RAFT_TIMEOUT_NOW: raft_handle_timeout_now(r, m); return 0;
     case RAFT_MESSAGE_TYPES: break;
     }
     return LOCKSTEP_EINVAL;
@@ -138,14 +138,14 @@ static void step_persisted(struct raft *r, uint64_t seq)
     raft_persists_done(&r->persists, seq);
     raft_election_persisted(r);
     raft_follow_persisted(r, durable_before);
-    if (r->role == RAFT_LEADER) raft_lead_commit(r);
+    if (r->role == RAFT_LEADER) raft_advance_commit_index(r);
 }
 
 /* R8: from now on, this node makes no promise that needs the disk. The caller ends the process. */
 static void step_disk_failed(struct raft *r)
 {
     r->disk_failed = true;
-    raft_become_follower(r, r->hard.term, 0);
+    raft_become_follower(r, r->hard_state.term, 0);
     r->grant_to = 0;
     r->ack.due = false;
     r->reply_count = 0;
@@ -157,7 +157,7 @@ static void step_abstain(struct raft *r, bool abstains)
 {
     r->abstains = abstains;
     if (!abstains) return;
-    if (r->role != RAFT_FOLLOWER) raft_become_follower(r, r->hard.term, 0);
+    if (r->role != RAFT_FOLLOWER) raft_become_follower(r, r->hard_state.term, 0);
     r->grant_to = 0;
 }
 
@@ -166,7 +166,7 @@ static void step_abstain(struct raft *r, bool abstains)
 static void step_stand_back(struct raft *r, bool stands_back)
 {
     r->stands_back = stands_back;
-    if (stands_back && r->role != RAFT_LEADER) raft_become_follower(r, r->hard.term, r->leader);
+    if (stands_back && r->role != RAFT_LEADER) raft_become_follower(r, r->hard_state.term, r->leader);
 }
 
 void raft_step(struct raft *r, const struct raft_event *event, struct raft_result *ret)
@@ -191,12 +191,12 @@ void raft_step(struct raft *r, const struct raft_event *event, struct raft_resul
     case RAFT_EVENT_PERSISTED: step_persisted(r, event->as.persisted.seq); break;
     case RAFT_EVENT_LOADED: raft_lead_loaded(r, event); break;
     case RAFT_EVENT_CONTACT:
-        if (r->role == RAFT_FOLLOWER && event->as.contact.term == r->hard.term && event->as.contact.from == r->leader &&
-            r->leader != 0)
+        if (r->role == RAFT_FOLLOWER && event->as.contact.term == r->hard_state.term &&
+            event->as.contact.from == r->leader && r->leader != 0)
             raft_election_hear_leader(r);
         break;
     case RAFT_EVENT_COMMITTED:
-        if (r->role == RAFT_FOLLOWER && event->as.committed.term == r->hard.term)
+        if (r->role == RAFT_FOLLOWER && event->as.committed.term == r->hard_state.term)
             raft_follow_commit(r, event->as.committed.index);
         break;
     case RAFT_EVENT_HANGUP: raft_election_hangup(r, event->as.hangup.from); break;
@@ -240,18 +240,18 @@ static void check_sends(const struct raft *r, const struct raft_effects *fx)
         const struct raft_message *m = &fx->sends[i].message;
         lk_assert(m->term <= durable->term); /* R1 */
         switch ((enum raft_message_type)m->type) {
-        case RAFT_VOTE: lk_assert(m->term == durable->term && durable->vote == r->options.self); break; /* R7 */
-        case RAFT_VOTE_REPLY:
-            if (m->as.vote_reply.granted) lk_assert(durable->term > m->term || durable->vote == m->to); /* R7 */
+        case RAFT_REQUEST_VOTE: lk_assert(m->term == durable->term && durable->vote == r->options.self); break; /* R7 */
+        case RAFT_REQUEST_VOTE_RESPONSE:
+            if (m->as.vote_response.granted) lk_assert(durable->term > m->term || durable->vote == m->to); /* R7 */
             break;
-        case RAFT_ACK: /* R2. An answer to a leader of an older term contains only our term */
+        case RAFT_APPEND_ENTRIES_RESPONSE: /* R2. An answer to a leader of an older term contains only our term */
             lk_assert(m->as.ack.durable_index <= r->persists.durable_index);
             lk_assert(m->as.ack.durable_index <= m->as.ack.validated_index);
             break;
-        case RAFT_APPEND:
+        case RAFT_APPEND_ENTRIES:
         case RAFT_HEARTBEAT:
-        case RAFT_INSTALL:
-        case RAFT_TIMEOUT_NOW: lk_assert(r->role == RAFT_LEADER && m->term == r->hard.term); break;
+        case RAFT_INSTALL_SNAPSHOT:
+        case RAFT_TIMEOUT_NOW: lk_assert(r->role == RAFT_LEADER && m->term == r->hard_state.term); break;
         default: break;
         }
     }
@@ -274,20 +274,20 @@ void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret)
         }
         raft_election_take(r, ret);
         raft_follow_take(r, ret);
-        raft_persists_take(&r->persists, &r->hard, r->log.last_index, ret);
+        raft_persists_take(&r->persists, &r->hard_state, r->log.last_index, ret);
     }
     check_sends(r, ret);
 
-    ret->commit = r->commit;
+    ret->commit = r->commit_index;
     ret->reads_ready = r->reads.ready;
     ret->reads_failed = r->reads.failed;
     ret->reads_index = r->reads.ready_index;
     ret->configuration_changed = r->configuration_changed;
     r->configuration_changed = false;
     ret->leave_joint = raft_membership_leaves_joint(r);
-    ret->role_changed = r->shown.role != r->role || r->shown.term != r->hard.term || r->shown.leader != r->leader;
+    ret->role_changed = r->shown.role != r->role || r->shown.term != r->hard_state.term || r->shown.leader != r->leader;
     ret->role = r->shown.role = r->role;
-    ret->term = r->shown.term = r->hard.term;
+    ret->term = r->shown.term = r->hard_state.term;
     ret->leader = r->shown.leader = r->leader;
     ret->deadline_ns = core_deadline_ns(r);
     r->must_take = false;
@@ -310,7 +310,7 @@ bool raft_is_transferring(const struct raft *r)
 
 raft_term raft_current_term(const struct raft *r)
 {
-    return r->hard.term;
+    return r->hard_state.term;
 }
 
 raft_index raft_last_index(const struct raft *r)
@@ -320,7 +320,7 @@ raft_index raft_last_index(const struct raft *r)
 
 raft_index raft_commit_index(const struct raft *r)
 {
-    return r->commit;
+    return r->commit_index;
 }
 
 raft_term raft_term_at(const struct raft *r, raft_index index)
@@ -338,20 +338,20 @@ raft_index raft_acked_index(const struct raft *r, raft_member id)
     lk_assert(r->role == RAFT_LEADER);
     uint32_t i = raft_configuration_find(&r->configuration, id);
     if (i == r->configuration.count) return 0;
-    raft_index match = r->members[i].progress.match;
-    return match < r->commit ? match : r->commit;
+    raft_index match = r->members[i].progress.match_index;
+    return match < r->commit_index ? match : r->commit_index;
 }
 
 void raft_status_read(const struct raft *r, struct raft_status *ret)
 {
     *ret = (struct raft_status){
         .role = r->role,
-        .term = r->hard.term,
-        .vote = r->hard.vote,
+        .term = r->hard_state.term,
+        .vote = r->hard_state.vote,
         .leader = r->leader,
         .base_index = r->log.base_index,
         .last_index = r->log.last_index,
-        .commit = r->commit,
+        .commit = r->commit_index,
         .durable_index = r->persists.durable_index,
         .validated_index = r->validated,
         .writable = raft_lead_established(r) && r->transfer.target == 0,
@@ -360,7 +360,7 @@ void raft_status_read(const struct raft *r, struct raft_status *ret)
         .installing = r->installing != 0,
         .configuration_index = r->configuration_index,
         .joint = raft_configuration_is_joint(&r->configuration),
-        .appends_inflight_max = r->appends_inflight_max,
+        .append_entries_inflight_max = r->append_entries_inflight_max,
     };
     if (r->role != RAFT_LEADER) return;
     for (uint32_t i = 0; i < r->configuration.count; i++) {
@@ -371,8 +371,8 @@ void raft_status_read(const struct raft *r, struct raft_status *ret)
         ret->peers[at].role = r->configuration.members[i].role;
         ret->peers[at].priority = r->configuration.members[i].priority;
         ret->peers[at].caught_up = raft_lead_is_caught_up(r, i);
-        ret->peers[at].match = p->match;
-        ret->peers[at].next = p->next;
+        ret->peers[at].match = p->match_index;
+        ret->peers[at].next = p->next_index;
         ret->peers[at].inflight_appends = p->window_count;
         ret->peers[at].inflight_bytes = p->window_bytes;
         ret->peers[at].recently_active = !raft_lead_is_silent(r, p);
@@ -399,23 +399,24 @@ static void check_replies(const struct raft *r)
     for (uint32_t i = 0; i < r->reply_count; i++) {
         const struct raft_message *m = &r->replies[i];
         lk_assert(m->term <= durable->term); /* R1 */
-        if (m->type != RAFT_VOTE_REPLY || !m->as.vote_reply.granted) continue;
+        if (m->type != RAFT_REQUEST_VOTE_RESPONSE || !m->as.vote_response.granted) continue;
         lk_assert(durable->term > m->term || durable->vote == m->to); /* R7 */
     }
 }
 
 static void check_leader_state(const struct raft *r)
 {
-    lk_assert(r->persists.durable.term == r->hard.term && r->persists.durable.vote == r->options.self); /* R7 */
+    lk_assert(r->persists.durable.term == r->hard_state.term && r->persists.durable.vote == r->options.self); /* R7 */
     lk_assert(r->validated == 0);
-    lk_assert(r->commit == r->commit_floor || raft_log_term_at(&r->log, r->commit) == r->hard.term); /* R4 */
-    lk_assert(r->uncommitted_bytes == raft_lead_bytes_of(r, r->commit + 1, r->log.last_index));      /* R10 */
+    lk_assert(r->commit_index == r->commit_floor ||
+              raft_log_term_at(&r->log, r->commit_index) == r->hard_state.term);                      /* R4 */
+    lk_assert(r->uncommitted_bytes == raft_lead_bytes_of(r, r->commit_index + 1, r->log.last_index)); /* R10 */
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         const struct progress *p = &r->members[i].progress;
         if (r->configuration.members[i].id == r->options.self) continue;
         raft_progress_check(p, r->log.last_index);
-        lk_assert(p->born_round <= r->round && p->round <= r->round);
-        if (p->round != 0 || p->match != 0) lk_assert(p->round >= p->born_round); /* R11 */
+        lk_assert(p->first_round <= r->round && p->round <= r->round);
+        if (p->round != 0 || p->match_index != 0) lk_assert(p->round >= p->first_round); /* R11 */
     }
     if (r->transfer.target != 0)
         lk_assert(raft_configuration_votes_in(&r->configuration, r->transfer.target, RAFT_NEW)); /* T15 */
@@ -428,24 +429,24 @@ void raft_check(const struct raft *r)
     check_read_tickets(r);
     check_replies(r);
     raft_membership_check(r); /* R6 */
-    lk_assert(r->hard.term >= r->persists.handed.term);
-    lk_assert(raft_log_last_term(&r->log) <= r->hard.term);
-    lk_assert(r->log.base_index <= r->commit && r->commit <= r->log.last_index);
-    lk_assert(r->commit_floor <= r->commit);
+    lk_assert(r->hard_state.term >= r->persists.handed.term);
+    lk_assert(raft_log_last_term(&r->log) <= r->hard_state.term);
+    lk_assert(r->log.base_index <= r->commit_index && r->commit_index <= r->log.last_index);
+    lk_assert(r->commit_floor <= r->commit_index);
     lk_assert(r->validated <= r->log.last_index);
-    if (r->installing != 0) lk_assert(r->role == RAFT_FOLLOWER && r->installing > r->commit);
+    if (r->installing != 0) lk_assert(r->role == RAFT_FOLLOWER && r->installing > r->commit_index);
     lk_assert((r->role == RAFT_LEADER) == (r->leader == r->options.self));
-    if (r->grant_to != 0) lk_assert(r->hard.vote == r->grant_to);
+    if (r->grant_to != 0) lk_assert(r->hard_state.vote == r->grant_to);
     if (r->abstains) lk_assert(r->role == RAFT_FOLLOWER && r->grant_to == 0);                           /* J7 */
     if (r->stands_back) lk_assert(r->role == RAFT_FOLLOWER || r->role == RAFT_LEADER);                  /* M5 */
     if (r->disk_failed) lk_assert(r->role == RAFT_FOLLOWER && r->grant_to == 0 && r->reply_count == 0); /* R8 */
     switch (r->role) {
     case RAFT_FOLLOWER: break;
     case RAFT_PRECANDIDATE: lk_assert(r->leader == 0); break;
-    case RAFT_CANDIDATE: lk_assert(r->leader == 0 && r->hard.vote == r->options.self); break;
+    case RAFT_CANDIDATE: lk_assert(r->leader == 0 && r->hard_state.vote == r->options.self); break;
     case RAFT_LEADER: check_leader_state(r); break;
     }
     if (r->role == RAFT_LEADER) return;
-    lk_assert(r->commit <= r->commit_floor || r->commit <= r->validated); /* R3 */
+    lk_assert(r->commit_index <= r->commit_floor || r->commit_index <= r->validated); /* R3 */
     lk_assert(r->transfer.target == 0 && r->reads.joined == r->reads.newest);
 }

@@ -28,13 +28,14 @@
 
 enum raft_role { RAFT_FOLLOWER = 1, RAFT_PRECANDIDATE, RAFT_CANDIDATE, RAFT_LEADER };
 
+/* The hard state: the paper's currentTerm and votedFor. Both are durable before a message relies on them. */
 struct raft_hard_state {
     raft_term term;
     raft_member vote; /* 0 = none in this term */
 };
 
 /* These numbers are stored in configuration blocks, so they never change. A configuration with an INCOMING, OUTGOING or
- * LEAVING member is joint: until the next configuration replaces it, every decision needs a majority of the old voters
+ * LEAVING member is joint (joint consensus): until the next configuration replaces it, every decision needs a majority of the old voters
  * and a majority of the new voters. */
 enum raft_member_role {
     RAFT_VOTER = 1, /* an old and a new voter */
@@ -77,7 +78,7 @@ struct raft_options {
     raft_member self;
     uint64_t election_timeout_ns_min; /* each timeout is drawn from [min, 2 * min) */
     uint64_t heartbeat_ns;
-    uint64_t append_bytes_max;          /* the blocks of one APPEND; a single larger block is sent, too */
+    uint64_t append_bytes_max;          /* the blocks of one AppendEntries; a single larger block is sent, too */
     uint64_t append_inflight_bytes_max; /* sent to one peer and not acknowledged yet */
     uint64_t uncommitted_bytes_max;     /* R10 */
     uint64_t lease_ns;                  /* 0: no lease reads. Else the same on all members; no clock may drift by
@@ -112,7 +113,7 @@ struct raft_start {
     raft_index configuration_index, configuration_before_index; /* their blocks; 0 = the birth record */
 };
 
-/* A block of an APPEND. The caller has checked the block. */
+/* A block of an AppendEntries. The caller has checked the block. */
 struct raft_entry {
     raft_index index;
     raft_term term;
@@ -122,12 +123,12 @@ struct raft_entry {
 
 enum raft_event_type {
     RAFT_EVENT_TIME = 1,  /* time has passed */
-    RAFT_EVENT_MESSAGE,   /* a message from a peer; the caller has checked each block of an APPEND */
+    RAFT_EVENT_MESSAGE,   /* a message from a peer; the caller has checked each block of an AppendEntries */
     RAFT_EVENT_PROPOSE,   /* leader only: block last_index + 1 was sealed in the current term */
     RAFT_EVENT_PERSISTED, /* the disk write with this seq, and all earlier ones, are durable */
     RAFT_EVENT_LOADED,    /* answers a load effect: the blocks are in the peer's load buffer. The next raft_take() sends
                            * or drops them */
-    RAFT_EVENT_CONTACT,   /* the header of an append from the leader of this term is here and valid; its blocks are not
+    RAFT_EVENT_CONTACT, /* the header of an AppendEntries from the leader of this term is here and valid; its blocks are not
                            * here yet */
     RAFT_EVENT_COMMITTED, /* the leader of this term has answered this follower's request for the commit index */
     RAFT_EVENT_HANGUP,    /* the connection that brings a member's messages has ended; step all of its messages first */
@@ -148,7 +149,8 @@ struct raft_event {
     union {
         struct {
             const struct raft_message *message;
-            const struct raft_entry *entries; /* the blocks of an APPEND, from previous_index + 1 on without gaps */
+            const struct raft_entry
+                *entries; /* the blocks of an AppendEntries, from prev_log_index + 1 on without gaps */
             uint32_t entry_count;
             uint64_t space_bytes; /* free space in the ring */
         } message;
@@ -214,7 +216,7 @@ struct raft_result {
      * INSTALL:
      *   0             until INSTALLED, this node accepts no blocks and does not campaign
      *   EEXIST        the snapshot is not needed any more: delete it
-     *   EUNAVAILABLE  ask again after the next disk write or INSTALL message
+     *   EUNAVAILABLE  ask again after the next disk write or InstallSnapshot message
      * MESSAGE:
      *   EINVAL        the message is malformed or makes no sense here. Dropped; count this error
      *   EPROTO        the message proves that safety was lost somewhere: there are two leaders in a term, a leader
@@ -224,11 +226,11 @@ struct raft_result {
     raft_index cut; /* not 0: the log was cut. Drop all blocks from this index on. raft_must_take() is true */
     raft_index accept_first, accept_last; /* copy these blocks of the message into the ring; 0, 0 = none */
     uint64_t read_ticket;
-    bool install;  /* MESSAGE, an INSTALL: fetch a snapshot of its block or a later one from the sender */
+    bool install;  /* MESSAGE, an InstallSnapshot: fetch a snapshot of its block or a later one from the sender */
     bool far_term; /* MESSAGE, with EINVAL, R12: its term is too far above ours; tell the operator */
 };
 
-/* A message to send. Blocks first..last follow an APPEND; their bytes are in the ring, or in the peer's load buffer. */
+/* A message to send. Blocks first..last follow an AppendEntries; their bytes are in the ring, or in the peer's load buffer. */
 struct raft_send {
     struct raft_message message;
     raft_index first, last; /* 0, 0 = no blocks */
@@ -246,7 +248,7 @@ enum {
     RAFT_APPENDS_PER_PEER_MAX = 16, /* in one raft_take */
     RAFT_SENDS_MAX = RAFT_MEMBERS_MAX * (RAFT_APPENDS_PER_PEER_MAX + 3),
     RAFT_PERSISTS_MAX =
-        1024, /* unfinished disk writes. Check raft_persist_capacity() before stepping appends, proposals */
+        1024, /* unfinished disk writes. Check raft_persist_capacity() before a message or a proposal */
     RAFT_TERM_RUNS_MAX = 65536,
     RAFT_TERM_RISE_MAX = 1 << 20, /* R12: a message raises our term by at most this */
 };
@@ -290,7 +292,7 @@ struct raft_effects {
 
 enum raft_progress_state {
     RAFT_PROGRESS_PROBE = 1, /* send one block at a time, until the peer's answer shows where the logs match */
-    RAFT_PROGRESS_REPLICATE, /* send appends without waiting for acks, within append_inflight_bytes_max */
+    RAFT_PROGRESS_REPLICATE, /* send AppendEntries without waiting for acks, within append_inflight_bytes_max */
     RAFT_PROGRESS_SNAPSHOT,  /* the peer needs compacted blocks: tell it to fetch a snapshot */
 };
 
@@ -317,7 +319,7 @@ struct raft_status {
         uint8_t state; /* enum raft_progress_state */
     } peers[RAFT_MEMBERS_MAX];
     bool installing; /* this node is between INSTALL and INSTALLED */
-    uint32_t appends_inflight_max;
+    uint32_t append_entries_inflight_max;
 };
 
 /* Whether the leader may change the configuration now; otherwise the reason. `member` is *ret_member of

@@ -16,7 +16,7 @@
  *     longer if the process before used a longer timeout. A member does not campaign before the end of its election
  *     timeout, which is longer than the promise;
  *   - there was no transfer of leadership. The target of a transfer may campaign at any later time, and voters then
- *     ignore their promise (T16). So after sending TIMEOUT_NOW, a leader has no more leases in this term. */
+ *     ignore their promise (T16). So after sending TimeoutNow, a leader has no more leases in this term. */
 #include "raft/internal.h"
 
 /* Returns the newest round that a majority of the voters has answered. The leader counts as having answered all
@@ -38,13 +38,14 @@ static bool lease_holds(const struct raft *r)
     return r->now_ns < r->reads.sent_ns[round % LEASE_ROUNDS] + r->options.lease_ns;
 }
 
+/* ReadIndex (paper 8; thesis 6.4): queues a read, which waits until a majority has confirmed this leader. */
 uint64_t raft_read_ask(struct raft *r)
 {
     lk_assert(r->role == RAFT_LEADER);
     r->reads.newest++;
     if (lease_holds(r)) { /* the lease also answers all waiting reads */
         r->reads.ready = r->reads.joined = r->reads.newest;
-        r->reads.ready_index = r->commit;
+        r->reads.ready_index = r->commit_index;
         r->reads.round = 0;
     }
     return r->reads.newest;
@@ -66,7 +67,7 @@ void raft_read_round_sent(struct raft *r)
 {
     if (!raft_read_wants_round(r)) return;
     r->reads.round = r->round;
-    r->reads.round_index = r->commit;
+    r->reads.round_index = r->commit_index;
     r->reads.joined = r->reads.newest;
 }
 

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replication.c - the tasks of a leader: proposals, sending, acks, commit.
+/* replication.c - log replication on the leader: proposals, sending AppendEntries, acks, the commit rule.
  * Thread: the core's. Owns: every member's progress, the leader's commit index, the number of uncommitted bytes.
  * - R4: the commit index moves only to a block of our own term that is durable on a majority. Older blocks are
  *   committed with it (T18). The leader counts itself only up to its durable index (T28).
  * - R10: uncommitted bytes are limited.
  * - Until the first block of the term is proposed, only heartbeats leave: a probe needs a block.
- * - Heartbeats leave on time, even if appends are stuck (T24). Each heartbeat is also a round for reads. */
+ * - Heartbeats leave on time, even if AppendEntries are stuck (T24). Each heartbeat is also a round for reads. */
 #include "raft/internal.h"
 
 uint64_t raft_lead_bytes_of(const struct raft *r, raft_index first, raft_index last)
@@ -35,16 +35,16 @@ void raft_lead_start(struct raft *r)
     r->recent_due_ns = r->now_ns + r->options.heartbeat_ns;
     raft_transfer_lead_start(r);
     r->reads.lease_over = false;
-    r->uncommitted_bytes = raft_lead_bytes_of(r, r->commit + 1, r->log.last_index);
+    r->uncommitted_bytes = raft_lead_bytes_of(r, r->commit_index + 1, r->log.last_index);
     for (uint32_t i = 0; i < r->configuration.count; i++)
         raft_progress_open(&r->members[i].progress, r->log.last_index + 1, r->now_ns);
 }
 
-void raft_lead_welcome(struct raft *r, uint32_t i, raft_index index)
+void raft_lead_add_member(struct raft *r, uint32_t i, raft_index index)
 {
     raft_progress_open(&r->members[i].progress, index, r->now_ns);
     raft_read_round_begin(r);
-    r->members[i].progress.born_round = r->round; /* R11: all messages to the new member contain at least this round */
+    r->members[i].progress.first_round = r->round; /* R11: all messages to the new member contain at least this round */
 }
 
 bool raft_lead_is_silent(const struct raft *r, const struct progress *p)
@@ -61,7 +61,7 @@ bool raft_lead_hears(const struct raft *r, raft_member id)
 
 bool raft_lead_is_caught_up(const struct raft *r, uint32_t i)
 {
-    return r->members[i].progress.match >= r->recent_index;
+    return r->members[i].progress.match_index >= r->recent_index;
 }
 
 static void note_recent(struct raft *r)
@@ -74,7 +74,7 @@ static void note_recent(struct raft *r)
 
 bool raft_lead_established(const struct raft *r)
 {
-    return r->role == RAFT_LEADER && r->commit >= r->term_first_index;
+    return r->role == RAFT_LEADER && r->commit_index >= r->term_first_index;
 }
 
 bool raft_may_propose(const struct raft *r, uint32_t bytes)
@@ -96,43 +96,47 @@ int raft_lead_propose(struct raft *r, raft_index index, uint32_t bytes, const st
     if (configuration == NULL && !raft_may_propose(r, bytes)) return LOCKSTEP_EFULL;
     lk_assert(index == r->log.last_index + 1);
     if (configuration != NULL) lk_assert(raft_membership_is_committed(r) && raft_lead_established(r)); /* T30 */
-    raft_log_append(&r->log, r->hard.term);
+    raft_log_append(&r->log, r->hard_state.term);
     r->uncommitted_bytes += bytes;
     if (configuration == NULL) return 0;
     raft_membership_append(r, index, configuration);
-    raft_lead_commit(r); /* the new configuration may need fewer members (T28) */
+    raft_advance_commit_index(r); /* the new configuration may need fewer members (T28) */
     raft_read_confirm(r);
     return 0;
 }
 
-void raft_lead_commit(struct raft *r)
+/* The commit rule (paper 5.3, 5.4.2 and figure 8; thesis 3.6.2): the commit index, the paper's commitIndex, advances to
+ * the last entry that is durable on a majority, but only if that entry is of the leader's own term. */
+void raft_advance_commit_index(struct raft *r)
 {
     uint64_t match[RAFT_MEMBERS_MAX];
     for (uint32_t i = 0; i < r->configuration.count; i++)
-        match[i] = is_self(r, i) ? r->persists.durable_index : r->members[i].progress.match;
+        match[i] = is_self(r, i) ? r->persists.durable_index : r->members[i].progress.match_index;
     raft_index reached = raft_quorum_reached(&r->configuration, match);
-    if (reached <= r->commit || reached < r->term_first_index) return; /* R4: not a block of our term */
-    uint64_t bytes = raft_lead_bytes_of(r, r->commit + 1, reached);
+    if (reached <= r->commit_index || reached < r->term_first_index) return; /* R4: not a block of our term */
+    uint64_t bytes = raft_lead_bytes_of(r, r->commit_index + 1, reached);
     r->uncommitted_bytes -= bytes < r->uncommitted_bytes ? bytes : r->uncommitted_bytes;
-    lk_assert(reached <= r->log.last_index && raft_log_term_at(&r->log, reached) == r->hard.term); /* R4 */
-    r->commit = reached;
+    lk_assert(reached <= r->log.last_index && raft_log_term_at(&r->log, reached) == r->hard_state.term); /* R4 */
+    r->commit_index = reached;
 }
 
-int raft_lead_ack(struct raft *r, const struct raft_message *m)
+/* Handles AppendEntriesResponse (paper 5.3; thesis 3.5): updates the peer's match index and next index, and then the
+ * commit index. */
+int raft_handle_append_entries_response(struct raft *r, const struct raft_message *m)
 {
-    const struct raft_ack *ack = &m->as.ack;
+    const struct raft_append_entries_response *ack = &m->as.ack;
     uint32_t i = raft_configuration_find(&r->configuration, m->from);
     if (i == r->configuration.count) return 0; /* not a member (T12, T25) */
     if (ack->durable_index > ack->validated_index || ack->validated_index > r->log.last_index || ack->round > r->round)
         return LOCKSTEP_EINVAL;
     struct progress *p = &r->members[i].progress;
-    if (ack->round < p->born_round) return 0; /* R11: the ack is from an earlier membership (T25) */
-    raft_index match = p->match;
+    if (ack->round < p->first_round) return 0; /* R11: the ack is from an earlier membership (T25) */
+    raft_index match = p->match_index;
     uint64_t round = p->round;
     if (raft_lead_is_silent(r, p)) p->active_since_ns = r->now_ns;
     raft_progress_ack(p, ack, &r->log, &r->options, r->now_ns);
-    if (p->match > match) {
-        raft_lead_commit(r);
+    if (p->match_index > match) {
+        raft_advance_commit_index(r);
         raft_transfer_acked(r);
     }
     if (p->round > round) raft_read_confirm(r);
@@ -150,57 +154,61 @@ void raft_lead_loaded(struct raft *r, const struct raft_event *event)
                          r->now_ns + r->options.heartbeat_ns);
 }
 
-static void send_append(struct raft *r, uint32_t i, raft_index last, uint64_t bytes, bool loaded,
-                        struct raft_effects *fx)
+/* Sends AppendEntries with the entries from the peer's next index to `last`. */
+static void send_append_entries(struct raft *r, uint32_t i, raft_index last, uint64_t bytes, bool loaded,
+                                struct raft_effects *fx)
 {
     struct progress *p = &r->members[i].progress;
     lk_assert(fx->send_count < RAFT_SENDS_MAX);
     struct raft_send *s = &fx->sends[fx->send_count++];
-    s->message = raft_message_to(r, r->configuration.members[i].id, RAFT_APPEND);
-    s->message.as.append = (struct raft_append){
-        .previous_index = p->next - 1,
-        .previous_term = raft_log_term_at(&r->log, p->next - 1),
+    s->message = raft_message_to(r, r->configuration.members[i].id, RAFT_APPEND_ENTRIES);
+    s->message.as.append = (struct raft_append_entries){
+        .prev_log_index = p->next_index - 1,
+        .prev_log_term = raft_log_term_at(&r->log, p->next_index - 1),
         .last_index = last,
-        .commit = r->commit,
+        .commit = r->commit_index,
         .round = r->round,
     };
-    s->first = p->next;
+    s->first = p->next_index;
     s->last = last;
     s->loaded = loaded;
     raft_progress_sent(p, last, bytes);
-    if (r->appends_inflight_max < p->window_count) r->appends_inflight_max = p->window_count;
+    if (r->append_entries_inflight_max < p->window_count) r->append_entries_inflight_max = p->window_count;
 }
 
 static void send_blocks(struct raft *r, uint32_t i, struct raft_effects *fx)
 {
     struct progress *p = &r->members[i].progress;
     if (raft_install_needed(r, p)) {
-        raft_install_send(r, i, fx);
+        raft_send_install_snapshot(r, i, fx);
         return;
     }
     if (p->load == PROGRESS_LOAD_READY) {
         p->load = PROGRESS_LOAD_NONE;
-        if (p->load_first == p->next && raft_progress_may_send(p, r->now_ns))
-            send_append(r, i, p->load_last, p->load_bytes, true, fx);
+        if (p->load_first == p->next_index && raft_progress_may_send(p, r->now_ns))
+            send_append_entries(r, i, p->load_last, p->load_bytes, true, fx);
     }
-    for (uint32_t sent = 0; sent < RAFT_APPENDS_PER_PEER_MAX - 1 && p->next <= r->log.last_index; sent++) {
+    for (uint32_t sent = 0; sent < RAFT_APPENDS_PER_PEER_MAX - 1 && p->next_index <= r->log.last_index; sent++) {
         if (!raft_progress_may_send(p, r->now_ns)) return;
         uint64_t budget = raft_progress_budget(p, &r->options);
         if (budget == 0) return;
         raft_index last = 0;
-        uint64_t bytes = r->options.blocks_pack(r->options.blocks_context, p->next, r->log.last_index, budget, &last);
+        uint64_t bytes =
+            r->options.blocks_pack(r->options.blocks_context, p->next_index, r->log.last_index, budget, &last);
         if (bytes == 0) {
-            lk_assert(p->next <= r->commit); /* a block leaves the ring only when it is in the log store */
+            lk_assert(p->next_index <= r->commit_index); /* a block leaves the ring only when it is in the log store */
             p->load = PROGRESS_LOAD_ASKED;
-            p->load_first = p->next;
-            p->load_last = r->commit;
-            fx->loads[fx->load_count++] = (struct raft_load){
-                .peer = r->configuration.members[i].id, .first = p->next, .last = r->commit, .bytes_max = budget};
+            p->load_first = p->next_index;
+            p->load_last = r->commit_index;
+            fx->loads[fx->load_count++] = (struct raft_load){.peer = r->configuration.members[i].id,
+                                                             .first = p->next_index,
+                                                             .last = r->commit_index,
+                                                             .bytes_max = budget};
             return;
         }
-        lk_assert(last >= p->next && last <= r->log.last_index);
+        lk_assert(last >= p->next_index && last <= r->log.last_index);
         if (bytes > budget && p->window_count > 0) return; /* a large block waits until nothing is in flight */
-        send_append(r, i, last, bytes, false, fx);
+        send_append_entries(r, i, last, bytes, false, fx);
     }
 }
 
@@ -210,12 +218,13 @@ static void send_heartbeats(struct raft *r, struct raft_effects *fx)
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         if (is_self(r, i)) continue;
         struct progress *p = &r->members[i].progress;
-        raft_index match = p->match >= r->log.base_index ? p->match : 0; /* the terms below the base are not known */
+        raft_index match =
+            p->match_index >= r->log.base_index ? p->match_index : 0; /* the terms below the base are not known */
         struct raft_message m = raft_message_to(r, r->configuration.members[i].id, RAFT_HEARTBEAT);
         m.as.heartbeat = (struct raft_heartbeat){
             .match_index = match,
             .match_term = raft_log_term_at(&r->log, match),
-            .commit = r->commit,
+            .commit = r->commit_index,
             .round = r->round,
         };
         raft_emit(fx, &m);

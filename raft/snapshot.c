@@ -2,7 +2,7 @@
 /* snapshot.c - tells peers that need compacted blocks to fetch a snapshot, and replaces our log with such a snapshot.
  * Thread: the core's. Owns: the snapshot being installed here.
  *
- *   leader     next <= base: INSTALL names the base, once a heartbeat, until an ack shows that the peer's log reaches it
+ *   leader     next <= base: InstallSnapshot names the base, once a heartbeat, until an ack shows that the peer's log reaches it
  *   follower   result.install: the caller fetches a snapshot and checks it
  *              [INSTALL]: no blocks, no campaign; then durable [INSTALLED]: the new log is empty
  *
@@ -19,7 +19,7 @@
 
 bool raft_install_needed(const struct raft *r, const struct progress *p)
 {
-    return p->next <= r->log.base_index;
+    return p->next_index <= r->log.base_index;
 }
 
 bool raft_peer_needs_snapshot(const struct raft *r, raft_member id)
@@ -29,16 +29,17 @@ bool raft_peer_needs_snapshot(const struct raft *r, raft_member id)
     return raft_install_needed(r, &r->members[i].progress);
 }
 
-void raft_install_send(struct raft *r, uint32_t i, struct raft_effects *fx)
+/* Sends InstallSnapshot, at most once a heartbeat. */
+void raft_send_install_snapshot(struct raft *r, uint32_t i, struct raft_effects *fx)
 {
     struct progress *p = &r->members[i].progress;
     if (p->load == PROGRESS_LOAD_READY) p->load = PROGRESS_LOAD_NONE; /* the peer needs earlier blocks */
     if (r->now_ns < p->install_due_ns || raft_lead_is_silent(r, p)) return;
-    struct raft_message m = raft_message_to(r, r->configuration.members[i].id, RAFT_INSTALL);
-    m.as.install = (struct raft_install){.index = r->log.base_index,
-                                         .term = raft_log_term_at(&r->log, r->log.base_index),
-                                         .commit = r->commit,
-                                         .round = r->round};
+    struct raft_message m = raft_message_to(r, r->configuration.members[i].id, RAFT_INSTALL_SNAPSHOT);
+    m.as.install = (struct raft_install_snapshot){.index = r->log.base_index,
+                                                  .term = raft_log_term_at(&r->log, r->log.base_index),
+                                                  .commit = r->commit_index,
+                                                  .round = r->round};
     raft_emit(fx, &m);
     p->install_due_ns = r->now_ns + r->options.heartbeat_ns;
 }
@@ -53,13 +54,15 @@ static int log_holds_block(const struct raft *r, raft_index index, raft_term ter
     raft_term ours = raft_log_term_at(log, index);
     bool known = index >= log->base_index && index <= log->last_index;
     if (known && ours != term && index <= raft_follow_settled(r)) return LOCKSTEP_EPROTO;
-    *ret = index <= r->commit || (known && ours == term);
+    *ret = index <= r->commit_index || (known && ours == term);
     return 0;
 }
 
-int raft_install_receive(struct raft *r, const struct raft_message *m, struct raft_result *ret)
+/* Handles InstallSnapshot (paper 7 and figure 13; thesis 5.1). The message carries no bytes of the snapshot: unless our
+ * log has its last entry already, result.install tells the caller to fetch the snapshot. */
+int raft_handle_install_snapshot(struct raft *r, const struct raft_message *m, struct raft_result *ret)
 {
-    const struct raft_install *s = &m->as.install;
+    const struct raft_install_snapshot *s = &m->as.install;
     bool held = false;
     int rc = raft_follow(r, m);
     if (rc == 0) rc = log_holds_block(r, s->index, s->term, &held);
@@ -85,7 +88,7 @@ int raft_install_begin(struct raft *r, const struct raft_event *event)
     if (event->as.install.index > r->install_commit) return LOCKSTEP_EUNAVAILABLE;
     /* The snapshot's term must be durable before a log that begins with this term. */
     if (event->as.install.term > r->persists.durable.term) return LOCKSTEP_EUNAVAILABLE;
-    if (r->role != RAFT_FOLLOWER) raft_become_follower(r, r->hard.term, 0);
+    if (r->role != RAFT_FOLLOWER) raft_become_follower(r, r->hard_state.term, 0);
     r->installing = event->as.install.index;
     return 0;
 }
@@ -94,11 +97,11 @@ void raft_install_end(struct raft *r, const struct raft_event *event)
 {
     raft_index index = event->as.install.index;
     lk_assert(r->installing == index && r->role == RAFT_FOLLOWER);
-    lk_assert(index > r->commit);
+    lk_assert(index > r->commit_index);
     raft_log_reset(&r->log, index, event->as.install.term);
     raft_persists_reset(&r->persists, index);
     raft_membership_install(r, event->as.install.configuration_index, event->as.install.configuration);
-    r->commit = r->validated = index;
+    r->commit_index = r->validated = index;
     r->installing = 0;
     r->ack = (struct ack_due){.due = true, .round = r->ack.round};
     r->must_take = true;

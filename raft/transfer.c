@@ -3,7 +3,7 @@
  * Thread: the core's. Owns: struct transfer.
  *
  *   none -> waiting: proposals are refused [raft_transfer_start]
- *   waiting -> asked: the target has stored our whole log; TIMEOUT_NOW leaves [raft_transfer_acked]
+ *   waiting -> asked: the target has stored our whole log; TimeoutNow leaves [raft_transfer_acked]
  *   waiting, asked -> none: a higher term began (done = 1), or the deadline passed or leadership ended (done = -1)
  *                     [raft_transfer_end]
  *
@@ -15,7 +15,7 @@
  *
  * - A leader hands over only after a block of its own term is committed.
  * - The leader accepts no proposals during a transfer (T15). So it sends unacknowledged blocks to the target again at
- *   once, because an append may be lost.
+ *   once, because an AppendEntries may be lost.
  * - The transfer ends after an election timeout, so a dead target blocks nothing (T16).
  * - The target campaigns without a pre-vote. The vote requests say so, and voters then ignore their promise to the
  *   leader. */
@@ -54,8 +54,8 @@ static uint32_t best_target(const struct raft *r)
     uint32_t best = r->configuration.count;
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         if (!is_eligible(r, i)) continue;
-        raft_index match = r->members[i].progress.match;
-        raft_index best_match = best < r->configuration.count ? r->members[best].progress.match : 0;
+        raft_index match = r->members[i].progress.match_index;
+        raft_index best_match = best < r->configuration.count ? r->members[best].progress.match_index : 0;
         if (best == r->configuration.count || match > best_match ||
             (match == best_match && r->configuration.members[i].priority > r->configuration.members[best].priority))
             best = i;
@@ -101,7 +101,7 @@ void raft_transfer_acked(struct raft *r)
 {
     if (r->transfer.target == 0 || r->transfer.asked) return;
     uint32_t i = raft_configuration_find(&r->configuration, r->transfer.target);
-    if (r->members[i].progress.match < r->log.last_index) return;
+    if (r->members[i].progress.match_index < r->log.last_index) return;
     r->transfer.asked = r->transfer.ask_due = true;
     r->reads.lease_over = true;
 }
@@ -133,7 +133,7 @@ void raft_transfer_time(struct raft *r)
     if (tried) raft_transfer_end(r, -1);
     if (r->transfer.target != 0) return;
     if (raft_transfer_is_retired(r)) {
-        if (tried || raft_transfer_start(r, 0) != 0) raft_become_follower(r, r->hard.term, 0);
+        if (tried || raft_transfer_start(r, 0) != 0) raft_become_follower(r, r->hard_state.term, 0);
     } else if (r->now_ns >= r->handover.due_ns && raft_membership_is_committed(r) &&
                !raft_configuration_is_joint(&r->configuration)) {
         transfer_to_preferred(r);
@@ -146,10 +146,10 @@ void raft_transfer_end(struct raft *r, int done)
     r->transfer = (struct transfer){.done = done};
 }
 
-/* Only our leader may ask this node to campaign, and only voters campaign (T11). */
-void raft_transfer_timeout_now(struct raft *r, const struct raft_message *m)
+/* Handles TimeoutNow (thesis 3.10). Only our leader may ask this node to campaign, and only voters campaign (T11). */
+void raft_handle_timeout_now(struct raft *r, const struct raft_message *m)
 {
-    if (r->role != RAFT_FOLLOWER || m->term != r->hard.term || m->from != r->leader) return;
+    if (r->role != RAFT_FOLLOWER || m->term != r->hard_state.term || m->from != r->leader) return;
     if (raft_may_campaign(r)) raft_campaign(r, true);
 }
 

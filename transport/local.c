@@ -3,9 +3,9 @@
  * Owns: the inner transport and the link; for each peer that we may follow, its ring (read-only) and our page there;
  * for each reader of our ring, the reader's page (read-only).
  *
- *   leader:   send(APPEND, HEARTBEAT) is left out, because the ring has the same content
+ *   leader:   send(AppendEntries, heartbeat) is left out, because the ring has the same content
  *             ring ----------------- blocks are copied and checked ----------------> next()  :follower
- *             next() <-- ack made from the page <-- reader's page <-- written by --- send(ACK)
+ *             next() <-- ack made from the page <-- reader's page <-- written by --- send(ack)
  *
  * A follower reads the ring from its first matching ack on, see local_source.h. From then on its page names the
  * ring's epoch. While it does, the leader sends this follower neither blocks nor heartbeats. If the follower stops
@@ -410,7 +410,7 @@ static bool reader_has_news(const struct reader *reader, uint64_t epoch, struct 
     struct ring_ack again;
     if (reader->connection == NO_CONNECTION || reader->member == 0) return false;
     if (!ring_ack_load(reader->page, epoch, ret)) return false;
-    /* The core would take a new round with older indexes for a lost APPEND. */
+    /* The core would take a new round with older indexes for a lost AppendEntries. */
     for (unsigned i = 0; i < ACK_LOOKS_MAX; i++) {
         if (!ring_ack_load(reader->page, epoch, &again)) return false;
         if (ring_acks_equal(&again, ret)) break;
@@ -430,10 +430,12 @@ static bool next_ack(struct local *local, struct transport_message *ret)
         reader->served = true;
         reader->acked = ack;
         *ret = (struct transport_message){.peer = i, .member_id = reader->member, .type = MESSAGE_RAFT};
-        ret->raft = (struct raft_message){
-            .type = RAFT_ACK, .from = reader->member, .to = local->hello.member_id, .term = local->led_term};
-        ret->raft.as.ack =
-            (struct raft_ack){.durable_index = ack.durable, .validated_index = ack.validated, .round = ack.round};
+        ret->raft = (struct raft_message){.type = RAFT_APPEND_ENTRIES_RESPONSE,
+                                          .from = reader->member,
+                                          .to = local->hello.member_id,
+                                          .term = local->led_term};
+        ret->raft.as.ack = (struct raft_append_entries_response){
+            .durable_index = ack.durable, .validated_index = ack.validated, .round = ack.round};
         return true;
     }
     return false;
@@ -590,8 +592,8 @@ static int local_send(struct transport *t, const struct transport_send *send)
     struct local *local = local_of(t);
     if (send->type == MESSAGE_RAFT) {
         uint8_t type = send->raft->type;
-        if (type == RAFT_ACK && source_speak(&local->sources[send->peer], send->raft)) return 0;
-        if (type == RAFT_HEARTBEAT || type == RAFT_APPEND) {
+        if (type == RAFT_APPEND_ENTRIES_RESPONSE && source_speak(&local->sources[send->peer], send->raft)) return 0;
+        if (type == RAFT_HEARTBEAT || type == RAFT_APPEND_ENTRIES) {
             local->led_epoch = ring_epoch(local_ring(local));
             local->led_term = send->raft->term;
             if (send->blocks_bytes == 0 && message_leave_to_ring(local, send)) return 0;

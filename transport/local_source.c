@@ -49,7 +49,7 @@ static void source_skip_to(struct source *source, raft_index validated)
 
 bool source_speak(struct source *source, const struct raft_message *m)
 {
-    const struct raft_ack *ack = &m->as.ack;
+    const struct raft_append_entries_response *ack = &m->as.ack;
     if (source->reader == NULL || source->member != m->to) return false;
     /* A block that was handed out in an earlier turn and is not validated now was refused or damaged. Raft repeats
      * it. */
@@ -123,12 +123,12 @@ int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct
         return LOCKSTEP_ELAPPED;
     }
     if (rc != 0) return rc;
-    ret->raft = source_message(source, self, RAFT_APPEND);
-    ret->raft.as.append = (struct raft_append){.previous_index = source->last,
-                                               .previous_term = source->last_term,
-                                               .last_index = blocks.last,
-                                               .commit = view.commit,
-                                               .round = view.round};
+    ret->raft = source_message(source, self, RAFT_APPEND_ENTRIES);
+    ret->raft.as.append = (struct raft_append_entries){.prev_log_index = source->last,
+                                                       .prev_log_term = source->last_term,
+                                                       .last_index = blocks.last,
+                                                       .commit = view.commit,
+                                                       .round = view.round};
     ret->body = buffer;
     ret->body_bytes = blocks.bytes;
     source->last = blocks.last;

@@ -32,22 +32,25 @@ static const struct layout {
     struct field numbers[NUMBERS_MAX + 1];
     struct field flags[FLAGS_MAX + 1]; /* bools; the first is bit 0 */
 } layouts[] = {
-    [RAFT_PREVOTE] = {.numbers = {FIELD(vote.campaign_term), FIELD(vote.last_index), FIELD(vote.last_term)},
-                      .flags = {FIELD(vote.transfer)}},
-    [RAFT_PREVOTE_REPLY] = {.numbers = {FIELD(vote_reply.campaign_term)}, .flags = {FIELD(vote_reply.granted)}},
-    [RAFT_VOTE] = {.numbers = {FIELD(vote.campaign_term), FIELD(vote.last_index), FIELD(vote.last_term)},
-                   .flags = {FIELD(vote.transfer)}},
-    [RAFT_VOTE_REPLY] = {.numbers = {FIELD(vote_reply.campaign_term)}, .flags = {FIELD(vote_reply.granted)}},
-    [RAFT_APPEND] = {.numbers = {FIELD(append.previous_index), FIELD(append.previous_term), FIELD(append.last_index),
-                                 FIELD(append.commit), FIELD(append.round)}},
+    [RAFT_PRE_VOTE] = {.numbers = {FIELD(vote.campaign_term), FIELD(vote.last_index), FIELD(vote.last_term)},
+                       .flags = {FIELD(vote.transfer)}},
+    [RAFT_PRE_VOTE_RESPONSE] = {.numbers = {FIELD(vote_response.campaign_term)},
+                                .flags = {FIELD(vote_response.granted)}},
+    [RAFT_REQUEST_VOTE] = {.numbers = {FIELD(vote.campaign_term), FIELD(vote.last_index), FIELD(vote.last_term)},
+                           .flags = {FIELD(vote.transfer)}},
+    [RAFT_REQUEST_VOTE_RESPONSE] = {.numbers = {FIELD(vote_response.campaign_term)},
+                                    .flags = {FIELD(vote_response.granted)}},
+    [RAFT_APPEND_ENTRIES] = {.numbers = {FIELD(append.prev_log_index), FIELD(append.prev_log_term),
+                                         FIELD(append.last_index), FIELD(append.commit), FIELD(append.round)}},
     [RAFT_HEARTBEAT] = {.numbers = {FIELD(heartbeat.match_index), FIELD(heartbeat.match_term), FIELD(heartbeat.commit),
                                     FIELD(heartbeat.round)}},
-    [RAFT_ACK] = {.numbers = {FIELD(ack.durable_index), FIELD(ack.validated_index), FIELD(ack.rejected_index),
-                              FIELD(ack.hint_index), FIELD(ack.hint_term), FIELD(ack.round)},
-                  .flags = {FIELD(ack.rejected), FIELD(ack.full)}},
+    [RAFT_APPEND_ENTRIES_RESPONSE] = {.numbers = {FIELD(ack.durable_index), FIELD(ack.validated_index),
+                                                  FIELD(ack.rejected_index), FIELD(ack.hint_index),
+                                                  FIELD(ack.hint_term), FIELD(ack.round)},
+                                      .flags = {FIELD(ack.rejected), FIELD(ack.full)}},
     [RAFT_TIMEOUT_NOW] = {.numbers = {{0}}},
-    [RAFT_INSTALL] = {.numbers = {FIELD(install.index), FIELD(install.term), FIELD(install.commit),
-                                  FIELD(install.round)}},
+    [RAFT_INSTALL_SNAPSHOT] = {.numbers = {FIELD(install.index), FIELD(install.term), FIELD(install.commit),
+                                           FIELD(install.round)}},
 };
 _Static_assert(sizeof layouts / sizeof layouts[0] == RAFT_MESSAGE_TYPES, "every type of message needs its fields");
 

@@ -73,7 +73,7 @@ static int receive_check_fields(struct receive *receive)
     if (h->type != MESSAGE_RAFT) return h->fields_bytes == 0 ? 0 : LOCKSTEP_EPROTO;
     rc = peer_message_read(at + PEER_HEADER_BYTES, h->fields_bytes, &receive->message);
     if (rc != 0) return rc;
-    return receive->message.type == RAFT_APPEND || peer_body_bytes(h) == 0 ? 0 : LOCKSTEP_EPROTO;
+    return receive->message.type == RAFT_APPEND_ENTRIES || peer_body_bytes(h) == 0 ? 0 : LOCKSTEP_EPROTO;
 }
 
 int receive_next(struct receive *receive, struct transport_message *ret)

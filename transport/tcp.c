@@ -7,7 +7,7 @@
  * a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
  * Every wait is limited: connecting and greeting by CONNECT_MS, the hello of a stranger by HELLO_MS, unacknowledged
  * bytes by PROGRESS_MS (TCP_USER_TIMEOUT), a silent dead host by the keepalive.
- * Source: tcp(7); Raft thesis 10.2 (pipelining: several appends are under way at a time). */
+ * Source: tcp(7); Raft thesis 10.2 (pipelining: several AppendEntries are under way at a time). */
 #include "transport/tcp.h"
 
 #include <arpa/inet.h>

@@ -27,13 +27,15 @@
 #include "storage/ring.h"
 
 enum { TRANSPORT_NAME_BYTES_MAX = 64, TRANSPORT_ADDRESS_BYTES_MAX = 272, TRANSPORT_REASON_BYTES_MAX = 256 };
-enum { TRANSPORT_APPEND_BYTES_MAX = 1 << 20 }; /* most bytes of blocks in an APPEND; a single larger block is allowed */
+enum {
+    TRANSPORT_APPEND_BYTES_MAX = 1 << 20
+}; /* most bytes of blocks in an AppendEntries; a single larger block is allowed */
 
 enum transport_message_type {
     MESSAGE_UNKNOWN = 0,     /* never sent: a type of a newer version, which the node counts and ignores */
     MESSAGE_HELLO = 1,       /* the dialler's first message on every connection */
     MESSAGE_HELLO_REPLY = 2, /* the only message from acceptor to dialler: accepted, or refused with a reason */
-    MESSAGE_RAFT = 3,        /* a raft_message; an APPEND has blocks as its body */
+    MESSAGE_RAFT = 3,        /* a raft_message; an AppendEntries has blocks as its body */
     MESSAGE_BIRTH = 4,       /* founds the cluster; the node defines the body */
     MESSAGE_FORWARD = 5,     /* a client's command or query, for the leader */
     MESSAGE_FORWARD_REPLY = 6,
@@ -117,7 +119,7 @@ struct transport_peer_status {
     /* Why there is no connection: the error of the attempt, or the text of the refusal. */
     char reason[TRANSPORT_REASON_BYTES_MAX];
     uint64_t sent_bytes, received_bytes, messages_dropped;
-    bool shared_memory; /* appends, heartbeats and acks go through shared memory */
+    bool shared_memory; /* AppendEntries, heartbeats and acks go through shared memory */
     uint64_t lag_bytes; /* bytes of the ring that the reader has not read yet; 0 without shared memory */
     uint64_t read_to;   /* the peer's position in our ring; it changes before the peer's node gets a block from there */
     uint64_t lapped;    /* how often the reader was too slow for the ring and continued over TCP */

@@ -280,7 +280,7 @@ struct lockstep_member {
 struct lockstep_counters {
     uint64_t commands_appended, blocks_appended, bytes_appended;
     uint64_t flushes;
-    uint64_t appends_sent, appends_inflight_max;
+    uint64_t append_entries_sent, append_entries_inflight_max;
     uint64_t elections;
     uint64_t connections, connections_refused;
     uint64_t protocol_errors, rejected_full, frames_refused;

@@ -70,7 +70,7 @@ static void node_metrics(struct front *front, struct buffer *to)
             s->counters.commands_appended);
     counter(to, "blocks_appended_total", "Blocks that this node appended as leader.", s->counters.blocks_appended);
     counter(to, "appended_bytes_total", "Bytes of those blocks.", s->counters.bytes_appended);
-    counter(to, "appends_sent_total", "Append messages sent to peers.", s->counters.appends_sent);
+    counter(to, "append_entries_sent_total", "AppendEntries messages sent to peers.", s->counters.append_entries_sent);
     counter(to, "elections_total", "Elections that this node started.", s->counters.elections);
     counter(to, "rejected_full_total", "Commands and queries refused for lack of space.", s->counters.rejected_full);
     counter(to, "frames_refused_total", "Damaged or malformed frames of peers.", s->counters.frames_refused);

@@ -34,8 +34,8 @@ static void fill_counters(const struct front *front, Lockstep__V1__Counters *ret
     ret->blocks_appended = node->blocks_appended;
     ret->bytes_appended = node->bytes_appended;
     ret->flushes = front->status.storage.flushes;
-    ret->appends_sent = node->appends_sent;
-    ret->appends_inflight_max = node->appends_inflight_max;
+    ret->append_entries_sent = node->append_entries_sent;
+    ret->append_entries_inflight_max = node->append_entries_inflight_max;
     ret->elections = node->elections;
     ret->connections = front->connection_count;
     ret->connections_refused = front->counters.refused;

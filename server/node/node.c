@@ -276,7 +276,7 @@ void node_status_read(struct node *node, struct node_status *ret)
         node_machine_status_read(node, &ret->runner);
         ret->leader_peer = node_leader(node);
         ret->last_term = ring_last(node->ring).term;
-        ret->counters.appends_inflight_max = ret->raft.appends_inflight_max;
+        ret->counters.append_entries_inflight_max = ret->raft.append_entries_inflight_max;
     }
     for (unsigned i = 0; i < PART_COUNT; i++)
         if (parts[i]->status != NULL) parts[i]->status(node, ret);

@@ -400,7 +400,7 @@ int node_failed(const struct node *node, const char **why);
 
 struct node_counters {
     uint64_t commands_appended, blocks_appended, bytes_appended;
-    uint64_t appends_sent, elections, rejected_full, frames_refused;
+    uint64_t append_entries_sent, elections, rejected_full, frames_refused;
     uint64_t commands_applied; /* without replays */
     uint64_t terms_refused;    /* R12: messages refused because their term was too far above this node's */
     uint64_t observer_blocks;  /* blocks sent to observers from the log on the disk */
@@ -409,7 +409,7 @@ struct node_counters {
     uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */
     uint64_t states_taken;     /* D3: states of other members that replaced this node's state */
     uint64_t snapshots_restored, snapshots_rejected; /* N5: own snapshots that a child began to verify; that failed */
-    uint32_t appends_inflight_max;
+    uint32_t append_entries_inflight_max;
 };
 
 /* The readers that keep blocks in the ring from being overwritten. */

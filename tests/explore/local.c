@@ -97,14 +97,14 @@ static void carry_core(struct cursor *c)
     carry(c, raft->log.runs, raft->log.run_count * sizeof raft->log.runs[0]);
     CARRY_UNTIL(c, persists, persists.queue);
     carry(c, raft->persists.queue, raft->persists.count * sizeof raft->persists.queue[0]);
-    CARRY_UNTIL(c, commit, members);
+    CARRY_UNTIL(c, commit_index, members);
     for (uint32_t i = 0; i < LOCAL_MEMBERS_MAX; i++) {
         struct progress *p = &raft->members[i].progress;
         carry(c, &raft->members[i].vote, sizeof raft->members[i].vote);
         carry(c, p, offsetof(struct progress, window));
         carry(c, p->window, p->window_count * sizeof p->window[0]);
     }
-    CARRY_UNTIL(c, appends_inflight_max, replies);
+    CARRY_UNTIL(c, append_entries_inflight_max, replies);
     carry(c, &raft->shown, sizeof raft->shown);
 }
 
@@ -153,7 +153,7 @@ static void normalise(void)
     if (raft->transfer.target != 0) raft->transfer.deadline_ns = NOW_NS + raft->options.election_timeout_ns_min;
     raft->promise_ns = raft->promised_to = 0; /* only lease reads use these, and they depend on time */
     memset(raft->reads.sent_ns, 0, sizeof raft->reads.sent_ns);
-    raft->appends_inflight_max = 0;
+    raft->append_entries_inflight_max = 0;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) {
         normalise_progress(&raft->members[i].progress);
         if (raft->role == RAFT_LEADER || raft->role == RAFT_FOLLOWER) raft->members[i].vote = VOTE_NOT_ASKED;
@@ -192,14 +192,15 @@ static void note_view(uint32_t state)
     *v = (struct local_view){
         .id = member.id,
         .role = (uint8_t)raft->role,
-        .term = (uint8_t)raft->hard.term,
+        .term = (uint8_t)raft->hard_state.term,
         .durable_term = member.disk_term,
         .last = member.last,
         .commit = member.commit,
         .disk_last = member.disk_last,
         .pending = member.pending_count,
         .round = (uint8_t)raft->round,
-        .may_campaign = raft->role != RAFT_LEADER && raft_may_campaign(raft) && raft->hard.term < options.terms_max,
+        .may_campaign =
+            raft->role != RAFT_LEADER && raft_may_campaign(raft) && raft->hard_state.term < options.terms_max,
         .may_propose = raft_may_propose(raft, 1) && member.last < options.blocks_max,
         .may_transfer = raft_lead_established(raft) && raft->transfer.target == 0,
         .is_fresh = raft->role == RAFT_FOLLOWER && raft->leader != 0 && raft->contact_ns == NOW_NS,
@@ -256,7 +257,7 @@ uint32_t local_rename(uint32_t state, uint32_t renaming)
     RENAME_BYTE(member.disk_vote);
     for (uint8_t i = 0; i < member.pending_count; i++) RENAME_BYTE(member.pending[i].vote);
     RENAME(raft->options.self);
-    RENAME(raft->hard.vote);
+    RENAME(raft->hard_state.vote);
     RENAME(raft->leader);
     RENAME(raft->grant_to);
     RENAME(raft->shown.leader);
@@ -385,11 +386,11 @@ static void check_durable_promise(const struct raft_message *m)
 {
     if (m->term > member.disk_term) member_rule_broken("R1: a message leaves with a term that is not durable");
     raft_member vote = 0;
-    if (m->type == RAFT_VOTE) vote = member.id;
-    if (m->type == RAFT_VOTE_REPLY && m->as.vote_reply.granted) vote = m->to;
+    if (m->type == RAFT_REQUEST_VOTE) vote = member.id;
+    if (m->type == RAFT_REQUEST_VOTE_RESPONSE && m->as.vote_response.granted) vote = m->to;
     if (vote != 0 && (member.disk_term != m->term || member.disk_vote != vote))
         member_rule_broken("R7: a vote leaves before it is durable");
-    if (m->type != RAFT_ACK || m->as.ack.durable_index == 0) return;
+    if (m->type != RAFT_APPEND_ENTRIES_RESPONSE || m->as.ack.durable_index == 0) return;
     raft_index durable = m->as.ack.durable_index;
     if (member.disk_term != m->term) member_rule_broken("R1: an ack leaves before its term is durable");
     if (durable > member.disk_last) {
@@ -410,19 +411,19 @@ static void copy_message(const struct raft_message *m, struct raft_message *ret)
     ret->to = m->to;
     ret->term = m->term;
     switch ((enum raft_message_type)m->type) {
-    case RAFT_PREVOTE:
-    case RAFT_VOTE:
+    case RAFT_PRE_VOTE:
+    case RAFT_REQUEST_VOTE:
         ret->as.vote.campaign_term = m->as.vote.campaign_term;
         ret->as.vote.last_index = m->as.vote.last_index;
         ret->as.vote.last_term = m->as.vote.last_term;
         ret->as.vote.transfer = m->as.vote.transfer;
         break;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY:
-        ret->as.vote_reply.campaign_term = m->as.vote_reply.campaign_term;
-        ret->as.vote_reply.granted = m->as.vote_reply.granted;
+    case RAFT_PRE_VOTE_RESPONSE:
+    case RAFT_REQUEST_VOTE_RESPONSE:
+        ret->as.vote_response.campaign_term = m->as.vote_response.campaign_term;
+        ret->as.vote_response.granted = m->as.vote_response.granted;
         break;
-    case RAFT_ACK:
+    case RAFT_APPEND_ENTRIES_RESPONSE:
         ret->as.ack.durable_index = m->as.ack.durable_index;
         ret->as.ack.validated_index = m->as.ack.validated_index;
         ret->as.ack.rejected_index = m->as.ack.rejected_index;
@@ -432,10 +433,10 @@ static void copy_message(const struct raft_message *m, struct raft_message *ret)
         ret->as.ack.rejected = m->as.ack.rejected;
         ret->as.ack.full = m->as.ack.full;
         break;
-    case RAFT_APPEND:
+    case RAFT_APPEND_ENTRIES:
     case RAFT_HEARTBEAT:
     case RAFT_TIMEOUT_NOW:
-    case RAFT_INSTALL: /* nothing is compacted here, so there are no snapshots */
+    case RAFT_INSTALL_SNAPSHOT: /* nothing is compacted here, so there are no snapshots */
     case RAFT_MESSAGE_TYPES: ret->as = m->as; break;
     }
 }
@@ -506,7 +507,7 @@ static void step_core(struct raft_event *event, bool silent)
     if (result.cut != 0 && result.cut <= member.commit) member_rule_broken("a committed block is cut");
     if (result.accept_first != 0) {
         const struct raft_entry *entries = event->as.message.entries;
-        raft_index after = event->as.message.message->as.append.previous_index + 1;
+        raft_index after = event->as.message.message->as.append.prev_log_index + 1;
         for (raft_index i = result.accept_first; i <= result.accept_last; i++)
             member.log[i] =
                 (struct local_block){.term = (uint8_t)entries[i - after].term,
@@ -521,7 +522,7 @@ static void member_propose(const struct raft_configuration *carried)
 {
     lk_assert(member.last < LOCAL_BLOCKS_MAX);
     uint8_t number = configuration_number(carried);
-    member.log[++member.last] = (struct local_block){.term = (uint8_t)raft->hard.term, .configuration = number};
+    member.log[++member.last] = (struct local_block){.term = (uint8_t)raft->hard_state.term, .configuration = number};
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
                                .as.propose = {.index = member.last, .bytes = 1, .configuration = carried}};
     step_core(&event, false);
@@ -542,7 +543,7 @@ static void member_deliver(uint32_t packet)
     memcpy(&p, intern_get(&packets, packet).bytes, sizeof p);
     for (uint32_t i = 0; i < p.block_count; i++)
         entries[i] = (struct raft_entry){
-            .index = p.message.as.append.previous_index + 1 + i,
+            .index = p.message.as.append.prev_log_index + 1 + i,
             .term = p.blocks[i].term,
             .bytes = 1,
             .configuration = p.blocks[i].configuration != 0 ? &configurations[p.blocks[i].configuration] : NULL,
@@ -613,10 +614,10 @@ static void member_time_out(void)
     for (uint32_t i = 0; !options.lease && raft->role == RAFT_PRECANDIDATE && i < options.members; i++) {
         if (i + 1 == member.id) continue;
         struct raft_message granted = {
-            .type = RAFT_PREVOTE_REPLY,
+            .type = RAFT_PRE_VOTE_RESPONSE,
             .from = i + 1,
             .to = member.id,
-            .as.vote_reply = {.campaign_term = raft->hard.term + 1, .granted = true},
+            .as.vote_response = {.campaign_term = raft->hard_state.term + 1, .granted = true},
         };
         struct raft_event reply = {.type = RAFT_EVENT_MESSAGE, .as.message = {.message = &granted}};
         step_core(&reply, false);
@@ -811,9 +812,10 @@ bool local_is_dead(uint32_t packet, const struct local_view *to)
     const struct raft_message *m = &local_packet_of(packet)->message;
     if (m->to != to->id) return false;
     switch ((enum raft_message_type)m->type) {
-    case RAFT_PREVOTE_REPLY: return m->as.vote_reply.campaign_term <= to->durable_term && m->term <= to->durable_term;
-    case RAFT_VOTE_REPLY:
-    case RAFT_ACK:
+    case RAFT_PRE_VOTE_RESPONSE:
+        return m->as.vote_response.campaign_term <= to->durable_term && m->term <= to->durable_term;
+    case RAFT_REQUEST_VOTE_RESPONSE:
+    case RAFT_APPEND_ENTRIES_RESPONSE:
     case RAFT_TIMEOUT_NOW: return m->term < to->durable_term;
     default: return false;
     }

@@ -63,7 +63,7 @@ enum local_event_type {
     LOCAL_CRASH,   /* argument: the number of persists that reach the disk before the crash. Then the member restarts */
     LOCAL_TIMEOUT, /* a follower or candidate campaigns */
     LOCAL_STALE,   /* the leader has not been heard for a while */
-    LOCAL_HEARTBEAT,   /* the leader sends heartbeats. All peers count as silent before, so lost appends are noticed */
+    LOCAL_HEARTBEAT, /* the leader sends heartbeats. All peers count as silent before, so lost AppendEntries are noticed */
     LOCAL_QUORUM_LOST, /* a leader hears no majority */
     LOCAL_PROPOSE,
     LOCAL_READ,

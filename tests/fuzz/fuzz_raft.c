@@ -19,7 +19,7 @@ static struct raft_effects effects;
 static uint64_t newest_seq;
 static raft_index ring_first;
 static struct raft_load load; /* peer 0 = none */
-static struct raft_install offered;
+static struct raft_install_snapshot offered;
 static bool installing;
 static struct raft_configuration configurations[ENTRIES_MAX];
 
@@ -79,22 +79,22 @@ static void fill(struct raft_message *m)
     m->to = draw(16) == 0 ? 2 : SELF;
     m->term = number();
     switch ((enum raft_message_type)m->type) {
-    case RAFT_PREVOTE:
-    case RAFT_VOTE:
-        m->as.vote.campaign_term = draw(8) == 0 ? number() : m->term + (m->type == RAFT_PREVOTE);
+    case RAFT_PRE_VOTE:
+    case RAFT_REQUEST_VOTE:
+        m->as.vote.campaign_term = draw(8) == 0 ? number() : m->term + (m->type == RAFT_PRE_VOTE);
         m->as.vote.last_index = number();
         m->as.vote.last_term = number();
         m->as.vote.transfer = draw(2);
         break;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY:
-        m->as.vote_reply.campaign_term = number();
-        m->as.vote_reply.granted = draw(4) != 0;
+    case RAFT_PRE_VOTE_RESPONSE:
+    case RAFT_REQUEST_VOTE_RESPONSE:
+        m->as.vote_response.campaign_term = number();
+        m->as.vote_response.granted = draw(4) != 0;
         break;
-    case RAFT_APPEND:
-        m->as.append.previous_index = number();
-        m->as.append.previous_term = number();
-        m->as.append.last_index = m->as.append.previous_index + draw(ENTRIES_MAX + 1);
+    case RAFT_APPEND_ENTRIES:
+        m->as.append.prev_log_index = number();
+        m->as.append.prev_log_term = number();
+        m->as.append.last_index = m->as.append.prev_log_index + draw(ENTRIES_MAX + 1);
         m->as.append.commit = number();
         m->as.append.round = number();
         break;
@@ -104,7 +104,7 @@ static void fill(struct raft_message *m)
         m->as.heartbeat.commit = number();
         m->as.heartbeat.round = number();
         break;
-    case RAFT_ACK:
+    case RAFT_APPEND_ENTRIES_RESPONSE:
         m->as.ack.durable_index = number();
         m->as.ack.validated_index = number();
         m->as.ack.rejected_index = number();
@@ -114,7 +114,7 @@ static void fill(struct raft_message *m)
         m->as.ack.rejected = draw(2);
         m->as.ack.full = draw(4) == 0;
         break;
-    case RAFT_INSTALL:
+    case RAFT_INSTALL_SNAPSHOT:
         m->as.install.index = number();
         m->as.install.term = number();
         m->as.install.commit = m->as.install.index + draw(3);
@@ -312,12 +312,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
             event.as.message.message = &message;
             event.as.message.entries = entries;
             event.as.message.space_bytes = draw(4) == 0 ? draw(4) * BLOCK_BYTES : UINT64_MAX;
-            if (message.type == RAFT_APPEND) {
-                raft_term term = message.as.append.previous_term;
+            if (message.type == RAFT_APPEND_ENTRIES) {
+                raft_term term = message.as.append.prev_log_term;
                 event.as.message.entry_count = (uint32_t)draw(ENTRIES_MAX);
                 for (uint32_t i = 0; i < event.as.message.entry_count; i++) {
                     term += draw(4) == 0;
-                    entries[i] = (struct raft_entry){message.as.append.previous_index + 1 + i, term, BLOCK_BYTES, NULL};
+                    entries[i] = (struct raft_entry){message.as.append.prev_log_index + 1 + i, term, BLOCK_BYTES, NULL};
                     if (draw(8) != 0) continue;
                     if (draw(8) == 0)
                         draw_configuration(&configurations[i]);

@@ -22,16 +22,16 @@
  *   elect ID                        without output: the core times out and wins, and everything settles
  *   propose ID [N] [BYTES]          N blocks in one turn
  *   read ID | transfer ID TARGET | crash ID [PERSISTS DONE] | space ID BYTES | ring ID FIRST | fail-disk ID
- *   contact ID LEADER TERM          the header of a large append arrives
+ *   contact ID LEADER TERM          the header of a large AppendEntries arrives
  *   hangup ID FROM                  the connection from FROM ends
  *   stand-back ID on|off            the core cannot apply more blocks, or can again (M5)
  *   change ID LETTERS [forced]      changes the configuration; a letter for each core: V voter, L learner, - no member
  *   leave at-once|later | leave ID  whether leaders end joint configurations by themselves; ends one now
  *   compact ID INDEX                removes the log up to INDEX; only the snapshot has it
- *   fetch ID | install ID           fetches the snapshot that an INSTALL asked for; moves that snapshot one step on
- *   inject A>B TYPE TERM [...]      APPEND PREV/TERM TERMS commit C; HEARTBEAT MATCH/TERM commit C; VOTE, PREVOTE
- *                                   LAST/TERM; INSTALL INDEX/TERM; ACK DURABLE; TIMEOUT_NOW;
- *                                   PREVOTE_REPLY and VOTE_REPLY, which refuse
+ *   fetch ID | install ID           fetches the snapshot that an InstallSnapshot asked for; moves that snapshot one step on
+ *   inject A>B TYPE TERM [...]      AppendEntries PREV/TERM TERMS commit C; Heartbeat MATCH/TERM commit C; RequestVote, PreVote
+ *                                   LAST/TERM; InstallSnapshot INDEX/TERM; AppendEntriesResponse DURABLE; TimeoutNow;
+ *                                   PreVoteResponse and RequestVoteResponse, which refuse
  *   state | network                 prints the state of the cores, or the network
  *   quiet COMMAND                   runs a command without output */
 #include <inttypes.h>
@@ -123,7 +123,7 @@ static void show_state(void)
             transcript_print(" of block %" U "\n", s.configuration_index);
         }
         for (uint32_t k = 0; k < s.peer_count; k++)
-            transcript_print("    peer %" U " %s, match %" U " next %" U ", in flight %u appends, %" U " bytes\n",
+            transcript_print("    peer %" U " %s, match %" U " next %" U ", in flight %u messages, %" U " bytes\n",
                              s.peers[k].id, states[s.peers[k].state], s.peers[k].match, s.peers[k].next,
                              s.peers[k].inflight_appends, s.peers[k].inflight_bytes);
     }
@@ -258,14 +258,14 @@ static void inject_message(void)
     struct raft_message m = {.from = from, .to = to, .type = type_of(next_word())};
     m.term = next_number();
     switch ((enum raft_message_type)m.type) {
-    case RAFT_APPEND: {
+    case RAFT_APPEND_ENTRIES: {
         static raft_term terms[CORES_BLOCKS_MAX];
-        next_pair('/', &m.as.append.previous_index, &m.as.append.previous_term);
+        next_pair('/', &m.as.append.prev_log_index, &m.as.append.prev_log_term);
         count = next_terms(terms);
         if (count > CORES_ENTRIES_MAX) wrong("too many blocks");
-        m.as.append.last_index = m.as.append.previous_index + count;
+        m.as.append.last_index = m.as.append.prev_log_index + count;
         for (uint32_t i = 0; i < count; i++)
-            entries[i] = (struct raft_entry){m.as.append.previous_index + 1 + i, terms[i], 100, NULL};
+            entries[i] = (struct raft_entry){m.as.append.prev_log_index + 1 + i, terms[i], 100, NULL};
         if (is_next("commit")) m.as.append.commit = next_number();
         break;
     }
@@ -273,20 +273,20 @@ static void inject_message(void)
         next_pair('/', &m.as.heartbeat.match_index, &m.as.heartbeat.match_term);
         if (is_next("commit")) m.as.heartbeat.commit = next_number();
         break;
-    case RAFT_VOTE:
-    case RAFT_PREVOTE:
+    case RAFT_REQUEST_VOTE:
+    case RAFT_PRE_VOTE:
         next_pair('/', &m.as.vote.last_index, &m.as.vote.last_term);
-        m.as.vote.campaign_term = m.term + (m.type == RAFT_PREVOTE);
+        m.as.vote.campaign_term = m.term + (m.type == RAFT_PRE_VOTE);
         m.as.vote.transfer = is_next("transfer");
         break;
-    case RAFT_INSTALL:
+    case RAFT_INSTALL_SNAPSHOT:
         next_pair('/', &m.as.install.index, &m.as.install.term);
         m.as.install.commit = m.as.install.index;
         break;
-    case RAFT_ACK: m.as.ack.durable_index = m.as.ack.validated_index = next_number(); break;
+    case RAFT_APPEND_ENTRIES_RESPONSE: m.as.ack.durable_index = m.as.ack.validated_index = next_number(); break;
     case RAFT_TIMEOUT_NOW:
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY: break;
+    case RAFT_PRE_VOTE_RESPONSE:
+    case RAFT_REQUEST_VOTE_RESPONSE: break;
     default: wrong("this message cannot be injected");
     }
     cores_inject(cores_core(c, to), &m, entries, count);

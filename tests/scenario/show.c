@@ -9,11 +9,15 @@
 #define U PRIu64
 
 static const char *const type_names[RAFT_MESSAGE_TYPES] = {
-    [RAFT_PREVOTE] = "PREVOTE", [RAFT_PREVOTE_REPLY] = "PREVOTE_REPLY",
-    [RAFT_VOTE] = "VOTE",       [RAFT_VOTE_REPLY] = "VOTE_REPLY",
-    [RAFT_APPEND] = "APPEND",   [RAFT_HEARTBEAT] = "HEARTBEAT",
-    [RAFT_ACK] = "ACK",         [RAFT_TIMEOUT_NOW] = "TIMEOUT_NOW",
-    [RAFT_INSTALL] = "INSTALL",
+    [RAFT_PRE_VOTE] = "PreVote",
+    [RAFT_PRE_VOTE_RESPONSE] = "PreVoteResponse",
+    [RAFT_REQUEST_VOTE] = "RequestVote",
+    [RAFT_REQUEST_VOTE_RESPONSE] = "RequestVoteResponse",
+    [RAFT_APPEND_ENTRIES] = "AppendEntries",
+    [RAFT_HEARTBEAT] = "Heartbeat",
+    [RAFT_APPEND_ENTRIES_RESPONSE] = "AppendEntriesResponse",
+    [RAFT_TIMEOUT_NOW] = "TimeoutNow",
+    [RAFT_INSTALL_SNAPSHOT] = "InstallSnapshot",
 };
 static const char *const role_names[] = {
     [RAFT_FOLLOWER] = "follower",
@@ -41,26 +45,26 @@ void show_message(FILE *out, const struct raft_message *m)
 {
     fprintf(out, "%s term %" U, show_type(m->type), m->term);
     switch ((enum raft_message_type)m->type) {
-    case RAFT_PREVOTE:
-    case RAFT_VOTE:
+    case RAFT_PRE_VOTE:
+    case RAFT_REQUEST_VOTE:
         fprintf(out, ", for %" U ", last %" U "/%" U "%s", m->as.vote.campaign_term, m->as.vote.last_index,
                 m->as.vote.last_term, m->as.vote.transfer ? ", transfer" : "");
         break;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY:
-        fprintf(out, ", for %" U ": %s", m->as.vote_reply.campaign_term,
-                m->as.vote_reply.granted ? "granted" : "refused");
+    case RAFT_PRE_VOTE_RESPONSE:
+    case RAFT_REQUEST_VOTE_RESPONSE:
+        fprintf(out, ", for %" U ": %s", m->as.vote_response.campaign_term,
+                m->as.vote_response.granted ? "granted" : "refused");
         break;
-    case RAFT_APPEND:
-        fprintf(out, ", %" U "/%" U " + %" U "..%" U ", commit %" U ", round %" U, m->as.append.previous_index,
-                m->as.append.previous_term, m->as.append.previous_index + 1, m->as.append.last_index,
+    case RAFT_APPEND_ENTRIES:
+        fprintf(out, ", %" U "/%" U " + %" U "..%" U ", commit %" U ", round %" U, m->as.append.prev_log_index,
+                m->as.append.prev_log_term, m->as.append.prev_log_index + 1, m->as.append.last_index,
                 m->as.append.commit, m->as.append.round);
         break;
     case RAFT_HEARTBEAT:
         fprintf(out, ", match %" U "/%" U ", commit %" U ", round %" U, m->as.heartbeat.match_index,
                 m->as.heartbeat.match_term, m->as.heartbeat.commit, m->as.heartbeat.round);
         break;
-    case RAFT_ACK:
+    case RAFT_APPEND_ENTRIES_RESPONSE:
         fprintf(out, ", durable %" U ", validated %" U ", round %" U, m->as.ack.durable_index,
                 m->as.ack.validated_index, m->as.ack.round);
         if (m->as.ack.rejected)
@@ -68,7 +72,7 @@ void show_message(FILE *out, const struct raft_message *m)
                     m->as.ack.hint_term);
         if (m->as.ack.full) fprintf(out, ", full");
         break;
-    case RAFT_INSTALL:
+    case RAFT_INSTALL_SNAPSHOT:
         fprintf(out, ", base %" U "/%" U ", commit %" U, m->as.install.index, m->as.install.term, m->as.install.commit);
         break;
     default: break;

@@ -13,11 +13,11 @@ struct show_before {
     uint64_t ready, failed;
 };
 
-/* Return names like "APPEND" and "leader", or "?" for an unknown number. */
+/* Return names like "AppendEntries" and "leader", or "?" for an unknown number. */
 const char *show_type(uint8_t type);
 const char *show_role(enum raft_role role);
 
-/* Prints a line like "VOTE term 2, for 2, last 3/1". */
+/* Prints a line like "RequestVote term 2, for 2, last 3/1". */
 void show_message(FILE *out, const struct raft_message *m);
 
 /* Prints text like "1 voter, 2 voter, 4 learner", without a line end. */

@@ -662,29 +662,29 @@ static void note_message(struct world *world, unsigned from, unsigned to, const 
     *said = message->term;
     leases_said(world, from, message);
     switch (message->type) {
-    case RAFT_VOTE:
-    case RAFT_PREVOTE:
-        if (message->type == RAFT_VOTE) note_vote(world, from, message->term, message->from);
-        trace_event(trace, world->now_ns, from, TRACE_SEND_VOTE, to, message->type == RAFT_PREVOTE,
+    case RAFT_REQUEST_VOTE:
+    case RAFT_PRE_VOTE:
+        if (message->type == RAFT_REQUEST_VOTE) note_vote(world, from, message->term, message->from);
+        trace_event(trace, world->now_ns, from, TRACE_SEND_REQUEST_VOTE, to, message->type == RAFT_PRE_VOTE,
                     message->as.vote.campaign_term, message->as.vote.last_index, message->as.vote.last_term,
                     message->as.vote.transfer);
         break;
-    case RAFT_VOTE_REPLY:
-    case RAFT_PREVOTE_REPLY:
-        if (message->type == RAFT_VOTE_REPLY && message->as.vote_reply.granted)
-            note_vote(world, from, message->as.vote_reply.campaign_term, message->to);
-        trace_event(trace, world->now_ns, from, TRACE_SEND_VOTE_REPLY, to, message->type == RAFT_PREVOTE_REPLY,
-                    message->as.vote_reply.campaign_term, message->as.vote_reply.granted, message->term);
+    case RAFT_REQUEST_VOTE_RESPONSE:
+    case RAFT_PRE_VOTE_RESPONSE:
+        if (message->type == RAFT_REQUEST_VOTE_RESPONSE && message->as.vote_response.granted)
+            note_vote(world, from, message->as.vote_response.campaign_term, message->to);
+        trace_event(trace, world->now_ns, from, TRACE_SEND_VOTE_RESPONSE, to, message->type == RAFT_PRE_VOTE_RESPONSE,
+                    message->as.vote_response.campaign_term, message->as.vote_response.granted, message->term);
         break;
-    case RAFT_APPEND:
-        trace_event(trace, world->now_ns, from, TRACE_SEND_APPEND, to, message->term, message->as.append.previous_index,
-                    message->as.append.last_index, message->as.append.commit, bytes);
+    case RAFT_APPEND_ENTRIES:
+        trace_event(trace, world->now_ns, from, TRACE_SEND_APPEND_ENTRIES, to, message->term,
+                    message->as.append.prev_log_index, message->as.append.last_index, message->as.append.commit, bytes);
         break;
     case RAFT_HEARTBEAT:
         trace_event(trace, world->now_ns, from, TRACE_SEND_HEARTBEAT, to, message->term,
                     message->as.heartbeat.match_index, message->as.heartbeat.commit, message->as.heartbeat.round);
         break;
-    case RAFT_ACK:
+    case RAFT_APPEND_ENTRIES_RESPONSE:
         trace_event(trace, world->now_ns, from, TRACE_SEND_ACK, to, message->term, message->as.ack.durable_index,
                     message->as.ack.validated_index, message->as.ack.rejected_index * 2 + message->as.ack.rejected,
                     message->as.ack.full);
@@ -732,9 +732,9 @@ void checks_said(struct member *m, const struct raft_message *message)
 {
     struct said *said = said_between(m->world, message->from, message->to);
     leases_said(m->world, m->i, message);
-    if (message->type == RAFT_APPEND) note_round(m, message, message->as.append.round);
+    if (message->type == RAFT_APPEND_ENTRIES) note_round(m, message, message->as.append.round);
     if (message->type == RAFT_HEARTBEAT) note_round(m, message, message->as.heartbeat.round);
-    if (message->type != RAFT_ACK || said == NULL) return;
+    if (message->type != RAFT_APPEND_ENTRIES_RESPONSE || said == NULL) return;
     if (said->from != message->from || said->to != message->to || said->term != message->term)
         *said = (struct said){.from = message->from, .to = message->to, .term = message->term};
     raise(&said->durable, message->as.ack.durable_index);
@@ -760,8 +760,8 @@ static void check_pulled_block(struct member *m, const struct block_header *head
 
 static uint64_t check_pulled(struct member *m, const struct transport_message *message)
 {
-    const struct raft_append *append = &message->raft.as.append;
-    raft_index index = append->previous_index;
+    const struct raft_append_entries *append = &message->raft.as.append;
+    raft_index index = append->prev_log_index;
     uint64_t hash = 0;
     for (size_t at = 0; at < message->body_bytes;) {
         struct block_header header;
@@ -773,7 +773,7 @@ static uint64_t check_pulled(struct member *m, const struct transport_message *m
         index = header.index;
         at += header.bytes;
     }
-    if (index != append->last_index || index == append->previous_index)
+    if (index != append->last_index || index == append->prev_log_index)
         world_violated(m->world, "A10: n%u pulls blocks up to %llu, and is told %llu", m->i + 1,
                        (unsigned long long)index, (unsigned long long)append->last_index);
     return hash;
@@ -783,7 +783,7 @@ static uint64_t check_pulled(struct member *m, const struct transport_message *m
  * record of that term is gone, so the ack is not checked. */
 static void check_page_ack(struct member *m, const struct raft_message *message)
 {
-    const struct raft_ack *ack = &message->as.ack;
+    const struct raft_append_entries_response *ack = &message->as.ack;
     const struct said *newest = said_between(m->world, message->from, message->to);
     struct said said = {0};
     if (newest == NULL || newest->term > message->term) return;
@@ -807,9 +807,9 @@ void checks_shared(struct member *m, const struct transport_message *received)
 {
     struct world *world = m->world;
     const struct raft_message *message = &received->raft;
-    const struct raft_append *append = &message->as.append;
+    const struct raft_append_entries *append = &message->as.append;
     const struct raft_heartbeat *heartbeat = &message->as.heartbeat;
-    const struct raft_ack *ack = &message->as.ack;
+    const struct raft_append_entries_response *ack = &message->as.ack;
     const struct member *from = member_of(world, message->from);
     unsigned i = from == NULL ? TRACE_WORLD : from->i;
     if (message->to != m->id || message->from != received->member_id)
@@ -817,19 +817,19 @@ void checks_shared(struct member *m, const struct transport_message *received)
     bool lives = from != NULL && from->host.node != NULL && from->host.node->raft != NULL;
     /* A running process's ring shows the current role. A dead process's ring keeps the old role, even after a
      * restart. */
-    if (lives && message->type != RAFT_ACK && from->seen.role_term == message->term &&
+    if (lives && message->type != RAFT_APPEND_ENTRIES_RESPONSE && from->seen.role_term == message->term &&
         (!raft_is_leader(from->host.node->raft) || raft_current_term(from->host.node->raft) != message->term))
         world_violated(world, "A10: n%u follows the ring of n%u, which does not lead in term %llu", m->i + 1, i + 1,
                        (unsigned long long)message->term);
     if (*ITEM(world->truth->leaders, message->term, raft_member) !=
-        (message->type == RAFT_ACK ? message->to : message->from))
+        (message->type == RAFT_APPEND_ENTRIES_RESPONSE ? message->to : message->from))
         world_violated(world, "A10: n%u follows a ring, or counts acks, in term %llu, which another one leads",
                        m->i + 1, (unsigned long long)message->term);
     /* A client's request can seal a full block before the leader's turn, so record the leader's log now. */
     if (lives) note_log(&world->members[i]);
     switch (message->type) {
-    case RAFT_APPEND:
-        trace_event(&world->trace, world->now_ns, m->i, TRACE_PULL, i, message->term, append->previous_index,
+    case RAFT_APPEND_ENTRIES:
+        trace_event(&world->trace, world->now_ns, m->i, TRACE_PULL, i, message->term, append->prev_log_index,
                     append->last_index, append->commit, check_pulled(m, received));
         check_round(m, from, message, append->round);
         break;
@@ -838,7 +838,7 @@ void checks_shared(struct member *m, const struct transport_message *received)
                     heartbeat->round);
         check_round(m, from, message, heartbeat->round);
         break;
-    case RAFT_ACK:
+    case RAFT_APPEND_ENTRIES_RESPONSE:
         trace_event(&world->trace, world->now_ns, m->i, TRACE_PAGE_ACK, i, message->term, ack->durable_index,
                     ack->validated_index, ack->round);
         check_page_ack(m, message);

@@ -45,17 +45,17 @@ void leases_said(struct world *world, unsigned from, const struct raft_message *
 {
     if (!world->plan.lease_reads) return;
     switch (message->type) {
-    case RAFT_APPEND: note_round(world, from, message, message->as.append.round); break;
+    case RAFT_APPEND_ENTRIES: note_round(world, from, message, message->as.append.round); break;
     case RAFT_HEARTBEAT: note_round(world, from, message, message->as.heartbeat.round); break;
-    case RAFT_ACK: note_answer(world, from, message); break;
-    case RAFT_VOTE:
+    case RAFT_APPEND_ENTRIES_RESPONSE: note_answer(world, from, message); break;
+    case RAFT_REQUEST_VOTE:
         if (message->as.vote.transfer)
             world->transfer_terms[message->term % SIM_TRANSFER_TERMS] = message->term;
         else
             elects(world, from, message->from);
         break;
-    case RAFT_VOTE_REPLY:
-        if (message->as.vote_reply.granted && !is_transfer(world, message->as.vote_reply.campaign_term))
+    case RAFT_REQUEST_VOTE_RESPONSE:
+        if (message->as.vote_response.granted && !is_transfer(world, message->as.vote_response.campaign_term))
             elects(world, from, message->to);
         break;
     default: break;

@@ -51,8 +51,8 @@ static void from_memory(struct watch *watch, const struct transport_message *rec
     if (received->type != MESSAGE_RAFT) world_violated(world, "a frame of type %u comes from memory", received->type);
     checks_shared(watch->m, received);
     switch (message->type) {
-    case RAFT_APPEND:
-        world->memory.blocks += message->as.append.last_index - message->as.append.previous_index;
+    case RAFT_APPEND_ENTRIES:
+        world->memory.blocks += message->as.append.last_index - message->as.append.prev_log_index;
         watch->pulled_in[received->peer] = message->term;
         break;
     case RAFT_HEARTBEAT: world->memory.beats++; break;
@@ -77,7 +77,7 @@ static bool watch_next(struct transport *t, struct transport_message *ret)
     if (!watch->inner->ops->next(watch->inner, ret)) return false;
     if (!sim_net_hands(watch->m->world->net, watch->m->i)) {
         from_memory(watch, ret);
-    } else if (ret->type == MESSAGE_RAFT && ret->raft.type == RAFT_APPEND && ret->body_bytes > 0 &&
+    } else if (ret->type == MESSAGE_RAFT && ret->raft.type == RAFT_APPEND_ENTRIES && ret->body_bytes > 0 &&
                ret->raft.term == watch->pulled_in[ret->peer]) {
         fell(watch, ret->peer);
     }

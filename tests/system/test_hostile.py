@@ -289,8 +289,8 @@ class ForgedPeers(SharedCase):
         connection, accepted, reason, _ = self.greet(member_id=self.member_id, name=self.follower.name, boot=(1 << 64) - 1)
         self.assertTrue(accepted, reason)
         for kind in peer.NUMBERS:
-            numbers = (peer.HIGHEST_TERM, 1, 1) if kind == peer.VOTE else (peer.HIGHEST_TERM,) if kind == peer.PREVOTE else (1, 1)
-            term = peer.HIGHEST_TERM - (kind == peer.PREVOTE)
+            numbers = (peer.HIGHEST_TERM, 1, 1) if kind == peer.REQUEST_VOTE else (peer.HIGHEST_TERM,) if kind == peer.PRE_VOTE else (1, 1)
+            term = peer.HIGHEST_TERM - (kind == peer.PRE_VOTE)
             connection.sendall(peer.message(kind, self.member_id, to, term, numbers))
 
         def notes():

@@ -10,7 +10,8 @@
 
 #include "server/node/replication/peers.h"
 
-static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "a load buffer holds one append or one block");
+static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)BLOCK_BYTES_MAX,
+              "a load buffer holds one AppendEntries or one block");
 
 /* Old blocks that the control thread reads from the disk for one peer. */
 struct node_load {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* messages.c - receives the messages of peers, hands each to its part, and sends the core's messages.
  * Thread: loop.
- *   - The blocks of an APPEND are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
+ *   - The blocks of an AppendEntries are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
  *     accepted blocks are copied into the ring. So no claim in the ring ever waits for a socket.
  *   - A send refers to blocks by their ring position. Blocks that have left the ring come from loads.c.
  *   - A node with a full ring continues to read messages: without space the core drops the blocks and tells the leader so (R10). */
@@ -22,14 +22,14 @@
 #include "server/node/health/health.h"
 
 enum {
-    NODE_ENTRIES_MAX = 16384, /* blocks in one APPEND */
+    NODE_ENTRIES_MAX = 16384, /* blocks in one AppendEntries */
     NODE_MESSAGES_A_TURN_MAX = 256,
     NODE_ENTRY_CONFIGURATIONS_MAX = TRANSPORT_APPEND_BYTES_MAX / (BLOCK_HEADER_BYTES + CONFIGURATION_BYTES_MIN) + 1,
 };
 
-static_assert(NODE_ENTRIES_MAX >= TRANSPORT_APPEND_BYTES_MAX / BLOCK_HEADER_BYTES, "an APPEND of empty blocks");
+static_assert(NODE_ENTRIES_MAX >= TRANSPORT_APPEND_BYTES_MAX / BLOCK_HEADER_BYTES, "an AppendEntries of empty blocks");
 
-/* The blocks of the APPEND that is being handled, as the core sees them. */
+/* The blocks of the AppendEntries that is being handled, as the core sees them. */
 struct node_messages {
     struct raft_entry entries[NODE_ENTRIES_MAX];
     struct raft_configuration configurations[NODE_ENTRY_CONFIGURATIONS_MAX];
@@ -46,11 +46,11 @@ static void safety_lost(struct node *node, const struct transport_message *recei
               node->options.members[received->peer].name, message->type, (unsigned long long)message->term);
 }
 
-/* Check an APPEND's blocks and list them in node->messages->entries. Returns their count, or -1: a block is invalid, or this
+/* Check the blocks of an AppendEntries and list them in node->messages->entries. Returns their count, or -1: a block is invalid, or this
  * node has failed. */
 static int entries_read(struct node *node, const struct transport_message *message)
 {
-    const struct raft_append *append = &message->raft.as.append;
+    const struct raft_append_entries *append = &message->raft.as.append;
     const uint8_t *at = message->body;
     size_t left = message->body_bytes;
     int count = 0;
@@ -60,20 +60,20 @@ static int entries_read(struct node *node, const struct transport_message *messa
     struct configuration configuration;
     uint32_t configurations = 0;
     bool chained = false;
-    if (append->last_index < append->previous_index) return -1;
+    if (append->last_index < append->prev_log_index) return -1;
     /* If this node holds the block before the first one, the first one must chain to it. */
     struct block_base last = ring_last(node->ring);
-    if (last.index == append->previous_index && last.term == append->previous_term) {
+    if (last.index == append->prev_log_index && last.term == append->prev_log_term) {
         previous = last;
         chained = true;
-    } else if (ring_find(node->ring, append->previous_index, &slot) == 0 && slot.term == append->previous_term &&
+    } else if (ring_find(node->ring, append->prev_log_index, &slot) == 0 && slot.term == append->prev_log_term &&
                block_header_read(ring_at(node->ring, slot.pos), slot.bytes, &header) == 0) {
         previous = block_base_after(&header);
         chained = true;
     }
     while (left > 0) {
         if (count == NODE_ENTRIES_MAX || block_header_read(at, left, &header) != 0 || header.bytes > left) return -1;
-        if (header.index != append->previous_index + 1 + (uint64_t)count) return -1;
+        if (header.index != append->prev_log_index + 1 + (uint64_t)count) return -1;
         if (chained && block_chain_check(&previous, &header) != 0) return -1;
         if (header.term > message->raft.term || block_body_check(at, &header) != 0) return -1;
         /* The core identifies a block by index and term, because only one leader can have made it. Two different
@@ -98,7 +98,7 @@ static int entries_read(struct node *node, const struct transport_message *messa
         at += header.bytes;
         left -= header.bytes;
     }
-    return append->last_index == append->previous_index + (uint64_t)count ? count : -1;
+    return append->last_index == append->prev_log_index + (uint64_t)count ? count : -1;
 }
 
 /* R6: the configuration counts from now on, committed or not. entries_read() has checked it. */
@@ -117,7 +117,7 @@ static void configuration_appended(struct node *node, const uint8_t *block, cons
 static void entries_copy(struct node *node, const struct transport_message *message, raft_index first, raft_index last)
 {
     const uint8_t *at = message->body;
-    for (raft_index index = message->raft.as.append.previous_index + 1; index <= last; index++) {
+    for (raft_index index = message->raft.as.append.prev_log_index + 1; index <= last; index++) {
         struct block_header header;
         memcpy(&header, at, sizeof header);
         if (index >= first) {
@@ -154,13 +154,13 @@ static uint64_t space_for(struct node *node, uint64_t bytes)
     return capacity;
 }
 
-/* Space for an APPEND, in bytes. Blocks that may replace others need more space: the replaced blocks stay in the ring as
+/* Space for an AppendEntries, in bytes. Blocks that may replace others need more space: the replaced blocks stay in the ring as
  * dead bytes, and there must still be space to publish every block again that is not stored yet. Without that much space
  * nothing is accepted, and the leader sends again. */
-static uint64_t space_for_append(struct node *node, const struct raft_append *append, uint64_t bytes)
+static uint64_t space_for_append(struct node *node, const struct raft_append_entries *append, uint64_t bytes)
 {
     uint64_t capacity = space_for(node, bytes);
-    if (append->previous_index >= raft_last_index(node->raft)) return capacity;
+    if (append->prev_log_index >= raft_last_index(node->raft)) return capacity;
     if (capacity < bytes) return 0; /* a part of the blocks may replace others, too */
     struct ring_status status;
     ring_status_read(node->ring, &status);
@@ -182,14 +182,14 @@ static void messages_raft(struct node *node, const struct transport_message *rec
         return;
     }
     int count = 0;
-    if (message->type == RAFT_APPEND) {
+    if (message->type == RAFT_APPEND_ENTRIES) {
         count = entries_read(node, received);
         if (node->failed != 0) return;
         if (count < 0) {
             node->counters.frames_refused++;
-            node_log(node, NODE_LOG_WARN, "append refused: damaged or out of chain: from=%s first=%llu",
+            node_log(node, NODE_LOG_WARN, "AppendEntries refused: damaged or out of chain: from=%s first=%llu",
                      node->options.members[received->peer].name,
-                     (unsigned long long)message->as.append.previous_index + 1);
+                     (unsigned long long)message->as.append.prev_log_index + 1);
             return;
         }
     }
@@ -282,7 +282,7 @@ void node_messages_send(struct node *node, const struct raft_effects *effects)
         send.peer = node_peer_of(node, s->message.to);
         if (send.peer == RAFT_MEMBERS_MAX) continue; /* the peer is in no configuration of ours */
         if (s->first != 0 && node_member_is_silent(node, send.peer)) continue;
-        if (s->first != 0) node->counters.appends_sent++;
+        if (s->first != 0) node->counters.append_entries_sent++;
         if (s->loaded) {
             node_load_lend(node, s, &send);
         } else if (s->first != 0) {

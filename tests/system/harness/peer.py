@@ -5,9 +5,9 @@ import socket
 import struct
 
 HELLO, HELLO_REPLY, RAFT, FETCH, FETCH_REPLY, REPORT = 1, 2, 3, 7, 8, 9  # enum transport_message_type
-PREVOTE, PREVOTE_REPLY, VOTE, VOTE_REPLY, APPEND, HEARTBEAT, ACK, TIMEOUT_NOW, INSTALL = range(1, 10)  # enum raft_message_type
-NUMBERS = {PREVOTE: 3, PREVOTE_REPLY: 1, VOTE: 3, VOTE_REPLY: 1, APPEND: 5, HEARTBEAT: 4, ACK: 6, TIMEOUT_NOW: 0,
-           INSTALL: 4}
+PRE_VOTE, PRE_VOTE_RESPONSE, REQUEST_VOTE, REQUEST_VOTE_RESPONSE, APPEND_ENTRIES, HEARTBEAT, APPEND_ENTRIES_RESPONSE, TIMEOUT_NOW, INSTALL_SNAPSHOT = range(1, 10)  # enum raft_message_type
+NUMBERS = {PRE_VOTE: 3, PRE_VOTE_RESPONSE: 1, REQUEST_VOTE: 3, REQUEST_VOTE_RESPONSE: 1, APPEND_ENTRIES: 5, HEARTBEAT: 4, APPEND_ENTRIES_RESPONSE: 6, TIMEOUT_NOW: 0,
+           INSTALL_SNAPSHOT: 4}
 HIGHEST_TERM = (1 << 62) - 1
 
 FIELDS = ("protocol format feature_level level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "

@@ -319,15 +319,15 @@ static void check_promise(const struct cores_core *core, const struct raft_messa
     struct cores *c = core->cluster;
     lk_assert(m->term <= core->disk_hard.term); /* R1 */
     raft_member vote_for = 0;
-    if (m->type == RAFT_VOTE) vote_for = core->id;
-    if (m->type == RAFT_VOTE_REPLY && m->as.vote_reply.granted) vote_for = m->to;
+    if (m->type == RAFT_REQUEST_VOTE) vote_for = core->id;
+    if (m->type == RAFT_REQUEST_VOTE_RESPONSE && m->as.vote_response.granted) vote_for = m->to;
     if (vote_for != 0) {
         lk_assert(core->disk_hard.term == m->term && core->disk_hard.vote == vote_for); /* R7 */
         raft_member *vote = &term_of(c, m->term)->votes[core->id - 1];
         lk_assert(*vote == 0 || *vote == vote_for); /* one vote a term */
         *vote = vote_for;
     }
-    if (m->type == RAFT_ACK && m->as.ack.durable_index > 0) {
+    if (m->type == RAFT_APPEND_ENTRIES_RESPONSE && m->as.ack.durable_index > 0) {
         lk_assert(core->disk_hard.term == m->term);
         lk_assert(m->as.ack.durable_index <= core->disk_last); /* R2 */
         lk_assert(same_block(&core->disk[m->as.ack.durable_index], &core->log[m->as.ack.durable_index]));
@@ -412,8 +412,8 @@ static void put_on_network(struct cores_core *core, const struct raft_send *send
     struct cores_message *m = allocate(1, sizeof *m);
     m->message = send->message;
     if (send->first != 0) {
-        lk_assert(send->message.type == RAFT_APPEND);
-        lk_assert(send->first == send->message.as.append.previous_index + 1);
+        lk_assert(send->message.type == RAFT_APPEND_ENTRIES);
+        lk_assert(send->first == send->message.as.append.prev_log_index + 1);
         lk_assert(send->last == send->message.as.append.last_index && send->last <= core->last);
         lk_assert(send->loaded || send->first >= core->ring_first);
         m->entry_count = (uint32_t)(send->last - send->first + 1);
@@ -477,7 +477,7 @@ void cores_take(struct cores_core *core)
 
 static void fetch_begin(struct cores_core *core, const struct raft_message *m)
 {
-    const struct raft_install *in = &m->as.install;
+    const struct raft_install_snapshot *in = &m->as.install;
     lk_assert(in->index > core->commit); /* T38: committed blocks are never replaced */
     lk_assert(in->index > core->last || core->log[in->index].term != in->term);
     if (core->incoming >= in->index) return;
@@ -707,10 +707,10 @@ int cores_deliver(struct cores *c, uint32_t at, bool keep, bool merge)
         struct raft_entry entries[CORES_ENTRIES_MAX];
         for (uint32_t i = 0; i < copy.entry_count; i++)
             entries[i] = (struct raft_entry){
-                .index = copy.message.as.append.previous_index + 1 + i,
+                .index = copy.message.as.append.prev_log_index + 1 + i,
                 .term = copy.blocks[i].term,
                 .bytes = copy.blocks[i].bytes,
-                .configuration = carried(c, &copy.blocks[i], copy.message.as.append.previous_index + 1 + i),
+                .configuration = carried(c, &copy.blocks[i], copy.message.as.append.prev_log_index + 1 + i),
             };
         struct raft_event event = {
             .type = RAFT_EVENT_MESSAGE,

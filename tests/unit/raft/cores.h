@@ -5,7 +5,7 @@
  * A block is (term, bytes, chain). The chain identifies the block and all blocks before it, so equal chains at an index
  * mean equal logs up to that index. Each block also names the configuration in force, by its number in a table of all
  * proposed configurations. A disk is the durable log, the hard state and a FIFO of pending persists. A snapshot stands
- * for the log up to an index. A core fetches it in one step from the sender of an INSTALL, whatever that core's term is.
+ * for the log up to an index. A core fetches it in one step from the sender of an InstallSnapshot, whatever that core's term is.
  * cores_compact() drops the blocks that the snapshot covers.
  *
  * Every step of a core checks these rules:
@@ -29,7 +29,7 @@ enum {
     CORES_MESSAGES_MAX = 4096,
     CORES_TERMS_MAX = 4096,
     CORES_READS_MAX = 4096,
-    CORES_ENTRIES_MAX = 64, /* in one append */
+    CORES_ENTRIES_MAX = 64, /* in one AppendEntries */
     CORES_CONFIGURATIONS_MAX = 1024,
 };
 
@@ -86,8 +86,8 @@ struct cores_core {
     uint64_t persists; /* the total number of persists */
 
     raft_index base, disk_base;  /* the newest snapshot's index; the log is compacted up to here */
-    raft_member giver;           /* has sent an INSTALL, and its snapshot is to be fetched; 0 = none */
-    raft_index needed, incoming; /* the block of that INSTALL; of a snapshot that is durable here, 0 = none */
+    raft_member giver;           /* has sent an InstallSnapshot, and its snapshot is to be fetched; 0 = none */
+    raft_index needed, incoming; /* the block of that InstallSnapshot; of a snapshot that is durable here, 0 = none */
     struct cores_block incoming_block;
     bool installing;
     uint64_t installs; /* the total number of installs */
@@ -177,7 +177,7 @@ void cores_disk_done(struct cores_core *core, bool merge);
 bool cores_load_done(struct cores_core *core, bool readable, bool merge);
 /* Replace the blocks up to `index`, which must be committed, with a snapshot. */
 void cores_compact(struct cores_core *core, raft_index index);
-/* Fetch the snapshot that an INSTALL has asked for. Returns false if none was pending. */
+/* Fetch the snapshot that an InstallSnapshot has asked for. Returns false if none was pending. */
 bool cores_fetch_done(struct cores_core *core);
 /* Advance a complete incoming snapshot by one step: INSTALL, then INSTALLED. Returns false if there is none. */
 bool cores_install_step(struct cores_core *core, bool merge);

@@ -17,7 +17,7 @@ static void open_started(uint32_t count, uint32_t started)
 static struct raft_message vote(raft_member from, raft_term term, raft_index last, raft_term last_term)
 {
     return (struct raft_message){
-        .type = RAFT_VOTE,
+        .type = RAFT_REQUEST_VOTE,
         .from = from,
         .to = 1,
         .term = term,
@@ -28,7 +28,7 @@ static struct raft_message vote(raft_member from, raft_term term, raft_index las
 static struct raft_message prevote(raft_member from, raft_term term, raft_index last, raft_term last_term)
 {
     struct raft_message m = vote(from, term, last, last_term);
-    m.type = RAFT_PREVOTE;
+    m.type = RAFT_PRE_VOTE;
     m.as.vote.campaign_term = term + 1;
     return m;
 }
@@ -46,7 +46,7 @@ static struct raft_message answer(enum raft_message_type type, raft_member from,
         .from = from,
         .to = 1,
         .term = term,
-        .as.vote_reply = {.campaign_term = campaign_term, .granted = granted},
+        .as.vote_response = {.campaign_term = campaign_term, .granted = granted},
     };
 }
 
@@ -69,15 +69,15 @@ static void time_out(void)
 
 static bool granted(raft_member to)
 {
-    const struct raft_message *m = cores_sent(c, 1, to, RAFT_VOTE_REPLY);
-    return m != NULL && m->as.vote_reply.granted;
+    const struct raft_message *m = cores_sent(c, 1, to, RAFT_REQUEST_VOTE_RESPONSE);
+    return m != NULL && m->as.vote_response.granted;
 }
 
-static bool prevote_granted(raft_member to)
+static bool pre_vote_granted(raft_member to)
 {
-    const struct raft_message *m = cores_sent(c, 1, to, RAFT_PREVOTE_REPLY);
+    const struct raft_message *m = cores_sent(c, 1, to, RAFT_PRE_VOTE_RESPONSE);
     ck_assert_ptr_nonnull(m);
-    return m->as.vote_reply.granted;
+    return m->as.vote_response.granted;
 }
 
 START_TEST(timeouts_are_drawn_from_one_to_two_times_the_shortest_and_differ) /* thesis 3.4 */
@@ -154,7 +154,7 @@ START_TEST(a_vote_outlives_stepping_down_in_the_same_term) /* T1 */
 {
     open_started(3, 1);
     time_out();
-    inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 2, 0, 1, true));
     flush();
     inject(heartbeat(3, 1)); /* somebody else won term 1 */
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
@@ -169,7 +169,8 @@ END_TEST
 START_TEST(blocks_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
 {
     open_started(3, 1);
-    struct raft_message append = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 1, .as.append = {.last_index = 2}};
+    struct raft_message append = {
+        .type = RAFT_APPEND_ENTRIES, .from = 2, .to = 1, .term = 1, .as.append = {.last_index = 2}};
     struct raft_entry entries[] = {{1, 1, 100, NULL}, {2, 1, 100, NULL}};
     ck_assert_int_eq(cores_inject(cores_core(c, 1), &append, entries, 2), 0);
     c->now_ns += 700 * MS; /* the leader is silent; nothing was flushed */
@@ -187,7 +188,7 @@ START_TEST(a_pre_vote_changes_nothing_where_it_is_asked) /* T6; T4: a granted pr
     struct raft_status before = cores_status(c, 1);
     c->now_ns += 100 * MS;
     inject(prevote(2, 40, 0, 0));
-    ck_assert(prevote_granted(2));
+    ck_assert(pre_vote_granted(2));
     struct raft_status after = cores_status(c, 1);
     ck_assert_uint_eq(after.term, before.term);
     ck_assert_uint_eq(after.vote, before.vote);
@@ -209,7 +210,7 @@ START_TEST(the_frame_header_of_a_large_append_counts_as_contact) /* R10 */
     ck_assert_uint_ge(cores_core(c, 1)->deadline_ns, c->now_ns + 300 * MS);
     c->now_ns += 250 * MS;
     inject(prevote(3, 1, 9, 1));
-    ck_assert(!prevote_granted(3));
+    ck_assert(!pre_vote_granted(3));
     uint64_t deadline = cores_core(c, 1)->deadline_ns;
     contact.as.contact.from = 3; /* not our leader */
     cores_step(cores_core(c, 1), &contact, false);
@@ -235,18 +236,18 @@ START_TEST(who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon) /* 
     cores_drop_all(c);
     hang_up(1, 2); /* not our leader */
     inject(prevote(2, 1, 9, 1));
-    ck_assert(!prevote_granted(2));
+    ck_assert(!pre_vote_granted(2));
     hang_up(1, 3);
     inject(prevote(2, 1, 9, 1));
-    ck_assert(prevote_granted(2));
+    ck_assert(pre_vote_granted(2));
     ck_assert_uint_eq(cores_status(c, 1).leader, 3); /* the leader may be heard again */
     ck_assert_uint_le(cores_core(c, 1)->deadline_ns, c->now_ns + 30 * MS);
     c->now_ns = cores_core(c, 1)->deadline_ns;
     cores_time(cores_core(c, 1));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
     ck_assert_uint_eq(cores_status(c, 1).term, 1); /* a pre-vote does not raise the term */
-    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_PREVOTE));
-    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_PREVOTE));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_PRE_VOTE));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_PRE_VOTE));
     cores_close(c);
 }
 END_TEST
@@ -305,9 +306,9 @@ START_TEST(a_leader_that_asks_for_a_pre_vote_leads_no_more) /* T4: otherwise the
     inject(heartbeat(2, 1));
     flush();
     inject(prevote(2, 1, 0, 0));
-    ck_assert(prevote_granted(2));
+    ck_assert(pre_vote_granted(2));
     inject(prevote(3, 1, 0, 0));
-    ck_assert(!prevote_granted(3));
+    ck_assert(!pre_vote_granted(3));
     cores_close(c);
 }
 END_TEST
@@ -326,13 +327,13 @@ START_TEST(answers_from_outside_the_configuration_do_not_count) /* T12, I1 */
 {
     open_started(3, 1);
     time_out();
-    inject(answer(RAFT_PREVOTE_REPLY, 99, 0, 1, true));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 99, 0, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
-    inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 2, 0, 1, true));
     flush();
-    inject(answer(RAFT_VOTE_REPLY, 99, 1, 1, true));
+    inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 99, 1, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
-    inject(answer(RAFT_VOTE_REPLY, 3, 1, 1, true));
+    inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 3, 1, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
     cores_close(c);
 }
@@ -342,12 +343,12 @@ START_TEST(nobody_leads_before_its_own_vote_is_durable) /* R7; found by fuzz_raf
 {
     open_started(3, 1);
     time_out();
-    inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
-    inject(answer(RAFT_VOTE_REPLY, 2, 1, 1, true)); /* the vote request has not been sent yet */
-    inject(answer(RAFT_VOTE_REPLY, 3, 1, 1, true));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 2, 0, 1, true));
+    inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 2, 1, 1, true)); /* the vote request has not been sent yet */
+    inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 3, 1, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     flush();
-    inject(answer(RAFT_VOTE_REPLY, 3, 1, 1, true));
+    inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 3, 1, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
     cores_close(c);
 }
@@ -357,12 +358,12 @@ START_TEST(one_voter_answering_twice_is_one_vote)
 {
     open_started(5, 1);
     time_out();
-    for (uint32_t i = 0; i < 3; i++) inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
+    for (uint32_t i = 0; i < 3; i++) inject(answer(RAFT_PRE_VOTE_RESPONSE, 2, 0, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
-    inject(answer(RAFT_PREVOTE_REPLY, 3, 0, 1, true));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 3, 0, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     flush();
-    for (uint32_t i = 0; i < 3; i++) inject(answer(RAFT_VOTE_REPLY, 2, 1, 1, true));
+    for (uint32_t i = 0; i < 3; i++) inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 2, 1, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     cores_close(c);
 }
@@ -381,16 +382,16 @@ START_TEST(unanswered_requests_are_repeated_and_refused_votes_are_not)
 {
     open_started(5, 1);
     time_out();
-    inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 2, 0, 1, true));
     ask_again();
-    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_PREVOTE));
-    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_PREVOTE));
-    inject(answer(RAFT_PREVOTE_REPLY, 3, 0, 1, true));
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_PRE_VOTE));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_PRE_VOTE));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 3, 0, 1, true));
     flush();
-    inject(answer(RAFT_VOTE_REPLY, 2, 1, 1, false));
+    inject(answer(RAFT_REQUEST_VOTE_RESPONSE, 2, 1, 1, false));
     ask_again();
-    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_VOTE));
-    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_VOTE));
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_REQUEST_VOTE));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_REQUEST_VOTE));
     cores_close(c);
 }
 END_TEST
@@ -399,10 +400,10 @@ START_TEST(a_refused_pre_vote_is_asked_for_again_soon) /* the peer may notice th
 {
     open_started(3, 1);
     time_out();
-    inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, false));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 2, 0, 1, false));
     ask_again();
-    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_PREVOTE));
-    inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_PRE_VOTE));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 2, 0, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     cores_close(c);
 }
@@ -412,7 +413,7 @@ START_TEST(a_candidate_whose_vote_times_out_asks_again_before_the_next_term) /* 
 {
     open_started(3, 1);
     time_out();
-    inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
+    inject(answer(RAFT_PRE_VOTE_RESPONSE, 2, 0, 1, true));
     flush();
     time_out();
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
@@ -427,7 +428,7 @@ START_TEST(a_leader_of_the_past_hears_of_the_newer_term) /* T3: otherwise both c
     cores_lay_log(c, 1, NULL, 0, 0, (struct raft_hard_state){.term = 9});
     cores_start(c, 1);
     inject(heartbeat(2, 4));
-    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_ACK);
+    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE);
     ck_assert_ptr_nonnull(m);
     ck_assert_uint_eq(m->term, 9);
     ck_assert_uint_eq(m->as.ack.durable_index, 0);
@@ -450,7 +451,7 @@ START_TEST(a_learner_never_campaigns_but_votes_when_asked) /* T11 */
     m.to = 3;
     cores_inject(cores_core(c, 3), &m, NULL, 0);
     cores_disk_done(cores_core(c, 3), false);
-    ck_assert(cores_sent(c, 3, 2, RAFT_VOTE_REPLY)->as.vote_reply.granted);
+    ck_assert(cores_sent(c, 3, 2, RAFT_REQUEST_VOTE_RESPONSE)->as.vote_response.granted);
     m = (struct raft_message){.type = RAFT_HEARTBEAT, .from = 2, .to = 3, .term = 1};
     cores_inject(cores_core(c, 3), &m, NULL, 0);
     m.type = RAFT_TIMEOUT_NOW;
@@ -644,14 +645,18 @@ START_TEST(malformed_messages_are_refused_and_change_nothing)
         {.type = RAFT_HEARTBEAT, .from = 2, .to = 3, .term = 1},
         {.type = RAFT_HEARTBEAT, .from = 2, .to = 1, .term = UINT64_MAX},
         {.type = RAFT_HEARTBEAT, .from = 2, .to = 1, .term = 1, .as.heartbeat = {.match_term = 2}},
-        {.type = RAFT_VOTE, .from = 2, .to = 1, .term = 1, .as.vote = {.campaign_term = 2}},
-        {.type = RAFT_VOTE, .from = 2, .to = 1, .term = 1, .as.vote = {.campaign_term = 1, .last_term = 1}},
-        {.type = RAFT_PREVOTE, .from = 2, .to = 1, .term = 1, .as.vote = {.campaign_term = 1}},
-        {.type = RAFT_PREVOTE, .from = 2, .to = 1, .term = 1, .as.vote = {.campaign_term = UINT64_MAX}},
-        {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 1, .as.append = {.previous_index = 5, .last_index = 4}},
-        {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 1, .as.append = {.previous_term = 2}},
-        {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 1, .as.append = {.last_index = UINT64_MAX}},
-        {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 1, .as.append = {.previous_term = 1}},
+        {.type = RAFT_REQUEST_VOTE, .from = 2, .to = 1, .term = 1, .as.vote = {.campaign_term = 2}},
+        {.type = RAFT_REQUEST_VOTE, .from = 2, .to = 1, .term = 1, .as.vote = {.campaign_term = 1, .last_term = 1}},
+        {.type = RAFT_PRE_VOTE, .from = 2, .to = 1, .term = 1, .as.vote = {.campaign_term = 1}},
+        {.type = RAFT_PRE_VOTE, .from = 2, .to = 1, .term = 1, .as.vote = {.campaign_term = UINT64_MAX}},
+        {.type = RAFT_APPEND_ENTRIES,
+         .from = 2,
+         .to = 1,
+         .term = 1,
+         .as.append = {.prev_log_index = 5, .last_index = 4}},
+        {.type = RAFT_APPEND_ENTRIES, .from = 2, .to = 1, .term = 1, .as.append = {.prev_log_term = 2}},
+        {.type = RAFT_APPEND_ENTRIES, .from = 2, .to = 1, .term = 1, .as.append = {.last_index = UINT64_MAX}},
+        {.type = RAFT_APPEND_ENTRIES, .from = 2, .to = 1, .term = 1, .as.append = {.prev_log_term = 1}},
         {.type = RAFT_HEARTBEAT, .from = 2, .to = 1, .term = 1, .as.heartbeat = {.match_term = 1}},
         {.type = RAFT_HEARTBEAT, .from = 2, .to = 1, .term = 1, .as.heartbeat = {.match_index = 1}},
     };

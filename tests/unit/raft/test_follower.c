@@ -19,17 +19,17 @@ static void open_with(const raft_term *terms, uint32_t count, raft_index commit,
     cores_start(c, 1);
 }
 
-/* Injects an append from leader 2 of `term`, with blocks of these terms after (previous, previous_term). */
-static int append(raft_term term, raft_index previous, raft_term previous_term, const raft_term *terms, uint32_t count,
+/* Injects an AppendEntries from leader 2 of `term`, with blocks of these terms after (previous, prev_log_term). */
+static int append(raft_term term, raft_index previous, raft_term prev_log_term, const raft_term *terms, uint32_t count,
                   raft_index commit)
 {
     struct raft_message m = {
-        .type = RAFT_APPEND,
+        .type = RAFT_APPEND_ENTRIES,
         .from = 2,
         .to = 1,
         .term = term,
-        .as.append = {.previous_index = previous,
-                      .previous_term = previous_term,
+        .as.append = {.prev_log_index = previous,
+                      .prev_log_term = prev_log_term,
                       .last_index = previous + count,
                       .commit = commit,
                       .round = 1},
@@ -57,9 +57,9 @@ static void flush(void)
     while (core->pending_count > 0) cores_disk_done(core, false);
 }
 
-static const struct raft_ack *ack(void)
+static const struct raft_append_entries_response *ack(void)
 {
-    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_ACK);
+    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE);
     ck_assert_ptr_nonnull(m);
     return &m->as.ack;
 }
@@ -71,13 +71,13 @@ START_TEST(an_ack_is_held_until_the_term_and_the_block_are_durable) /* R7 */
 {
     open_with(TERMS(1), 0, 1);
     ck_assert_int_eq(append(2, 1, 1, TERMS(2, 2), 0), 0);
-    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_ACK)); /* term 2 is not on disk */
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE)); /* term 2 is not on disk */
     cores_disk_done(core, false);
     ck_assert_uint_eq(ack()->durable_index, 3);
-    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_ACK), 1);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE), 1);
     cores_drop_all(c);
     ck_assert_int_eq(append(2, 3, 2, TERMS(2), 0), 0);
-    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_ACK)); /* the only ack is sent after the flush */
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE)); /* the only ack is sent after the flush */
     cores_disk_done(core, false);
     ck_assert_uint_eq(ack()->durable_index, 4);
     cores_close(c);
@@ -102,7 +102,7 @@ START_TEST(flushes_of_one_turn_are_acked_once)
     cores_disk_done(core, true);
     cores_disk_done(core, true);
     cores_take(core);
-    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_ACK), 1);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert_uint_eq(ack()->durable_index, 3);
     cores_close(c);
 }
@@ -176,7 +176,8 @@ START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* the refu
     open_with(TERMS(1), 0, 2);
     heartbeat(2, 0, 0, 0, 1);
     cores_drop_all(c);
-    struct raft_message late = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 2, .as.append = {2, 2, 3, 0, 1}};
+    struct raft_message late = {
+        .type = RAFT_APPEND_ENTRIES, .from = 2, .to = 1, .term = 2, .as.append = {2, 2, 3, 0, 1}};
     struct raft_entry third = {3, 2, 100, NULL};
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE, .now_ns = c->now_ns, .as.message = {&late, &third, 1, UINT64_MAX}};
@@ -184,7 +185,7 @@ START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* the refu
     raft_step(core->raft, &event, &result); /* the effects are not taken yet */
     ck_assert_uint_eq(result.accept_first, 0);
     append(2, 1, 1, TERMS(2), 0);
-    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_ACK), 1);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(ack()->rejected);
     ck_assert_uint_eq(ack()->rejected_index, 2);
     ck_assert_uint_eq(ack()->validated_index, 2);
@@ -199,7 +200,7 @@ START_TEST(a_late_write_of_cut_blocks_is_not_acked) /* T22: etcd raft, append ra
     append(2, 1, 1, TERMS(2, 2), 0); /* persist 2: cut, other blocks 2, 3, and term 2 */
     cores_disk_done(core, false);    /* persist 1 completes */
     ck_assert_uint_eq(cores_status(c, 1).durable_index, 1);
-    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_ACK);
+    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE);
     ck_assert(m == NULL || m->as.ack.durable_index <= 1);
     cores_disk_done(core, false);
     ck_assert_uint_eq(ack()->durable_index, 3);
@@ -245,7 +246,7 @@ START_TEST(malformed_appends_are_refused_whole)
     ck_assert_int_eq(append(3, 1, 1, TERMS(4), 0), LOCKSTEP_EINVAL);    /* a term above the message's */
     ck_assert_int_eq(append(3, 0, 0, TERMS(0), 0), LOCKSTEP_EINVAL);
     ck_assert_int_eq(append(3, 1, 3, TERMS(2), 0), LOCKSTEP_EINVAL);
-    struct raft_message m = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 3, .as.append = {1, 1, 2, 0, 0}};
+    struct raft_message m = {.type = RAFT_APPEND_ENTRIES, .from = 2, .to = 1, .term = 3, .as.append = {1, 1, 2, 0, 0}};
     struct raft_entry gap[] = {{3, 3, 100, NULL}};
     ck_assert_int_eq(cores_inject(core, &m, gap, 1), LOCKSTEP_EINVAL);
     struct raft_entry more[] = {{2, 3, 100, NULL}, {3, 3, 100, NULL}};
@@ -287,7 +288,8 @@ START_TEST(an_append_that_begins_below_the_base_is_taken_from_where_it_counts)
     options.self = 1;
     start.configuration = c->configuration;
     struct raft *r = raft_open(memory_bytes, &options, &start, 0);
-    struct raft_message m = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 3, .as.append = {8, 2, 13, 10, 0}};
+    struct raft_message m = {
+        .type = RAFT_APPEND_ENTRIES, .from = 2, .to = 1, .term = 3, .as.append = {8, 2, 13, 10, 0}};
     struct raft_entry entries[] = {
         {9, 2, 1, NULL}, {10, 2, 1, NULL}, {11, 3, 1, NULL}, {12, 3, 1, NULL}, {13, 3, 1, NULL}};
     struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .as.message = {&m, entries, 5, UINT64_MAX}};
@@ -308,7 +310,7 @@ END_TEST
 
 static void announce_snapshot(raft_term term, raft_index commit)
 {
-    const struct raft_message m = {.type = RAFT_INSTALL,
+    const struct raft_message m = {.type = RAFT_INSTALL_SNAPSHOT,
                                    .from = 2,
                                    .to = 1,
                                    .term = term,

@@ -182,8 +182,8 @@ START_TEST(who_hears_a_leader_votes_for_nobody_else_in_its_time) /* leases depen
     ck_assert(is_read_at_once());
     /* The promise also holds when the voter's term rises above the leader's. */
     const struct raft_message reply = {
-        .type = RAFT_VOTE_REPLY, .from = 3, .to = 2, .term = 9, .as.vote_reply.campaign_term = 9};
-    const struct raft_message vote = {.type = RAFT_VOTE,
+        .type = RAFT_REQUEST_VOTE_RESPONSE, .from = 3, .to = 2, .term = 9, .as.vote_response.campaign_term = 9};
+    const struct raft_message vote = {.type = RAFT_REQUEST_VOTE,
                                       .from = 3,
                                       .to = 2,
                                       .term = 9,
@@ -205,21 +205,21 @@ START_TEST(who_starts_grants_nothing_for_a_longest_election_timeout) /* an earli
     cores_crash(c, 2, RAFT_PERSISTS_MAX);
     isolate(1, true);
     cores_start(c, 2);
-    const struct raft_message ask = {.type = RAFT_PREVOTE,
+    const struct raft_message ask = {.type = RAFT_PRE_VOTE,
                                      .from = 3,
                                      .to = 2,
                                      .term = 1,
                                      .as.vote = {.campaign_term = 9, .last_index = 99, .last_term = 8}};
     cores_inject(cores_core(c, 2), &ask, NULL, 0);
-    ck_assert(!cores_sent(c, 2, 3, RAFT_PREVOTE_REPLY)->as.vote_reply.granted);
+    ck_assert(!cores_sent(c, 2, 3, RAFT_PRE_VOTE_RESPONSE)->as.vote_response.granted);
     cores_drop_all(c);
     c->now_ns += 599 * MS;
     cores_inject(cores_core(c, 2), &ask, NULL, 0);
-    ck_assert(!cores_sent(c, 2, 3, RAFT_PREVOTE_REPLY)->as.vote_reply.granted);
+    ck_assert(!cores_sent(c, 2, 3, RAFT_PRE_VOTE_RESPONSE)->as.vote_response.granted);
     cores_drop_all(c);
     c->now_ns += 2 * MS;
     cores_inject(cores_core(c, 2), &ask, NULL, 0);
-    ck_assert(cores_sent(c, 2, 3, RAFT_PREVOTE_REPLY)->as.vote_reply.granted);
+    ck_assert(cores_sent(c, 2, 3, RAFT_PRE_VOTE_RESPONSE)->as.vote_response.granted);
     cores_close(c);
 }
 END_TEST

@@ -70,7 +70,7 @@ START_TEST(a_configuration_is_in_force_where_it_is_appended_and_not_when_committ
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
     ck_assert_uint_eq(role(1, 4), RAFT_LEARNER);
     ck_assert(!is_committed(1));
-    ck_assert_ptr_nonnull(cores_sent(c, 1, 4, RAFT_APPEND)); /* at once */
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 4, RAFT_APPEND_ENTRIES)); /* at once */
     cores_deliver_to(c, 2);
     ck_assert_uint_eq(role(2, 4), RAFT_LEARNER); /* the block is not yet durable on core 2 */
     ck_assert_uint_eq(role(3, 4), 0);
@@ -161,7 +161,7 @@ START_TEST(a_new_leader_counts_by_the_configuration_that_it_found_uncommitted) /
     cores_drop_all(c);
     c->now_ns += 700 * MS;
     cores_time(cores_core(c, 2));
-    ck_assert_ptr_nonnull(cores_sent(c, 2, 4, RAFT_PREVOTE)); /* core 2 already counts core 4 as a voter */
+    ck_assert_ptr_nonnull(cores_sent(c, 2, 4, RAFT_PRE_VOTE)); /* core 2 already counts core 4 as a voter */
     cores_settle(c);
     ck_assert_uint_eq(cores_leader(c), 2);
     ck_assert(is_committed(2));
@@ -456,7 +456,7 @@ START_TEST(a_removed_leader_tries_to_hand_over_once) /* T35: then the other core
     uint64_t until = c->now_ns + 400 * MS;
     while (c->now_ns < until) {
         cores_pass(c, 10 * MS, false);
-        for (uint32_t i = 0; i < c->message_count;) /* only TIMEOUT_NOW messages are lost */
+        for (uint32_t i = 0; i < c->message_count;) /* only TimeoutNow messages are lost */
             if (c->messages[i]->message.type == RAFT_TIMEOUT_NOW)
                 cores_drop(c, i);
             else
@@ -524,7 +524,7 @@ START_TEST(who_knows_that_it_was_removed_never_campaigns) /* T12 */
         cores_time(lead);
     }
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
-    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_PREVOTE), 0);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_PRE_VOTE), 0);
     cores_close(c);
 }
 END_TEST
@@ -540,7 +540,7 @@ START_TEST(nothing_from_a_removed_member_counts) /* T12, T25, R11 */
     flush(1);
     cores_drop_all(c);
     raft_index last = lead->last;
-    struct raft_message m = {.type = RAFT_ACK,
+    struct raft_message m = {.type = RAFT_APPEND_ENTRIES_RESPONSE,
                              .from = 3,
                              .to = 1,
                              .term = cores_status(c, 1).term,
@@ -645,8 +645,11 @@ START_TEST(a_leader_that_skips_the_joint_configuration_is_reported) /* T34: hist
     open_started(3, 0);
     struct raft_configuration alone = {.count = 1, .members = {{3, RAFT_VOTER, 0}}};
     struct raft_entry entry = {.index = 1, .term = 1, .bytes = 64, .configuration = &alone};
-    struct raft_message m = {
-        .type = RAFT_APPEND, .from = 3, .to = 1, .term = 1, .as.append = {.previous_index = 0, .last_index = 1}};
+    struct raft_message m = {.type = RAFT_APPEND_ENTRIES,
+                             .from = 3,
+                             .to = 1,
+                             .term = 1,
+                             .as.append = {.prev_log_index = 0, .last_index = 1}};
     ck_assert_int_eq(cores_inject(lead, &m, &entry, 1), LOCKSTEP_EPROTO);
     ck_assert_uint_eq(lead->last, 0);
     ck_assert_uint_eq(role(1, 2), RAFT_VOTER);
@@ -663,8 +666,11 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* T30, T14: such a
     first.members[0].priority = 1;
     second.members[0].priority = 2;
     struct raft_entry entries[] = {{1, 1, 64, &first}, {2, 1, 64, &second}};
-    struct raft_message m = {
-        .type = RAFT_APPEND, .from = 3, .to = 1, .term = 1, .as.append = {.previous_index = 0, .last_index = 2}};
+    struct raft_message m = {.type = RAFT_APPEND_ENTRIES,
+                             .from = 3,
+                             .to = 1,
+                             .term = 1,
+                             .as.append = {.prev_log_index = 0, .last_index = 2}};
     ck_assert_int_eq(cores_inject(lead, &m, entries, 2), 0);
     flush(1);
     struct raft_entry other = {.index = 1, .term = 2, .bytes = 64};
@@ -674,7 +680,7 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* T30, T14: such a
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
     ck_assert_uint_eq(lead->last, 2);
     other.index = 2; /* the newest configuration may be cut */
-    m.as.append = (struct raft_append){.previous_index = 1, .previous_term = 1, .last_index = 2};
+    m.as.append = (struct raft_append_entries){.prev_log_index = 1, .prev_log_term = 1, .last_index = 2};
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), 0);
     struct raft_configuration now;
     raft_configuration_read(lead->raft, false, &now);
@@ -685,7 +691,7 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* T30, T14: such a
     flush(1);
     other = (struct raft_entry){.index = 1, .term = 3, .bytes = 64}; /* a second cut must not remove block 1 */
     m.term = 3;
-    m.as.append = (struct raft_append){.previous_index = 0, .last_index = 1};
+    m.as.append = (struct raft_append_entries){.prev_log_index = 0, .last_index = 1};
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
     cores_close(c);
 }

@@ -257,14 +257,15 @@ static void open_peer(raft_index next)
 
 static void ack(raft_index durable, raft_index validated, uint64_t round)
 {
-    struct raft_ack a = {.durable_index = durable, .validated_index = validated, .round = round};
+    struct raft_append_entries_response a = {.durable_index = durable, .validated_index = validated, .round = round};
     raft_progress_ack(&peer, &a, ten, &options, 1100);
     raft_progress_check(&peer, 10);
 }
 
 static void refuse(raft_index rejected, raft_index hint, raft_term hint_term)
 {
-    struct raft_ack a = {.rejected = true, .rejected_index = rejected, .hint_index = hint, .hint_term = hint_term};
+    struct raft_append_entries_response a = {
+        .rejected = true, .rejected_index = rejected, .hint_index = hint, .hint_term = hint_term};
     raft_progress_ack(&peer, &a, ten, &options, 1100);
     raft_progress_check(&peer, 10);
 }
@@ -276,11 +277,11 @@ START_TEST(a_probe_is_one_block_and_waits_for_its_answer)
     ck_assert(raft_progress_may_send(&peer, 1000));
     raft_progress_sent(&peer, 7, 50);
     ck_assert(!raft_progress_may_send(&peer, 1000));
-    ck_assert_uint_eq(peer.next, 7);
+    ck_assert_uint_eq(peer.next_index, 7);
     ack(0, 7, 0);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
-    ck_assert_uint_eq(peer.next, 8); /* the peer holds block 7, so sending continues before the flush */
-    ck_assert_uint_eq(peer.match, 0);
+    ck_assert_uint_eq(peer.next_index, 8); /* the peer holds block 7, so sending continues before the flush */
+    ck_assert_uint_eq(peer.match_index, 0);
 }
 END_TEST
 
@@ -322,8 +323,8 @@ START_TEST(an_old_or_repeated_ack_takes_nothing_back) /* T21 */
     raft_progress_sent(&peer, 5, 50);
     ack(5, 5, 3);
     ack(2, 2, 1);
-    ck_assert_uint_eq(peer.match, 5);
-    ck_assert_uint_eq(peer.next, 6);
+    ck_assert_uint_eq(peer.match_index, 5);
+    ck_assert_uint_eq(peer.next_index, 6);
     ck_assert_uint_eq(peer.round, 3);
 }
 END_TEST
@@ -334,8 +335,8 @@ START_TEST(a_refusal_of_what_is_acked_by_now_is_ignored) /* T20: a stale refusal
     ack(6, 6, 0);
     refuse(4, 2, 1);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
-    ck_assert_uint_eq(peer.next, 7);
-    ck_assert_uint_eq(peer.match, 6);
+    ck_assert_uint_eq(peer.next_index, 7);
+    ck_assert_uint_eq(peer.match_index, 6);
 }
 END_TEST
 
@@ -344,12 +345,12 @@ START_TEST(a_refusal_answers_only_the_probe_that_is_out)
     open_peer(9);
     raft_progress_sent(&peer, 9, 50);
     refuse(8, 5, 1);
-    ck_assert_uint_eq(peer.next, 6);
+    ck_assert_uint_eq(peer.next_index, 6);
     raft_progress_sent(&peer, 6, 50);
     refuse(8, 3, 1); /* the first refusal again */
-    ck_assert_uint_eq(peer.next, 6);
+    ck_assert_uint_eq(peer.next_index, 6);
     refuse(3, 1, 1); /* a much older refusal */
-    ck_assert_uint_eq(peer.next, 6);
+    ck_assert_uint_eq(peer.next_index, 6);
     ck_assert(peer.probe_sent);
 }
 END_TEST
@@ -359,7 +360,7 @@ START_TEST(a_refusal_skips_the_terms_that_cannot_match) /* thesis 3.5; T27 */
     open_peer(10);
     raft_progress_sent(&peer, 10, 50);
     refuse(9, 8, 1); /* the peer's block 8 has term 1; our term 2 begins at block 7 */
-    ck_assert_uint_eq(peer.next, 7);
+    ck_assert_uint_eq(peer.next_index, 7);
 }
 END_TEST
 
@@ -370,10 +371,10 @@ START_TEST(a_lost_append_is_found_by_two_heartbeat_rounds) /* T24: one round of 
     raft_progress_sent(&peer, 4, 50);
     raft_progress_heartbeat(&peer, 7);
     ack(0, 0, 7);
-    ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE); /* the heartbeat may have overtaken the append */
+    ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE); /* the heartbeat may have overtaken the AppendEntries */
     ack(0, 0, 8);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
-    ck_assert_uint_eq(peer.next, 1);
+    ck_assert_uint_eq(peer.next_index, 1);
     ck_assert(raft_progress_may_send(&peer, 2000));
 }
 END_TEST
@@ -383,12 +384,12 @@ START_TEST(the_first_word_after_a_long_silence_says_what_was_lost)
     open_peer(1);
     ack(0, 0, 0);
     raft_progress_sent(&peer, 4, 50);
-    struct raft_ack back = {.validated_index = 2, .durable_index = 2};
+    struct raft_append_entries_response back = {.validated_index = 2, .durable_index = 2};
     raft_progress_ack(&peer, &back, ten, &options, 1100 + options.election_timeout_ns_min - 1);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
     raft_progress_ack(&peer, &back, ten, &options, 9000);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
-    ck_assert_uint_eq(peer.next, 3);
+    ck_assert_uint_eq(peer.next_index, 3);
 }
 END_TEST
 
@@ -398,7 +399,7 @@ START_TEST(a_silence_with_nothing_outstanding_changes_nothing)
     ack(0, 0, 0);
     raft_progress_sent(&peer, 4, 50);
     ack(4, 4, 0);
-    struct raft_ack back = {.validated_index = 4, .durable_index = 4};
+    struct raft_append_entries_response back = {.validated_index = 4, .durable_index = 4};
     raft_progress_ack(&peer, &back, ten, &options, 9000);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
 }
@@ -412,7 +413,7 @@ START_TEST(an_answer_to_a_heartbeat_does_not_send_a_probe_twice)
     ck_assert(!raft_progress_may_send(&peer, 1100));
     ack(6, 7, 1);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
-    ck_assert_uint_eq(peer.next, 8);
+    ck_assert_uint_eq(peer.next_index, 8);
 }
 END_TEST
 
@@ -424,7 +425,7 @@ START_TEST(a_slow_disk_is_not_taken_for_a_loss)
     raft_progress_heartbeat(&peer, 7);
     ack(0, 4, 8);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
-    ck_assert_uint_eq(peer.next, 5);
+    ck_assert_uint_eq(peer.next_index, 5);
 }
 END_TEST
 
@@ -437,7 +438,7 @@ START_TEST(blocks_that_a_restart_forgot_are_sent_again)
     raft_progress_heartbeat(&peer, 5);
     ack(2, 2, 6);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
-    ck_assert_uint_eq(peer.next, 3);
+    ck_assert_uint_eq(peer.next_index, 3);
 }
 END_TEST
 
@@ -450,7 +451,7 @@ START_TEST(a_lost_probe_is_sent_again)
     ck_assert(!raft_progress_may_send(&peer, 2000));
     ack(0, 0, 2);
     ck_assert(raft_progress_may_send(&peer, 2000));
-    ck_assert_uint_eq(peer.next, 7);
+    ck_assert_uint_eq(peer.next_index, 7);
 }
 END_TEST
 
@@ -459,12 +460,12 @@ START_TEST(a_full_peer_is_probed_with_back_off_until_it_takes_a_block) /* R10 */
     open_peer(1);
     ack(0, 0, 0);
     raft_progress_sent(&peer, 4, 50);
-    struct raft_ack full = {.validated_index = 2, .durable_index = 2, .full = true};
+    struct raft_append_entries_response full = {.validated_index = 2, .durable_index = 2, .full = true};
     uint64_t now = 5000, pause = 0;
     for (uint32_t i = 0; i < 10; i++) {
         raft_progress_ack(&peer, &full, ten, &options, now);
         ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
-        ck_assert_uint_eq(peer.next, 3);
+        ck_assert_uint_eq(peer.next_index, 3);
         ck_assert(!raft_progress_may_send(&peer, now));
         ck_assert(peer.pause_until_ns - now >= pause);
         pause = peer.pause_until_ns - now;

@@ -159,7 +159,7 @@ START_TEST(hand_overs_that_fail_are_tried_ever_more_rarely)
     bool before = false;
     for (uint64_t ms = 0; ms < 100000; ms += 20) {
         cores_pass(c, 20 * MS, false);
-        for (uint32_t i = 0; i < c->message_count;) /* only TIMEOUT_NOW messages are lost */
+        for (uint32_t i = 0; i < c->message_count;) /* only TimeoutNow messages are lost */
             if (c->messages[i]->message.type == RAFT_TIMEOUT_NOW)
                 cores_drop(c, i);
             else

@@ -89,7 +89,7 @@ static void watch(struct cores_core *core, const struct raft_result *result, con
     if (effects->transfer_done < 0) seen.transfers_lost++;
     for (uint32_t i = 0; i < effects->send_count; i++) {
         const struct raft_message *m = &effects->sends[i].message;
-        if (m->type == RAFT_ACK && m->as.ack.full) seen.full++;
+        if (m->type == RAFT_APPEND_ENTRIES_RESPONSE && m->as.ack.full) seen.full++;
     }
 }
 
@@ -133,7 +133,7 @@ static void deliver(struct world *w, uint32_t at)
         return;
     }
     bool keep = chance(w, w->profile.double_percent);
-    if (m->entry_count > 0 && core->up && chance(w, 5)) { /* the append's header arrives before the body */
+    if (m->entry_count > 0 && core->up && chance(w, 5)) { /* the message's header arrives before the body */
         struct raft_event contact = {
             .type = RAFT_EVENT_CONTACT,
             .as.contact = {.from = m->message.from, .term = m->message.term},
@@ -173,7 +173,8 @@ static void forge_term(struct world *w, struct cores_core *core)
     raft_member from = 1 + draw(w, w->c->count);
     if (!core->up || core->id == from) return;
     raft_term near = raft_current_term(core->raft) + RAFT_TERM_RISE_MAX, highest = UINT64_MAX / 4;
-    struct raft_message m = {.type = RAFT_ACK, .from = from, .to = core->id, .term = chance(w, 50) ? near : highest};
+    struct raft_message m = {
+        .type = RAFT_APPEND_ENTRIES_RESPONSE, .from = from, .to = core->id, .term = chance(w, 50) ? near : highest};
     int rc = cores_inject(core, &m, NULL, 0);
     lk_assert(rc == (m.term == near ? 0 : LOCKSTEP_EINVAL));
     w->taken[core->id - 1] = true;
@@ -378,7 +379,7 @@ static void check_progress(struct world *w)
 {
     struct cores *c = w->c;
     heal(w);
-    /* An election takes a few timeouts. Then members catch up, at worst by one append per round trip. */
+    /* An election takes a few timeouts. Then members catch up, at worst by one AppendEntries per round trip. */
     run_until(w, c->now_ns + 6000 * MS);
     await_leader(w, w->forced ? 60000 * MS : 400 * MS);
     w->action_at_ns = UINT64_MAX / 2;
@@ -441,7 +442,8 @@ static void run_seed(uint64_t seed, uint64_t steps)
     for (uint32_t i = 0; i < count; i++) {
         seen.installs += w.c->cores[i].installs;
         struct raft_status status = cores_status(w.c, i + 1);
-        if (seen.inflight_max < status.appends_inflight_max) seen.inflight_max = status.appends_inflight_max;
+        if (seen.inflight_max < status.append_entries_inflight_max)
+            seen.inflight_max = status.append_entries_inflight_max;
     }
     cores_close(w.c);
 }

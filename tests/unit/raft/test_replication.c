@@ -49,11 +49,11 @@ START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_block) /* T24; o
             if (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
     }
     ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_HEARTBEAT));
-    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_APPEND));
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES));
     ck_assert(raft_may_propose(cores_core(c, 1)->raft, 64));
     cores_propose(cores_core(c, 1), 64, false);
-    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_APPEND));
-    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_APPEND));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_APPEND_ENTRIES));
     cores_close(c);
 }
 END_TEST
@@ -62,7 +62,7 @@ START_TEST(a_leaders_own_block_counts_once_durable) /* T28 */
 {
     open_led(3);
     propose(1, 100);
-    drop_to(3, RAFT_APPEND);
+    drop_to(3, RAFT_APPEND_ENTRIES);
     cores_deliver_to(c, 2);
     cores_disk_done(cores_core(c, 2), false);
     cores_deliver_to(c, 1);
@@ -76,9 +76,9 @@ END_TEST
 START_TEST(appends_are_pipelined_and_carry_what_fits) /* thesis 10.2.1 */
 {
     open_led(3);
-    propose(40, 1000); /* four fit into one append of 4,096 bytes */
-    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_APPEND), 10);
-    ck_assert_uint_eq(cores_status(c, 1).appends_inflight_max, 10);
+    propose(40, 1000); /* four fit into one AppendEntries of 4,096 bytes */
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_APPEND_ENTRIES), 10);
+    ck_assert_uint_eq(cores_status(c, 1).append_entries_inflight_max, 10);
     cores_settle(c);
     ck_assert_uint_eq(cores_status(c, 1).commit, 41);
     cores_close(c);
@@ -89,7 +89,7 @@ START_TEST(one_take_sends_a_bounded_number_of_appends)
 {
     open_led(3);
     propose(30, 3000);
-    ck_assert_uint_le(cores_sent_count(c, 1, 2, RAFT_APPEND), RAFT_APPENDS_PER_PEER_MAX);
+    ck_assert_uint_le(cores_sent_count(c, 1, 2, RAFT_APPEND_ENTRIES), RAFT_APPENDS_PER_PEER_MAX);
     cores_settle(c);
     ck_assert_uint_eq(cores_status(c, 1).commit, 31);
     cores_close(c);
@@ -231,7 +231,7 @@ START_TEST(a_load_that_outlives_the_leadership_is_dropped)
     cores_inject(lead, &newer, NULL, 0);
     cores_drop_all(c);
     ck_assert(cores_load_done(lead, true, false));
-    ck_assert_ptr_null(cores_sent(c, 1, 3, RAFT_APPEND));
+    ck_assert_ptr_null(cores_sent(c, 1, 3, RAFT_APPEND_ENTRIES));
     cores_close(c);
 }
 END_TEST
@@ -257,7 +257,8 @@ START_TEST(a_peer_that_needs_compacted_blocks_is_told_to_fetch_a_snapshot) /* T2
                                .configuration = c->configuration};
     struct raft *r = raft_open(memory, &options, &start, 0);
     struct raft_result result;
-    struct raft_message m = {.type = RAFT_PREVOTE_REPLY, .from = 2, .to = 1, .term = 1, .as.vote_reply = {2, true}};
+    struct raft_message m = {
+        .type = RAFT_PRE_VOTE_RESPONSE, .from = 2, .to = 1, .term = 1, .as.vote_response = {2, true}};
     struct raft_event event = {.type = RAFT_EVENT_TIME, .now_ns = 600 * MS};
     raft_step(r, &event, &result);
     raft_take(r, 600 * MS, &fx);
@@ -266,7 +267,7 @@ START_TEST(a_peer_that_needs_compacted_blocks_is_told_to_fetch_a_snapshot) /* T2
     raft_step(r, &event, &result);
     raft_take(r, 600 * MS, &fx);
     raft_step(r, &(struct raft_event){.type = RAFT_EVENT_PERSISTED, .as.persisted = {fx.persist_seq}}, &result);
-    m.type = RAFT_VOTE_REPLY;
+    m.type = RAFT_REQUEST_VOTE_RESPONSE;
     m.term = 2;
     raft_step(r, &event, &result);
     raft_take(r, 600 * MS, &fx);
@@ -274,7 +275,7 @@ START_TEST(a_peer_that_needs_compacted_blocks_is_told_to_fetch_a_snapshot) /* T2
     cores_core(c, 1)->last = 13;
     raft_step(r, &(struct raft_event){.type = RAFT_EVENT_PROPOSE, .as.propose = {.index = 13, .bytes = 64}}, &result);
     raft_take(r, 600 * MS, &fx);
-    m = (struct raft_message){.type = RAFT_ACK,
+    m = (struct raft_message){.type = RAFT_APPEND_ENTRIES_RESPONSE,
                               .from = 3,
                               .to = 1,
                               .term = 2,
@@ -283,7 +284,7 @@ START_TEST(a_peer_that_needs_compacted_blocks_is_told_to_fetch_a_snapshot) /* T2
     raft_take(r, 600 * MS, &fx);
     raft_check(r);
     ck_assert_uint_eq(fx.send_count, 1);
-    ck_assert_int_eq(fx.sends[0].message.type, RAFT_INSTALL);
+    ck_assert_int_eq(fx.sends[0].message.type, RAFT_INSTALL_SNAPSHOT);
     ck_assert_uint_eq(fx.sends[0].message.as.install.index, 10);
     ck_assert_uint_eq(fx.load_count, 0);
     struct raft_status status;
@@ -300,8 +301,11 @@ START_TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, 
     open_led(3);
     propose(1, 100);
     cores_disk_done(lead, false); /* one more ack would make a majority */
-    struct raft_message m = {
-        .type = RAFT_ACK, .from = 99, .to = 1, .term = 1, .as.ack = {2, 2, 0, 0, 0, 0, false, false}};
+    struct raft_message m = {.type = RAFT_APPEND_ENTRIES_RESPONSE,
+                             .from = 99,
+                             .to = 1,
+                             .term = 1,
+                             .as.ack = {2, 2, 0, 0, 0, 0, false, false}};
     ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), 0);
     m.from = 2;
     m.as.ack.durable_index = m.as.ack.validated_index = 3; /* block 3 was never sent */
@@ -320,7 +324,7 @@ END_TEST
 START_TEST(replies_to_many_strangers_close_the_turn_before_they_overflow)
 {
     open_led(3);
-    struct raft_message m = {.type = RAFT_PREVOTE, .to = 1, .term = 5, .as.vote = {.campaign_term = 6}};
+    struct raft_message m = {.type = RAFT_PRE_VOTE, .to = 1, .term = 5, .as.vote = {.campaign_term = 6}};
     for (raft_member from = 100; from < 200; from++) {
         m.from = from;
         struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .now_ns = c->now_ns, .as.message = {.message = &m}};
@@ -328,7 +332,7 @@ START_TEST(replies_to_many_strangers_close_the_turn_before_they_overflow)
     }
     cores_take(lead);
     uint32_t replies = 0;
-    for (raft_member from = 100; from < 200; from++) replies += cores_sent_count(c, 1, from, RAFT_PREVOTE_REPLY);
+    for (raft_member from = 100; from < 200; from++) replies += cores_sent_count(c, 1, from, RAFT_PRE_VOTE_RESPONSE);
     ck_assert_uint_eq(replies, 100);
     cores_close(c);
 }

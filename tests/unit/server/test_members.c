@@ -662,8 +662,10 @@ START_TEST(who_names_no_cluster_may_ask_for_its_record_and_nothing_else) /* I1 *
     cluster_run(cluster, 2 * SECOND);
     struct transport *stranger = stranger_attach(cluster, 1, &hello);
     struct node_status before = status_of(cluster, 0);
-    const struct raft_message message = {
-        .type = RAFT_ACK, .from = hello.member_id, .to = before.identity.member_id, .term = before.raft.term + 5};
+    const struct raft_message message = {.type = RAFT_APPEND_ENTRIES_RESPONSE,
+                                         .from = hello.member_id,
+                                         .to = before.identity.member_id,
+                                         .term = before.raft.term + 5};
     const struct transport_send send = {.peer = 0, .type = MESSAGE_RAFT, .raft = &message};
     ck_assert_int_eq(stranger->ops->send(stranger, &send), 0);
     cluster_run(cluster, SECOND);
@@ -902,7 +904,7 @@ START_TEST(a_term_that_is_too_far_ahead_is_refused_and_reported) /* R12 */
     struct cluster *cluster = start(3, 3, 40);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3, other = (leader + 2) % 3;
     struct node_status before = status_of(cluster, leader);
-    struct raft_message forged = {.type = RAFT_ACK, .term = UINT64_MAX / 4};
+    struct raft_message forged = {.type = RAFT_APPEND_ENTRIES_RESPONSE, .term = UINT64_MAX / 4};
     forged.from = status_of(cluster, follower).identity.member_id;
     forged.to = before.identity.member_id;
     for (unsigned i = 0; i < 100; i++) sim_net_forge(cluster_net(cluster), follower, leader, &forged);

@@ -75,7 +75,7 @@ START_TEST(more_than_one_append_is_in_flight_over_a_slow_link) /* pipelining */
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     struct node_status status;
     node_status_read(cluster_node(cluster, leader), &status);
-    ck_assert_uint_gt(status.counters.appends_inflight_max, 1);
+    ck_assert_uint_gt(status.counters.append_entries_inflight_max, 1);
     ck_assert_uint_eq(count_state(cluster, PROPOSAL_APPLIED), 100);
     cluster_close(cluster);
 }

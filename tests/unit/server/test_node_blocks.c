@@ -266,11 +266,11 @@ START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (strcmp(node->options.members[i].name, "n3") == 0) asker = node_peer_at(node, i)->id;
     const struct raft_message append = {
-        .type = RAFT_APPEND,
+        .type = RAFT_APPEND_ENTRIES,
         .from = asker,
         .to = status.identity.member_id,
         .term = next.term,
-        .as.append = {.previous_index = slot.index, .previous_term = slot.term, .last_index = next.index}};
+        .as.append = {.prev_log_index = slot.index, .prev_log_term = slot.term, .last_index = next.index}};
     const struct transport_send send = {
         .peer = 0, .type = MESSAGE_RAFT, .raft = &append, .blocks = blocks, .blocks_bytes = header.bytes + next.bytes};
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
@@ -373,12 +373,12 @@ START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 *
     for (unsigned i = 0; i < 2; i++) { /* only node 0 learns that the block is committed */
         struct node_status to;
         node_status_read(cluster_node(a->cluster, i), &to);
-        const struct raft_message append = {.type = RAFT_APPEND,
+        const struct raft_message append = {.type = RAFT_APPEND_ENTRIES,
                                             .from = asker,
                                             .to = to.identity.member_id,
                                             .term = header.term,
-                                            .as.append = {.previous_index = own.index,
-                                                          .previous_term = own.term,
+                                            .as.append = {.prev_log_index = own.index,
+                                                          .prev_log_term = own.term,
                                                           .last_index = header.index,
                                                           .commit = own.index + (i == 0)}};
         const struct transport_send send = {

@@ -80,7 +80,7 @@ void end_forget(struct end *end);                   /* drop the messages receive
 
 /* Publish one block in the end's ring. Returns EFULL like ring_claim(). */
 int end_publish(struct end *end, uint32_t payload_bytes);
-/* Send blocks first..last of the end's ring as one APPEND. */
+/* Send blocks first..last of the end's ring as one AppendEntries. */
 int end_append(struct end *end, unsigned to, raft_index first, raft_index last);
 int end_send(struct end *end, unsigned to, const struct raft_message *message);
 int end_send_body(struct end *end, unsigned to, uint8_t type, const void *body, size_t bytes);

@@ -455,15 +455,16 @@ static struct raft_message message_of(unsigned node, unsigned to, uint8_t type, 
 
 void rig_ack(unsigned node, unsigned to, raft_term term, raft_index validated, raft_index durable, uint64_t round)
 {
-    struct raft_message m = message_of(node, to, RAFT_ACK, term);
-    m.as.ack = (struct raft_ack){.durable_index = durable, .validated_index = validated, .round = round};
+    struct raft_message m = message_of(node, to, RAFT_APPEND_ENTRIES_RESPONSE, term);
+    m.as.ack =
+        (struct raft_append_entries_response){.durable_index = durable, .validated_index = validated, .round = round};
     ck_assert_int_eq(rig_send(node, to, &m, 0, 0), 0);
 }
 
 int rig_append(unsigned node, unsigned to, raft_term term, raft_index first)
 {
-    struct raft_message m = message_of(node, to, RAFT_APPEND, term);
-    m.as.append = (struct raft_append){.previous_index = first - 1, .last_index = first};
+    struct raft_message m = message_of(node, to, RAFT_APPEND_ENTRIES, term);
+    m.as.append = (struct raft_append_entries){.prev_log_index = first - 1, .last_index = first};
     return rig_send(node, to, &m, 64, 0);
 }
 

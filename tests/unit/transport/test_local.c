@@ -148,7 +148,7 @@ START_TEST(a_number_that_goes_to_another_member_loses_its_connections)
     ck_assert_int_eq(rig[0].transport->ops->peer_set(rig[0].transport, 1, "n9", ""), 0);
     ck_assert(!rig_status(0, 1).shared_memory);
     ck_assert_int_eq(rig_append(0, 1, 1, 3), 0);
-    ck_assert_uint_eq(rig_count(SENT(0), RAFT_APPEND), 1);
+    ck_assert_uint_eq(rig_count(SENT(0), RAFT_APPEND_ENTRIES), 1);
     rig_turn(0);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
     ck_assert(!rig_status(1, 0).shared_memory);
@@ -189,7 +189,7 @@ START_TEST(a_peer_that_closes_and_one_that_is_closed_leave_the_others_alone)
     rig_publish(0, 1, 8);
     rig_turn(0);
     rig_turn(1);
-    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 1);
+    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert(!rig_status(0, 2).shared_memory);
     rig_node_close(0);
     rig_turn(1);
@@ -212,12 +212,12 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
     ck_assert_uint_eq(rig[1].got_count, 1);
     const struct rig_message *f = &rig[1].got[0];
     ck_assert_uint_eq(f->peer, 0);
-    ck_assert_uint_eq(f->message.type, RAFT_APPEND);
+    ck_assert_uint_eq(f->message.type, RAFT_APPEND_ENTRIES);
     ck_assert_uint_eq(f->message.from, rig_member(0));
     ck_assert_uint_eq(f->message.to, rig_member(1));
     ck_assert_uint_eq(f->message.term, 5);
-    ck_assert_uint_eq(f->message.as.append.previous_index, 2);
-    ck_assert_uint_eq(f->message.as.append.previous_term, 5);
+    ck_assert_uint_eq(f->message.as.append.prev_log_index, 2);
+    ck_assert_uint_eq(f->message.as.append.prev_log_term, 5);
     ck_assert_uint_eq(f->message.as.append.last_index, 4);
     struct ring_slot third;
     ck_assert_int_eq(ring_find(rig[0].ring, 3, &third), 0);
@@ -227,7 +227,7 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
     ck_assert_uint_eq(rig[1].got_count, 1); /* the blocks are delivered only once */
 
     rig_turn(0);
-    const struct rig_message *ack = rig_last(GOT(0), RAFT_ACK);
+    const struct rig_message *ack = rig_last(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE);
     ck_assert_ptr_nonnull(ack);
     ck_assert_uint_eq(ack->peer, 1);
     ck_assert_uint_eq(ack->message.from, rig_member(1));
@@ -250,14 +250,15 @@ START_TEST(acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath)
     rig_ack(1, 0, 5, 5, 1, 3); /* more blocks than the leader has */
     rig_ack(1, 0, 5, 0, 0, 3); /* nothing matches yet */
     rig_ack(1, 2, 5, 2, 1, 3); /* node 2 does not lead */
-    struct raft_message m = {.type = RAFT_ACK, .from = rig_member(1), .to = rig_member(0), .term = 5};
-    m.as.ack = (struct raft_ack){.validated_index = 2, .full = true};
+    struct raft_message m = {
+        .type = RAFT_APPEND_ENTRIES_RESPONSE, .from = rig_member(1), .to = rig_member(0), .term = 5};
+    m.as.ack = (struct raft_append_entries_response){.validated_index = 2, .full = true};
     ck_assert_int_eq(rig_send(1, 0, &m, 0, 0), 0);
-    m.as.ack = (struct raft_ack){.validated_index = 2, .rejected = true, .rejected_index = 3};
+    m.as.ack = (struct raft_append_entries_response){.validated_index = 2, .rejected = true, .rejected_index = 3};
     ck_assert_int_eq(rig_send(1, 0, &m, 0, 0), 0);
     rig_role(0, 5, false); /* node 0 steps down */
     rig_ack(1, 0, 5, 2, 1, 3);
-    ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 8);
+    ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 8);
     rig_turn(1);
     rig_turn(0);
     ck_assert_uint_eq(rig[0].got_count + rig[1].got_count, 0);
@@ -272,13 +273,13 @@ START_TEST(the_leader_sends_nothing_that_its_reader_finds_in_memory)
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 9), 0);
     ck_assert_uint_eq(rig[0].sent_count, 0);
     /* Messages that the follower cannot read from the ring are still sent. */
-    struct raft_message m = {.type = RAFT_APPEND, .from = rig_member(0), .to = rig_member(1), .term = 1};
+    struct raft_message m = {.type = RAFT_APPEND_ENTRIES, .from = rig_member(0), .to = rig_member(1), .term = 1};
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 64), 0); /* old blocks, from the log */
-    m.type = RAFT_INSTALL;
+    m.type = RAFT_INSTALL_SNAPSHOT;
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 0), 0);
     m.type = RAFT_TIMEOUT_NOW;
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 0), 0);
-    m.type = RAFT_VOTE;
+    m.type = RAFT_REQUEST_VOTE;
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 0), 0);
     ck_assert_uint_eq(rig[0].sent_count, 4);
 }
@@ -302,7 +303,7 @@ START_TEST(one_beat_a_turn_tells_all_readers_of_a_round)
     }
     rig_forget();
     rig_turn(0);
-    ck_assert_uint_eq(rig_count(GOT(0), RAFT_ACK), 2);
+    ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 2);
     ck_assert_uint_eq(rig[0].got[0].message.as.ack.round, 9);
 }
 END_TEST
@@ -317,7 +318,7 @@ START_TEST(a_heartbeat_that_comes_with_blocks_is_a_message_of_its_own)
     rig_turn(1);
     ck_assert_uint_eq(rig[1].got_count, 2);
     ck_assert_uint_eq(rig[1].got[0].message.type, RAFT_HEARTBEAT);
-    ck_assert_uint_eq(rig[1].got[1].message.type, RAFT_APPEND);
+    ck_assert_uint_eq(rig[1].got[1].message.type, RAFT_APPEND_ENTRIES);
 }
 END_TEST
 
@@ -342,7 +343,7 @@ START_TEST(an_ack_that_says_nothing_new_is_not_said)
     rig_ack(1, 0, 1, 3, 2, 1);
     rig_turn(1);
     rig_turn(0);
-    ck_assert_uint_eq(rig_count(GOT(0), RAFT_ACK), 1);
+    ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert_uint_eq(rig[1].sent_count, 0);
 }
 END_TEST
@@ -356,7 +357,7 @@ START_TEST(blocks_that_came_by_tcp_meanwhile_are_not_pulled_again)
     rig_ack(1, 0, 1, 5, 0, 0);
     rig_turn(1);
     ck_assert_uint_eq(rig[1].got_count, 1);
-    ck_assert_uint_eq(rig[1].got[0].message.as.append.previous_index, 5);
+    ck_assert_uint_eq(rig[1].got[0].message.as.append.prev_log_index, 5);
 }
 END_TEST
 
@@ -365,7 +366,7 @@ START_TEST(large_blocks_come_one_by_one_and_small_ones_together)
     rig_follow(3);
     for (unsigned i = 0; i < 5; i++) rig_publish(0, 1, 100 << 10);
     rig_turn(1);
-    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 1);
+    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert_uint_eq(rig[1].got[0].message.as.append.last_index, 8);
     ck_assert_uint_gt(rig[1].got[0].body_bytes, 5 * (100 << 10));
 }
@@ -382,7 +383,7 @@ START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an ol
     unsigned messages = 0, of_the_new_leader = 0;
     for (uint64_t round = 1; ring_beat(rig[0].ring, round), t->ops->next(t, &message); round++) {
         messages++;
-        if (message.peer == 2 && message.raft.type == RAFT_APPEND) of_the_new_leader++;
+        if (message.peer == 2 && message.raft.type == RAFT_APPEND_ENTRIES) of_the_new_leader++;
         t->ops->consume(t);
     }
     t->ops->flush(t);
@@ -407,8 +408,8 @@ START_TEST(blocks_arrive_byte_for_byte_over_many_laps)
         for (unsigned i = 0; i < rig[1].got_count; i++) {
             const struct rig_message *f = &rig[1].got[i];
             struct ring_slot slot;
-            if (f->message.type != RAFT_APPEND) continue;
-            ck_assert_uint_eq(f->message.as.append.previous_index, last);
+            if (f->message.type != RAFT_APPEND_ENTRIES) continue;
+            ck_assert_uint_eq(f->message.as.append.prev_log_index, last);
             ck_assert_int_eq(ring_find(rig[0].ring, last + 1, &slot), 0);
             ck_assert_mem_eq(f->body, ring_at(rig[0].ring, slot.pos), f->body_bytes);
             last = f->message.as.append.last_index;
@@ -458,21 +459,22 @@ START_TEST(an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_t
         rig_close();
         rig_open();
         rig_follow(3);
-        struct raft_message m = {.type = RAFT_ACK, .from = rig_member(1), .to = rig_member(0), .term = 1};
-        m.as.ack = (struct raft_ack){
+        struct raft_message m = {
+            .type = RAFT_APPEND_ENTRIES_RESPONSE, .from = rig_member(1), .to = rig_member(0), .term = 1};
+        m.as.ack = (struct raft_append_entries_response){
             .validated_index = 3, .rejected = full == 0, .rejected_index = full == 0 ? 4 : 0, .full = full == 1};
         ck_assert_int_eq(rig_send(1, 0, &m, 0, 0), 0);
-        ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+        ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
         ck_assert(goes_beneath(0, 1, 1));
         ck_assert(!goes_beneath(0, 2, 1));
         rig_publish(0, 1, 8);
         rig_turn(1);
-        ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 0);
+        ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 0);
         rig_ack(1, 0, 1, 3, 3, 0);
-        ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+        ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
         ck_assert(!goes_beneath(0, 1, 1));
         rig_turn(1);
-        ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 1);
+        ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     }
 }
 END_TEST
@@ -484,7 +486,7 @@ START_TEST(blocks_that_the_node_did_not_take_are_the_transports_beneath_again)
     rig_publish(0, 1, 8);
     rig_turn(1); /* block 4 is handed out */
     rig_ack(1, 0, 1, 3, 3, 7);
-    ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+    ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(goes_beneath(0, 1, 1));
     /* But in the turn that delivers a block, an ack may leave before the node has checked that block. */
     rig_ack(1, 0, 1, 3, 3, 8); /* the pull begins again */
@@ -492,7 +494,7 @@ START_TEST(blocks_that_the_node_did_not_take_are_the_transports_beneath_again)
     ck_assert(rig[1].transport->ops->next(rig[1].transport, &message));
     rig[1].transport->ops->consume(rig[1].transport);
     rig_ack(1, 0, 1, 3, 3, 9);
-    ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+    ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(!goes_beneath(0, 1, 1));
 }
 END_TEST
@@ -506,15 +508,15 @@ START_TEST(a_lapped_reader_goes_on_beneath_and_is_counted)
         ring_release(rig[0].ring, rig[0].last_index);
     }
     rig_turn(1);
-    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 0);
+    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 0);
     ck_assert(!rig_status(1, 0).shared_memory);
     ck_assert_uint_eq(rig_status(1, 0).lapped, 1);
     ck_assert(goes_beneath(0, 1, 1));
     rig_ack(1, 0, 1, 3, 3, 9); /* still too old */
-    ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+    ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     rig_ack(1, 0, 1, rig[0].last_index - 1, 3, 9); /* TCP has brought the rest */
     rig_turn(1);
-    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 1);
+    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert(!goes_beneath(0, 1, 1));
     ck_assert_uint_eq(rig_status(0, 1).lapped, 1); /* as the follower reported */
 }
@@ -527,23 +529,23 @@ START_TEST(a_leader_that_steps_down_and_leads_again_takes_no_old_ack)
     rig_ack(1, 0, 1, 3, 3, 4); /* in shared memory; the leader has not read the ack yet */
     rig_role(0, 2, false);
     rig_turn(0);
-    ck_assert_uint_eq(rig_count(GOT(0), RAFT_ACK), 0);
+    ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 0);
     rig_role(0, 3, true);
     rig_turn(0);
-    ck_assert_uint_eq(rig_count(GOT(0), RAFT_ACK), 0);
+    ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 0);
     ck_assert(goes_beneath(0, 1, 3));
     rig_turn(1);
     ck_assert(!rig_status(1, 0).shared_memory);
     rig_ack(1, 0, 1, 3, 3, 4); /* an ack of the old term uses the inner transport */
-    ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+    ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     rig_publish(0, 3, 8);
     rig_ack(1, 0, 3, 3, 3, 5);
     rig_turn(0);
-    ck_assert_uint_eq(rig_count(GOT(0), RAFT_ACK), 1);
-    ck_assert_uint_eq(rig_last(GOT(0), RAFT_ACK)->message.term, 3);
+    ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 1);
+    ck_assert_uint_eq(rig_last(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE)->message.term, 3);
     rig_turn(1);
-    ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND)->message.term, 3);
-    ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND)->message.as.append.previous_term, 1);
+    ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.term, 3);
+    ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.as.append.prev_log_term, 1);
 }
 END_TEST
 
@@ -563,7 +565,7 @@ START_TEST(a_follower_of_a_higher_term_says_so_beneath)
 {
     rig_follow(3);
     rig_ack(1, 0, 2, 0, 0, 0);
-    ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+    ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(!rig_status(1, 0).shared_memory);
     ck_assert(goes_beneath(0, 1, 1));
 }
@@ -576,14 +578,14 @@ START_TEST(hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back)
     ck_assert(goes_beneath(0, 1, 1));
     ck_assert(!goes_beneath(0, 2, 1));
     rig_ack(1, 0, 1, 3, 3, 0);
-    ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+    ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     rig_turn(1);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX); /* not at once */
     rig_now_ns += LOCAL_RETRY_MS * MS;
     rig_settle();
     ck_assert_uint_ne(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
     rig_ack(1, 0, 1, 3, 3, 0);
-    ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
+    ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(!goes_beneath(0, 1, 1));
 }
 END_TEST
@@ -600,7 +602,7 @@ START_TEST(nothing_is_pulled_after_a_hang_up_beneath)
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
     rig_turn(1);
-    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 0);
+    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 0);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
 }
 END_TEST
@@ -770,7 +772,7 @@ START_TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
     rig[1].transport->ops->flush(rig[1].transport);
     ck_assert_uint_eq(rig[1].wakes, 0);
     rig_turn(1);
-    ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND)->message.as.append.last_index, 6);
+    ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.as.append.last_index, 6);
 }
 END_TEST
 
@@ -800,7 +802,7 @@ START_TEST(who_spins_sees_what_comes_without_a_bell_and_sleeps_when_nothing_does
     ck_assert_uint_eq(rig[1].wakes, 1);
     ck_assert_uint_eq(bells_at(1), 0);
     rig_turn(1); /* takes the block, then spins in vain */
-    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 1);
+    ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert_uint_eq(rig[1].wakes, 1);
     ck_assert_uint_gt(looks, 20);
     ck_assert_uint_lt(rig_now_ns - begin, 200000); /* the spinning ends */

@@ -11,30 +11,30 @@ static bool messages_equal(const struct raft_message *a, const struct raft_messa
 {
     if (a->type != b->type || a->from != b->from || a->to != b->to || a->term != b->term) return false;
     switch (a->type) {
-    case RAFT_PREVOTE:
-    case RAFT_VOTE:
+    case RAFT_PRE_VOTE:
+    case RAFT_REQUEST_VOTE:
         return a->as.vote.campaign_term == b->as.vote.campaign_term && a->as.vote.last_index == b->as.vote.last_index &&
                a->as.vote.last_term == b->as.vote.last_term && a->as.vote.transfer == b->as.vote.transfer;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY:
-        return a->as.vote_reply.campaign_term == b->as.vote_reply.campaign_term &&
-               a->as.vote_reply.granted == b->as.vote_reply.granted;
-    case RAFT_APPEND:
-        return a->as.append.previous_index == b->as.append.previous_index &&
-               a->as.append.previous_term == b->as.append.previous_term &&
+    case RAFT_PRE_VOTE_RESPONSE:
+    case RAFT_REQUEST_VOTE_RESPONSE:
+        return a->as.vote_response.campaign_term == b->as.vote_response.campaign_term &&
+               a->as.vote_response.granted == b->as.vote_response.granted;
+    case RAFT_APPEND_ENTRIES:
+        return a->as.append.prev_log_index == b->as.append.prev_log_index &&
+               a->as.append.prev_log_term == b->as.append.prev_log_term &&
                a->as.append.last_index == b->as.append.last_index && a->as.append.commit == b->as.append.commit &&
                a->as.append.round == b->as.append.round;
     case RAFT_HEARTBEAT:
         return a->as.heartbeat.match_index == b->as.heartbeat.match_index &&
                a->as.heartbeat.match_term == b->as.heartbeat.match_term &&
                a->as.heartbeat.commit == b->as.heartbeat.commit && a->as.heartbeat.round == b->as.heartbeat.round;
-    case RAFT_ACK:
+    case RAFT_APPEND_ENTRIES_RESPONSE:
         return a->as.ack.durable_index == b->as.ack.durable_index &&
                a->as.ack.validated_index == b->as.ack.validated_index &&
                a->as.ack.rejected_index == b->as.ack.rejected_index && a->as.ack.hint_index == b->as.ack.hint_index &&
                a->as.ack.hint_term == b->as.ack.hint_term && a->as.ack.round == b->as.ack.round &&
                a->as.ack.rejected == b->as.ack.rejected && a->as.ack.full == b->as.ack.full;
-    case RAFT_INSTALL:
+    case RAFT_INSTALL_SNAPSHOT:
         return a->as.install.index == b->as.install.index && a->as.install.term == b->as.install.term &&
                a->as.install.commit == b->as.install.commit && a->as.install.round == b->as.install.round;
     default: return true;
@@ -45,24 +45,28 @@ static struct raft_message random_message(struct random *r, uint8_t type)
 {
     struct raft_message m = {.type = type, .from = random_u64(r), .to = random_u64(r), .term = random_u64(r)};
     switch (type) {
-    case RAFT_PREVOTE:
-    case RAFT_VOTE:
-        m.as.vote = (struct raft_vote_request){random_u64(r), random_u64(r), random_u64(r), random_chance(r, 1, 2)};
+    case RAFT_PRE_VOTE:
+    case RAFT_REQUEST_VOTE:
+        m.as.vote = (struct raft_request_vote){random_u64(r), random_u64(r), random_u64(r), random_chance(r, 1, 2)};
         break;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY: m.as.vote_reply = (struct raft_vote_reply){random_u64(r), random_chance(r, 1, 2)}; break;
-    case RAFT_APPEND:
-        m.as.append = (struct raft_append){random_u64(r), random_u64(r), random_u64(r), random_u64(r), random_u64(r)};
+    case RAFT_PRE_VOTE_RESPONSE:
+    case RAFT_REQUEST_VOTE_RESPONSE:
+        m.as.vote_response = (struct raft_request_vote_response){random_u64(r), random_chance(r, 1, 2)};
+        break;
+    case RAFT_APPEND_ENTRIES:
+        m.as.append =
+            (struct raft_append_entries){random_u64(r), random_u64(r), random_u64(r), random_u64(r), random_u64(r)};
         break;
     case RAFT_HEARTBEAT:
         m.as.heartbeat = (struct raft_heartbeat){random_u64(r), random_u64(r), random_u64(r), random_u64(r)};
         break;
-    case RAFT_ACK:
-        m.as.ack = (struct raft_ack){random_u64(r), random_u64(r), random_u64(r),          random_u64(r),
-                                     random_u64(r), random_u64(r), random_chance(r, 1, 2), random_chance(r, 1, 2)};
+    case RAFT_APPEND_ENTRIES_RESPONSE:
+        m.as.ack = (struct raft_append_entries_response){random_u64(r),          random_u64(r),         random_u64(r),
+                                                         random_u64(r),          random_u64(r),         random_u64(r),
+                                                         random_chance(r, 1, 2), random_chance(r, 1, 2)};
         break;
-    case RAFT_INSTALL:
-        m.as.install = (struct raft_install){random_u64(r), random_u64(r), random_u64(r), random_u64(r)};
+    case RAFT_INSTALL_SNAPSHOT:
+        m.as.install = (struct raft_install_snapshot){random_u64(r), random_u64(r), random_u64(r), random_u64(r)};
         break;
     default: break;
     }
@@ -74,7 +78,7 @@ START_TEST(every_message_is_read_as_it_was_written)
     struct random r;
     random_seed(&r, unit_seed(0x57495245));
     for (unsigned round = 0; round < 100; round++)
-        for (uint8_t type = RAFT_PREVOTE; type < RAFT_MESSAGE_TYPES; type++) {
+        for (uint8_t type = RAFT_PRE_VOTE; type < RAFT_MESSAGE_TYPES; type++) {
             uint8_t bytes[PEER_RAFT_BYTES_MAX];
             struct raft_message read, written = random_message(&r, type);
             size_t count = peer_message_write(&written, bytes);
@@ -88,7 +92,7 @@ START_TEST(message_of_another_length_type_or_unknown_bit_is_refused)
 {
     struct random r;
     random_seed(&r, 1);
-    for (uint8_t type = RAFT_PREVOTE; type < RAFT_MESSAGE_TYPES; type++) {
+    for (uint8_t type = RAFT_PRE_VOTE; type < RAFT_MESSAGE_TYPES; type++) {
         uint8_t bytes[PEER_RAFT_BYTES_MAX + 8] = {0};
         struct raft_message read, written = random_message(&r, type);
         size_t count = peer_message_write(&written, bytes);

@@ -132,7 +132,7 @@ START_TEST(blocks_sent_from_memory_are_idle_when_written)
     struct transport *t = ends.end[0].transport;
     uint8_t *blocks = malloc(1 << 20);
     memset(blocks, 0x5a, 1 << 20);
-    struct raft_message message = {.type = RAFT_APPEND, .from = end_member(0), .to = end_member(1), .term = 1};
+    struct raft_message message = {.type = RAFT_APPEND_ENTRIES, .from = end_member(0), .to = end_member(1), .term = 1};
     const struct transport_send send = {
         .peer = 1, .type = MESSAGE_RAFT, .raft = &message, .blocks = blocks, .blocks_bytes = 1 << 20};
     ck_assert_int_eq(t->ops->send(t, &send), 0);
@@ -219,7 +219,7 @@ START_TEST(large_message_is_announced_once_before_it_is_whole)
     ends_connect(&ends);
     ends.end[1].deaf = true;
     uint8_t *blocks = calloc(1, BLOCK_BYTES_MAX);
-    struct raft_message message = {.type = RAFT_APPEND, .from = end_member(0), .to = end_member(1), .term = 9};
+    struct raft_message message = {.type = RAFT_APPEND_ENTRIES, .from = end_member(0), .to = end_member(1), .term = 9};
     const struct transport_send send = {
         .peer = 1, .type = MESSAGE_RAFT, .raft = &message, .blocks = blocks, .blocks_bytes = BLOCK_BYTES_MAX};
     struct transport *t = ends.end[0].transport;
