@@ -68,7 +68,7 @@ struct holder holder_parse(const void *uri, size_t bytes)
     return ret;
 }
 
-/* T1: a certificate with two lockstep names has no holder. */
+/* TL1: a certificate with two lockstep names has no holder. */
 static struct holder x509_holder(const X509 *x509)
 {
     struct holder holder = {0};

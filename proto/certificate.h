@@ -18,7 +18,7 @@ enum {
 
 enum holder_kind { HOLDER_NOBODY, HOLDER_NODE, HOLDER_CLIENT, HOLDER_CA, HOLDER_KINDS };
 
-/* The holder of a certificate, by the URI lockstep://CLUSTER/KIND/NAME (T1). Both names pass text_is_name(), or are
+/* The holder of a certificate, by the URI lockstep://CLUSTER/KIND/NAME (TL1). Both names pass text_is_name(), or are
  * empty for HOLDER_NOBODY. */
 struct holder {
     enum holder_kind kind;
@@ -82,7 +82,7 @@ struct revocation_request {
     bool keeps_key;     /* with `name`: spare the certificates of the key of `path` */
 };
 
-/* T6: add certificates to the folder's revocation lists. The file is replaced atomically.
+/* TL6: add certificates to the folder's revocation lists. The file is replaced atomically.
  * ret_count  how many certificates were not revoked before
  * Errors     EINVAL, EIO */
 int certificate_revoke(const struct revocation_request *request, unsigned *ret_count, char why[TLS_WHY_BYTES_MAX]);

@@ -20,7 +20,7 @@
 
 enum { BACKDATE_S = 3600, YEAR_S = 365 * CERTIFICATE_DAY_S, SERIAL_BITS = 127, FOLDER_BYTES_MAX = 3900 };
 
-/* The extensions of each kind. T1: without serverAuth, no gRPC library takes a client for a node. */
+/* The extensions of each kind. TL1: without serverAuth, no gRPC library takes a client for a node. */
 static const struct profile {
     const char *constraints, *usage, *purposes;
     int64_t valid_s;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* certificate_map.c - finds out whom a certificate names: by a node's map (T7), or by what a client expects (K5).
+/* certificate_map.c - finds out whom a certificate names: by a node's map (TL7), or by what a client expects (K5).
  * A company's CA signs for many services, so a good signature alone proves nothing. Names are compared whole and with
  * their kind. A certificate that leaves any doubt has no holder. */
 #include <arpa/inet.h>
@@ -130,7 +130,7 @@ void x509_names_write(const X509 *x509, char ret[CERTIFICATE_HOSTS_BYTES_MAX])
     (void)x509_names_visit(x509, x509_name_append, ret);
 }
 
-/* --- T7: a node looks a certificate up --- */
+/* --- TL7: a node looks a certificate up --- */
 
 struct mapping_search {
     const struct certificate_map *map;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crl.c - T6: reads certificate revocation lists (CRLs), and looks certificates up in them. Any thread.
+/* crl.c - TL6: reads certificate revocation lists (CRLs), and looks certificates up in them. Any thread.
  * OpenSSL's own check refuses every certificate of a CA whose list is missing or outdated, which would stop a cluster
  * on a date. Here a list only ever takes away the certificates that it names.
  * Source: RFC 5280, section 5. */

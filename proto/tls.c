@@ -14,7 +14,7 @@
 #include "base/text.h"
 #include "proto/tls_internal.h"
 
-/* T3: a key update is short to send and slow to compute, so the other end earns updates by traffic. */
+/* TL3: a key update is short to send and slow to compute, so the other end earns updates by traffic. */
 enum { LATE_MESSAGES_FREE = 16, LATE_MESSAGE_PRICE_BYTES = 1 << 20 };
 
 static const struct role {
@@ -223,7 +223,7 @@ static int tls_server_check(struct tls *tls, X509 *x509)
                        names, tls->node);
 }
 
-/* T1: check the other end's name. The result selects the alert: INVALID_PURPOSE sends unsupported_certificate, and
+/* TL1: check the other end's name. The result selects the alert: INVALID_PURPOSE sends unsupported_certificate, and
  * APPLICATION_VERIFICATION sends handshake_failure. */
 static int tls_holder_check(struct tls *tls, X509 *x509)
 {
@@ -484,7 +484,7 @@ bool tls_met_plain(const struct tls *tls)
     return tls->met_plain;
 }
 
-/* T7: whether the present map gives the other end's certificate another holder than the handshake did, or none. */
+/* TL7: whether the present map gives the other end's certificate another holder than the handshake did, or none. */
 static bool tls_has_lost_holder(struct tls *tls)
 {
     const struct certificate_map *map = tls->context->map;

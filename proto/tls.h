@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tls.h - TLS 1.3 as a codec: bytes in, bytes out, no socket. docs/security.md has the rules T1 to T7.
+/* tls.h - TLS 1.3 as a codec: bytes in, bytes out, no socket. docs/security.md has the rules TL1 to TL7.
  * Thread: a context and all connections made from the context belong to one thread at a time.
  *
  *   socket -> tls_decrypt() -> plain text          plain text -> tls_encrypt() -> socket
@@ -39,7 +39,7 @@ struct tls_files {
     bool key_may_be_open;          /* accept a key whose mode lets other users read it */
 };
 
-/* T6: a summary of a context's revocation lists. */
+/* TL6: a summary of a context's revocation lists. */
 struct tls_revocations {
     bool has_file;
     uint32_t count;     /* of revoked certificates */
@@ -51,10 +51,10 @@ struct tls_revocations {
 int tls_context_open(const struct tls_files *files, struct tls_context **ret, char why[TLS_WHY_BYTES_MAX]);
 /* Drop the caller's reference. Each connection has a reference, too. Takes NULL. */
 void tls_context_close(struct tls_context *context);
-/* Let the map name the holders of our certificate and of the other ends (T7). Call before the first connection. The map
+/* Let the map name the holders of our certificate and of the other ends (TL7). Call before the first connection. The map
  * must outlive the context's connections. Its owner may change it at any time. */
 void tls_context_use_map(struct tls_context *context, const struct certificate_map *map);
-/* T6: use the revocation lists of an earlier context. Call before the first connection. */
+/* TL6: use the revocation lists of an earlier context. Call before the first connection. */
 void tls_context_keep_revocations(struct tls_context *context, const struct tls_context *previous);
 /* Check that our certificate would be this node's by another map. Returns 0 or EHANDSHAKE. */
 int tls_context_check_map(const struct tls_context *context, const struct certificate_map *map, const char *cluster,

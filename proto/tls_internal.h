@@ -51,7 +51,7 @@ void x509_list_close(struct x509_list *list);
 struct certificate x509_describe(const X509 *x509);
 bool uri_is_ours(const void *uri, size_t bytes);
 
-/* T7: describe a certificate, with the holder that the map gives it. map  may be NULL
+/* TL7: describe a certificate, with the holder that the map gives it. map  may be NULL
  * Returns 0, also for nobody, or LOCKSTEP_EHANDSHAKE: the map forbids the certificate. */
 int x509_identify(const X509 *x509, const struct certificate_map *map, struct certificate *ret, char *why);
 /* For people: the names that a map could have for this certificate. */

@@ -31,7 +31,7 @@ struct file_stamp {
 
 struct outcome_text {
     char text[SERVER_WHY_BYTES_MAX];
-    char lists_why[TLS_WHY_BYTES_MAX]; /* T6: all files but the revocation lists are in force; "" = no such fault */
+    char lists_why[TLS_WHY_BYTES_MAX]; /* TL6: all files but the revocation lists are in force; "" = no such fault */
 };
 
 struct credentials_source {
@@ -53,7 +53,7 @@ struct credentials {
     uint64_t look_ns, generation;
 };
 
-/* T6: the default file need not exist. But a file that disappears must not make revoked certificates valid again. */
+/* TL6: the default file need not exist. But a file that disappears must not make revoked certificates valid again. */
 static const char *credentials_crl_path(const struct credentials *credentials)
 {
     const struct server_tls_options *tls = &credentials->options->tls;
@@ -63,7 +63,7 @@ static const char *credentials_crl_path(const struct credentials *credentials)
     return is_needed || stat(tls->crl, &about) == 0 || errno != ENOENT ? tls->crl : NULL;
 }
 
-/* T6: a fault of the revocation lists must not block a renewal, or all certificates would expire. */
+/* TL6: a fault of the revocation lists must not block a renewal, or all certificates would expire. */
 static bool credentials_open_context(const struct credentials *credentials, struct tls_files files,
                                      struct tls_context **ret, struct outcome_text *outcome)
 {
@@ -203,7 +203,7 @@ void credentials_refusals(const struct credentials *credentials, char ret[NODE_R
     }
 }
 
-/* T5: without TLS, only this computer may reach the ports. */
+/* TL5: without TLS, only this computer may reach the ports. */
 static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_capacity)
 {
     const char *address = tcp_address_is_loopback(o->listen_client) ? o->listen_peer : o->listen_client;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* credentials.h - a node's current certificate, CAs and [access], read again when their files change (T4).
+/* credentials.h - a node's current certificate, CAs and [access], read again when their files change (TL4).
  * Thread: loop. A node without [tls] has no credentials: every function takes NULL. */
 #ifndef LOCKSTEP_SERVER_CREDENTIALS_H
 #define LOCKSTEP_SERVER_CREDENTIALS_H
@@ -11,7 +11,7 @@
 
 struct credentials;
 
-/* Read and check the files. Without [tls], check only the addresses (T5) and leave *ret alone.
+/* Read and check the files. Without [tls], check only the addresses (TL5) and leave *ret alone.
  * options  must outlive the credentials
  * Errors   EINVAL: the configuration is wrong; EIO: the certificates cannot be used now; ENOMEM. `why` is a sentence for people */
 int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_capacity);

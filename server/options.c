@@ -786,7 +786,7 @@ static int tls_options_finish(struct reader *reader)
     for (unsigned i = TLS_CA; tls->on && rc == 0 && i <= TLS_CRL; i++) rc = tls_path_resolve(reader, i);
     tls->needs_crl = reader->sources[TLS_CRL].origin != ORIGIN_DEFAULT;
     if (!tls->on || tls->needs_crl || rc != 0) return rc;
-    /* T6: `lockstep cert revoke` writes the list beside the CA file. */
+    /* TL6: `lockstep cert revoke` writes the list beside the CA file. */
     const char *slash = strrchr(tls->ca, '/');
     char beside[sizeof tls->ca + sizeof "ca.crl"] = "";
     text_append(beside, sizeof beside, "%.*sca.crl", slash != NULL ? (int)(slash + 1 - tls->ca) : 0, tls->ca);

@@ -40,7 +40,7 @@ struct server_options {
     struct server_tls_options tls;
     bool confines;          /* X12; server_run() derives node.confinement */
     bool checks_file_modes; /* Z5 */
-    bool insecure;          /* T5: any address may be bound without TLS */
+    bool insecure;          /* TL5: any address may be bound without TLS */
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];
     char listen_monitor[NODE_ADDRESS_BYTES_MAX]; /* "" = no monitor port */

@@ -120,7 +120,7 @@ static bool access_client_read(const struct config *config, const struct config_
     return access_row_read(config, &list, row, error);
 }
 
-/* T7: add the certificate_name of each table in [node] or [access]. The value is a string or a list of strings. */
+/* TL7: add the certificate_name of each table in [node] or [access]. The value is a string or a list of strings. */
 static bool access_map_read(const struct config *config, const char *table_name, enum holder_kind kind,
                             struct certificate_map *map, struct config_error *error)
 {

@@ -264,7 +264,7 @@ size_t gate_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WAR
                                  "renew it with 'lockstep cert node', or see why its issuer has not", &ret[count]);
     count += gate_expiry_warning("the CA", tls->ca_warn_s, tls->ca_expires_s,
                                  "replace it with 'lockstep cert ca --rotate'", &ret[count]);
-    if (time(NULL) >= tls_context_revocations(tls->context)->outdated_s) /* T6 */
+    if (time(NULL) >= tls_context_revocations(tls->context)->outdated_s) /* TL6 */
         ret[count++] = (struct node_owner_warning){
             PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated; get the current list from the CA"};
     if (tls->clients != TLS_REQUIRE)

@@ -5,18 +5,18 @@
  *   table -> chunks of slots {hash, entry} -> entry {hash of the value's whole 16-byte pieces,
  *   lengths, key, value, capacity}
  *
- * K1  same-on-all-replicas: the hash function has no seed. The price: a client can choose keys that collide. An
+ * KV1 same-on-all-replicas: the hash function has no seed. The price: a client can choose keys that collide. An
  *     operation then costs O(collisions), but memory use does not grow.
- * K2  hash-of-a-set: the state's hash is the sum of a 128-bit hash for each entry, so insertion order, table size and
+ * KV2 hash-of-a-set: the state's hash is the sum of a 128-bit hash for each entry, so insertion order, table size and
  *     memory layout do not matter. A change only needs the hash of the changed entry.
- * K3  cheap-append: an entry's hash starts from the hash of its key and then takes 16 bytes of the value at a time. The
+ * KV3 cheap-append: an entry's hash starts from the hash of its key and then takes 16 bytes of the value at a time. The
  *     entry keeps the intermediate result after the last whole 16 bytes. So an append only hashes the new bytes, and a
  *     removal only the last few.
- * K4  growth-in-steps: when the table is 5/8 full, a table of twice the size is made, and each change moves
+ * KV4 growth-in-steps: when the table is 5/8 full, a table of twice the size is made, and each change moves
  *     OLD_SLOTS_A_CHANGE slots. A key is in exactly one of the two tables. The old table is empty before the new table
  *     can be 5/8 full: the next 5/8 n changes move at least 4 * 5/8 n > n slots, and then free a chunk each. The chunks
  *     of the new table are allocated on first use.
- * K5  copy-on-write: freezing copies only the list of chunks, 8 bytes for 1,024 slots. While a state is frozen, its
+ * KV5 copy-on-write: freezing copies only the list of chunks, 8 bytes for 1,024 slots. While a state is frozen, its
  *     chunks and entries do not change: a chunk is copied before its first change, and an entry is replaced instead of
  *     changed. The replaced chunks and entries are `retired`; after the thaw, each change frees a few of them.
  * Source: the mixing step is the 64x64 -> 128 multiplication of wyhash. The inputs are also xored into the result, so
@@ -41,9 +41,9 @@ enum {
 };
 
 struct entry {
-    uint64_t low, high; /* intermediate hash (K3) */
+    uint64_t low, high; /* intermediate hash (KV3) */
     uint32_t value_bytes;
-    uint32_t epoch; /* the store's epoch when the entry was made (K5) */
+    uint32_t epoch; /* the store's epoch when the entry was made (KV5) */
     uint16_t key_bytes;
     uint8_t size_class;
     uint8_t bytes[]; /* key, value, unused space */
@@ -96,7 +96,7 @@ struct kv_store {
     struct retired_list retired; /* replaced since the store was frozen */
     struct retired_list free;    /* no longer used by a frozen state: may be freed */
     uint64_t count;
-    struct lockstep_hash sum; /* of the entries' hashes (K2) */
+    struct lockstep_hash sum; /* of the entries' hashes (KV2) */
     struct slab *slabs;
     size_t slab_used; /* bytes used in the first slab */
     struct free_entry *free_entries[SLAB_CLASSES];
@@ -442,7 +442,7 @@ static bool table_make_space(struct kv_store *store)
     if ((store->count + 1) * 8 <= slots * 5) return true;
     struct chunk **larger = calloc(slots * 2 / CHUNK_SLOTS, sizeof(struct chunk *));
     if (larger == NULL) return false;
-    store->old = store->table; /* K4: the previous old table is empty by now */
+    store->old = store->table; /* KV4: the previous old table is empty by now */
     store->old_next = 0;
     store->table.chunks = larger;
     store->table.mask = slots * 2 - 1;

@@ -38,7 +38,7 @@ class Certificates(Case):
         self.cert("node", "n1", "--new-key")
         self.assertNotEqual(key.read_bytes(), before)
 
-    def test_openssl_reads_our_revocation_list(self):  # T6
+    def test_openssl_reads_our_revocation_list(self):  # TL6
         self.cert("ca", "--cluster", "demo")
         for name in "ab":
             self.cert("client", name)
@@ -46,7 +46,7 @@ class Certificates(Case):
         for name, code in (("a", 2), ("b", 0)):
             self.run_here(*f"openssl verify -x509_strict -crl_check -CAfile tls/ca.pem -CRLfile tls/ca.crl tls/{name}.pem".split(), code=code)
 
-    def test_an_outdated_list_of_a_root_ca_revokes_an_intermediate_ca_and_a_forged_list_is_refused(self):  # T6
+    def test_an_outdated_list_of_a_root_ca_revokes_an_intermediate_ca_and_a_forged_list_is_refused(self):  # TL6
         def openssl(words):
             self.run_here("openssl", *words.split())
 

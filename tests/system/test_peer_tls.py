@@ -121,7 +121,7 @@ class Expiry(PeerCase):
         cluster.authority.node(expiring.name)
         cluster.wait_equal()
 
-    def test_a_revoked_member_is_out_until_it_has_a_new_key(self):  # T6, P4
+    def test_a_revoked_member_is_out_until_it_has_a_new_key(self):  # TL6, P4
         cluster = self.secured().start()
         cluster.settled()
         wait_connected(cluster)

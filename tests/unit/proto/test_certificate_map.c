@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_certificate_map.c - T7, K5: whom a certificate names. The certificates have only names, and no signature. */
+/* test_certificate_map.c - TL7, K5: whom a certificate names. The certificates have only names, and no signature. */
 #include <string.h>
 
 #include "proto/tls_internal.h"

@@ -165,7 +165,7 @@ static bool is_accepted(struct tls_context *context)
     return tls_is_ready(port);
 }
 
-START_TEST(a_revocation_ends_every_certificate_of_a_key_also_during_a_rotation) /* T6 */
+START_TEST(a_revocation_ends_every_certificate_of_a_key_also_during_a_rotation) /* TL6 */
 {
     struct tls_context *first = certificates_context(&made, HOLDER_CLIENT, "billing");
     struct tls_context *innocent = certificates_context(&made, HOLDER_CLIENT, "shop");

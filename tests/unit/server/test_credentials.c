@@ -123,7 +123,7 @@ START_TEST(only_a_good_and_different_certificate_replaces_the_context)
 }
 END_TEST
 
-START_TEST(a_revocation_list_may_appear_but_not_disappear) /* T6 */
+START_TEST(a_revocation_list_may_appear_but_not_disappear) /* TL6 */
 {
     ck_assert(!starts(SECURED "crl = 'ca.crl'\n") && strstr(why, "ca.crl cannot be read") != NULL);
     ck_assert_msg(starts(SECURED), "%s", why);
@@ -168,7 +168,7 @@ static bool reload_is_refused(const char *text, const char *words)
     return strstr(refused[0], words) != NULL || strstr(refused[1], words) != NULL;
 }
 
-START_TEST(an_open_connection_loses_its_name_with_the_mapping) /* T7 */
+START_TEST(an_open_connection_loses_its_name_with_the_mapping) /* TL7 */
 {
     struct tls *dialler, *port;
     struct tls_context *client = certificates_context(&made, _i == 0 ? HOLDER_NOBODY : HOLDER_CLIENT, "ops");
@@ -189,7 +189,7 @@ START_TEST(an_open_connection_loses_its_name_with_the_mapping) /* T7 */
 }
 END_TEST
 
-START_TEST(a_refused_reload_is_told_until_it_is_mended) /* T4 */
+START_TEST(a_refused_reload_is_told_until_it_is_mended) /* TL4 */
 {
     ck_assert(starts(SECURED OPS_IS("'CN:ops'")));
     ck_assert(reload_is_refused(SECURED "[acess]\n", "previous rights"));
@@ -202,7 +202,7 @@ START_TEST(a_refused_reload_is_told_until_it_is_mended) /* T4 */
 }
 END_TEST
 
-START_TEST(a_bad_revocation_list_does_not_block_a_renewal) /* T6 */
+START_TEST(a_bad_revocation_list_does_not_block_a_renewal) /* TL6 */
 {
     certificates_files(&made, HOLDER_NODE, "n2");
     certificates_revoke(&made, "n2", false);

@@ -434,7 +434,7 @@ START_TEST(kv_keeps_every_key_while_its_table_grows)
 }
 END_TEST
 
-START_TEST(kv_finds_every_key_while_keys_are_deleted_from_a_table_that_moves) /* K4 */
+START_TEST(kv_finds_every_key_while_keys_are_deleted_from_a_table_that_moves) /* KV4 */
 {
     enum { KEYS = 641 }; /* the 641st key makes a table of 1,024 slots too small */
     static bool there[KEYS];
@@ -604,7 +604,7 @@ static void change_anything(struct random *random, unsigned keys)
     direct_say(&machine, text);
 }
 
-START_TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything_changes) /* K5 */
+START_TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything_changes) /* KV5 */
 {
     struct random random;
     random_seed(&random, unit_seed(0xf7023));
