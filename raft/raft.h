@@ -247,8 +247,7 @@ struct raft_load {
 enum {
     RAFT_APPENDS_PER_PEER_MAX = 16, /* in one raft_take */
     RAFT_SENDS_MAX = RAFT_MEMBERS_MAX * (RAFT_APPENDS_PER_PEER_MAX + 3),
-    RAFT_PERSISTS_MAX =
-        1024, /* unfinished disk writes. Check raft_persist_capacity() before a message or a proposal */
+    RAFT_PERSISTS_MAX = 1024, /* unfinished disk writes. Check raft_persist_capacity() before a message or a proposal */
     RAFT_TERM_RUNS_MAX = 65536,
     RAFT_TERM_RISE_MAX = 1 << 20, /* R12: a message raises our term by at most this */
 };

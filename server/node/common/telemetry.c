@@ -135,7 +135,7 @@ void node_stages_advance(struct node *node, log_position applied, log_position u
             stage_pass(node->telemetry, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(node) : node->now_ns);
 }
 
-/* T4: the lines are about this node. */
+/* TL4: the lines are about this node. */
 static void telemetry_status(const struct node *node, struct node_status *ret)
 {
     for (unsigned i = 0; i < NODE_RELOADS; i++)
