@@ -24,13 +24,13 @@ static void link_progress(void *context, const struct backup_summary *summary, u
 {
     char amount[48] = "";
     const struct storage_snapshot *snapshot = &summary->head.snapshot;
-    uint64_t entries = summary->head.last - snapshot->base.index;
+    uint64_t total = summary->head.last - snapshot->base.index;
     if (summary->blocks == 0) {
         text_append(amount, sizeof amount, "of %s", show_bytes(snapshot->bytes));
         link_say(context, "snapshot", snapshot_bytes, snapshot->bytes, amount);
     } else {
-        text_append(amount, sizeof amount, "of %s entries", show_count(entries));
-        link_say(context, "log", summary->blocks, entries, amount);
+        text_append(amount, sizeof amount, "of %s entries", show_count(total));
+        link_say(context, "log", summary->blocks, total, amount);
     }
 }
 

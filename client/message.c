@@ -129,7 +129,7 @@ static void result_copy_error(const struct propose_result *result, char *ret)
     ret[bytes] = 0;
 }
 
-/* The text of a failed command. Commands with the same text share an entry; if no entry is left, the error's general
+/* The text of a failed command. Commands with the same text share a slot; if no slot is left, the error's general
  * text serves. */
 static const char *result_text(struct result_texts *texts, const struct propose_result *result)
 {

@@ -132,7 +132,7 @@ bool history_add(struct history *history, const struct mailbox_record *record)
     return true;
 }
 
-static void history_decode(const struct history_record *record, struct history_entry *ret)
+static void history_decode(const struct history_record *record, struct history_item *ret)
 {
     size_t head_bytes = history_head_bytes(record->type), name_bytes = record->head.name_bytes;
     const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head), *name = bytes + head_bytes;
@@ -145,14 +145,14 @@ static void history_decode(const struct history_record *record, struct history_e
     ret->content = (struct lockstep_payload){ret->client.bytes + ret->client.count, rest - ret->client.count};
 }
 
-void history_last_added(const struct history *history, struct history_entry *ret)
+void history_last_added(const struct history *history, struct history_item *ret)
 {
     history_decode(history->last_added, ret);
 }
 
 /* Whether the cursor wants this record. If so, *ret is filled. */
 static bool history_select(const struct history_cursor *cursor, const struct history_record *record,
-                           struct history_entry *ret)
+                           struct history_item *ret)
 {
     const struct event_record *head = &record->head;
     if (cursor->commands != (record->type == RECORD_COMMAND)) return false;
@@ -164,7 +164,7 @@ static bool history_select(const struct history_cursor *cursor, const struct his
 }
 
 int history_next(const struct history *history, struct history_cursor *cursor, log_position last, int64_t *budget,
-                 struct history_entry *ret)
+                 struct history_item *ret)
 {
     lk_assert(last <= history->newest);
     if (cursor->position > last) return 0;

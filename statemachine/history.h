@@ -21,7 +21,7 @@ static inline bool event_place_is_before(struct event_place a, struct event_plac
 }
 
 /* An event or a command. The pointers are valid until the history changes. */
-struct history_entry {
+struct history_item {
     struct command_record record;          /* an event has only `head` */
     struct lockstep_payload name, content; /* of a command: the payload and the reply */
     struct lockstep_payload client;        /* of a command */
@@ -32,7 +32,7 @@ struct history_cursor {
     bool commands;                  /* read the commands, and not the events */
     bool exact;                     /* `prefix` is the whole name or payload */
     struct lockstep_payload prefix; /* of the name or the payload */
-    log_position position;          /* all entries before this command's event `number` have been read */
+    log_position position;          /* all items before this command's event `number` have been read */
     uint32_t number;
     uint64_t edition, offset; /* where the search goes on */
 };
@@ -47,17 +47,17 @@ void history_rewind(struct history *history, log_position position);
 /* Copy a record. false = the record is malformed or out of order (X1), and was not added. */
 bool history_add(struct history *history, const struct mailbox_record *record);
 /* The record that history_add() has just added. */
-void history_last_added(const struct history *history, struct history_entry *ret);
+void history_last_added(const struct history *history, struct history_item *ret);
 
 /* The first command of which no record is lost, and the command of the newest record. */
 log_position history_oldest(const struct history *history);
 log_position history_newest(const struct history *history);
 
-/* Find the cursor's next entry, and move the cursor after that entry.
+/* Find the cursor's next item, and move the cursor after that item.
  * last    no later command is read; the history must have got all records of this command
  * budget  bytes of work, reduced for every record that is looked at
  * Returns 1 and *ret; 0: the cursor is after `last`, or the budget is used up; EGONE. */
 int history_next(const struct history *history, struct history_cursor *cursor, log_position last, int64_t *budget,
-                 struct history_entry *ret);
+                 struct history_item *ret);
 
 #endif

@@ -29,7 +29,7 @@ enum {
 /* All matching topics share a copy, and each of them counts its full size. */
 struct topic_copy {
     uint32_t references, bytes;
-    struct history_entry entry;
+    struct history_item item;
     uint8_t data[];
 };
 
@@ -73,9 +73,9 @@ static struct event_place subscriber_place(const struct subscriber *subscriber)
     return (struct event_place){subscriber->cursor.position, subscriber->cursor.number};
 }
 
-static struct event_place entry_place(const struct history_entry *entry)
+static struct event_place item_place(const struct history_item *item)
 {
-    return (struct event_place){entry->record.head.position, entry->record.head.number};
+    return (struct event_place){item->record.head.position, item->record.head.number};
 }
 
 /* The next topic that wants a record with this name. Begin with topics_match_begin(). */
@@ -177,7 +177,7 @@ static void topic_release(struct topics *topics, struct topic *topic, struct top
 static void topic_drop_oldest(struct topics *topics, struct topic *topic)
 {
     struct topic_copy *copy = topic->copies[topic->begin++];
-    topic->first = entry_place(&copy->entry);
+    topic->first = item_place(&copy->item);
     topic->first.number++;
     topic_release(topics, topic, copy);
 }
@@ -189,17 +189,17 @@ static struct lockstep_payload topic_copy_field(uint8_t **to, struct lockstep_pa
     return (struct lockstep_payload){*to - field.count, field.count};
 }
 
-/* The caller gets one reference. NULL = the entry is too large, or out of memory. */
-static struct topic_copy *topic_copy_make(const struct history_entry *entry)
+/* The caller gets one reference. NULL = the item is too large, or out of memory. */
+static struct topic_copy *topic_copy_make(const struct history_item *item)
 {
-    size_t bytes = sizeof(struct topic_copy) + entry->name.count + entry->client.count + entry->content.count;
+    size_t bytes = sizeof(struct topic_copy) + item->name.count + item->client.count + item->content.count;
     struct topic_copy *copy = bytes <= TOPIC_BYTES_MAX ? malloc(bytes) : NULL;
     if (copy == NULL) return NULL;
-    *copy = (struct topic_copy){.references = 1, .bytes = (uint32_t)bytes, .entry.record = entry->record};
+    *copy = (struct topic_copy){.references = 1, .bytes = (uint32_t)bytes, .item.record = item->record};
     uint8_t *to = copy->data;
-    copy->entry.name = topic_copy_field(&to, entry->name);
-    copy->entry.client = topic_copy_field(&to, entry->client);
-    copy->entry.content = topic_copy_field(&to, entry->content);
+    copy->item.name = topic_copy_field(&to, item->name);
+    copy->item.client = topic_copy_field(&to, item->client);
+    copy->item.content = topic_copy_field(&to, item->content);
     return copy;
 }
 
@@ -232,7 +232,7 @@ static const struct topic_copy *topic_find_copy(const struct topic *topic, struc
     uint32_t low = topic->begin, high = topic->end;
     while (low < high) {
         uint32_t middle = low + (high - low) / 2;
-        if (event_place_is_before(entry_place(&topic->copies[middle]->entry), place))
+        if (event_place_is_before(item_place(&topic->copies[middle]->item), place))
             low = middle + 1;
         else
             high = middle;
@@ -315,7 +315,7 @@ void topics_expire(struct topics *topics, uint64_t now_ns)
     for (unsigned step = 0; step < TOPICS_EXPIRED_MAX; step++) {
         struct topic *topic = TAILQ_FIRST(&topics->by_age);
         if (topic == NULL || now_ns - topic->aged_ns < TOPIC_KEEP_NS) return;
-        if (topic->bytes > 0 && entry_place(&topic->copies[topic->begin]->entry).position <= topic->aged_position) {
+        if (topic->bytes > 0 && item_place(&topic->copies[topic->begin]->item).position <= topic->aged_position) {
             topic_drop_oldest(topics, topic);
         } else if (topic->was_used) {
             TAILQ_REMOVE(&topics->by_age, topic, age_link);
@@ -437,7 +437,7 @@ static bool subscriber_is_before_topic(const struct subscriber *subscriber)
 }
 
 static int subscriber_read_history(struct topics *topics, struct subscriber *subscriber, log_position last,
-                                   int64_t *budget, struct history_entry *ret)
+                                   int64_t *budget, struct history_item *ret)
 {
     const struct event_place first = subscriber->topic->first;
     log_position last_uncopied = first.position - (first.number == 0);
@@ -447,22 +447,22 @@ static int subscriber_read_history(struct topics *topics, struct subscriber *sub
 }
 
 static int subscriber_read_topic(struct subscriber *subscriber, log_position last, int64_t *budget,
-                                 struct history_entry *ret)
+                                 struct history_item *ret)
 {
     const struct topic_copy *copy = topic_find_copy(subscriber->topic, subscriber_place(subscriber));
-    if (copy == NULL || copy->entry.record.head.position > last) {
+    if (copy == NULL || copy->item.record.head.position > last) {
         subscriber_advance(subscriber, (struct event_place){last + 1, 0});
         return 0;
     }
     if (*budget <= 0) return 0;
     *budget -= copy->bytes;
-    *ret = copy->entry;
+    *ret = copy->item;
     subscriber_advance(subscriber, (struct event_place){ret->record.head.position, ret->record.head.number + 1});
     return 1;
 }
 
 int topics_next(struct topics *topics, struct subscriber *subscriber, log_position last, int64_t *budget,
-                struct history_entry *ret)
+                struct history_item *ret)
 {
     int rc = 0;
     if (subscriber_is_in_search(subscriber)) return 0;
@@ -495,7 +495,7 @@ void topics_wait(struct topics *topics, struct subscriber *subscriber, log_posit
     if (subscriber_is_before_topic(subscriber))
         topic_wake_at(topics, subscriber->topic, subscriber->cursor.position);
     else if (copy != NULL)
-        topic_wake_at(topics, subscriber->topic, copy->entry.record.head.position);
+        topic_wake_at(topics, subscriber->topic, copy->item.record.head.position);
 }
 
 void topics_wake(struct topics *topics, struct subscriber *subscriber)
@@ -510,16 +510,16 @@ bool topics_add(struct topics *topics, const struct mailbox_record *record, size
     if (!history_add(topics->history, record)) return false;
     bool is_command = record->type == RECORD_COMMAND;
     if (is_command && topics->prefixes[true] == NULL && topics->whole_names[true] == NULL) return true;
-    struct history_entry entry;
-    history_last_added(topics->history, &entry);
-    if (!is_command) name_log_add(topics->names, entry_place(&entry), entry.name);
+    struct history_item item;
+    history_last_added(topics->history, &item);
+    if (!is_command) name_log_add(topics->names, item_place(&item), item.name);
 
-    struct topic_match match = topics_match_begin(topics, is_command, entry.name);
-    struct topic *topic = topics_match_next(&match, entry.name);
+    struct topic_match match = topics_match_begin(topics, is_command, item.name);
+    struct topic *topic = topics_match_next(&match, item.name);
     if (topic == NULL) return true;
-    struct topic_copy *copy = topic_copy_make(&entry);
-    for (; topic != NULL; topic = topics_match_next(&match, entry.name)) {
-        topic_append(topics, topic, entry_place(&entry), copy);
+    struct topic_copy *copy = topic_copy_make(&item);
+    for (; topic != NULL; topic = topics_match_next(&match, item.name)) {
+        topic_append(topics, topic, item_place(&item), copy);
         *spent_bytes += TOPIC_APPEND_BYTES;
     }
     if (copy != NULL && --copy->references == 0) free(copy);
@@ -534,7 +534,7 @@ void topics_rewind(struct topics *topics, log_position position)
     name_log_rewind(topics->names, position, after_gap);
     search_end(topics, (struct event_place){0, 0});
     for (struct topic *topic = TAILQ_FIRST(&topics->by_age); topic != NULL; topic = TAILQ_NEXT(topic, age_link)) {
-        while (topic->bytes > 0 && (after_gap || topic->copies[topic->end - 1]->entry.record.head.position >= position))
+        while (topic->bytes > 0 && (after_gap || topic->copies[topic->end - 1]->item.record.head.position >= position))
             topic_release(topics, topic, topic->copies[--topic->end]);
         if (after_gap || event_place_is_before(place, topic->first)) topic->first = place;
         topic_wake_now(topics, topic);

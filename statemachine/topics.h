@@ -36,7 +36,7 @@ struct subscriber {
     struct topic *topic;
     enum subscriber_state state;
     bool is_at_match; /* a search has moved the cursor to a wanted event */
-    bool has_read;    /* topics_next() has returned an entry since topics_wait() */
+    bool has_read;    /* topics_next() has returned an item since topics_wait() */
     TAILQ_ENTRY(subscriber) link;
     LIST_ENTRY(subscriber) topic_link;
 };
@@ -66,7 +66,7 @@ struct subscriber *topics_take_ready(struct topics *topics); /* NULL = none */
 
 /* As history_next(), in any state of the subscriber. It also returns 0 if a search must come first. */
 int topics_next(struct topics *topics, struct subscriber *subscriber, log_position last, int64_t *budget,
-                struct history_entry *ret);
+                struct history_item *ret);
 /* Whether only a search can tell if the subscriber has missed an event. */
 bool topics_may_have_lost(const struct topics *topics, const struct subscriber *subscriber);
 /* Make the subscriber ready when it can go on. */

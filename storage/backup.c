@@ -407,7 +407,7 @@ struct reading {
     uint64_t offset, number, snapshot_bytes;
     uint32_t snapshot_checksum;
     struct version_file file;         /* the pieces of the next file */
-    bool has_file[VERSION_FILES_MAX]; /* for each entry of summary.versions */
+    bool has_file[VERSION_FILES_MAX]; /* for each element of summary.versions */
     bool blocks_ended, ended;
     uint8_t *buffer; /* the part that was read last */
     size_t capacity;

@@ -131,12 +131,12 @@ struct machine_record {
     log_position active_from; /* the first command of the active version */
     struct decision newest;
     uint64_t skipped_count; /* decisions to skip, since the cluster's birth */
-    /* Newest first. Only the entries in use are stored. */
+    /* Newest first. Only the elements in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };
 static_assert(sizeof(struct machine_record) == 256 + SKIPPED_KEPT * 48, "no padding is stored");
 
-/* The number of entries of `skipped` that are in use. */
+/* The number of elements of `skipped` that are in use. */
 unsigned machine_record_skipped(const struct machine_record *record);
 /* The stored size of the record. */
 uint32_t machine_record_bytes(const struct machine_record *record);

@@ -11,7 +11,7 @@
  *   header_bytes: blocks_bytes bytes of whole blocks; then zeros up to the next page
  *
  * A frame starts on a page of 4 KiB, and its header fits a sector of 512 bytes, so a crash never leaves half a header.
- * A group's entry is the group's state after the frame. A repeat is the entry of the previous frame: if that frame is
+ * A group's record is the group's state after the frame. A repeat is the record of the previous frame: if that frame is
  * damaged, no vote is lost, and its last block is known (J1).
  * Little-endian, like the machine; block.c asserts this. */
 #ifndef LOCKSTEP_STORAGE_FRAME_H

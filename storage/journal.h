@@ -51,7 +51,7 @@ struct journal {
     uint64_t flushed_seq;
     uint64_t filled_bytes; /* the file is written or filled with zeros up to here */
     bool last_has_group;
-    struct frame_group last_group; /* the next frame repeats this entry */
+    struct frame_group last_group; /* the next frame repeats this record */
 };
 
 /* The shape of a journal of this size, with frames that are large enough for a block of block_bytes_max. */

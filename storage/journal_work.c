@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* journal_work.c - the journal thread: all queued requests become one frame, with a single write and a single flush.
- * Thread: journal. Owns: the journal file, the batch, and the entries of frames[] until it publishes them.
+ * Thread: journal. Owns: the journal file, the batch, and the summaries of frames[] until it publishes them.
  * J1  Each flush writes a frame. Blocks are written straight from the ring, where the loop's pin holds them.
  * J2  1 ms after the last frame, a marker records that the frame was flushed.
  * J5  A frame never overwrites a frame that is not reclaimed; requests wait in the queue instead.
@@ -58,7 +58,7 @@ static bool journal_has_space(struct storage *s, uint64_t bytes, uint64_t reserv
     if (reserve > limit) return false;
     limit -= reserve;
     uint64_t end = journal_end_after(&s->journal, bytes);
-    /* acquire: pairs with the release store after a transaction. Entries of frames up to Q may then be reused. */
+    /* acquire: pairs with the release store after a transaction. Summaries of frames up to Q may then be reused. */
     if (end - atomic_load_explicit(&s->reclaimed, memory_order_acquire) <= limit) return true;
     /* seq_cst, then load again: the log thread stores `reclaimed`, then loads this flag. */
     atomic_store(&s->journal_waits, true);
@@ -76,15 +76,15 @@ static uint64_t batch_reserve(const struct storage *s)
 }
 
 /* Make the frame header for the batch. */
-static struct frame_header batch_header(const struct storage *s, struct frame_entry *entry, struct frame_group *group)
+static struct frame_header batch_header(const struct storage *s, struct frame_summary *summary, struct frame_group *group)
 {
     struct frame_header header = {.type = s->batch[0].pack ? FRAME_PACK : FRAME_RECORDS, .has_group = true};
     raft_index durable_last = group->last_index;
-    *entry = (struct frame_entry){.cut = UINT64_MAX};
+    *summary = (struct frame_summary){.cut = UINT64_MAX};
     if (s->batch[0].install) {
         header.type = FRAME_INSTALL;
-        entry->install_index = s->batch[0].last;
-        entry->cut = 1; /* all earlier blocks are dead */
+        summary->install_index = s->batch[0].last;
+        summary->cut = 1; /* all earlier blocks are dead */
         group->last_index = durable_last = s->batch[0].last;
         group->last_crc = s->batch[0].last_crc;
     }
@@ -99,14 +99,14 @@ static struct frame_header batch_header(const struct storage *s, struct frame_en
         if (r->count == 0) continue;
         header.block_count += r->count;
         header.blocks_bytes += r->bytes;
-        entry->last = r->last;
+        summary->last = r->last;
         if (r->pack) continue;
-        if (r->first < entry->cut) entry->cut = r->first;
+        if (r->first < summary->cut) summary->cut = r->first;
         group->last_index = r->last;
         group->last_crc = r->last_crc;
     }
     header.group = *group;
-    entry->hard_state = (struct storage_hard_state){.term = group->term, .vote = group->vote};
+    summary->hard_state = (struct storage_hard_state){.term = group->term, .vote = group->vote};
     return header;
 }
 
@@ -130,16 +130,16 @@ static int batch_parts(const struct storage *s, struct iovec *parts)
     return count;
 }
 
-/* The frame is flushed: give its entry to the log thread. */
-static void publish_entry(struct storage *s, struct frame_entry *entry)
+/* The frame is flushed: give its summary to the log thread. */
+static void frame_publish(struct storage *s, struct frame_summary *summary)
 {
     const struct journal_place *place = &s->journal.last;
-    entry->place = *place;
-    entry->linear_end = journal_linear(&s->journal.shape, place->lap, place->offset);
-    s->frames[place->seq % s->frame_capacity] = *entry;
+    summary->place = *place;
+    summary->linear_end = journal_linear(&s->journal.shape, place->lap, place->offset);
+    s->frames[place->seq % s->frame_capacity] = *summary;
     /* release: pairs with the acquire load in storage_frames_look(). */
     atomic_store_explicit(&s->frames_flushed, place->seq, memory_order_release);
-    atomic_store_explicit(&s->journal_end, entry->linear_end, memory_order_release);
+    atomic_store_explicit(&s->journal_end, summary->linear_end, memory_order_release);
     atomic_fetch_add_explicit(&s->flushes, 1, memory_order_relaxed);
     atomic_fetch_add_explicit(&s->frame_count, 1, memory_order_relaxed);
 }
@@ -148,9 +148,9 @@ int storage_frame_write(struct storage *s)
 {
     lk_assert(s->batch_count != 0);
     struct iovec parts[JOURNAL_PARTS_MAX + 2];
-    struct frame_entry entry;
+    struct frame_summary summary;
     struct frame_group group = s->group_now;
-    struct frame_header header = batch_header(s, &entry, &group);
+    struct frame_header header = batch_header(s, &summary, &group);
     const struct request *last = &s->batch[s->batch_count - 1];
     if (last->pack && s->pack_from_seq == 0) {
         s->pack_from_seq = s->journal.last.seq + 1;
@@ -160,11 +160,11 @@ int storage_frame_write(struct storage *s)
     if (rc != 0) return rc;
     s->group_now = group;
     if (last->pack_last) {
-        entry.pack_from_seq = s->pack_from_seq;
-        entry.pack_first = s->pack_first;
+        summary.pack_from_seq = s->pack_from_seq;
+        summary.pack_first = s->pack_first;
         s->pack_from_seq = 0;
     }
-    publish_entry(s, &entry);
+    frame_publish(s, &summary);
 
     uint64_t space_bytes = 0;
     ring_pos pos = atomic_load_explicit(&s->durable_pos, memory_order_relaxed);
@@ -196,17 +196,17 @@ static void wake_log_under_pressure(struct storage *s, uint64_t end_before)
     if (fills || atomic_load(&s->space_wanted)) s->wake(s->wake_context, STORAGE_LOG);
 }
 
-/* Write a marker, which records that the previous frame was flushed. A marker has no group entry, so the next frame
+/* Write a marker, which records that the previous frame was flushed. A marker has no group record, so the next frame
  * repeats nothing. */
 static int marker_write(struct storage *s)
 {
     struct iovec parts[2];
     struct frame_header header = {.type = FRAME_MARKER};
-    struct frame_entry entry = {.cut = UINT64_MAX,
+    struct frame_summary summary = {.cut = UINT64_MAX,
                                 .hard_state = {.term = s->group_now.term, .vote = s->group_now.vote}};
     int rc = journal_append(&s->journal, &header, parts, 0);
     if (rc != 0) return rc;
-    publish_entry(s, &entry);
+    frame_publish(s, &summary);
     s->marker_due = false;
     return 0;
 }

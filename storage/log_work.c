@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* log_work.c - the log thread: moves committed, durable blocks from the ring to LMDB; then Q moves, and the journal has
  * free space.
- * Thread: log. Owns: LMDB's write transactions, and live_last of the entries in frames[].
+ * Thread: log. Owns: LMDB's write transactions, and live_last of the summaries in frames[].
  * J4  A transaction stores blocks, the newest durable hard state, and Q. In all frames up to Q, every block is in
  *     data.mdb or dead.
  * J5  If committed blocks cannot move Q, this thread asks for a pack: copies of the live blocks at the journal's end.
@@ -20,7 +20,7 @@
 
 static const uint64_t LINGER_NS = 100 * 1000000ull; /* how long a small amount waits for more blocks */
 
-static struct frame_entry *entry_of(struct storage *s, uint64_t seq)
+static struct frame_summary *frame_summary_of(struct storage *s, uint64_t seq)
 {
     return &s->frames[seq % s->frame_capacity];
 }
@@ -28,25 +28,25 @@ static struct frame_entry *entry_of(struct storage *s, uint64_t seq)
 /* Mark blocks from `cut` on as dead in all frames before `seq`. */
 static void frames_cut(struct storage *s, uint64_t seq, raft_index cut)
 {
-    for (uint64_t i = seq - 1; i > s->table.q.seq && entry_of(s, i)->live_last >= cut; i--) {
-        entry_of(s, i)->live_last = cut - 1;
+    for (uint64_t i = seq - 1; i > s->table.q.seq && frame_summary_of(s, i)->live_last >= cut; i--) {
+        frame_summary_of(s, i)->live_last = cut - 1;
     }
 }
 
 void storage_frames_look(struct storage *s)
 {
-    /* acquire: pairs with the release store in publish_entry(). */
+    /* acquire: pairs with the release store in frame_publish(). */
     uint64_t flushed = atomic_load_explicit(&s->frames_flushed, memory_order_acquire);
     while (s->frames_seen < flushed) {
         uint64_t seq = s->frames_seen + 1;
-        struct frame_entry *entry = entry_of(s, seq);
-        lk_assert(entry->place.seq == seq);
-        if (entry->cut != UINT64_MAX) frames_cut(s, seq, entry->cut);
-        if (entry->pack_from_seq != 0) frames_cut(s, entry->pack_from_seq, entry->pack_first);
-        raft_index before = s->frames_seen > s->table.q.seq ? entry_of(s, s->frames_seen)->live_last : 0;
-        entry->live_last = entry->last > before ? entry->last : before;
-        s->hard_state_durable = entry->hard_state;
-        if (entry->install_index != 0 && entry->install_index == s->table.install_index) s->install_seq = seq;
+        struct frame_summary *summary = frame_summary_of(s, seq);
+        lk_assert(summary->place.seq == seq);
+        if (summary->cut != UINT64_MAX) frames_cut(s, seq, summary->cut);
+        if (summary->pack_from_seq != 0) frames_cut(s, summary->pack_from_seq, summary->pack_first);
+        raft_index before = s->frames_seen > s->table.q.seq ? frame_summary_of(s, s->frames_seen)->live_last : 0;
+        summary->live_last = summary->last > before ? summary->last : before;
+        s->hard_state_durable = summary->hard_state;
+        if (summary->install_index != 0 && summary->install_index == s->table.install_index) s->install_seq = seq;
         s->frames_seen = seq;
     }
 }
@@ -55,7 +55,7 @@ void storage_frames_look(struct storage *s)
 static struct journal_place q_after(struct storage *s, raft_index stored)
 {
     struct journal_place q = s->table.q;
-    while (q.seq < s->frames_seen && entry_of(s, q.seq + 1)->live_last <= stored) q = entry_of(s, q.seq + 1)->place;
+    while (q.seq < s->frames_seen && frame_summary_of(s, q.seq + 1)->live_last <= stored) q = frame_summary_of(s, q.seq + 1)->place;
     return q;
 }
 

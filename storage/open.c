@@ -450,7 +450,7 @@ static int opening_replay(struct opening *o)
 
 /* --- configurations ----------------------------------------------------------------------------------------------- */
 
-/* Add an entry for another configuration. NULL: no memory. */
+/* Add an element for another configuration. NULL: no memory. */
 static struct storage_configuration *configuration_add(struct storage *s, raft_index index)
 {
     struct storage_configuration *more =

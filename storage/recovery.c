@@ -623,7 +623,7 @@ static int fill_holes(struct replay *r)
     for (size_t i = r->list_count; r->holed && i-- > 0;) {
         struct recovery_block *block = &r->list[i];
         if (block->bytes == 0) {
-            lk_assert(block->crc_known); /* from the next block, or from a frame's group entry */
+            lk_assert(block->crc_known); /* from the next block, or from a frame's group record */
             const struct storage_patch *patch = patch_find(r, block);
             struct recovery_block given;
             if (patch == NULL || parse_block(patch->block, patch->bytes, r->state->group, &given) != 0 ||

@@ -57,7 +57,7 @@ struct request {
 };
 
 /* Journal thread to log thread: a flushed frame. Only the log thread uses live_last. */
-struct frame_entry {
+struct frame_summary {
     struct journal_place place;
     uint64_t linear_end;
     struct storage_hard_state hard_state; /* after the frame */
@@ -177,12 +177,12 @@ struct storage {
     /* --- journal thread to others --- */
     _Atomic uint64_t durable_ticket;
     _Atomic uint64_t durable_pos;       /* all ring bytes below are in flushed frames, or dead */
-    _Atomic uint64_t frames_flushed;    /* seq of the newest entry in frames[] */
+    _Atomic uint64_t frames_flushed;    /* seq of the newest summary in frames[] */
     _Atomic uint64_t journal_end;       /* linear */
     _Atomic uint64_t taken_space_bytes; /* part of submitted_space_bytes that journal_end already includes */
     _Atomic bool journal_waits;         /* until `reclaimed` grows */
     _Atomic bool journal_full;          /* the disk had no space for the last frame */
-    struct frame_entry *frames;         /* the entry of frame seq is at seq % frame_capacity */
+    struct frame_summary *frames;         /* the summary of frame seq is at seq % frame_capacity */
     uint64_t frame_capacity;
 
     /* --- log thread --- */
@@ -262,7 +262,7 @@ int storage_frame_write(struct storage *storage);
 /* Add a request to the batch. False: the request does not fit the batch's frame. */
 bool storage_batch_add(struct storage *storage, const struct request *request);
 
-/* Read the entries of newly flushed frames. Log thread, and the opener. */
+/* Read the summaries of newly flushed frames. Log thread, and the opener. */
 void storage_frames_look(struct storage *storage);
 /* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves Q, or frees
  * space; only such a transaction may use the reserved space. Log thread. ENOSPC: not now. */

@@ -21,7 +21,7 @@ struct tcp_options {
     struct transport_owner owner;
     struct transport_hello hello; /* sent to every peer; hello_set() changes it later */
     unsigned self;                /* this node's own number, which is never dialled */
-    unsigned peer_count;          /* entries of `peers`; peer_set() changes them and adds more */
+    unsigned peer_count;          /* elements of `peers`; peer_set() changes them and adds more */
     struct {
         const char *name; /* must match the name in the peer's hello; "" = the number is free */
         /* HOST:PORT or [IPV6]:PORT, resolved at each attempt to connect; "" = not dialled */

@@ -157,7 +157,7 @@ struct call {
     const struct method *method;
     LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
     uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
-    uint32_t work;              /* a unary call's entry in front->works */
+    uint32_t work;              /* a unary call's slot in front->works */
     bool asked;                 /* the first message has come */
     bool unary;
     bool may_forward;
@@ -288,7 +288,7 @@ void service_tick(struct front *front, uint64_t now_ns);
 bool has_its_share(const struct connection *connection);
 /* Register a request to the node and count it in the connection's share; the commands of a WORK_BATCH are counted
  * separately.
- * ret  its index in front->works; WORK_NONE: no entry is free, or the connection's share is used up */
+ * ret  its index in front->works; WORK_NONE: no slot is free, or the connection's share is used up */
 uint32_t work_take(struct front *front, enum work_kind kind, struct call *call);
 /* The same for a unary call's command or query of this size, within the client's share. WORK_NONE: the call has ended. */
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);

@@ -63,9 +63,9 @@ static Lockstep__V1__Effect watch_effect(int error)
     }
 }
 
-static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, const struct history_entry *entry)
+static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, const struct history_item *item)
 {
-    const struct command_record *record = &entry->record;
+    const struct command_record *record = &item->record;
     Lockstep__V1__Command *command = &batch->commands[batch->count];
     lockstep__v1__command__init(command);
     command->index = record->index;
@@ -76,16 +76,16 @@ static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, con
     command->entity = record->entity;
     command->kind = record->kind;
     command->client = batch->clients[batch->count];
-    text_printable(command->client, COMMAND_CLIENT_BYTES_MAX, entry->client.bytes, entry->client.count);
+    text_printable(command->client, COMMAND_CLIENT_BYTES_MAX, item->client.bytes, item->client.count);
     command->effect = watch_effect(record->error);
     command->code = record->code;
     command->reply_left_out =
-        entry->content.count > 0 && entry->name.count + entry->content.count > WATCH_DATA_BYTES_MAX;
+        item->content.count > 0 && item->name.count + item->content.count > WATCH_DATA_BYTES_MAX;
     if (command->reply_left_out) return command;
-    command->reply = watch_bytes(entry->content);
-    if (record->error == LOCKSTEP_ESKIPPED && entry->content.count == sizeof(struct machine_fault)) {
+    command->reply = watch_bytes(item->content);
+    if (record->error == LOCKSTEP_ESKIPPED && item->content.count == sizeof(struct machine_fault)) {
         struct machine_fault fault;
-        memcpy(&fault, entry->content.bytes, sizeof fault);
+        memcpy(&fault, item->content.bytes, sizeof fault);
         batch->why = fault_text(fault);
         command->reply = (ProtobufCBinaryData){strlen(batch->why.text), (uint8_t *)batch->why.text};
     }
@@ -99,18 +99,18 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
     const struct history_cursor *cursor = &subscriber->cursor;
     batch->why.text[0] = 0;
     for (batch->count = 0; batch->count < WATCH_EVENTS_MAX && batch->why.text[0] == 0; batch->count++) {
-        struct history_entry entry;
-        int rc = topics_next(view->topics, subscriber, view->last, budget, &entry);
+        struct history_item item;
+        int rc = topics_next(view->topics, subscriber, view->last, budget, &item);
         if (rc != 1) return rc;
         Lockstep__V1__Event *event = batch->list[batch->count] = &batch->events[batch->count];
         lockstep__v1__event__init(event);
-        event->position = entry.record.head.position;
-        event->number = entry.record.head.number;
-        event->data = watch_bytes(cursor->commands ? entry.name : entry.content);
+        event->position = item.record.head.position;
+        event->number = item.record.head.number;
+        event->data = watch_bytes(cursor->commands ? item.name : item.content);
         if (cursor->commands)
-            event->command = watch_batch_command(batch, &entry);
+            event->command = watch_batch_command(batch, &item);
         else
-            event->name = watch_bytes(entry.name);
+            event->name = watch_bytes(item.name);
     }
     return 0;
 }

@@ -206,7 +206,7 @@ static uint32_t next_terms(raft_term *ret)
             next_pair('x', &term, &times);
         else
             term = next_number();
-        for (; times > 0 && count < CORES_BLOCKS_MAX; times--) ret[count++] = term;
+        for (; times > 0 && count < CORES_LOG_ENTRIES_MAX; times--) ret[count++] = term;
     }
     return count;
 }
@@ -259,7 +259,7 @@ static void inject_message(void)
     m.term = next_number();
     switch ((enum raft_message_type)m.type) {
     case RAFT_APPEND_ENTRIES: {
-        static raft_term terms[CORES_BLOCKS_MAX];
+        static raft_term terms[CORES_LOG_ENTRIES_MAX];
         next_pair('/', &m.as.append.prev_log_index, &m.as.append.prev_log_term);
         count = next_terms(terms);
         if (count > CORES_ENTRIES_MAX) wrong("too many blocks");
@@ -294,7 +294,7 @@ static void inject_message(void)
 
 static void lay(void)
 {
-    static raft_term terms[CORES_BLOCKS_MAX];
+    static raft_term terms[CORES_LOG_ENTRIES_MAX];
     struct cores_core *core = next_core();
     uint32_t count = next_terms(terms);
     raft_index commit = is_next("commit") ? next_number() : 0;

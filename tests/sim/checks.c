@@ -27,7 +27,7 @@ enum { CORE_CHECK_EVERY = 16 };
 struct block_seen {
     raft_term term;
     uint32_t crc;
-    uint32_t next; /* older entry of the same index, + 1; 0 = none */
+    uint32_t next; /* older record of the same index, + 1; 0 = none */
 };
 
 struct block_committed {
@@ -66,7 +66,7 @@ struct array {
     uint64_t capacity;
 };
 
-/* A map from number to number, with linear probing. Key 0 marks an empty entry. */
+/* A map from number to number, with linear probing. Key 0 marks an empty slot. */
 struct pair {
     uint64_t key, value;
 };

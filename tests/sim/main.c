@@ -287,7 +287,7 @@ static void summary(uint64_t real_us)
         [COUNT_TICKS] = "ticks",
         [COUNT_TICKS_AFTER_SKIP] = "ticks after a skip",
         [COUNT_LAGS] = "transfers past a slow replica",
-        [COUNT_WATCHED] = "entries watched",
+        [COUNT_WATCHED] = "items watched",
         [COUNT_PROMISES] = "tests of may_fail",
         [COUNT_WAITED] = "commands and ticks left messages waiting",
         [COUNT_CONVERTED_WAITING] = "converted states with waiting messages",

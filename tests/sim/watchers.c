@@ -54,7 +54,7 @@ static void watcher_pass(struct world *world, struct watcher *w, log_position ne
         const struct event_hashes *truth = checks_events_of(world, ++w->checked);
         if (w->subscriber.cursor.commands ? w->seen_count != 1
                                           : w->seen.of[0] != (truth != NULL ? truth->of[w->prefix] : 0))
-            world_violated(world, "A21: a watcher at n%u has %u entries of position %" PRIu64 ", and not the true ones",
+            world_violated(world, "A21: a watcher at n%u has %u items of position %" PRIu64 ", and not the true ones",
                            w->node + 1, w->seen_count, w->checked);
         watcher_has_seen(world, w->checked);
         w->seen = (struct event_hashes){{0}};
@@ -62,9 +62,9 @@ static void watcher_pass(struct world *world, struct watcher *w, log_position ne
     }
 }
 
-static void watcher_check_command(struct world *world, const struct history_entry *entry)
+static void watcher_check_command(struct world *world, const struct history_item *item)
 {
-    const struct command_record *record = &entry->record;
+    const struct command_record *record = &item->record;
     log_position position = record->head.position;
     bool is_applied = record->error == 0 && (record->kind == COMMAND_MACHINE || command_is_tick(record->kind));
     if (is_applied != (checks_events_of(world, position) != NULL) ||
@@ -73,21 +73,21 @@ static void watcher_check_command(struct world *world, const struct history_entr
                        position);
     if (is_applied)
         checks_told(world, position, record->index,
-                    checks_command_hash(record->session, record->seq, entry->name.bytes, entry->name.count),
-                    record->code, entry->content.bytes, entry->content.count);
+                    checks_command_hash(record->session, record->seq, item->name.bytes, item->name.count),
+                    record->code, item->content.bytes, item->content.count);
 }
 
-static void watcher_take(struct world *world, struct watcher *w, const struct history_entry *entry)
+static void watcher_take(struct world *world, struct watcher *w, const struct history_item *item)
 {
-    log_position position = entry->record.head.position;
+    log_position position = item->record.head.position;
     watcher_pass(world, w, position);
     if (w->subscriber.cursor.commands)
-        watcher_check_command(world, entry);
+        watcher_check_command(world, item);
     else if (checks_events_of(world, position) == NULL)
         world_violated(world, "A21: n%u shows an event of position %" PRIu64 ", which is skipped or not applied",
                        w->node + 1, position);
     watcher_has_seen(world, position);
-    watchers_hash_event(&w->seen, entry->name, entry->content);
+    watchers_hash_event(&w->seen, item->name, item->content);
     w->seen_count++;
     world->counts[COUNT_WATCHED]++;
 }
@@ -96,7 +96,7 @@ static void watcher_take(struct world *world, struct watcher *w, const struct hi
 static bool watcher_read(struct world *world, struct watcher *w)
 {
     struct member *m = &world->members[w->node];
-    struct history_entry entry;
+    struct history_item item;
     if (m->host.node == NULL || world_paused(m)) return false;
     if (w->starts != m->starts) watcher_hang_up(world, w);
     w->starts = m->starts;
@@ -105,8 +105,8 @@ static bool watcher_read(struct world *world, struct watcher *w)
     topics_work(view.topics, view.last, &(int64_t){INT64_C(64) << random_below(&world->random, 16)});
     int64_t budget = INT64_C(64) << random_below(&world->random, 16);
     int rc;
-    while ((rc = topics_next(view.topics, &w->subscriber, view.last, &budget, &entry)) == 1)
-        watcher_take(world, w, &entry);
+    while ((rc = topics_next(view.topics, &w->subscriber, view.last, &budget, &item)) == 1)
+        watcher_take(world, w, &item);
     topics_wait(view.topics, &w->subscriber, view.last);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_WATCHED, (uint64_t)(w - world->watchers),
                 w->subscriber.cursor.position, w->subscriber.cursor.number, view.last, (uint64_t)(int64_t)rc);

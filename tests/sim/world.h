@@ -146,7 +146,7 @@ struct watcher {
     struct subscriber subscriber;
     unsigned prefix, node, life;
     uint64_t starts;          /* member.starts of the node when the watcher subscribed */
-    log_position checked;     /* the last command whose entries are complete */
+    log_position checked;     /* the last command whose events are complete */
     struct event_hashes seen; /* of the next command */
     unsigned seen_count;
 };

@@ -960,8 +960,8 @@ uint64_t cluster_log_time_ns(const struct cluster *cluster, unsigned i)
 static uint32_t replica_number(const struct replica *replica, log_position position)
 {
     lk_assert(position >= 1 && position <= replica->count);
-    uint32_t entry = replica->numbers[position - 1];
-    return entry == CLUSTER_NOTHING ? entry : entry & NUMBER_MASK;
+    uint32_t number = replica->numbers[position - 1];
+    return number == CLUSTER_NOTHING ? number : number & NUMBER_MASK;
 }
 
 uint32_t cluster_applied(const struct cluster *cluster, unsigned i, log_position position)

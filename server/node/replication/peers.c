@@ -42,7 +42,7 @@ struct peer_claim {
 };
 
 struct node_peers {
-    struct node_peer table[RAFT_MEMBERS_MAX];            /* by number; this node has an entry, too */
+    struct node_peer table[RAFT_MEMBERS_MAX];            /* by number; this node has a row, too */
     struct node_member_options listed[RAFT_MEMBERS_MAX]; /* the members of the configuration file */
     uint64_t hello_count;
     uint64_t led_ns; /* when a member last led this node; at first, the start */

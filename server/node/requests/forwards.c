@@ -55,8 +55,8 @@ struct forward_reply {
 static_assert(sizeof(struct forward_reply) == 32, "no padding on the wire");
 
 /* A command or query that was sent to the leader and waits for its answer. */
-struct node_forward_entry {
-    uint64_t id; /* 0 = this entry is free. The leader's answer repeats the id. No id is used twice. */
+struct node_forward_slot {
+    uint64_t id; /* 0 = this slot is free. The leader's answer repeats the id. No id is used twice. */
     uint64_t tag;
     uint64_t sent_ns;
     uint8_t kind;
@@ -64,29 +64,29 @@ struct node_forward_entry {
 };
 
 struct node_forwards {
-    struct node_forward_entry table[NODE_FORWARDS_MAX];
-    uint32_t count;    /* entries in use */
+    struct node_forward_slot table[NODE_FORWARDS_MAX];
+    uint32_t count;    /* slots in use */
     uint64_t id;       /* the id of the newest request */
     uint64_t sweep_ns; /* when to look for requests that have waited too long */
     /* At the leader, by peer and request id: the place of a forwarded query, so that the peer can cancel the query. */
     uint32_t places[RAFT_MEMBERS_MAX][NODE_FORWARDS_MAX];
 };
 
-/* Take a free entry. Ids count up, and an entry's place is its id modulo the table's size, so that a reply finds it at
+/* Take a free slot. Ids count up, and a slot's place is its id modulo the table's size, so that a reply finds it at
  * once. Places still used by older forwards are skipped. */
-static struct node_forward_entry *forward_entry_take(struct node *node)
+static struct node_forward_slot *forward_slot_take(struct node *node)
 {
     if (node->forwards->count == NODE_FORWARDS_MAX) return NULL;
     for (;;) {
-        struct node_forward_entry *entry = &node->forwards->table[++node->forwards->id % NODE_FORWARDS_MAX];
-        if (entry->id == 0 && node->forwards->id != 0) return entry;
+        struct node_forward_slot *slot = &node->forwards->table[++node->forwards->id % NODE_FORWARDS_MAX];
+        if (slot->id == 0 && node->forwards->id != 0) return slot;
     }
 }
 
-static void forward_settle(struct node *node, struct node_forward_entry *entry, const struct reply *reply)
+static void forward_settle(struct node *node, struct node_forward_slot *slot, const struct reply *reply)
 {
-    struct node_forward_entry done = *entry;
-    entry->id = 0;
+    struct node_forward_slot done = *slot;
+    slot->id = 0;
     node->forwards->count--;
     if (done.kind == FORWARD_COMMAND)
         node->owner.proposed(node->owner.context, done.tag, reply);
@@ -98,12 +98,12 @@ static void forward_settle(struct node *node, struct node_forward_entry *entry, 
 
 /* End a forward that will get no answer. query_error: the error for a query; ECLOSED if the query itself may have
  * ended the leader. */
-static void forward_give_up(struct node *node, struct node_forward_entry *entry, int query_error)
+static void forward_give_up(struct node *node, struct node_forward_slot *slot, int query_error)
 {
     struct reply reply = {.error = LOCKSTEP_EUNAVAILABLE};
-    if (entry->kind == FORWARD_COMMAND) reply.error = LOCKSTEP_EUNKNOWN;
-    if (entry->kind == FORWARD_QUERY) reply.error = query_error;
-    forward_settle(node, entry, &reply);
+    if (slot->kind == FORWARD_COMMAND) reply.error = LOCKSTEP_EUNKNOWN;
+    if (slot->kind == FORWARD_QUERY) reply.error = query_error;
+    forward_settle(node, slot, &reply);
 }
 
 /* A request with client_bytes must be part of a struct forward_named. */
@@ -112,13 +112,13 @@ static int forward_send(struct node *node, struct forward_request *request, cons
 {
     unsigned peer = node_peer_of(node, node->leader);
     if (peer == RAFT_MEMBERS_MAX) return LOCKSTEP_EUNAVAILABLE;
-    struct node_forward_entry *entry = forward_entry_take(node);
-    if (entry == NULL) return LOCKSTEP_EFULL;
+    struct node_forward_slot *slot = forward_slot_take(node);
+    if (slot == NULL) return LOCKSTEP_EFULL;
     request->id = node->forwards->id;
     int rc = node_send(node, peer, MESSAGE_FORWARD, request, sizeof *request + request->client_bytes, payload, bytes);
     if (rc == LOCKSTEP_EUNREACHABLE) return LOCKSTEP_ENOTLEADER; /* the caller may still reach the leader itself */
     if (rc != 0) return rc;
-    *entry = (struct node_forward_entry){
+    *slot = (struct node_forward_slot){
         .id = request->id, .tag = tag, .sent_ns = node->now_ns, .kind = request->kind, .peer = (uint8_t)peer};
     node->forwards->count++;
     return 0;
@@ -165,11 +165,11 @@ int node_forward_query(struct node *node, const struct node_query *query, uint64
 
 bool node_forward_cancel(struct node *node, uint32_t place)
 {
-    struct node_forward_entry *entry = &node->forwards->table[place];
-    lk_assert(entry->id != 0 && entry->kind == FORWARD_QUERY);
-    struct forward_request request = {.id = entry->id, .kind = FORWARD_CANCEL};
-    if (node_send(node, entry->peer, MESSAGE_FORWARD, &request, sizeof request, NULL, 0) != 0) return false;
-    entry->id = 0;
+    struct node_forward_slot *slot = &node->forwards->table[place];
+    lk_assert(slot->id != 0 && slot->kind == FORWARD_QUERY);
+    struct forward_request request = {.id = slot->id, .kind = FORWARD_CANCEL};
+    if (node_send(node, slot->peer, MESSAGE_FORWARD, &request, sizeof request, NULL, 0) != 0) return false;
+    slot->id = 0;
     node->forwards->count--;
     return true;
 }
@@ -260,16 +260,16 @@ void node_forward_reply_message(struct node *node, const struct transport_messag
         return;
     }
     memcpy(&head, message->body, sizeof head);
-    struct node_forward_entry *entry = &node->forwards->table[head.id % NODE_FORWARDS_MAX];
+    struct node_forward_slot *slot = &node->forwards->table[head.id % NODE_FORWARDS_MAX];
     /* this forward has ended already */
-    if (head.id == 0 || entry->id != head.id || entry->peer != message->peer) return;
+    if (head.id == 0 || slot->id != head.id || slot->peer != message->peer) return;
     const struct reply reply = {.error = head.error,
                                 .code = head.code,
                                 .index = head.index,
                                 .position = head.position,
                                 .body = message->body + sizeof head,
                                 .body_bytes = message->body_bytes - sizeof head};
-    forward_settle(node, entry, &reply);
+    forward_settle(node, slot, &reply);
 }
 
 void node_forwards_leader_changed(struct node *node)
@@ -290,9 +290,9 @@ static void forwards_turn(struct node *node)
     if (node->now_ns < node->forwards->sweep_ns) return;
     node->forwards->sweep_ns = node->now_ns + NODE_FORWARD_SWEEP_NS;
     for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
-        struct node_forward_entry *entry = &node->forwards->table[i];
-        if (entry->id != 0 && node->now_ns - entry->sent_ns > NODE_FORWARD_TIMEOUT_NS)
-            forward_give_up(node, entry, LOCKSTEP_EUNAVAILABLE);
+        struct node_forward_slot *slot = &node->forwards->table[i];
+        if (slot->id != 0 && node->now_ns - slot->sent_ns > NODE_FORWARD_TIMEOUT_NS)
+            forward_give_up(node, slot, LOCKSTEP_EUNAVAILABLE);
     }
 }
 

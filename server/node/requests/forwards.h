@@ -10,7 +10,7 @@
 int node_forward_command(struct node *node, const struct node_command *command, uint64_t tag);
 int node_forward_query(struct node *node, const struct node_query *query, uint64_t tag);
 int node_forward_index(struct node *node, uint64_t ticket);
-/* Cancel a query of this node that was forwarded. place: its entry in the table. Returns false if the leader cannot
+/* Cancel a query of this node that was forwarded. place: its slot in the table. Returns false if the leader cannot
  * be told now. */
 bool node_forward_cancel(struct node *node, uint32_t place);
 /* Whether no request waits for the leader. */

@@ -41,7 +41,7 @@ struct node_pending {
 };
 
 struct node_proposals {
-    struct node_pending *table; /* a ring of proposals_max entries, indexed by position */
+    struct node_pending *table; /* a ring of proposals_max slots, indexed by position */
     log_position answered;      /* every position below this one has had its outcome */
     log_position next;          /* position of the next command; answered to next - 1 wait for their outcome */
     uint8_t *open;              /* the open block, claimed in the ring; NULL = none is open */

@@ -30,7 +30,7 @@
 
 enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLED, NODE_QUERY_RUNNING };
 
-struct node_query_entry {
+struct node_query_slot {
     uint64_t tag;
     uint64_t era;         /* node_reads_era() when the query arrived */
     raft_index shows_max; /* the last block that an answer may show in a later era */
@@ -45,7 +45,7 @@ struct node_read {
     uint64_t asked_ns;    /* when that round or request began */
     uint64_t deadline_ns; /* the query fails if min_index is not committed here by then */
     struct query_record record;
-    uint32_t query; /* entry in the table of queries; UINT32_MAX = this record is empty, skip it */
+    uint32_t query; /* slot in the table of queries; UINT32_MAX = this record is empty, skip it */
     uint32_t bytes;
     bool index_only; /* a follower asked for the committed index alone, there is no query to run */
 };
@@ -58,9 +58,9 @@ struct node_read_queue {
 };
 
 struct node_reads {
-    struct node_query_entry *table; /* queries_max entries */
-    uint32_t free;                  /* first free entry, UINT32_MAX = none */
-    uint32_t taken;                 /* entries that are not free */
+    struct node_query_slot *table; /* queries_max slots */
+    uint32_t free;                  /* first free slot, UINT32_MAX = none */
+    uint32_t taken;                 /* slots that are not free */
     struct node_read_queue queues[NODE_READ_QUEUES];
     uint64_t index_ticket; /* ticket of the newest request for the leader's index */
     /* When to repeat that request, because a message may be lost; UINT64_MAX = no request is open. */
@@ -110,13 +110,13 @@ uint32_t node_reads_waiting(const struct node *node)
     return node->reads->taken;
 }
 
-static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
+static uint32_t read_slot_take(struct node *node, uint8_t origin, uint64_t tag)
 {
     struct node_reads *r = node->reads;
     uint32_t query = r->free;
     r->free = r->table[query].next_free;
     r->taken++;
-    r->table[query] = (struct node_query_entry){.tag = tag,
+    r->table[query] = (struct node_query_slot){.tag = tag,
                                                 .era = node_reads_era(node),
                                                 .shows_max = UINT64_MAX,
                                                 .origin = origin,
@@ -124,7 +124,7 @@ static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
     return query;
 }
 
-static void read_entry_free(struct node *node, uint32_t query)
+static void read_slot_free(struct node *node, uint32_t query)
 {
     node->reads->table[query].state = NODE_QUERY_FREE;
     node->reads->table[query].next_free = node->reads->free;
@@ -134,16 +134,16 @@ static void read_entry_free(struct node *node, uint32_t query)
 
 static void read_settle(struct node *node, uint32_t query, const struct reply *answer)
 {
-    struct node_query_entry entry = node->reads->table[query];
-    read_entry_free(node, query);
-    if (entry.origin == NODE_ORIGIN_HERE)
-        node->owner.queried(node->owner.context, entry.tag, answer);
-    else if (entry.origin == NODE_ORIGIN_EVENTS)
+    struct node_query_slot slot = node->reads->table[query];
+    read_slot_free(node, query);
+    if (slot.origin == NODE_ORIGIN_HERE)
+        node->owner.queried(node->owner.context, slot.tag, answer);
+    else if (slot.origin == NODE_ORIGIN_EVENTS)
         node_events_index(node, answer);
-    else if (entry.origin == NODE_ORIGIN_BACKUPS)
-        node_backups_index(node, entry.tag, answer);
+    else if (slot.origin == NODE_ORIGIN_BACKUPS)
+        node_backups_index(node, slot.tag, answer);
     else
-        node_forward_answer(node, entry.origin, entry.tag, answer);
+        node_forward_answer(node, slot.origin, slot.tag, answer);
 }
 
 /* --- the queues --- */
@@ -227,7 +227,7 @@ static void read_release(struct node *node, struct node_read *read, int error, r
         r->known_index = index;
     }
     if (r->table[read->query].state == NODE_QUERY_CANCELLED) {
-        read_entry_free(node, read->query);
+        read_slot_free(node, read->query);
         return;
     }
     if (error == 0 && read->index_only) {
@@ -306,7 +306,7 @@ static int query_take(struct node *node, const struct node_query *query, bool in
                    .session = query->session,
                    .seq = query->seq},
         .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),
-        .query = read_entry_take(node, origin, tag),
+        .query = read_slot_take(node, origin, tag),
         .bytes = query->query_bytes,
         .index_only = index_only,
     };
@@ -319,7 +319,7 @@ static int query_take(struct node *node, const struct node_query *query, bool in
     }
     if (rc == LOCKSTEP_EFULL) node->counters.rejected_full++;
     if (rc != 0)
-        read_entry_free(node, read.query);
+        read_slot_free(node, read.query);
     else if (query->ret_place != NULL)
         *query->ret_place = read.query;
     return rc;
@@ -435,7 +435,7 @@ static void reads_unpark(struct node *node)
             break;
         }
         if (cancelled)
-            read_entry_free(node, read->query);
+            read_slot_free(node, read->query);
         else if (error != 0)
             read_settle(node, read->query, &(struct reply){.error = error});
         read->query = UINT32_MAX; /* read_queue_at() skips the record from now on */
@@ -460,9 +460,9 @@ static uint64_t reads_deadline_ns(const struct node *node)
 void node_reads_answer(struct node *node, uint32_t tag, const struct reply *answer)
 {
     lk_assert(tag < node->options.queries_max);
-    const struct node_query_entry *entry = &node->reads->table[tag];
-    lk_assert(entry->state == NODE_QUERY_RUNNING);
-    bool shows_too_much = entry->era != node_reads_era(node) && answer->index > entry->shows_max;
+    const struct node_query_slot *slot = &node->reads->table[tag];
+    lk_assert(slot->state == NODE_QUERY_RUNNING);
+    bool shows_too_much = slot->era != node_reads_era(node) && answer->index > slot->shows_max;
     read_settle(node, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
 }
 
@@ -478,9 +478,9 @@ int node_query(struct node *node, const struct node_query *query, bool may_forwa
 bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag)
 {
     struct node_reads *r = node->reads;
-    struct node_query_entry *entry = &r->table[place];
-    if (entry->state != NODE_QUERY_WAITING || entry->origin != origin || entry->tag != tag) return false;
-    entry->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next turn */
+    struct node_query_slot *slot = &r->table[place];
+    if (slot->state != NODE_QUERY_WAITING || slot->origin != origin || slot->tag != tag) return false;
+    slot->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next turn */
     r->parked_due_ns = 0;
     return true;
 }

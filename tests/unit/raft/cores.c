@@ -57,8 +57,8 @@ struct cores *cores_open(uint32_t count, uint32_t learners, uint64_t seed)
         .random_seed = seed,
         .blocks_pack = pack,
     };
-    c->committed = allocate(CORES_BLOCKS_MAX, sizeof *c->committed);
-    c->committed_in = allocate(CORES_BLOCKS_MAX, sizeof *c->committed_in);
+    c->committed = allocate(CORES_LOG_ENTRIES_MAX, sizeof *c->committed);
+    c->committed_in = allocate(CORES_LOG_ENTRIES_MAX, sizeof *c->committed_in);
     c->configuration.count = count;
     for (uint32_t i = 0; i < count; i++) {
         struct cores_core *core = &c->cores[i];
@@ -67,8 +67,8 @@ struct cores *cores_open(uint32_t count, uint32_t learners, uint64_t seed)
         core->memory = aligned_alloc(16, (raft_bytes() + 15) & ~(size_t)15);
         lk_assert(core->memory != NULL);
         core->effects = allocate(1, sizeof *core->effects);
-        core->log = allocate(CORES_BLOCKS_MAX, sizeof *core->log);
-        core->disk = allocate(CORES_BLOCKS_MAX, sizeof *core->disk);
+        core->log = allocate(CORES_LOG_ENTRIES_MAX, sizeof *core->log);
+        core->disk = allocate(CORES_LOG_ENTRIES_MAX, sizeof *core->disk);
         core->space_bytes = UINT64_MAX;
         c->configuration.members[i].id = core->id;
         c->configuration.members[i].role = i < count - learners ? RAFT_VOTER : RAFT_LEARNER;
@@ -165,7 +165,7 @@ void cores_lay_log(struct cores *c, raft_member id, const raft_term *terms, uint
                    struct raft_hard_state hard)
 {
     struct cores_core *core = cores_core(c, id);
-    lk_assert(!core->up && count < CORES_BLOCKS_MAX);
+    lk_assert(!core->up && count < CORES_LOG_ENTRIES_MAX);
     core->disk_last = count;
     core->disk_commit = commit;
     core->disk_hard = hard;
@@ -193,7 +193,7 @@ void cores_start(struct cores *c, raft_member id)
 {
     struct cores_core *core = cores_core(c, id);
     lk_assert(!core->up);
-    static struct raft_term_run runs[CORES_BLOCKS_MAX];
+    static struct raft_term_run runs[CORES_LOG_ENTRIES_MAX];
     uint32_t run_count = 0;
     core->last = core->disk_last;
     core->commit = core->disk_commit > core->disk_base ? core->disk_commit : core->disk_base;
@@ -265,7 +265,7 @@ void cores_crash(struct cores *c, raft_member id, uint32_t persists_done)
     core->up = false;
     core->leads = false;
     memset(core->memory, 0xa5, raft_bytes());
-    memset(core->log, 0xa5, CORES_BLOCKS_MAX * sizeof core->log[0]);
+    memset(core->log, 0xa5, CORES_LOG_ENTRIES_MAX * sizeof core->log[0]);
 }
 
 /* ---- rules that are checked at every step ---- */
@@ -522,7 +522,7 @@ int cores_propose(struct cores_core *core, uint32_t bytes, bool merge)
 {
     struct cores *c = core->cluster;
     if (!raft_is_leader(core->raft)) return LOCKSTEP_ENOTLEADER;
-    if (!raft_may_propose(core->raft, bytes) || core->last + 1 == CORES_BLOCKS_MAX)
+    if (!raft_may_propose(core->raft, bytes) || core->last + 1 == CORES_LOG_ENTRIES_MAX)
         return cores_status(c, core->id).transferring ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EFULL;
     lk_assert(!cores_status(c, core->id).transferring); /* T15 */
     uint64_t uncommitted = 0;
@@ -548,7 +548,7 @@ static void propose_configuration(struct cores_core *core, const struct raft_con
 {
     struct cores *c = core->cluster;
     raft_index index = core->last + 1;
-    lk_assert(index < CORES_BLOCKS_MAX);
+    lk_assert(index < CORES_LOG_ENTRIES_MAX);
     core->log[index] = (struct cores_block){
         .term = raft_current_term(core->raft),
         .bytes = 64,

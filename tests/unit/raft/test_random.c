@@ -184,7 +184,7 @@ static void forge_term(struct world *w, struct cores_core *core)
 static void change_members(struct world *w, struct cores_core *lead)
 {
     struct raft_configuration target;
-    if (w->c->configuration_count + 2 >= CORES_CONFIGURATIONS_MAX || lead->last >= CORES_BLOCKS_MAX - 64) return;
+    if (w->c->configuration_count + 2 >= CORES_CONFIGURATIONS_MAX || lead->last >= CORES_LOG_ENTRIES_MAX - 64) return;
     raft_configuration_read(lead->raft, false, &target);
     if (raft_configuration_is_joint(&target)) raft_configuration_leave(&target, &target);
     for (uint64_t n = 1 + (chance(w, 30) ? draw(w, 4) : 0); n > 0; n--) {
@@ -221,7 +221,7 @@ static void act(struct world *w)
 
     if (leader != 0 && chance(w, 80)) {
         struct cores_core *lead = cores_core(c, chance(w, 90) ? leader : core->id);
-        if (lead->up && lead->last < CORES_BLOCKS_MAX - 2048)
+        if (lead->up && lead->last < CORES_LOG_ENTRIES_MAX - 2048)
             for (uint64_t n = draw(w, 20); n > 0 && raft_is_leader(lead->raft); n--)
                 cores_propose(lead, 64 + (uint32_t)draw(w, chance(w, 10) ? 6000 : 400), merges(w, lead));
         if (lead->up && chance(w, 40)) cores_read(lead, NULL);

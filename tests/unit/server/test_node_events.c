@@ -14,10 +14,10 @@ static void watcher_read(unsigned i)
 {
     struct watcher *w = &watchers[i];
     const struct node_watch_view view = node_watch_view(cluster_node(cluster, i));
-    struct history_entry entry;
+    struct history_item item;
     int64_t budget = INT64_MAX;
-    while ((w->error = history_next(topics_history(view.topics), &w->cursor, view.last, &budget, &entry)) == 1)
-        w->seen[w->count++] = (char)(entry.record.head.number == 0 ? '0' + entry.content.bytes[0] : '.');
+    while ((w->error = history_next(topics_history(view.topics), &w->cursor, view.last, &budget, &item)) == 1)
+        w->seen[w->count++] = (char)(item.record.head.number == 0 ? '0' + item.content.bytes[0] : '.');
     w->is_current = view.is_current;
 }
 
@@ -46,10 +46,10 @@ static int recorded_error(unsigned i, log_position position)
 {
     const struct node_watch_view view = node_watch_view(cluster_node(cluster, i));
     struct history_cursor cursor = {.commands = true, .position = position};
-    struct history_entry entry;
-    ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &(int64_t){INT64_MAX}, &entry), 1);
-    ck_assert_uint_eq(entry.record.head.position, position);
-    return entry.record.error;
+    struct history_item item;
+    ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &(int64_t){INT64_MAX}, &item), 1);
+    ck_assert_uint_eq(item.record.head.position, position);
+    return item.record.error;
 }
 
 START_TEST(repeated_command_has_no_events) /* W1 */

@@ -51,16 +51,16 @@ static void add_command(log_position position)
 /* Read an event. It must be the first event at or after *expected. */
 static int read_and_check(struct history_cursor *cursor, struct event_record *expected, int64_t *budget)
 {
-    struct history_entry entry;
-    int rc = history_next(history, cursor, history_newest(history), budget, &entry);
+    struct history_item item;
+    int rc = history_next(history, cursor, history_newest(history), budget, &item);
     if (rc != 1) return rc;
     while (expected->number >= event_count(expected->position))
         *expected = (struct event_record){.position = expected->position + 1};
-    if (entry.record.head.position != expected->position || entry.record.head.number != expected->number)
+    if (item.record.head.position != expected->position || item.record.head.number != expected->number)
         ck_abort_msg("a gap or a duplicate");
-    if (entry.content.count != content_bytes(expected->position) ||
-        entry.name.bytes[0] != (uint8_t)(expected->position + expected->number) ||
-        memcmp(entry.name.bytes, entry.content.bytes, entry.content.count) != 0)
+    if (item.content.count != content_bytes(expected->position) ||
+        item.name.bytes[0] != (uint8_t)(expected->position + expected->number) ||
+        memcmp(item.name.bytes, item.content.bytes, item.content.count) != 0)
         ck_abort_msg("an event was overwritten");
     expected->number++;
     return 1;

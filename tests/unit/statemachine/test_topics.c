@@ -27,7 +27,7 @@ static struct reader readers[MANY];
 static struct event_place next; /* of the next event */
 static int64_t spent_bytes;
 static size_t matched_bytes;
-static void (*check_entry)(struct reader *reader, const struct history_entry *entry);
+static void (*check_item)(struct reader *reader, const struct history_item *item);
 
 static void topics_test_begin(void)
 {
@@ -35,7 +35,7 @@ static void topics_test_begin(void)
     memset(readers, 0, sizeof readers);
     next = (struct event_place){1, 0};
     spent_bytes = 0;
-    check_entry = NULL;
+    check_item = NULL;
 }
 
 static void topics_test_end(void)
@@ -95,12 +95,12 @@ static void readers_step(log_position last, int64_t budget_bytes)
     struct subscriber *ready;
     for (unsigned visits = 0; visits < MANY && (ready = topics_take_ready(topics)) != NULL; visits++) {
         struct reader *reader = (struct reader *)(void *)ready;
-        struct history_entry entry;
+        struct history_item item;
         budget = budget_bytes;
-        for (reader->visits++; (reader->error = topics_next(topics, ready, last, &budget, &entry)) == 1;) {
+        for (reader->visits++; (reader->error = topics_next(topics, ready, last, &budget, &item)) == 1;) {
             reader->events++;
-            if (entry.record.head.position > last) ck_abort_msg("an event of an unfinished command");
-            if (check_entry != NULL) check_entry(reader, &entry);
+            if (item.record.head.position > last) ck_abort_msg("an event of an unfinished command");
+            if (check_item != NULL) check_item(reader, &item);
         }
         spent_bytes += budget_bytes - budget;
         if (reader->error == 0) topics_wait(topics, ready, last);
@@ -283,12 +283,12 @@ static void model_pass(struct reader *reader, struct event_place place)
     }
 }
 
-static void model_check_entry(struct reader *reader, const struct history_entry *entry)
+static void model_check_item(struct reader *reader, const struct history_item *item)
 {
-    const struct event_place place = {entry->record.head.position, entry->record.head.number};
+    const struct event_place place = {item->record.head.position, item->record.head.number};
     const char *name = model_name(place);
     if (event_place_is_before(place, reader->expected)) ck_abort_msg("a duplicate");
-    if (entry->name.count != strlen(name) || memcmp(entry->name.bytes, name, strlen(name)) != 0 ||
+    if (item->name.count != strlen(name) || memcmp(item->name.bytes, name, strlen(name)) != 0 ||
         strncmp(name, reader->prefix, strlen(reader->prefix) + reader->subscriber.cursor.exact) != 0)
         ck_abort_msg("a wrong event");
     model_pass(reader, place);
@@ -313,7 +313,7 @@ START_TEST(subscriber_gets_each_event_once_or_is_told_of_the_gap) /* W1, W4 */
     enum { READERS = 12 };
     struct random random;
     random_seed(&random, unit_seed(1));
-    check_entry = model_check_entry;
+    check_item = model_check_item;
     for (unsigned i = 0; i < READERS; i++) model_restart_reader(&random, i);
     for (uint64_t round = unit_rounds(3000); round > 0; round--) {
         for (uint64_t count = random_below(&random, 30); count > 0; count--) {

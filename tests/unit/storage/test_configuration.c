@@ -107,7 +107,7 @@ static struct configuration with_skipped(uint64_t count)
     return c;
 }
 
-START_TEST(configuration_stores_the_machines_record_without_its_unused_entries)
+START_TEST(configuration_stores_the_machines_record_without_its_unused_elements)
 {
     for (uint32_t skipped = 0; skipped <= SKIPPED_KEPT + 1; skipped++) {
         struct configuration c = with_skipped(skipped), back;
@@ -373,7 +373,7 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, configuration_comes_back_from_its_bytes);
-    tcase_add_test(tests, configuration_stores_the_machines_record_without_its_unused_entries);
+    tcase_add_test(tests, configuration_stores_the_machines_record_without_its_unused_elements);
     tcase_add_test(tests, a_machines_record_of_the_wrong_length_or_content_is_refused);
     tcase_add_test(tests, sixteen_members_and_the_newest_removed_names_fit);
     tcase_add_test(tests, what_no_group_could_work_with_is_refused);

@@ -147,7 +147,7 @@ START_TEST(frames_of_a_start_are_damage_since_the_log_knows_they_were_flushed) /
 }
 END_TEST
 
-START_TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: the next frame repeats the group entry */
+START_TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: the next frame repeats the group record */
 {
     struct frame_header header;
     open_store();

@@ -65,7 +65,7 @@ START_TEST(an_impossible_record_is_refused)
         {"a chain without an end", {DECISION_VERSION, 9, 9, {9, 0}}, 0, false},
         {"no place", {DECISION_VERSION, 9, 0, {0, 0}}, 0, false},
         {"a place in the future", {DECISION_VERSION, 9, 0, {10, 0}}, 0, false},
-        {"a skip without an entry", {DECISION_SKIP, 9, 0, {7, 3}}, 0, false},
+        {"a skip without a skipped command", {DECISION_SKIP, 9, 0, {7, 3}}, 0, false},
         {"a skip without a command", {DECISION_SKIP, 9, 0, {7, 0}}, 1, false},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {

@@ -181,11 +181,11 @@ static uint32_t fingerprint(void)
 {
     uint32_t sum = 0;
     DIR *list = opendir(directory);
-    for (struct dirent *entry; (entry = readdir(list)) != NULL;) {
+    for (struct dirent *file; (file = readdir(list)) != NULL;) {
         struct stat s;
-        if (entry->d_name[0] == '.') continue;
-        ck_assert_int_eq(stat(path_of(entry->d_name), &s), 0);
-        uint32_t one = crc32c(entry->d_name, strlen(entry->d_name));
+        if (file->d_name[0] == '.') continue;
+        ck_assert_int_eq(stat(path_of(file->d_name), &s), 0);
+        uint32_t one = crc32c(file->d_name, strlen(file->d_name));
         const uint64_t numbers[] = {(uint64_t)s.st_size, (uint64_t)s.st_mtim.tv_sec, (uint64_t)s.st_mtim.tv_nsec,
                                     (uint64_t)s.st_ctim.tv_nsec, (uint64_t)s.st_ino};
         sum += crc32c_extend(one, numbers, sizeof numbers); /* independent of the order */
