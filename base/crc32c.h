@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crc32c.h - CRC32C, the checksum of headers, blocks and frames. Pure functions; any thread.
+/* crc32c.h - CRC32C, the checksum of headers, log entries and frames. Pure functions; any thread.
  * ISA-L computes 22 GB/s at 256 bytes and 47 GB/s at 4 KiB; a byte table reaches 0.5 GB/s. */
 #ifndef LOCKSTEP_BASE_CRC32C_H
 #define LOCKSTEP_BASE_CRC32C_H

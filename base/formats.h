@@ -18,7 +18,7 @@ enum {
     FORMAT(BACKUP_LOG, 1, 1),    /* storage/archive.h */
 
     /* Records that are stored in files and also sent to peers. */
-    FORMAT(BLOCK, 1, 1),          /* proto/block.h */
+    FORMAT(ENTRY, 1, 1),          /* proto/entry.h */
     FORMAT(CONFIGURATION, 6, 6),  /* storage/configuration.c */
     FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */

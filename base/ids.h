@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* ids.h - number types that all parts of lockstep use.
- * An index counts blocks, a position counts commands, and a ring position counts bytes. */
+ * An index counts log entries, a position counts commands, and a ring position counts bytes. */
 #ifndef LOCKSTEP_BASE_IDS_H
 #define LOCKSTEP_BASE_IDS_H
 
 #include <stdint.h>
 
-typedef uint64_t raft_index;   /* the number of a block in the log, from 1; 0 = before the first block */
+typedef uint64_t raft_index;   /* the number of an entry in the log, from 1; 0 = before the first entry */
 typedef uint64_t raft_term;    /* 0 = before the first election */
 typedef uint64_t raft_member;  /* 64 random bits, made with a new data directory and never reused; 0 = nobody */
 typedef uint64_t log_position; /* the number of a command in the log, from 1 */

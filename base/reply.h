@@ -13,7 +13,7 @@ struct reply {
     int error;    /* 0, or an error of lockstep/errors.h */
     int32_t code; /* 0 = OK, otherwise the machine's REJECT code */
     /* Where the command is in the log. If a client sent the command twice, this is the copy that was applied.
-     * For a query, index is the last block that was applied before the query ran, and position is 0. */
+     * For a query, index is the last log entry that was applied before the query ran, and position is 0. */
     raft_index index;
     log_position position;
     const uint8_t *body; /* the machine's bytes; the reply does not own them */

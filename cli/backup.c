@@ -45,7 +45,7 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
         json_number(json, "last_position", s->base.next_position - 1);
         json_number(json, "last_term", s->base.term);
         json_number(json, "last_time_ns", s->base.time_ns);
-        json_number(json, "blocks", s->blocks);
+        json_number(json, "entries", s->entries);
         json_number(json, "bytes", s->bytes);
         offline_machine(json, members, &s->versions);
         json_array(json, "members");
@@ -56,13 +56,13 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
     printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->birth.cluster, backup_cluster_id(s),
            head->birth.machine);
     printf("made      %s, from %s\n", offline_time(head->made_ns), head->node);
-    printf("holds     all committed blocks up to %" PRIu64 ", position %" PRIu64 ", %s\n", head->last,
+    printf("holds     all committed log entries up to %" PRIu64 ", position %" PRIu64 ", %s\n", head->last,
            s->base.next_position - 1, offline_time(s->base.time_ns));
     if (head->snapshot.base.index != 0)
-        printf("          a snapshot of block %" PRIu64 ", %s, and the %" PRIu64 " blocks after it\n",
-               head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->blocks);
+        printf("          a snapshot of entry %" PRIu64 ", %s, and the %" PRIu64 " entries after it\n",
+               head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->entries);
     else
-        printf("          the whole log, %" PRIu64 " blocks\n", s->blocks);
+        printf("          the whole log, %" PRIu64 " entries\n", s->entries);
     offline_machine(NULL, members, &s->versions);
     printf("members  ");
     for (uint32_t i = 0; i < members->member_count; i++) printf(" %s", members->members[i].name);

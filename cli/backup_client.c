@@ -25,12 +25,12 @@ static void link_progress(void *context, const struct backup_summary *summary, u
     char amount[48] = "";
     const struct storage_snapshot *snapshot = &summary->head.snapshot;
     uint64_t total = summary->head.last - snapshot->base.index;
-    if (summary->blocks == 0) {
+    if (summary->entries == 0) {
         text_append(amount, sizeof amount, "of %s", show_bytes(snapshot->bytes));
         link_say(context, "snapshot", snapshot_bytes, snapshot->bytes, amount);
     } else {
         text_append(amount, sizeof amount, "of %s entries", show_count(total));
-        link_say(context, "log", summary->blocks, total, amount);
+        link_say(context, "log", summary->entries, total, amount);
     }
 }
 

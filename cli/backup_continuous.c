@@ -178,7 +178,7 @@ const struct command command_backup_follow = {
 
 /* --- list --- */
 
-static void range_end_json(struct json *json, const char *key, const struct block_base *end)
+static void range_end_json(struct json *json, const char *key, const struct entry_base *end)
 {
     json_object(json, key);
     json_number(json, "position", end->next_position - 1);

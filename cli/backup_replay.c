@@ -66,13 +66,13 @@ static int replay_plan_head(void *context, const struct backup_head *head)
     return 0;
 }
 
-static int replay_plan_entry(void *context, const uint8_t *entry, const struct block_header *header)
+static int replay_plan_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct replay *r = context;
     struct configuration configuration;
     const struct machine_record *record = &configuration.machine;
-    if (header->type != BLOCK_CONFIGURATION) return 0;
-    int rc = configuration_read(entry + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &configuration);
+    if (header->type != ENTRY_CONFIGURATION) return 0;
+    int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
     if (rc != 0 || record->newest.index != header->index) return rc;
     if (record->newest.kind != DECISION_SKIP) replay_plan_version(r, record->newest.at, record->active);
     for (unsigned i = 0; i < machine_record_skipped(record) && i < record->skipped_count - r->skipped_count; i++)
@@ -167,7 +167,7 @@ static int replay_upgrade(struct replay *r)
     return rc == 0 ? replay_check(r, r->guest) : rc;
 }
 
-static int replay_on_entry(void *context, const uint8_t *entry, const struct block_header *header)
+static int replay_on_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct replay *r = context;
     for (;;) {
@@ -189,9 +189,9 @@ int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct b
 {
     static struct replay r; /* large */
     const struct backup_sink plan = {
-        .context = &r, .head = replay_plan_head, .block = replay_plan_entry, .file = replay_plan_file};
+        .context = &r, .head = replay_plan_head, .entry = replay_plan_entry, .file = replay_plan_file};
     const struct backup_sink run = {
-        .context = &r, .piece = replay_on_chunk, .snapshot_end = replay_on_snapshot_end, .block = replay_on_entry};
+        .context = &r, .piece = replay_on_chunk, .snapshot_end = replay_on_snapshot_end, .entry = replay_on_entry};
     r = (struct replay){.call_timeout_ns = call_timeout_ns};
     snprintf(why, why_capacity, "not enough memory");
     int rc = expand_open(&r.stream);

@@ -165,7 +165,7 @@ static void bench_print_json(const struct report *r)
         json_null(&json, "resident_bytes");
     if (r->has_counters) {
         json_object(&json, "leader"); /* includes the warm-up */
-        json_number(&json, "blocks", r->after.blocks_appended - r->before.blocks_appended);
+        json_number(&json, "entries", r->after.entries_appended - r->before.entries_appended);
         json_number(&json, "flushes", r->after.flushes - r->before.flushes);
         json_number(&json, "append_entries_inflight_max", r->after.append_entries_inflight_max);
         json_end(&json);
@@ -217,8 +217,8 @@ static void bench_print_people(const struct report *r)
     printf("client %.2f s for a million commands\n", seconds_a_million(r->client_cpu_ns, b->applied));
     if (r->own) printf("  memory      servers %s resident\n", show_bytes(r->resident_bytes));
     if (r->has_counters)
-        printf("  leader      %s blocks, %s flushes, warm-up included\n",
-               show_count(r->after.blocks_appended - r->before.blocks_appended),
+        printf("  leader      %s log entries, %s flushes, warm-up included\n",
+               show_count(r->after.entries_appended - r->before.entries_appended),
                show_count(r->after.flushes - r->before.flushes));
     if (b->refused + b->not_appended + b->unknown > 0)
         printf("  errors      %s refused by the machine, %s not appended, %s unknown\n", show_count(b->refused),
@@ -323,7 +323,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     if (cluster_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
     rc = bench_look_at_cluster(cli, endpoints, r, &r->after, led_after);
     if (rc != EXIT_OK) return rc;
-    r->has_counters = strcmp(led_before, led_after) == 0 && r->after.blocks_appended >= r->before.blocks_appended;
+    r->has_counters = strcmp(led_before, led_after) == 0 && r->after.entries_appended >= r->before.entries_appended;
     if (r->result.applied == 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "nothing was applied: %s", why);
     if (cli->json)
         bench_print_json(r);

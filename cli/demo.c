@@ -3,7 +3,7 @@
  * Thread: main. Every line is checked before printing. If a check fails, the demo ends with exit code 1, says
  * what is wrong, and keeps the directory for inspection.
  *
- * The proof is on the disks. After the nodes have stopped, each node's log is read block by block. Every
+ * The proof is on the disks. After the nodes have stopped, each node's log is read entry by entry. Every
  * acknowledged command must be in the log at the position that its answer named, byte for byte. Running nodes could
  * only show their states, which are compared by their hashes. */
 #include <inttypes.h>
@@ -234,7 +234,7 @@ static int load_after(struct demo *demo)
     return EXIT_OK;
 }
 
-/* Whether all nodes have applied the same blocks, and show hashes of the last block. */
+/* Whether all nodes have applied the same entries, and show hashes of the last entry. */
 static bool are_level(const Lockstep__V1__OverviewResponse *overview)
 {
     for (size_t i = 0; i < overview->n_nodes; i++) {
@@ -328,23 +328,23 @@ static int read_back(struct demo *demo)
 }
 
 struct log_extent {
-    uint64_t blocks, commands;
+    uint64_t entries, commands;
 };
 
-/* Check every command of a block. ret  false: a check failed */
-static bool read_commands(struct demo *demo, const uint8_t *block, const struct block_header *header,
+/* Check every command of an entry. ret  false: a check failed */
+static bool read_commands(struct demo *demo, const uint8_t *entry, const struct entry_header *header,
                           struct log_extent *extent)
 {
-    struct block_cursor cursor = block_cursor(block, header);
+    struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view view;
-    while (block_cursor_next(&cursor, &view)) {
+    while (entry_cursor_next(&cursor, &view)) {
         extent->commands++;
         if (!demo_check_command(demo->load, &view)) return false;
     }
     return true;
 }
 
-/* Check every block of a stopped node's log, read as the node's next start would. Writes nothing. */
+/* Check every entry of a stopped node's log, read as the node's next start would. Writes nothing. */
 static int read_log(struct demo *demo, uint32_t node, struct log_extent *ret)
 {
     char directory[sizeof demo->cluster.directory + sizeof demo->cluster.nodes[0].name + 1], why[1024];
@@ -361,21 +361,21 @@ static int read_log(struct demo *demo, uint32_t node, struct log_extent *ret)
     if (count != 0)
         code = untrue(demo, "the log of %s: %s: %s", name_of(demo, node), issues[0].file, issues[0].text);
     else if (v->first != 1)
-        code = untrue(demo, "the log of %s begins at block %" PRIu64, name_of(demo, node), v->first);
-    struct block_base base = birth_record_base(&v->identity.birth);
+        code = untrue(demo, "the log of %s begins at entry %" PRIu64, name_of(demo, node), v->first);
+    struct entry_base base = birth_record_base(&v->identity.birth);
     for (raft_index index = 1; code == EXIT_OK && index <= v->last; index++) {
-        const uint8_t *block;
-        struct block_header header;
-        int rc = inspect_block(inspection, index, &block, &header, NULL, NULL);
-        if (rc == 0) rc = block_chain_check(&base, &header); /* each block must follow its predecessor */
+        const uint8_t *entry;
+        struct entry_header header;
+        int rc = inspect_entry(inspection, index, &entry, &header, NULL, NULL);
+        if (rc == 0) rc = entry_chain_check(&base, &header); /* each entry must follow its predecessor */
         if (rc != 0) {
-            code = untrue(demo, "the log of %s: block %" PRIu64 ": %s", name_of(demo, node), index,
+            code = untrue(demo, "the log of %s: entry %" PRIu64 ": %s", name_of(demo, node), index,
                           lockstep_error_text(rc));
             break;
         }
-        base = block_base_after(&header);
-        ret->blocks++;
-        if (header.type == BLOCK_COMMANDS && !read_commands(demo, block, &header, ret)) break;
+        base = entry_base_after(&header);
+        ret->entries++;
+        if (header.type == ENTRY_COMMANDS && !read_commands(demo, entry, &header, ret)) break;
     }
     inspect_close(inspection);
     return code;
@@ -400,9 +400,9 @@ static int read_logs(struct demo *demo)
         if (found.false_because[0] != 0)
             return untrue(demo, "the log of %s: %s", name_of(demo, node), found.false_because);
         demo_say(demo,
-                 "the log of %s, read from its disk: %s blocks, %s commands; all %s acknowledged ones stand there, at "
+                 "the log of %s, read from its disk: %s entries, %s commands; all %s acknowledged ones stand there, at "
                  "their positions, byte for byte",
-                 name_of(demo, node), show_count(extent.blocks), show_count(extent.commands),
+                 name_of(demo, node), show_count(extent.entries), show_count(extent.commands),
                  show_count(found.acknowledged));
         if (found.acknowledged != counts.acknowledged || cluster_interrupted())
             return untrue(demo, "%s were acknowledged", show_count(counts.acknowledged));

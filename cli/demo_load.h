@@ -15,7 +15,7 @@
 #include <stdint.h>
 
 #include "lockstep/client.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 
 enum {
     DEMO_STREAMS = 4,

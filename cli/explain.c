@@ -33,7 +33,7 @@ static const struct error_text {
     {LOCKSTEP_EINVAL, "The request is malformed, the cluster's state forbids it, or the node's build does not know it.",
      "", "Correct the request. The message says what is wrong."},
     {LOCKSTEP_ECORRUPT, "Stored or received bytes are not those that were written.",
-     "A running node fetches a damaged block or snapshot from another member.",
+     "A running node fetches a damaged log entry or snapshot from another member.",
      "Run 'lockstep log verify' on the stopped node's directory, and check its disk. If the node cannot start, empty "
      "its directory and run 'lockstep member replace'."},
     {LOCKSTEP_EIO, "The operating system could not read, write or flush.",
@@ -46,7 +46,7 @@ static const struct error_text {
     {LOCKSTEP_ETOOBIG, "A command, query or reply is larger than its limit.", "",
      "Split the request, or ask for less."},
     {LOCKSTEP_ELAPPED,
-     "A reader of the node's shared memory was so slow that newer blocks took the place of unread blocks.",
+     "A reader of the node's shared memory was so slow that newer log entries took the place of unread entries.",
      "Followers and 'lockstep tail' go on from the log, and miss nothing.",
      "If this happens often, make the reader faster or the ring larger."},
     {LOCKSTEP_EGONE, "The node no longer keeps the commands or events at this position.", "",
@@ -123,7 +123,7 @@ static const struct exit_text {
                       "The request was sent, but no answer came. It may have been applied, or may be applied later.",
                       CHECK_THE_STATE},
     [EXIT_DIVERGED] = {"diverged", "damaged data, or nodes with different states",
-                       "A checksum does not match, or two replicas have different hashes at the same block.",
+                       "A checksum does not match, or two replicas have different hashes at the same log entry.",
                        "See 'lockstep explain ECORRUPT' and 'lockstep explain state_differs'."},
 };
 

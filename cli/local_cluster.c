@@ -534,7 +534,7 @@ static void cluster_status_came(void *context, const struct lockstep_result *res
         text_to(writable->why, CLUSTER_WHY_BYTES_MAX, "%s", result->text);
     }
     if (result->error != 0 || strcmp(status->role, "leader") != 0) return;
-    /* The last block of a leader is of its own term, so the leader has committed a block of its term. */
+    /* The last entry of a leader is of its own term, so the leader has committed an entry of its term. */
     if (status->last_index == 0 || status->commit_index < status->last_index) return;
     writable->leader = cluster_find(writable->cluster, status->name);
 }

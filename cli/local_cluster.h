@@ -77,7 +77,7 @@ void cluster_kill(struct local_cluster *cluster, uint32_t node);
  * ret  0; LOCKSTEP_ETIMEDOUT: a node had to be killed; LOCKSTEP_EIO: a node ended with an exit code other than 0 */
 int cluster_stop(struct local_cluster *cluster, int node, uint32_t timeout_ms);
 
-/* Poll until a leader has committed a block of its own term: from then on the cluster takes commands.
+/* Poll until a leader has committed an entry of its own term: from then on the cluster takes commands.
  * ret_leader  the leader's number
  * ETIMEDOUT · EIO: a node ended meanwhile, and why has its last log line; or this process is refused as a client */
 int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,

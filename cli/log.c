@@ -44,7 +44,7 @@ static void summary_json(struct json *json, struct inspection *inspection, const
         json_number(json, "last", v->last);
         json_number(json, "last_term", v->last_term);
         json_number(json, "commit", v->commit);
-        json_number(json, "log_bytes", v->table.blocks_bytes);
+        json_number(json, "log_bytes", v->table.entries_bytes);
         json_number(json, "tail_bytes", v->tail_bytes);
         json_number(json, "data_bytes", v->data_bytes);
         json_number(json, "snapshot", v->table.snapshot.base.index);
@@ -76,7 +76,7 @@ static void members_show(const struct inspect_view *v)
     const struct storage_configuration *c = &v->configuration;
     if (c->configuration.member_count == 0) return;
     if (c->index != 0)
-        printf("\nmembers, by block %" PRIu64 "%s\n", c->index,
+        printf("\nmembers, by log entry %" PRIu64 "%s\n", c->index,
                c->index > v->commit ? ", not known to be committed" : "");
     else
         printf("\nmembers, by the birth record\n");
@@ -101,18 +101,18 @@ static void log_show(const struct inspect_view *v)
     else
         printf(", voted for nobody\n");
     if (v->last >= v->first)
-        printf("log       blocks %" PRIu64 "..%" PRIu64 ", the last of term %" PRIu64
+        printf("log       entries %" PRIu64 "..%" PRIu64 ", the last of term %" PRIu64
                "\n          known to be committed up to %" PRIu64 "\n",
                v->first, v->last, v->last_term, v->commit);
     else
-        printf("log       no block after %" PRIu64 " of term %" PRIu64 "\n", v->last, v->last_term);
+        printf("log       no entry after %" PRIu64 " of term %" PRIu64 "\n", v->last, v->last_term);
     if (v->stored >= v->first)
-        printf("          in data.mdb: ..%" PRIu64 ", %s\n", v->stored, show_bytes(v->table.blocks_bytes));
+        printf("          in data.mdb: ..%" PRIu64 ", %s\n", v->stored, show_bytes(v->table.entries_bytes));
     if (v->last > v->stored)
         printf("          in the journal alone: %" PRIu64 "..%" PRIu64 ", %s\n", v->stored + 1, v->last,
                show_bytes(v->tail_bytes));
     if (v->table.snapshot.base.index != 0)
-        printf("snapshot  of block %" PRIu64 ", %s\n", v->table.snapshot.base.index,
+        printf("snapshot  of entry %" PRIu64 ", %s\n", v->table.snapshot.base.index,
                show_bytes(v->table.snapshot.bytes));
     else
         printf("snapshot  none\n");
@@ -143,15 +143,15 @@ static void log_summary_show(struct inspection *inspection, const char *director
     members_show(v);
 }
 
-/* --- blocks ----------------------------------------------------------------------------------------------------------- */
+/* --- entries ---------------------------------------------------------------------------------------------------------- */
 
-static void commands_show(const struct cli *cli, struct json *json, const uint8_t *block,
-                          const struct block_header *header)
+static void commands_show(const struct cli *cli, struct json *json, const uint8_t *entry,
+                          const struct entry_header *header)
 {
-    struct block_cursor cursor = block_cursor(block, header);
+    struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view view;
     if (cli->json) json_array(json, "commands_in");
-    while (block_cursor_next(&cursor, &view)) {
+    while (entry_cursor_next(&cursor, &view)) {
         const struct command_header *c = &view.header;
         if (cli->json) {
             json_object(json, NULL);
@@ -177,16 +177,16 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
     if (cli->json) json_end(json);
 }
 
-/* Show the decision that this block makes, if any. */
-static void decision_show(const struct cli *cli, struct json *json, const uint8_t *block,
-                          const struct block_header *header)
+/* Show the decision that this entry makes, if any. */
+static void decision_show(const struct cli *cli, struct json *json, const uint8_t *entry,
+                          const struct entry_header *header)
 {
     static const char *const kinds[] = {
         [DECISION_VERSION] = "version", [DECISION_RETURN] = "return", [DECISION_SKIP] = "skip"};
     struct configuration configuration;
     const struct machine_record *record = &configuration.machine;
-    if (header->type != BLOCK_CONFIGURATION ||
-        configuration_read(block + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &configuration) != 0 ||
+    if (header->type != ENTRY_CONFIGURATION ||
+        configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration) != 0 ||
         record->newest.index != header->index)
         return;
     bool skips = record->newest.kind == DECISION_SKIP;
@@ -210,14 +210,14 @@ static void decision_show(const struct cli *cli, struct json *json, const uint8_
 }
 
 /* ret  EXIT_OK, EXIT_DIVERGED */
-static int block_show(const struct cli *cli, struct inspection *inspection, raft_index index, bool commands)
+static int entry_show(const struct cli *cli, struct inspection *inspection, raft_index index, bool commands)
 {
-    const uint8_t *block;
-    struct block_header header = {0};
+    const uint8_t *entry;
+    struct entry_header header = {0};
     const char *file = "";
     uint64_t offset = UINT64_MAX;
     struct json json = json_to(stdout);
-    int rc = inspect_block(inspection, index, &block, &header, &file, &offset);
+    int rc = inspect_entry(inspection, index, &entry, &header, &file, &offset);
     if (cli->json) {
         json_object(&json, NULL);
         json_number(&json, "index", index);
@@ -227,35 +227,35 @@ static int block_show(const struct cli *cli, struct inspection *inspection, raft
             json_text(&json, "error", cli_error_name(rc));
         } else {
             json_number(&json, "term", header.term);
-            json_text(&json, "type", offline_block_type_name(header.type));
+            json_text(&json, "type", offline_entry_type_name(header.type));
             json_number(&json, "commands", header.count);
             json_number(&json, "bytes", header.bytes);
             json_number(&json, "first_position", header.first_position);
             json_number(&json, "time_ns", header.time_ns);
             json_bool(&json, "committed", index <= inspect_view(inspection)->commit);
-            decision_show(cli, &json, block, &header);
-            if (commands && header.type == BLOCK_COMMANDS) commands_show(cli, &json, block, &header);
+            decision_show(cli, &json, entry, &header);
+            if (commands && header.type == ENTRY_COMMANDS) commands_show(cli, &json, entry, &header);
         }
         json_end(&json);
     } else if (rc != 0) {
         printf("%10" PRIu64 "  %s (in %s)\n", index, lockstep_error_text(rc), file);
     } else {
         char content[32];
-        if (header.type == BLOCK_COMMANDS)
+        if (header.type == ENTRY_COMMANDS)
             snprintf(content, sizeof content, "%" PRIu32 " command%s", header.count, header.count == 1 ? "" : "s");
         else
-            snprintf(content, sizeof content, "%s", offline_block_type_name(header.type));
+            snprintf(content, sizeof content, "%s", offline_entry_type_name(header.type));
         printf("%10" PRIu64 " %5" PRIu64 "  %-14s %12" PRIu64 " %8" PRIu32 "  %s", index, header.term, content,
                header.first_position, header.bytes, offline_time(header.time_ns));
         if (cli->values[INSPECT_WIDE] != NULL) printf("  %s@%" PRIu64, file, offset);
         printf("\n");
-        decision_show(cli, &json, block, &header);
-        if (commands && header.type == BLOCK_COMMANDS) commands_show(cli, &json, block, &header);
+        decision_show(cli, &json, entry, &header);
+        if (commands && header.type == ENTRY_COMMANDS) commands_show(cli, &json, entry, &header);
     }
     return offline_exit_of(rc);
 }
 
-static int blocks_show(const struct cli *cli, struct inspection *inspection, uint64_t from, uint64_t to, bool commands)
+static int entries_show(const struct cli *cli, struct inspection *inspection, uint64_t from, uint64_t to, bool commands)
 {
     const struct inspect_view *v = inspect_view(inspection);
     int code = EXIT_OK;
@@ -263,12 +263,12 @@ static int blocks_show(const struct cli *cli, struct inspection *inspection, uin
     if (to > v->last) to = v->last;
     if (!v->has_table || from > to) return EXIT_OK;
     if (!cli->json)
-        printf("\n%10s %5s  %-14s %12s %8s  TIME%s\n", "BLOCK", "TERM", "CONTENT", "POSITION", "BYTES",
+        printf("\n%10s %5s  %-14s %12s %8s  TIME%s\n", "ENTRY", "TERM", "CONTENT", "POSITION", "BYTES",
                cli->values[INSPECT_WIDE] != NULL ? "                      WHERE" : "");
     for (uint64_t index = from; index <= to; index++) {
         bool is_first_uncertain = index > v->commit && (index == from || index == v->commit + 1);
         if (is_first_uncertain && !cli->json) printf("not known to be committed:\n");
-        int now = block_show(cli, inspection, index, commands);
+        int now = entry_show(cli, inspection, index, commands);
         if (now != EXIT_OK) code = now;
     }
     return code;
@@ -285,7 +285,7 @@ static void frame_show(void *context, const struct inspect_frame *frame)
     if (!cli->json) {
         printf("%10" PRIu64 "  %-7s %5" PRIu64 " %10" PRIu64 " %8" PRIu64 " %6" PRIu32 " %5" PRIu64 " %10" PRIu64
                " %10" PRIu64 "\n",
-               h->seq, types[h->type], h->lap, frame->offset, frame->bytes, h->block_count, h->group.term,
+               h->seq, types[h->type], h->lap, frame->offset, frame->bytes, h->entry_count, h->group.term,
                h->group.last_index, h->group.commit);
         return;
     }
@@ -297,7 +297,7 @@ static void frame_show(void *context, const struct inspect_frame *frame)
     json_number(&json, "offset", frame->offset);
     json_number(&json, "bytes", frame->bytes);
     json_number(&json, "flushed", h->flushed_seq);
-    json_number(&json, "blocks", h->block_count);
+    json_number(&json, "entries", h->entry_count);
     if (h->has_group) {
         json_number(&json, "term", h->group.term);
         json_id(&json, "vote", h->group.vote);
@@ -331,12 +331,12 @@ static int inspect_run(struct cli *cli)
     }
     bool commands = cli->values[INSPECT_COMMANDS] != NULL;
     if (commands || cli->values[INSPECT_FROM] != NULL || cli->values[INSPECT_TO] != NULL) {
-        int blocks = blocks_show(cli, inspection, from, to, commands);
-        if (code == EXIT_OK) code = blocks;
+        int entries = entries_show(cli, inspection, from, to, commands);
+        if (code == EXIT_OK) code = entries;
     }
     if (cli->values[INSPECT_FRAMES] != NULL) {
         if (!cli->json)
-            printf("\n%10s  %-7s %5s %10s %8s %6s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "BLOCKS",
+            printf("\n%10s  %-7s %5s %10s %8s %6s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "ENTRIES",
                    "TERM", "LAST", "COMMIT");
         int rc = inspect_frames(inspection, frame_show, cli);
         if (rc != 0) code = offline_fail(cli, rc, "the journal cannot be read; look at the disk");
@@ -367,8 +367,8 @@ static int log_verify_run(struct cli *cli)
         json_signed(&json, "exit", code);
         json_end(&json);
     } else if (code == EXIT_OK && v->has_table && v->last >= v->first) {
-        printf("%s: whole: blocks %" PRIu64 "..%" PRIu64 ", %s%s\n", cli->words[0], v->first, v->last,
-               show_bytes(v->table.blocks_bytes + v->tail_bytes),
+        printf("%s: whole: entries %" PRIu64 "..%" PRIu64 ", %s%s\n", cli->words[0], v->first, v->last,
+               show_bytes(v->table.entries_bytes + v->tail_bytes),
                v->table.snapshot.base.index != 0 ? ", and its snapshot" : "");
     } else if (code == EXIT_OK) {
         printf("%s: whole: its log is empty%s\n", cli->words[0],
@@ -384,11 +384,11 @@ static int log_verify_run(struct cli *cli)
 
 static const struct cli_flag inspect_flags[] = {
     [INSPECT_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
-    [INSPECT_FROM] = {"from", "INDEX", "list blocks, from this one on"},
-    [INSPECT_TO] = {"to", "INDEX", "list blocks, up to this one"},
-    [INSPECT_COMMANDS] = {"commands", NULL, "list blocks with the commands in them"},
+    [INSPECT_FROM] = {"from", "INDEX", "list log entries, from this one on"},
+    [INSPECT_TO] = {"to", "INDEX", "list log entries, up to this one"},
+    [INSPECT_COMMANDS] = {"commands", NULL, "list log entries with the commands in them"},
     [INSPECT_FRAMES] = {"frames", NULL, "list the journal's frames that the next start replays"},
-    [INSPECT_WIDE] = {"wide", NULL, "add the file and the byte of each listed block"},
+    [INSPECT_WIDE] = {"wide", NULL, "add the file and the byte of each listed entry"},
     {NULL, NULL, NULL},
 };
 

@@ -196,14 +196,14 @@ const char *offline_role_name(uint8_t role)
     }
 }
 
-const char *offline_block_type_name(uint16_t type)
+const char *offline_entry_type_name(uint16_t type)
 {
     switch (type) {
-    case BLOCK_COMMANDS: return "commands";
-    case BLOCK_TERM: return "term";
-    case BLOCK_SNAPSHOT: return "snapshot";
-    case BLOCK_SILENCE: return "silence";
-    case BLOCK_CONFIGURATION: return "configuration";
+    case ENTRY_COMMANDS: return "commands";
+    case ENTRY_TERM: return "term";
+    case ENTRY_SNAPSHOT: return "snapshot";
+    case ENTRY_SILENCE: return "silence";
+    case ENTRY_CONFIGURATION: return "configuration";
     default: return "unknown";
     }
 }

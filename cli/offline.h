@@ -46,7 +46,7 @@ void offline_version_json(struct json *json, const char *key, const struct machi
 /* Names for numbers in files. */
 const char *offline_level_name(uint32_t level);
 const char *offline_role_name(uint8_t role);
-const char *offline_block_type_name(uint16_t type);
+const char *offline_entry_type_name(uint16_t type);
 /* A log entry's time as UTC text, in one of a few static buffers used in turn. */
 const char *offline_time(uint64_t time_ns);
 

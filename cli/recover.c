@@ -16,7 +16,7 @@ enum { CONFIG, NODE, CONFIRM, ONLINE };
 struct plan {
     const char *directory;
     struct inspect_view view;
-    struct block_header last; /* index 0: the log has no blocks after its base */
+    struct entry_header last; /* index 0: the log has no entries after its base */
 };
 
 static void members_lost(const struct plan *plan, char *to, size_t capacity)
@@ -39,26 +39,26 @@ static void recover_plan_show(const struct plan *plan)
     printf("plan: cluster %s goes on with %s alone, from %s\n", v->identity.birth.cluster, v->identity.name,
            plan->directory);
     printf("  it leaves behind    %s: their directories are refused from then on\n", lost[0] != 0 ? lost : "nobody");
-    printf("  it has              all up to block %" PRIu64 " of term %" PRIu64 ", %s\n", v->last,
+    printf("  it has              all up to log entry %" PRIu64 " of term %" PRIu64 ", %s\n", v->last,
            plan->last.index != 0 ? plan->last.term : v->table.base.term,
            offline_time(plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns));
     if (v->last > v->commit)
-        printf("  it cannot know      whether blocks %" PRIu64 "..%" PRIu64
+        printf("  it cannot know      whether entries %" PRIu64 "..%" PRIu64
                " were committed: they count from then on, also where a client was\n"
                "                      told that their outcome is unknown\n",
                v->commit + 1, v->last);
-    printf("  what may be lost    every block after %" PRIu64
+    printf("  what may be lost    every entry after %" PRIu64
            " that the others had committed without this node, acknowledged to\n"
            "                      clients or not; nobody can tell from here whether there are any\n",
            v->last);
     if (v->power_lost)
         printf(
-            "                      This host went down, and at durability \"%s\" the newest blocks were in its memory\n"
+            "                      This host went down, and at durability \"%s\" the newest entries were in its memory\n"
             "                      alone: the log ends where its journal cannot be read\n",
             offline_level_name(v->identity.birth.configuration.level));
     printf(
         "better, if it can be done\n%s"
-        "  recover another survivor: run 'lockstep log inspect' on each, and compare the last block; the one with the\n"
+        "  recover another survivor: run 'lockstep log inspect' on each, and compare the last entry; the one with the\n"
         "  highest term has the most, and among those the one with the highest number\n",
         v->power_lost ? "" : "  start a majority of the members again: nothing is lost then\n");
 }
@@ -104,9 +104,9 @@ static int recover_look(const struct cli *cli, const struct epoch_options *optio
     else if (!ret->view.has_tail || ret->view.identity.state != IDENTITY_COMPLETE)
         code = cli_fail(cli, EXIT_REFUSED, "recover", "start it as it is", "%s was never part of a cluster", word);
     else if (ret->view.last >= ret->view.first) {
-        const uint8_t *block;
-        int rc = inspect_block(inspection, ret->view.last, &block, &ret->last, NULL, NULL);
-        if (rc != 0) code = offline_fail(cli, rc, "the last block cannot be read");
+        const uint8_t *entry;
+        int rc = inspect_entry(inspection, ret->view.last, &entry, &ret->last, NULL, NULL);
+        if (rc != 0) code = offline_fail(cli, rc, "the last log entry cannot be read");
     }
     inspect_close(inspection);
     return code;

@@ -32,23 +32,23 @@ static void online_plan_show(const struct lockstep_status *s, const char *endpoi
         any = true;
     }
     printf("%s: their directories are refused from then on\n", any ? "" : "nobody");
-    printf("  it has              all up to block %" PRIu64 " of term %" PRIu64 "\n", s->last_index, s->last_term);
+    printf("  it has              all up to log entry %" PRIu64 " of term %" PRIu64 "\n", s->last_index, s->last_term);
     if (s->last_index > s->commit_index)
-        printf("  it cannot know      whether blocks %" PRIu64 "..%" PRIu64
+        printf("  it cannot know      whether entries %" PRIu64 "..%" PRIu64
                " were committed: they count from then on, also where a client was\n"
                "                      told that their outcome is unknown\n",
                s->commit_index + 1, s->last_index);
     printf(
-        "  what may be lost    every block after %" PRIu64
+        "  what may be lost    every entry after %" PRIu64
         " that the others had committed without this node, acknowledged to\n"
         "                      clients or not; nobody can tell from here whether there are any\n"
         "  meanwhile           it closes all connections and opens again; commands that wait have an unknown outcome\n",
         s->last_index);
     printf("better, if it can be done\n"
            "  start a majority of the members again: nothing is lost then\n"
-           "  recover another survivor: the one with the highest term of its last block, and among those with the "
+           "  recover another survivor: the one with the highest term of its last entry, and among those with the "
            "highest\n"
-           "  last block, has the most\n");
+           "  last entry, has the most\n");
 }
 
 static void online_plan_json(struct json *json, const struct lockstep_status *s, const char *endpoint)

@@ -31,7 +31,7 @@ static void show(const struct cli *cli, struct json *json, enum storage_which wh
     }
     printf("%s: %s", file, state);
     if (held != is->bytes) printf(", %s of it", show_bytes(held));
-    printf("\n  block     %" PRIu64 " of term %" PRIu64 ", %s\n", is->base.index, is->base.term,
+    printf("\n  entry     %" PRIu64 " of term %" PRIu64 ", %s\n", is->base.index, is->base.term,
            offline_time(is->base.time_ns));
     printf("  size      %s, checksum %08" PRIx32 "\n", show_bytes(is->bytes), is->checksum);
     if (version != NULL) printf("  version   %s (%.12s)\n", version->text, version_hex(&version->id).text);

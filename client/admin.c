@@ -35,7 +35,7 @@ static void status_copy_member(const Lockstep__V1__MemberStatus *from, struct lo
 static struct lockstep_counters status_copy_counters(const Lockstep__V1__Counters *from)
 {
     return (struct lockstep_counters){.commands_appended = from->commands_appended,
-                                      .blocks_appended = from->blocks_appended,
+                                      .entries_appended = from->entries_appended,
                                       .bytes_appended = from->bytes_appended,
                                       .flushes = from->flushes,
                                       .append_entries_sent = from->append_entries_sent,

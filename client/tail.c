@@ -1,19 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tail.c - follows the commands that a node on this computer commits: from the node's ring or, for older blocks,
+/* tail.c - follows the commands that a node on this computer commits: from the node's ring or, for older entries,
  * from the node's log.
  * Thread: the owner's. Owns: a client for status requests, a connection to the node's local socket, the reader.
  *
  *   LOOKING -> GREETING [tail_dial: the local socket accepted our hello]  LOOKING -> PAUSING [the node is not ready]
  *   PAUSING -> LOOKING [after RETRY_MS]
  *   GREETING -> FOLLOWING [greeted: ring and page are mapped]
- *   FOLLOWING <-> ASKING [tail_ask: only the log has the block; told]
+ *   FOLLOWING <-> ASKING [tail_ask: only the log has the entry; told]
  *   GREETING, FOLLOWING, ASKING -> PAUSING [tail_lost: the node closed the connection, or refused for now]
  *   any -> FAILED [tail_fail: trying again would not help]
  *
  * S6  The node does only two things for a tail: it wakes a sleeping tail with a packet (the bell), and it answers one
  *     question at a time. To limit the bells to one per millisecond, a tail that was woken does not ask for the next
  *     bell before a millisecond has passed.
- * tail_reader.h describes how blocks are read and checked. */
+ * tail_reader.h describes how entries are read and checked. */
 #include "client/tail.h"
 
 #include <errno.h>
@@ -30,7 +30,7 @@
 #include "base/ids.h"
 #include "client/internal.h"
 #include "client/tail_reader.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 #include "proto/local_dial.h"
 #include "proto/ring_reader.h"
 
@@ -48,7 +48,7 @@ enum {
     ATTACH_TIMEOUT_AGAIN_MS = 30000, /* the same after a restart, which takes longer than a first start */
     BELL_MS = 1,
     BELLS_AT_ONCE_MAX = 64, /* more bells in a row are an error of the node */
-    /* Limits a call after its timeout: a node may have any number of blocks without commands. */
+    /* Limits a call after its timeout: a node may have any number of entries without commands. */
     MOVES_MAX = 256,
 };
 

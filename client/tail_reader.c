@@ -10,12 +10,12 @@
 
 #include "lockstep/errors.h"
 
-/* How much to copy from the ring at once, unless a single block is larger. This size stays in the processor's cache. */
+/* How much to copy from the ring at once, unless a single entry is larger. This size stays in the processor's cache. */
 enum { COPY_BYTES_MAX = 256 << 10 };
 
 int tail_reader_open(struct tail_reader *reader, uint64_t from_position)
 {
-    *reader = (struct tail_reader){.from_position = from_position, .buffer = malloc(BLOCK_BYTES_MAX)};
+    *reader = (struct tail_reader){.from_position = from_position, .buffer = malloc(ENTRY_BYTES_MAX)};
     return reader->buffer != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
@@ -72,7 +72,7 @@ static enum tail_move not_asked(struct tail_reader *reader, int error)
     return reader_stop(reader, error, "the node sent an answer that belongs to no question");
 }
 
-/* The position of the next record that the application wants. Blocks below from_position produce no records. */
+/* The position of the next record that the application wants. Entries below from_position produce no records. */
 static uint64_t wanted_position(const struct tail_reader *reader)
 {
     uint64_t next = reader->chained ? reader->base.next_position : 0;
@@ -102,19 +102,19 @@ static enum tail_move reader_ask(struct tail_reader *reader, struct local_ask *r
     return TAIL_ASK;
 }
 
-/* Take bytes of the log: one or more whole blocks, or a part of a large block. */
+/* Take bytes of the log: one or more whole entries, or a part of a large entry. */
 static enum tail_move reader_take(struct tail_reader *reader, const struct local_answer *answer, const uint8_t *from,
                                   size_t bytes, struct local_ask *ret_ask)
 {
-    struct block_header header;
+    struct entry_header header;
     bool other = reader->next_index != 0 && answer->index != reader->next_index;
     if (other || answer->index == 0 || answer->offset != reader->part_bytes ||
-        bytes > BLOCK_BYTES_MAX - reader->part_bytes)
+        bytes > ENTRY_BYTES_MAX - reader->part_bytes)
         return not_asked(reader, LOCKSTEP_EPROTO);
     memcpy(reader->buffer + reader->part_bytes, from, bytes);
     reader->part_bytes += bytes;
-    if (block_header_read(reader->buffer, reader->part_bytes, &header) != 0 || header.index != answer->index)
-        return reader_damaged(reader, "the node sent bytes of its log that are not a block");
+    if (entry_header_read(reader->buffer, reader->part_bytes, &header) != 0 || header.index != answer->index)
+        return reader_damaged(reader, "the node sent bytes of its log that are not an entry");
     reader->next_index = answer->index;
     if (reader->part_bytes < header.bytes) return reader_ask(reader, ret_ask);
     reader->buffer_at = 0;
@@ -134,17 +134,17 @@ enum tail_move tail_reader_told(struct tail_reader *reader, const uint8_t *packe
     case 0: return reader_take(reader, &answer, packet + LOCAL_ANSWER_BYTES, bytes - LOCAL_ANSWER_BYTES, ret_ask);
     case LOCKSTEP_EGONE:
         if (reader->next_index == 0 || answer.oldest > wanted_position(reader)) return gone(reader, answer.oldest);
-        /* the missing block held no wanted command: continue by position */
+        /* the missing entry held no wanted command: continue by position */
         reader->from_position = wanted_position(reader);
         reader->chained = false;
         reader->next_index = 0;
         reader->part_bytes = 0;
         return TAIL_MOVED;
-    case LOCKSTEP_ENOTFOUND: /* the log does not have this block yet, but the ring does */
+    case LOCKSTEP_ENOTFOUND: /* the log does not have this entry yet, but the ring does */
         if (reader->next_index == 0) reader->next_index = answer.index + 1;
         return TAIL_MOVED;
     case LOCKSTEP_EINVAL:
-        return reader_stop(reader, LOCKSTEP_ECORRUPT, "the node has another block %" PRIu64 " than before",
+        return reader_stop(reader, LOCKSTEP_ECORRUPT, "the node has another log entry %" PRIu64 " than before",
                            reader->next_index);
     default: return TAIL_MOVED; /* ask again */
     }
@@ -161,7 +161,7 @@ static void tell_position(struct tail_reader *reader, ring_pos position)
 enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *ret_ask)
 {
     struct ring_view view;
-    struct ring_blocks blocks;
+    struct ring_entries entries;
     int rc = ring_reader_look(reader->ring, &view);
     if (rc == 0) {
         reader->commit_index = view.commit;
@@ -172,17 +172,17 @@ enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *re
             return TAIL_NOTHING;
         }
         rc = ring_reader_copy(reader->ring, &view, reader->next_index, view.commit, reader->buffer, COPY_BYTES_MAX,
-                              &blocks);
+                              &entries);
         if (rc == LOCKSTEP_ETOOBIG)
             rc = ring_reader_copy(reader->ring, &view, reader->next_index, reader->next_index, reader->buffer,
-                                  BLOCK_BYTES_MAX, &blocks);
+                                  ENTRY_BYTES_MAX, &entries);
     }
     switch (rc) {
     case 0:
         reader->buffer_at = 0;
-        reader->buffer_bytes = blocks.bytes;
+        reader->buffer_bytes = entries.bytes;
         reader->lapped = false;
-        tell_position(reader, blocks.end);
+        tell_position(reader, entries.end);
         return TAIL_MOVED;
     /* the ring is being changed (new epoch); the node rings the bell afterwards */
     case LOCKSTEP_EUNAVAILABLE: return TAIL_NOTHING;
@@ -199,22 +199,22 @@ enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *re
 
 /* --- records ------------------------------------------------------------------------------------------------------ */
 
-/* Check and open the next block of the buffer. false = there is no block, or it is damaged. */
-static bool block_open(struct tail_reader *reader)
+/* Check and open the next entry of the buffer. false = there is no entry, or it is damaged. */
+static bool entry_open(struct tail_reader *reader)
 {
-    struct block_header header;
+    struct entry_header header;
     const size_t at = reader->buffer_at, end = reader->buffer_bytes;
-    const uint8_t *block = reader->buffer + at;
+    const uint8_t *entry = reader->buffer + at;
     size_t left = end - at;
     if (left == 0) return false;
-    reader->buffer_at = reader->buffer_bytes = 0; /* drop the buffer's content unless the block is good */
-    if (block_header_read(block, left, &header) != 0 || header.bytes > left || header.index != reader->next_index ||
-        block_body_check(block, &header) != 0) {
-        reader_damaged(reader, "a block does not match its checksum");
+    reader->buffer_at = reader->buffer_bytes = 0; /* drop the buffer's content unless the entry is good */
+    if (entry_header_read(entry, left, &header) != 0 || header.bytes > left || header.index != reader->next_index ||
+        entry_body_check(entry, &header) != 0) {
+        reader_damaged(reader, "a log entry does not match its checksum");
         return false;
     }
-    if (reader->chained && block_chain_check(&reader->base, &header) != 0) {
-        reader_damaged(reader, "the node's log does not continue the last block that was read");
+    if (reader->chained && entry_chain_check(&reader->base, &header) != 0) {
+        reader_damaged(reader, "the node's log does not continue the last entry that was read");
         return false;
     }
     if (!reader->chained && header.first_position > reader->from_position &&
@@ -224,13 +224,13 @@ static bool block_open(struct tail_reader *reader)
     }
     reader->buffer_at = at + header.bytes;
     reader->buffer_bytes = end;
-    reader->base = block_base_after(&header);
+    reader->base = entry_base_after(&header);
     reader->chained = true;
     reader->next_index = header.index + 1;
-    reader->block_index = header.index;
-    reader->block_term = header.term;
-    reader->block_time_ns = header.time_ns;
-    reader->cursor = header.type == BLOCK_COMMANDS ? block_cursor(block, &header) : (struct block_cursor){0};
+    reader->entry_index = header.index;
+    reader->entry_term = header.term;
+    reader->entry_time_ns = header.time_ns;
+    reader->cursor = header.type == ENTRY_COMMANDS ? entry_cursor(entry, &header) : (struct entry_cursor){0};
     return true;
 }
 
@@ -238,13 +238,13 @@ bool tail_reader_record(struct tail_reader *reader, struct lockstep_tail_record 
 {
     struct command_view view;
     do {
-        while (reader->cursor.at != NULL && block_cursor_next(&reader->cursor, &view)) {
+        while (reader->cursor.at != NULL && entry_cursor_next(&reader->cursor, &view)) {
             if (view.position < reader->from_position) continue;
             *ret = (struct lockstep_tail_record){
-                .index = reader->block_index,
+                .index = reader->entry_index,
                 .position = view.position,
-                .term = reader->block_term,
-                .time_ns = reader->block_time_ns,
+                .term = reader->entry_term,
+                .time_ns = reader->entry_time_ns,
                 .session = view.header.session,
                 .seq = view.header.seq,
                 .entity = view.header.entity,
@@ -257,7 +257,7 @@ bool tail_reader_record(struct tail_reader *reader, struct lockstep_tail_record 
             return true;
         }
         reader->cursor.at = NULL;
-    } while (block_open(reader));
+    } while (entry_open(reader));
     return false;
 }
 

@@ -6,8 +6,8 @@
  *   hello {sender, receiver, group} ----------->
  *            <------------ reply {node} + two descriptors: the node's ring, and a page for the dialler; or a refusal
  *   bell  <------------------------------------> bell         a single byte: look at the shared memory
- *   ask {blocks that have left the ring} ------>              only observers, with a single open question
- *                        <------------ answer {blocks of the log, or a part of a block}
+ *   ask {entries that have left the ring} ----->              only observers, with a single open question
+ *                        <------------ answer {entries of the log, or a part of an entry}
  *
  * The socket is SOCK_SEQPACKET with an abstract name: a packet arrives complete or not at all, a killed process
  * leaves no file behind, and other network namespaces do not see the name.
@@ -30,7 +30,7 @@ enum {
     LOCAL_FDS = 2, /* descriptors of an accepting reply: the ring and the page */
     LOCAL_BELL = 1,
     LOCAL_ASK_BYTES = 40,
-    LOCAL_ANSWER_BYTES = 48, /* followed by blocks */
+    LOCAL_ANSWER_BYTES = 48, /* followed by entries */
     LOCAL_ANSWER_BYTES_MAX = 64 << 10,
 };
 
@@ -57,7 +57,7 @@ struct local_reply {
     char why[LOCAL_WHY_BYTES_MAX]; /* reason of a refusal, for people */
 };
 
-/* A question for blocks, starting either at the block that holds `position`, or at byte `offset` of block `index`. */
+/* A question for entries, starting either at the entry that holds `position`, or at byte `offset` of entry `index`. */
 struct local_ask {
     uint64_t number;       /* repeated in the answer */
     log_position position; /* 0 = use index and offset */
@@ -65,10 +65,10 @@ struct local_ask {
     uint32_t offset;
 };
 
-/* The answer. error is 0: followed by bytes of the log from `offset` of block `index` on, either complete blocks or
- * a part of a larger block.
- * ENOTFOUND: not in the log yet; the ring has the blocks above `index`. EGONE: deleted from the log, which now
- * begins at position `oldest`. EINVAL: the block has no such offset. Any other error: ask again. */
+/* The answer. error is 0: followed by bytes of the log from `offset` of entry `index` on, either complete entries or
+ * a part of a larger entry.
+ * ENOTFOUND: not in the log yet; the ring has the entries above `index`. EGONE: deleted from the log, which now
+ * begins at position `oldest`. EINVAL: the entry has no such offset. Any other error: ask again. */
 struct local_answer {
     int error;
     uint32_t offset;
@@ -88,7 +88,7 @@ int local_reply_read(const uint8_t *at, size_t bytes, struct local_reply *ret);
 
 void local_ask_write(const struct local_ask *ask, uint8_t to[LOCAL_ASK_BYTES]);
 void local_answer_write(const struct local_answer *answer, uint8_t to[LOCAL_ANSWER_BYTES]);
-/* Errors as above. The blocks of an answer follow after LOCAL_ANSWER_BYTES, and only if its error is 0. */
+/* Errors as above. The entries of an answer follow after LOCAL_ANSWER_BYTES, and only if its error is 0. */
 int local_ask_read(const uint8_t *at, size_t bytes, struct local_ask *ret);
 int local_answer_read(const uint8_t *at, size_t bytes, struct local_answer *ret);
 

@@ -26,7 +26,7 @@ descriptor_source = custom_target('descriptor_source',
   command: [python, '@INPUT0@', '@INPUT1@', 'proto_descriptors'])
 
 proto_sources = files(
-  'block.c',
+  'entry.c',
   'certificate.c',
   'certificate_make.c',
   'crl.c',

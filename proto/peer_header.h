@@ -3,7 +3,7 @@
  *
  *    0 magic u32     4 crc u32 (bytes 8..31 and the fields)     8 version u16   10 type u16
  *   12 group u32    16 bytes u32 (the whole message)           20 fields_bytes u32
- *   24 body_crc u32 (0 if the body is blocks, which carry their own checksums)   28 zero u32
+ *   24 body_crc u32 (0 if the body is entries, which carry their own checksums)  28 zero u32
  *
  *   | header 32 | fields, fields_bytes | body, to the end of the message |
  *
@@ -17,13 +17,13 @@
 #include <stdint.h>
 
 #include "base/formats.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 
 enum {
     PEER_MAGIC = 0x4650534c, /* "LSPF" */
     PEER_HEADER_BYTES = 32,
     PEER_FIELDS_BYTES_MAX = 1280,
-    PEER_BODY_BYTES_MAX = BLOCK_BYTES_MAX + 4096, /* the largest block, or a command and its details */
+    PEER_BODY_BYTES_MAX = ENTRY_BYTES_MAX + 4096, /* the largest entry, or a command and its details */
     PEER_MESSAGE_BYTES_MAX = PEER_HEADER_BYTES + PEER_FIELDS_BYTES_MAX + PEER_BODY_BYTES_MAX,
 };
 
@@ -47,7 +47,7 @@ static inline size_t peer_body_bytes(const struct peer_header *header)
 
 /* Write the header of a message. The fields must be after it already.
  * body_bytes  length of the body, at most PEER_BODY_BYTES_MAX
- * body_crc    crc32c of the body; 0 if the body is blocks or empty */
+ * body_crc    crc32c of the body; 0 if the body is entries or empty */
 void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_bytes, size_t body_bytes,
                       uint32_t body_crc);
 

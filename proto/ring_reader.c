@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 
 enum {
     /* File system of memfds with normal pages. A memfd with huge pages is refused, because access to a hole may be a
@@ -135,7 +135,7 @@ int ring_reader_look(const struct ring_reader *reader, struct ring_view *ret)
 bool ring_reader_moved(const struct ring_reader *reader, const struct ring_view *view)
 {
     const struct ring_segment *segment = reader->segment;
-    /* The tail is not compared: the view may hold the tail of a block whose last_index was stored later. */
+    /* The tail is not compared: the view may hold the tail of an entry whose last_index was stored later. */
     return ring_word_load(&segment->epoch) != view->epoch || ring_word_load(&segment->last_index) != view->last_index ||
            ring_word_load(&segment->commit) != view->commit || ring_word_load(&segment->beat) != view->beat;
 }
@@ -145,15 +145,15 @@ const ring_word *ring_reader_writer_sleeps(const struct ring_reader *reader)
     return &reader->segment->sleeps;
 }
 
-/* --- blocks --- */
+/* --- entries --- */
 
-/* Read a block's place from the index map, and check its size and range. The caller must check head and epoch
+/* Read an entry's place from the index map, and check its size and range. The caller must check head and epoch
  * afterwards. */
 static int ring_reader_locate(const struct ring_reader *reader, const struct ring_view *view, raft_index index,
                               struct ring_slot *ret)
 {
     if (!ring_map_read(&reader->slots[index % reader->slot_count], index, ret)) return LOCKSTEP_ELAPPED;
-    bool is_size = ret->bytes >= BLOCK_HEADER_BYTES && ret->bytes <= BLOCK_BYTES_MAX && ret->bytes % 8 == 0 &&
+    bool is_size = ret->bytes >= ENTRY_HEADER_BYTES && ret->bytes <= ENTRY_BYTES_MAX && ret->bytes % 8 == 0 &&
                    ret->bytes <= reader->bytes;
     bool is_place = ret->pos % 8 == 0 && ret->pos <= view->tail && ret->bytes <= view->tail - ret->pos;
     return is_size && is_place ? 0 : LOCKSTEP_ECORRUPT;
@@ -180,7 +180,7 @@ int ring_reader_find(const struct ring_reader *reader, const struct ring_view *v
 }
 
 int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *view, raft_index first, raft_index last,
-                     uint8_t *to, size_t capacity, struct ring_blocks *ret)
+                     uint8_t *to, size_t capacity, struct ring_entries *ret)
 {
     struct ring_slot slot;
     int rc = ring_reader_find(reader, view, first, &slot);
@@ -191,19 +191,19 @@ int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *v
     }
     if (last > view->last_index) last = view->last_index;
     if (capacity > reader->bytes) capacity = (size_t)reader->bytes;
-    struct ring_blocks blocks = {
+    struct ring_entries entries = {
         .last = first, .last_term = slot.term, .bytes = slot.bytes, .end = slot.pos + slot.bytes};
     const ring_pos start = slot.pos;
-    while (blocks.last < last && ring_reader_locate(reader, view, blocks.last + 1, &slot) == 0) {
-        if (slot.pos != blocks.end || slot.bytes > capacity - blocks.bytes) break;
-        blocks.last++;
-        blocks.last_term = slot.term;
-        blocks.bytes += slot.bytes;
-        blocks.end += slot.bytes;
+    while (entries.last < last && ring_reader_locate(reader, view, entries.last + 1, &slot) == 0) {
+        if (slot.pos != entries.end || slot.bytes > capacity - entries.bytes) break;
+        entries.last++;
+        entries.last_term = slot.term;
+        entries.bytes += slot.bytes;
+        entries.end += slot.bytes;
     }
-    ring_copy(to, reader->bytes_at + start % reader->bytes, blocks.bytes);
+    ring_copy(to, reader->bytes_at + start % reader->bytes, entries.bytes);
     rc = ring_reader_recheck(reader, view, start, 0);
-    if (rc == 0) *ret = blocks;
+    if (rc == 0) *ret = entries;
     return rc;
 }
 

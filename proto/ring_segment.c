@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* ring_segment.c - makes and maps the memory of ring_segment.h, for the writer and for readers.
- *     the whole segment | the blocks once more
- * Why the blocks are mapped twice: every range of blocks is contiguous, also across the end of the ring. No padding
+ *     the whole segment | the entries once more
+ * Why the entries are mapped twice: every range of entries is contiguous, also across the end of the ring. No padding
  * is needed, and a range takes a single iovec for the socket or disk, and a single copy. */
 #include "proto/ring_segment.h"
 

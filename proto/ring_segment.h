@@ -4,8 +4,8 @@
  * The ring's segment is a sealed memfd. Its node writes it (storage/ring.c). All other processes map it read-only
  * (ring_reader.c):
  *     0          struct ring_segment: one page
- *     4096       index map: slot_count slots of 32 bytes, block i in slot i % slot_count
- *     bytes_at   the blocks: `bytes` bytes, a power of two; position p is at p % bytes
+ *     4096       index map: slot_count slots of 32 bytes, entry i in slot i % slot_count
+ *     bytes_at   the entries: `bytes` bytes, a power of two; position p is at p % bytes
  * A reader's page (struct ring_reader_page) is a sealed memfd too. The ring's node makes it and maps it read-only.
  * The reader writes it.
  *
@@ -142,7 +142,7 @@ struct ring_map_slot {
 };
 static_assert(sizeof(struct ring_map_slot) == 32, "the index map has slots of 32 bytes");
 
-/* The place of a block. */
+/* The place of an entry. */
 struct ring_slot {
     raft_index index;
     raft_term term;
@@ -166,7 +166,7 @@ static inline uint64_t ring_segment_bytes_at(uint32_t slot_count)
  * succeeds even without free memory, and a later access then ends in SIGBUS (T58). The caller closes the descriptor.
  * -1: not enough memory or descriptors. */
 int ring_segment_make(const char *name, uint64_t bytes);
-/* Map a segment. The blocks are mapped twice in a row, so that every range of bytes is contiguous. NULL: no memory,
+/* Map a segment. The entries are mapped twice in a row, so that every range of bytes is contiguous. NULL: no memory,
  * or fd does not allow the mapping. Unmap with munmap() and ring_segment_map_bytes(). */
 uint8_t *ring_segment_map(int fd, uint64_t bytes_at, uint64_t bytes, bool write);
 size_t ring_segment_map_bytes(uint64_t bytes_at, uint64_t bytes);
@@ -185,7 +185,7 @@ static inline void ring_map_write(struct ring_map_slot *slot, const struct ring_
     ring_word_store(&slot->index, from->index);
 }
 
-/* Read a map slot. False: the slot holds another block or none, or is being written. Any thread or process. */
+/* Read a map slot. False: the slot holds another entry or none, or is being written. Any thread or process. */
 static inline bool ring_map_read(const struct ring_map_slot *slot, raft_index index, struct ring_slot *ret)
 {
     if (index == 0 || ring_word_load(&slot->index) != index) return false;
@@ -207,14 +207,14 @@ struct ring_reader_page {
     ring_word epoch; /* epoch of the ring for which the next three words count; 0 = none */
     ring_word durable_index, validated_index;
     ring_word round;
-    ring_word position; /* end of the blocks that the reader has read; its lag in bytes is tail - position */
+    ring_word position; /* end of the entries that the reader has read; its lag in bytes is tail - position */
     ring_word lapped;   /* how often the reader was too slow for the ring */
     ring_word sleeps;   /* as `sleeps` in struct ring_segment */
 };
 static_assert(sizeof(struct ring_reader_page) == 56 && sizeof(struct ring_reader_page) <= RING_SEGMENT_PAGE_BYTES,
               "must fit into a page");
 
-/* A reader's acknowledgement. `durable` is the lower of the reader's durable index and the last block that it
+/* A reader's acknowledgement. `durable` is the lower of the reader's durable index and the last entry that it
  * validated from this ring under this epoch. */
 struct ring_ack {
     uint64_t epoch;

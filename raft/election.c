@@ -92,12 +92,12 @@ static bool is_majority_granted(const struct raft *r)
 bool raft_may_campaign(const struct raft *r)
 {
     if (r->hard_state.term == RAFT_NUMBER_MAX) return false; /* R12: there is no higher term */
-    /* A leaving voter campaigns until it knows that its removal is committed: it may be the only voter with that block
+    /* A leaving voter campaigns until it knows that its removal is committed: it may be the only voter with that entry
      * (thesis 4.2.2). */
     bool voter =
         raft_configuration_is_voter(&r->configuration, r->options.self) ||
         (!raft_membership_is_committed(r) && raft_configuration_is_voter(&r->configuration_before, r->options.self));
-    /* A leader needs a free term run for the first block of its term. */
+    /* A leader needs a free term run for the first entry of its term. */
     return r->installing == 0 && /* T13, T40 */
            !r->abstains && !r->stands_back && voter && raft_log_has_space(&r->log, r->hard_state.term + 1);
 }

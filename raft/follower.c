@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* follower.c - compares a leader's AppendEntries and heartbeats with our log, and acknowledges them.
  * Thread: the core's. Owns: the validated index, the next ack.
- * - R2: an ack covers neither blocks from an earlier leader that this leader has not validated, nor blocks that are not
+ * - R2: an ack covers neither entries from an earlier leader that this leader has not validated, nor entries that are not
  *   durable (T19, T21).
  * - R3: our commit index never passes the validated index.
- * - R6: a configuration is in force from the moment its block is accepted until the block is cut.
- * - R10: blocks that do not fit into the ring are dropped, and the ack says so. The log is cut only if the replacement
+ * - R6: a configuration is in force from the moment its entry is accepted until the entry is cut.
+ * - R10: entries that do not fit into the ring are dropped, and the ack says so. The log is cut only if the replacement
  *   fits.
- * - The log is cut only at a block that contradicts ours. Late and repeated AppendEntries do not remove matching blocks
+ * - The log is cut only at an entry that contradicts ours. Late and repeated AppendEntries do not remove matching entries
  *   (T20).
- * - A leader that contradicts a committed block, or a block that was validated in this term, proves damage. So does a
+ * - A leader that contradicts a committed entry, or an entry that was validated in this term, proves damage. So does a
  *   second leader in one term. Both return EPROTO and change nothing (T14).
- * - Each take sends at most one ack, for all messages and flushes before it. Blocks that are not durable are
+ * - Each take sends at most one ack, for all messages and flushes before it. Entries that are not durable are
  *   acknowledged when their flush is done; heartbeats are acknowledged at once. */
 #include "raft/internal.h"
 
@@ -70,8 +70,8 @@ raft_index raft_follow_settled(const struct raft *r)
     return settled > r->configuration_before_index ? settled : r->configuration_before_index;
 }
 
-/* Accepts as many of these blocks as there is space for. They are new, or entries[0] contradicts our block. */
-static void accept_blocks(struct raft *r, const struct raft_entry *entries, uint32_t count, uint64_t space_bytes,
+/* Accepts as many of these entries as there is space for. They are new, or entries[0] contradicts our entry. */
+static void accept_entries(struct raft *r, const struct raft_entry *entries, uint32_t count, uint64_t space_bytes,
                           struct raft_result *ret)
 {
     raft_index first = entries[0].index;
@@ -113,7 +113,7 @@ int raft_handle_append_entries(struct raft *r, const struct raft_event *event, s
     int rc = raft_follow(r, m);
     if (rc != 0) return rc;
     raft_follow_round(r, a->round);
-    if (r->installing != 0) { /* a snapshot is replacing the log; `full` makes the leader send the blocks again later */
+    if (r->installing != 0) { /* a snapshot is replacing the log; `full` makes the leader send the entries again later */
         r->ack.full = r->ack.due = true;
         return 0;
     }
@@ -133,10 +133,10 @@ int raft_handle_append_entries(struct raft *r, const struct raft_event *event, s
         if (contradicts && entries[same].index <= raft_follow_settled(r)) return LOCKSTEP_EPROTO;
         if (same < count && !raft_membership_may_accept(r, entries + same, count - same)) return LOCKSTEP_EPROTO;
         raft_follow_validate(r, a->prev_log_index + same);
-        if (same < count) accept_blocks(r, entries + same, count - same, event->as.message.space_bytes, ret);
+        if (same < count) accept_entries(r, entries + same, count - same, event->as.message.space_bytes, ret);
     }
     raft_follow_commit(r, a->commit);
-    /* accepted blocks are acknowledged after their flush, everything else at once */
+    /* accepted entries are acknowledged after their flush, everything else at once */
     if (ret->accept_first == 0 || r->ack.full) r->ack.due = true;
     return 0;
 }
@@ -149,7 +149,7 @@ int raft_handle_heartbeat(struct raft *r, const struct raft_message *m)
     int rc = raft_follow(r, m);
     if (rc != 0) return rc;
     raft_follow_round(r, h->round);
-    /* we have acknowledged this block in this term: a missing block is damage */
+    /* we have acknowledged this entry in this term: a missing entry is damage */
     if (h->match_index >= r->log.base_index &&
         (h->match_index > r->log.last_index || raft_log_term_at(&r->log, h->match_index) != h->match_term))
         return LOCKSTEP_EPROTO;

@@ -94,13 +94,13 @@ struct raft {
     raft_index commit_floor; /* the commit index when this term began, or when our leadership ended */
 
     /* while following */
-    raft_index validated; /* R2: the last block that this term's leader has shown to match; 0 = none yet */
+    raft_index validated; /* R2: the last entry that this term's leader has shown to match; 0 = none yet */
     struct ack_due ack;
     raft_index installing;     /* the snapshot between INSTALL and INSTALLED; 0 = none */
     raft_index install_commit; /* the highest commit index that an InstallSnapshot has named */
 
     /* while leading */
-    raft_index term_first_index; /* this term's first block; last_index + 1 until it is proposed */
+    raft_index term_first_index; /* this term's first entry; last_index + 1 until it is proposed */
     uint64_t heartbeat_due_ns;
     uint64_t quorum_due_ns; /* when to check next whether a majority was heard */
     uint64_t round;         /* the number of the newest heartbeat round; never reused */
@@ -162,8 +162,8 @@ void raft_follow_round(struct raft *r, uint64_t round);
 /* This term's leader has shown that our log matches up to `index`. */
 void raft_follow_validate(struct raft *r, raft_index index);
 void raft_follow_commit(struct raft *r, raft_index leader_commit);
-/* Returns the last block that this term's leader may not contradict: the last committed or validated block, or the
- * block of the previous configuration. A replaced configuration is always committed, even if this node does not know
+/* Returns the last entry that this term's leader may not contradict: the last committed or validated entry, or the
+ * entry of the previous configuration. A replaced configuration is always committed, even if this node does not know
  * that. */
 raft_index raft_follow_settled(const struct raft *r);
 int raft_handle_append_entries(struct raft *r, const struct raft_event *event, struct raft_result *ret);
@@ -174,28 +174,28 @@ void raft_follow_take(struct raft *r, struct raft_effects *fx);
 /* replication.c */
 void raft_lead_start(struct raft *r);
 int raft_lead_propose(struct raft *r, raft_index index, uint32_t bytes, const struct raft_configuration *configuration);
-/* members[i] has joined with the configuration block at `index`. */
+/* members[i] has joined with the configuration entry at `index`. */
 void raft_lead_add_member(struct raft *r, uint32_t i, raft_index index);
 /* Whether the peer has sent nothing for an election timeout. */
 bool raft_lead_is_silent(const struct raft *r, const struct progress *p);
 /* Whether this member has answered this leader within an election timeout. False if `id` is not a member. */
 bool raft_lead_hears(const struct raft *r, raft_member id);
-/* Whether members[i] has stored all blocks that our log had a heartbeat ago. */
+/* Whether members[i] has stored all entries that our log had a heartbeat ago. */
 bool raft_lead_is_caught_up(const struct raft *r, uint32_t i);
 int raft_handle_append_entries_response(struct raft *r, const struct raft_message *m);
-/* Returns the size of blocks first..last in bytes. All of them are in the ring, because they were uncommitted until
+/* Returns the size of entries first..last in bytes. All of them are in the ring, because they were uncommitted until
  * now. */
 uint64_t raft_lead_bytes_of(const struct raft *r, raft_index first, raft_index last);
 void raft_lead_loaded(struct raft *r, const struct raft_event *event);
-/* Raises the commit index to the last block that is durable on a majority (R4). */
+/* Raises the commit index to the last entry that is durable on a majority (R4). */
 void raft_advance_commit_index(struct raft *r);
 void raft_lead_take(struct raft *r, struct raft_effects *fx);
 uint64_t raft_lead_deadline(const struct raft *r);
-/* R5: whether this node leads and a block of its term is committed. */
+/* R5: whether this node leads and an entry of its term is committed. */
 bool raft_lead_established(const struct raft *r);
 
 /* snapshot.c */
-/* Whether this peer needs a snapshot, because the next block for it is compacted. */
+/* Whether this peer needs a snapshot, because the next entry for it is compacted. */
 bool raft_install_needed(const struct raft *r, const struct progress *p);
 void raft_send_install_snapshot(struct raft *r, uint32_t i, struct raft_effects *fx);
 int raft_handle_install_snapshot(struct raft *r, const struct raft_message *m, struct raft_result *ret);
@@ -203,13 +203,13 @@ int raft_install_begin(struct raft *r, const struct raft_event *event);
 void raft_install_end(struct raft *r, const struct raft_event *event);
 
 /* membership.c */
-/* The block at `index`, with the configuration `next`, was appended. `next` is valid and may follow. */
+/* The entry at `index`, with the configuration `next`, was appended. `next` is valid and may follow. */
 void raft_membership_append(struct raft *r, raft_index index, const struct raft_configuration *next);
-/* The blocks from `first` on were cut. */
+/* The entries from `first` on were cut. */
 void raft_membership_cut(struct raft *r, raft_index first);
-/* A snapshot has replaced the log. `installed`, from the block at `index`, is the configuration in the snapshot. */
+/* A snapshot has replaced the log. `installed`, from the entry at `index`, is the configuration in the snapshot. */
 void raft_membership_install(struct raft *r, raft_index index, const struct raft_configuration *installed);
-/* Whether the configurations in these new blocks may follow each other, and ours before them. */
+/* Whether the configurations in these new entries may follow each other, and ours before them. */
 bool raft_membership_may_accept(const struct raft *r, const struct raft_entry *entries, uint32_t count);
 bool raft_membership_is_committed(const struct raft *r);
 bool raft_membership_leaves_joint(const struct raft *r);

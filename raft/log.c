@@ -6,7 +6,7 @@
 
 #include "base/assert.h"
 
-/* Returns the position of the run with block `index`. base_index < index <= last_index. */
+/* Returns the position of the run with entry `index`. base_index < index <= last_index. */
 static uint32_t run_of(const struct raft_log *log, raft_index index)
 {
     uint32_t low = 0, high = log->run_count - 1;

@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* membership.c - the configuration in force, and how a leader changes it by joint consensus.
  * Thread: the core's. Owns: the configuration in force and its predecessor.
- * - R6: a configuration is in force as soon as its block is appended, on the leader and on followers. If the block is
+ * - R6: a configuration is in force as soon as its entry is appended, on the leader and on followers. If the entry is
  *   cut, the predecessor returns (T31, T32).
- * - A leader starts a change only if the previous change is finished and a block of its own term is committed (T30). So
+ * - A leader starts a change only if the previous change is finished and an entry of its own term is committed (T30). So
  *   in every log, all configurations except the newest are committed and cannot be cut. Therefore remembering two is
  *   enough. A request to cut an older configuration proves damage: EPROTO.
  * - Voters change only through a joint configuration. The leader ends this state; if that leader fails, the next leader
  *   does (T36).
- * - A learner becomes a voter only after storing all blocks that our log had a heartbeat ago. Then its ack for the next
- *   block comes in time (T36). Thesis 4.2.1 instead requires a last round shorter than an election timeout.
+ * - A learner becomes a voter only after storing all entries that our log had a heartbeat ago. Then its ack for the next
+ *   entry comes in time (T36). Thesis 4.2.1 instead requires a last round shorter than an election timeout.
  * Source: Raft paper, section 6; thesis chapter 4. */
 #include <string.h>
 

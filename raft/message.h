@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message.h - the messages that cores send to each other. A message contains only values: no pointers, no blocks. The
- * peer protocol (proto/) transmits these fields. The blocks of an AppendEntries follow as bytes; the receiving node checks
+/* message.h - the messages that cores send to each other. A message contains only values: no pointers, no entries. The
+ * peer protocol (proto/) transmits these fields. The entries of an AppendEntries follow as bytes; the receiving node checks
  * them before the core sees the message. */
 #ifndef LOCKSTEP_RAFT_MESSAGE_H
 #define LOCKSTEP_RAFT_MESSAGE_H
@@ -37,7 +37,7 @@ struct raft_request_vote_response {
     bool granted;
 };
 
-/* Blocks prev_log_index + 1 to last_index follow the message. */
+/* Entries prev_log_index + 1 to last_index follow the message. */
 struct raft_append_entries {
     raft_index prev_log_index; /* the paper's prevLogIndex */
     raft_term prev_log_term;   /* prevLogTerm */
@@ -46,7 +46,7 @@ struct raft_append_entries {
     uint64_t round;    /* the newest read round; 0 = none */
 };
 
-/* match_index, match_term: the newest block that the follower has acknowledged to this leader. */
+/* match_index, match_term: the newest entry that the follower has acknowledged to this leader. */
 struct raft_heartbeat {
     raft_index match_index;
     raft_term match_term;
@@ -55,18 +55,18 @@ struct raft_heartbeat {
 };
 
 struct raft_append_entries_response {
-    raft_index durable_index; /* the last block that is both validated and durable; the leader counts this for commit */
-    raft_index validated_index; /* the last block that this term's leader has shown to match. No promise: the leader
+    raft_index durable_index; /* the last entry that is both validated and durable; the leader counts this for commit */
+    raft_index validated_index; /* the last entry that this term's leader has shown to match. No promise: the leader
                                  * uses this number to distinguish a slow disk from a lost AppendEntries */
     raft_index rejected_index;  /* prev_log_index of the rejected AppendEntries; 0 = none was rejected */
     raft_index hint_index;      /* after a rejection: where the leader should try next, and the follower's term there */
     raft_term hint_term;
     uint64_t round; /* the newest round that the follower has seen */
     bool rejected;
-    bool full; /* the follower had no space and dropped blocks; the leader tries again after a pause */
+    bool full; /* the follower had no space and dropped entries; the leader tries again after a pause */
 };
 
-/* The leader's log begins after block `index`. A snapshot of that block or a later one lets the follower continue. */
+/* The leader's log begins after entry `index`. A snapshot of that entry or a later one lets the follower continue. */
 struct raft_install_snapshot {
     raft_index index; /* the paper's lastIncludedIndex, as a lower limit */
     raft_term term;   /* lastIncludedTerm */

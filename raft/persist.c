@@ -31,16 +31,16 @@ void raft_persists_take(struct raft_persists *p, const struct raft_hard_state *c
                         struct raft_effects *ret)
 {
     bool hard_state = current->term != p->handed.term || current->vote != p->handed.vote;
-    bool blocks = last_index > p->handed_index;
+    bool entries = last_index > p->handed_index;
     ret->persist_seq = 0;
     ret->persist_hard_state = false;
     ret->persist_first = ret->persist_last = 0;
-    if ((!hard_state && !blocks) || raft_persists_capacity(p) == 0) return;
+    if ((!hard_state && !entries) || raft_persists_capacity(p) == 0) return;
 
     ret->persist_seq = ++p->newest_seq;
     ret->persist_hard_state = hard_state;
     ret->hard_state = *current;
-    if (blocks) {
+    if (entries) {
         ret->persist_first = p->handed_index + 1;
         ret->persist_last = last_index;
     }

@@ -38,7 +38,7 @@ bool raft_progress_may_send(const struct progress *p, uint64_t now_ns)
 
 uint64_t raft_progress_budget(const struct progress *p, const struct raft_options *options)
 {
-    if (p->state == RAFT_PROGRESS_PROBE) return 1; /* a single block, because the peer may reject it */
+    if (p->state == RAFT_PROGRESS_PROBE) return 1; /* a single entry, because the peer may reject it */
     if (p->window_bytes >= options->append_inflight_bytes_max) return 0;
     uint64_t left = options->append_inflight_bytes_max - p->window_bytes;
     return left < options->append_bytes_max ? left : options->append_bytes_max;
@@ -76,7 +76,7 @@ static void window_release(struct progress *p)
     }
 }
 
-/* The peer's ring was full, so the peer dropped the blocks. Probes again, each time after a longer pause. */
+/* The peer's ring was full, so the peer dropped the entries. Probes again, each time after a longer pause. */
 static void progress_full(struct progress *p, const struct raft_append_entries_response *ack,
                           const struct raft_options *options, uint64_t now_ns)
 {
@@ -90,7 +90,7 @@ static void progress_full(struct progress *p, const struct raft_append_entries_r
 static void progress_refused(struct progress *p, const struct raft_append_entries_response *ack,
                              const struct raft_log *log)
 {
-    if (ack->rejected_index <= p->match_index) return; /* an old ack: the peer has this block by now */
+    if (ack->rejected_index <= p->match_index) return; /* an old ack: the peer has this entry by now */
     if (p->state == RAFT_PROGRESS_PROBE && ack->rejected_index != p->next_index - 1)
         return;                                       /* an answer to an older probe */
     if (ack->rejected_index >= p->next_index) return; /* an answer to an older AppendEntries */

@@ -1,21 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* progress.h - a leader's knowledge of a peer's log, and which blocks may be sent next.
+/* progress.h - a leader's knowledge of a peer's log, and which entries may be sent next.
  * Thread: the core's. Owns: the window of AppendEntries in flight.
  *
  *   durable on the peer: 1 to match_index | sent: to next_index - 1 | not sent yet: to last_index
  *
- *            the peer has block next_index - 1 [raft_progress_ack]
+ *            the peer has entry next_index - 1 [raft_progress_ack]
  *   PROBE ------------------------------------------> REPLICATE
- *     ^  one block at a time, then wait                   | many AppendEntries, limited by bytes and count
+ *     ^  one entry at a time, then wait                   | many AppendEntries, limited by bytes and count
  *     +---------------------------------------------------+
  *       refused [progress_refused], lost [progress_lost], full [progress_full]
  *
  * If next_index is at or below the log's base, the peer needs a snapshot (snapshot.c). The state, PROBE or REPLICATE,
- * counts again when an ack shows that the peer has blocks up to the base.
+ * counts again when an ack shows that the peer has entries up to the base.
  *
  * Invariants: match_index < next_index. In PROBE, the window is empty. window_bytes is the sum of the window.
- * Lost AppendEntries: if a heartbeat leaves while sent blocks are not durable on the peer, the leader notes the last sent
- * block and the number of the next round (mark_index, mark_round). When the peer answers that round, the marked block
+ * Lost AppendEntries: if a heartbeat leaves while sent entries are not durable on the peer, the leader notes the last sent
+ * entry and the number of the next round (mark_index, mark_round). When the peer answers that round, the marked entry
  * should have arrived. If not, the AppendEntries was lost; if so, only the peer's disk is slow. The leader waits for the next
  * round because a heartbeat may overtake an AppendEntries (T24). After a silence of an election timeout, the first ack is
  * enough.
@@ -26,23 +26,23 @@
 #include "raft/log.h"
 #include "raft/raft.h"
 
-/* AppendEntries in flight. When a full window has space again, all waiting blocks leave together in one AppendEntries. */
+/* AppendEntries in flight. When a full window has space again, all waiting entries leave together in one AppendEntries. */
 enum { PROGRESS_WINDOW_MAX = 256 };
 
 enum progress_load { PROGRESS_LOAD_NONE, PROGRESS_LOAD_ASKED, PROGRESS_LOAD_READY };
 
 struct progress {
-    raft_index match_index; /* the paper's matchIndex: the last block that is durable on the peer */
-    raft_index next_index;  /* nextIndex: the first block that was not sent yet */
+    raft_index match_index; /* the paper's matchIndex: the last entry that is durable on the peer */
+    raft_index next_index;  /* nextIndex: the first entry that was not sent yet */
     uint64_t heard_ns;
     uint64_t active_since_ns; /* since then, the peer was never silent for an election timeout */
     uint64_t round;           /* the newest round that the peer has answered */
     uint64_t first_round;     /* R11: the round with which the membership began; 0 = before our leadership */
 
-    raft_index mark_index; /* the last block sent before the heartbeat of round mark_round - 1 */
+    raft_index mark_index; /* the last entry sent before the heartbeat of round mark_round - 1 */
     uint64_t mark_round;   /* 0 = no mark */
 
-    uint64_t pause_until_ns; /* no blocks are sent before this time; 0 = no pause */
+    uint64_t pause_until_ns; /* no entries are sent before this time; 0 = no pause */
     uint64_t backoff_ns;
 
     raft_index load_first, load_last;
@@ -66,20 +66,20 @@ void raft_progress_open(struct progress *p, raft_index next, uint64_t now_ns);
 
 /* Whether an AppendEntries may be sent now. raft_progress_budget() limits its size. */
 bool raft_progress_may_send(const struct progress *p, uint64_t now_ns);
-/* The size limit of the next AppendEntries in bytes. If nothing is in flight, a single larger block may be sent, too. */
+/* The size limit of the next AppendEntries in bytes. If nothing is in flight, a single larger entry may be sent, too. */
 uint64_t raft_progress_budget(const struct progress *p, const struct raft_options *options);
-/* An AppendEntries with blocks next_index to last_index was sent. */
+/* An AppendEntries with entries next_index to last_index was sent. */
 void raft_progress_sent(struct progress *p, raft_index last_index, uint64_t bytes);
 /* A heartbeat of this round was sent. */
 void raft_progress_heartbeat(struct progress *p, uint64_t round);
 
-/* Makes the leader send all unacknowledged blocks again: an AppendEntries may be lost, and a transfer waits for the peer. */
+/* Makes the leader send all unacknowledged entries again: an AppendEntries may be lost, and a transfer waits for the peer. */
 void raft_progress_again(struct progress *p);
 
 /* An ack of the current term arrived. */
 void raft_progress_ack(struct progress *p, const struct raft_append_entries_response *ack, const struct raft_log *log,
                        const struct raft_options *options, uint64_t now_ns);
-/* Blocks first..last are in the peer's load buffer, or could not be read (last < first). `first` is load_first. */
+/* Entries first..last are in the peer's load buffer, or could not be read (last < first). `first` is load_first. */
 void raft_progress_loaded(struct progress *p, raft_index first, raft_index last, uint64_t bytes, uint64_t retry_at_ns);
 
 void raft_progress_check(const struct progress *p, raft_index last_index);

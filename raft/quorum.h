@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* quorum.h - majorities of voters. No other file counts votes.
  * Every count works the same way: each voter has a number, and the question is which number a majority has reached. The
- * number is the last durable block (commit), the last answered round (reads), the time of the last message
+ * number is the last durable entry (commit), the last answered round (reads), the time of the last message
  * (CheckQuorum), or 1 for a granted vote (elections). */
 #ifndef LOCKSTEP_RAFT_QUORUM_H
 #define LOCKSTEP_RAFT_QUORUM_H

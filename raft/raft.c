@@ -20,7 +20,7 @@ struct raft *raft_open(void *memory, const struct raft_options *options, const s
     lk_assert(options->self != 0);
     lk_assert(options->election_timeout_ns_min > options->heartbeat_ns && options->heartbeat_ns > 0);
     lk_assert(options->append_bytes_max > 0 && options->append_inflight_bytes_max > 0);
-    lk_assert(options->blocks_pack != NULL);
+    lk_assert(options->entries_pack != NULL);
     lk_assert(start->configuration.count <= RAFT_MEMBERS_MAX);
     lk_assert(start->configuration_index <= start->last_index);
     lk_assert(start->base_index <= start->commit && start->commit <= start->last_index);
@@ -161,7 +161,7 @@ static void step_abstain(struct raft *r, bool abstains)
     r->grant_to = 0;
 }
 
-/* M5: this node cannot apply more blocks, and therefore should not lead. Voting is safe. A leader hands over at the
+/* M5: this node cannot apply more entries, and therefore should not lead. Voting is safe. A leader hands over at the
  * next RAFT_EVENT_TIME. */
 static void step_stand_back(struct raft *r, bool stands_back)
 {

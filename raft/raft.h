@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* raft.h - the Raft algorithm as a computation: events go in, effects come out.
- * The core does no I/O, reads no clock and allocates no memory. It knows the index and the term of each block, but
- * holds no blocks.
+ * The core does no I/O, reads no clock and allocates no memory. It knows the index and the term of each entry, but
+ * holds no entries.
  * Thread: the thread that owns the struct (the loop). Every event carries the time in nanoseconds, from a clock that
  * also counts while the computer sleeps (CLOCK_BOOTTIME).
  *
@@ -34,12 +34,12 @@ struct raft_hard_state {
     raft_member vote; /* 0 = none in this term */
 };
 
-/* These numbers are stored in configuration blocks, so they never change. A configuration with an INCOMING, OUTGOING or
+/* These numbers are stored in configuration entries, so they never change. A configuration with an INCOMING, OUTGOING or
  * LEAVING member is joint (joint consensus): until the next configuration replaces it, every decision needs a majority of the old voters
  * and a majority of the new voters. */
 enum raft_member_role {
     RAFT_VOTER = 1, /* an old and a new voter */
-    RAFT_LEARNER,   /* stores blocks, but never campaigns and is not counted in majorities */
+    RAFT_LEARNER,   /* stores entries, but never campaigns and is not counted in majorities */
     RAFT_INCOMING,  /* only a new voter */
     RAFT_OUTGOING,  /* only an old voter; becomes a learner */
     RAFT_LEAVING,   /* only an old voter; leaves the cluster */
@@ -68,7 +68,7 @@ void raft_configuration_leave(const struct raft_configuration *joint, struct raf
  * voters of `before`, or if `before` is joint and `next` is the configuration that has to follow. */
 bool raft_configuration_may_follow(const struct raft_configuration *before, const struct raft_configuration *next);
 
-/* Consecutive blocks of the same term. The run ends where the next run begins. */
+/* Consecutive entries of the same term. The run ends where the next run begins. */
 struct raft_term_run {
     raft_index first_index;
     raft_term term;
@@ -78,65 +78,65 @@ struct raft_options {
     raft_member self;
     uint64_t election_timeout_ns_min; /* each timeout is drawn from [min, 2 * min) */
     uint64_t heartbeat_ns;
-    uint64_t append_bytes_max;          /* the blocks of one AppendEntries; a single larger block is sent, too */
+    uint64_t append_bytes_max;          /* the entries of one AppendEntries; a single larger entry is sent, too */
     uint64_t append_inflight_bytes_max; /* sent to one peer and not acknowledged yet */
     uint64_t uncommitted_bytes_max;     /* R10 */
     uint64_t lease_ns;                  /* 0: no lease reads. Else the same on all members; no clock may drift by
                                          * election_timeout_ns_min - lease_ns in that time (R5, T17) */
     uint64_t random_seed;
-    /* Looks up in the ring how many blocks from `first` on fit into budget_bytes: at least one, and none after `last`.
-     * ret_last  the last block that fits
-     * Returns the size of these blocks in bytes, or 0 if block `first` has left the ring and must be loaded from the
+    /* Looks up in the ring how many entries from `first` on fit into budget_bytes: at least one, and none after `last`.
+     * ret_last  the last entry that fits
+     * Returns the size of these entries in bytes, or 0 if entry `first` has left the ring and must be loaded from the
      * log. Changes nothing. */
-    uint64_t (*blocks_pack)(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
+    uint64_t (*entries_pack)(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
                             raft_index *ret_last);
-    void *blocks_context;
+    void *entries_context;
 };
 
 /* The state that recovery found on the disk, for raft_open(). */
 struct raft_start {
     struct raft_hard_state hard_state; /* durable */
-    raft_index base_index;             /* the last compacted block; 0 = none */
+    raft_index base_index;             /* the last compacted entry; 0 = none */
     raft_term base_term;
-    raft_index last_index; /* blocks base_index + 1 to last_index are durable */
+    raft_index last_index; /* entries base_index + 1 to last_index are durable */
     raft_index commit;     /* durable and known to be committed */
     /* R5: for this time the node neither votes nor campaigns, because its previous process may have promised so with a
      * longer election timeout. 0 = no such promise. */
     uint64_t promise_ns;
     bool campaigns_at_once; /* skip the first election timeout; only in term 0, when no leader can have a promise */
-    const struct raft_term_run *runs; /* the terms of blocks base_index + 1 to last_index, ascending; copied */
+    const struct raft_term_run *runs; /* the terms of entries base_index + 1 to last_index, ascending; copied */
     uint32_t run_count;
-    /* R6: the newest configuration up to last_index, from a block, the base record or the birth record; and the
+    /* R6: the newest configuration up to last_index, from an entry, the base record or the birth record; and the
      * configuration before, which returns if the newest is cut. configuration_before may be empty (count 0) if the
      * newest is committed. A joining node starts with both empty. The caller has checked that they are valid. */
     struct raft_configuration configuration, configuration_before;
-    raft_index configuration_index, configuration_before_index; /* their blocks; 0 = the birth record */
+    raft_index configuration_index, configuration_before_index; /* their entries; 0 = the birth record */
 };
 
-/* A block of an AppendEntries. The caller has checked the block. */
+/* An entry of an AppendEntries. The caller has checked the entry. */
 struct raft_entry {
     raft_index index;
     raft_term term;
     uint32_t bytes;
-    const struct raft_configuration *configuration; /* in this block: valid, copied if accepted; NULL = none */
+    const struct raft_configuration *configuration; /* in this entry: valid, copied if accepted; NULL = none */
 };
 
 enum raft_event_type {
     RAFT_EVENT_TIME = 1,  /* time has passed */
-    RAFT_EVENT_MESSAGE,   /* a message from a peer; the caller has checked each block of an AppendEntries */
-    RAFT_EVENT_PROPOSE,   /* leader only: block last_index + 1 was sealed in the current term */
+    RAFT_EVENT_MESSAGE,   /* a message from a peer; the caller has checked each entry of an AppendEntries */
+    RAFT_EVENT_PROPOSE,   /* leader only: entry last_index + 1 was sealed in the current term */
     RAFT_EVENT_PERSISTED, /* the disk write with this seq, and all earlier ones, are durable */
-    RAFT_EVENT_LOADED,    /* answers a load effect: the blocks are in the peer's load buffer. The next raft_take() sends
+    RAFT_EVENT_LOADED,    /* answers a load effect: the entries are in the peer's load buffer. The next raft_take() sends
                            * or drops them */
-    RAFT_EVENT_CONTACT, /* the header of an AppendEntries from the leader of this term is here and valid; its blocks are not
+    RAFT_EVENT_CONTACT, /* the header of an AppendEntries from the leader of this term is here and valid; its entries are not
                            * here yet */
     RAFT_EVENT_COMMITTED, /* the leader of this term has answered this follower's request for the commit index */
     RAFT_EVENT_HANGUP,    /* the connection that brings a member's messages has ended; step all of its messages first */
     RAFT_EVENT_READ,      /* a client wants a linearizable read; sets result.read_ticket */
     RAFT_EVENT_TRANSFER,  /* hand leadership to `target`, or to the most caught-up voter if 0; sets result.error */
-    RAFT_EVENT_COMPACTED, /* the log now begins after this committed block; earlier blocks exist only in snapshots */
+    RAFT_EVENT_COMPACTED, /* the log now begins after this committed entry; earlier entries exist only in snapshots */
     RAFT_EVENT_INSTALL,   /* the incoming snapshot is complete, checked and restorable; result.error: still needed? */
-    RAFT_EVENT_INSTALLED, /* the snapshot is durable as the beginning of the log, and no blocks follow */
+    RAFT_EVENT_INSTALLED, /* the snapshot is durable as the beginning of the log, and no entries follow */
     RAFT_EVENT_ABSTAIN,   /* J7, J8: whether this node may lead, campaign and grant votes; it always follows and acks */
     RAFT_EVENT_STAND_BACK, /* M5: whether this node may lead and campaign; it always votes. A leader hands over */
     RAFT_EVENT_AVOID, /* the members that a leader does not choose for a transfer; the caller may still name them */
@@ -150,14 +150,14 @@ struct raft_event {
         struct {
             const struct raft_message *message;
             const struct raft_entry
-                *entries; /* the blocks of an AppendEntries, from prev_log_index + 1 on without gaps */
+                *entries; /* the entries of an AppendEntries, from prev_log_index + 1 on without gaps */
             uint32_t entry_count;
             uint64_t space_bytes; /* free space in the ring */
         } message;
         struct {
             raft_index index;
             uint32_t bytes;
-            const struct raft_configuration *configuration; /* the configuration in this block, made by
+            const struct raft_configuration *configuration; /* the configuration in this entry, made by
                                                              * raft_change_plan() or for effects.leave_joint; copied.
                                                              * NULL = none */
         } propose;
@@ -166,7 +166,7 @@ struct raft_event {
         } persisted;
         struct {
             raft_member peer;
-            raft_index first, last; /* first > last: the blocks cannot be read now */
+            raft_index first, last; /* first > last: the entries cannot be read now */
             uint64_t bytes;
         } loaded;
         struct {
@@ -198,7 +198,7 @@ struct raft_event {
         struct {
             raft_index index;
             raft_term term;
-            /* INSTALLED, R6: the configuration in the snapshot (valid, copied) and its block, at most `index` */
+            /* INSTALLED, R6: the configuration in the snapshot (valid, copied) and its entry, at most `index` */
             const struct raft_configuration *configuration;
             raft_index configuration_index;
         } install; /* INSTALL, INSTALLED */
@@ -210,34 +210,34 @@ struct raft_result {
     /* PROPOSE, READ, TRANSFER:
      *   ENOTLEADER    this node does not lead
      *   EFULL         R10: too many uncommitted bytes
-     *   EUNAVAILABLE  a transfer is running, no block of this term is committed yet, or the target is silent
+     *   EUNAVAILABLE  a transfer is running, no entry of this term is committed yet, or the target is silent
      *   ENOTFOUND     the target is no voter or is this node, or there are no other voters
      *   EIO           the disk has failed
      * INSTALL:
-     *   0             until INSTALLED, this node accepts no blocks and does not campaign
+     *   0             until INSTALLED, this node accepts no entries and does not campaign
      *   EEXIST        the snapshot is not needed any more: delete it
      *   EUNAVAILABLE  ask again after the next disk write or InstallSnapshot message
      * MESSAGE:
      *   EINVAL        the message is malformed or makes no sense here. Dropped; count this error
      *   EPROTO        the message proves that safety was lost somewhere: there are two leaders in a term, a leader
-     *                 contradicts a committed block, or a block that we acknowledged is gone. Nothing was changed. Log
+     *                 contradicts a committed entry, or an entry that we acknowledged is gone. Nothing was changed. Log
      *                 the error and exit, because continuing would hide the damage (T14) */
     int error;
-    raft_index cut; /* not 0: the log was cut. Drop all blocks from this index on. raft_must_take() is true */
-    raft_index accept_first, accept_last; /* copy these blocks of the message into the ring; 0, 0 = none */
+    raft_index cut; /* not 0: the log was cut. Drop all entries from this index on. raft_must_take() is true */
+    raft_index accept_first, accept_last; /* copy these entries of the message into the ring; 0, 0 = none */
     uint64_t read_ticket;
-    bool install;  /* MESSAGE, an InstallSnapshot: fetch a snapshot of its block or a later one from the sender */
+    bool install;  /* MESSAGE, an InstallSnapshot: fetch a snapshot of its entry or a later one from the sender */
     bool far_term; /* MESSAGE, with EINVAL, R12: its term is too far above ours; tell the operator */
 };
 
-/* A message to send. Blocks first..last follow an AppendEntries; their bytes are in the ring, or in the peer's load buffer. */
+/* A message to send. Entries first..last follow an AppendEntries; their bytes are in the ring, or in the peer's load buffer. */
 struct raft_send {
     struct raft_message message;
-    raft_index first, last; /* 0, 0 = no blocks */
-    bool loaded;            /* the blocks are in the load buffer */
+    raft_index first, last; /* 0, 0 = no entries */
+    bool loaded;            /* the entries are in the load buffer */
 };
 
-/* A request to load old blocks for a peer into its load buffer. Answer with RAFT_EVENT_LOADED. */
+/* A request to load old entries for a peer into its load buffer. Answer with RAFT_EVENT_LOADED. */
 struct raft_load {
     raft_member peer;
     raft_index first, last;
@@ -253,12 +253,12 @@ enum {
 };
 
 struct raft_effects {
-    /* One disk write: the hard state, blocks persist_first..persist_last, or both. The blocks replace all blocks on the
+    /* One disk write: the hard state, entries persist_first..persist_last, or both. The entries replace all entries on the
      * disk from persist_first on. */
     uint64_t persist_seq; /* 0 = nothing to write */
     bool persist_hard_state;
     struct raft_hard_state hard_state;
-    raft_index persist_first, persist_last; /* 0, 0 = no blocks */
+    raft_index persist_first, persist_last; /* 0, 0 = no entries */
 
     struct raft_send sends[RAFT_SENDS_MAX];
     uint32_t send_count;
@@ -267,14 +267,14 @@ struct raft_effects {
 
     raft_index commit; /* the commit index now */
 
-    /* Reads with a ticket <= reads_ready may run as soon as block reads_index is applied. All other reads with a ticket
+    /* Reads with a ticket <= reads_ready may run as soon as entry reads_index is applied. All other reads with a ticket
      * <= reads_failed have failed, because this node lost its leadership. */
     uint64_t reads_ready, reads_failed;
     raft_index reads_index;
 
     /* R6: the configuration in force has changed since the take before; see raft_configuration_read(). */
     bool configuration_changed;
-    /* Leader only: the joint configuration is committed. Seal and propose a block with the next configuration
+    /* Leader only: the joint configuration is committed. Seal and propose an entry with the next configuration
      * (raft_configuration_leave). Stays true at every take until that is done. */
     bool leave_joint;
 
@@ -290,9 +290,9 @@ struct raft_effects {
 };
 
 enum raft_progress_state {
-    RAFT_PROGRESS_PROBE = 1, /* send one block at a time, until the peer's answer shows where the logs match */
+    RAFT_PROGRESS_PROBE = 1, /* send one entry at a time, until the peer's answer shows where the logs match */
     RAFT_PROGRESS_REPLICATE, /* send AppendEntries without waiting for acks, within append_inflight_bytes_max */
-    RAFT_PROGRESS_SNAPSHOT,  /* the peer needs compacted blocks: tell it to fetch a snapshot */
+    RAFT_PROGRESS_SNAPSHOT,  /* the peer needs compacted entries: tell it to fetch a snapshot */
 };
 
 /* A copy of the state for operators and tests. */
@@ -301,16 +301,16 @@ struct raft_status {
     raft_term term;
     raft_member vote, leader;
     raft_index base_index, last_index, commit, durable_index, validated_index;
-    bool writable; /* this node leads, a block of its term is committed, and no transfer is running */
+    bool writable; /* this node leads, an entry of its term is committed, and no transfer is running */
     bool transferring;
     bool abstains;
-    raft_index configuration_index; /* the block of the configuration in force */
+    raft_index configuration_index; /* the entry of the configuration in force */
     bool joint;
     uint32_t peer_count;
     struct {
         raft_member id;
         uint8_t role, priority;
-        bool caught_up; /* has stored all blocks that our log had a heartbeat ago */
+        bool caught_up; /* has stored all entries that our log had a heartbeat ago */
         raft_index match, next;
         uint32_t inflight_appends;
         uint64_t inflight_bytes;
@@ -326,12 +326,12 @@ struct raft_status {
 enum raft_change {
     RAFT_CHANGE_MAY = 0,
     RAFT_CHANGE_NOT_LEADER,
-    RAFT_CHANGE_NOT_YET,    /* no block of this term is committed yet, or a transfer is running: ask again */
+    RAFT_CHANGE_NOT_YET,    /* no entry of this term is committed yet, or a transfer is running: ask again */
     RAFT_CHANGE_RUNS,       /* the previous change is not finished: ask again */
     RAFT_CHANGE_SAME,       /* the target is already in force */
     RAFT_CHANGE_INVALID,    /* the target is invalid or joint, or has too many members together with those that leave */
     RAFT_CHANGE_NO_LEARNER, /* `member` would become a voter, but is no member yet: add a learner first (T36) */
-    RAFT_CHANGE_LAGS,       /* `member` would become a voter, but is silent or lacks blocks of a heartbeat ago */
+    RAFT_CHANGE_LAGS,       /* `member` would become a voter, but is silent or lacks entries of a heartbeat ago */
     RAFT_CHANGE_LOSES_QUORUM /* nothing could be committed: too few old or new voters were heard within an election
                               * timeout. `member` is a silent voter */
 };
@@ -363,15 +363,15 @@ raft_index raft_last_index(const struct raft *r);
 raft_index raft_commit_index(const struct raft *r);
 raft_term raft_term_at(const struct raft *r, raft_index index); /* 0 = not known; for tests */
 raft_index raft_durable_index(const struct raft *r);
-/* Leader only: the newest committed block that this member has acknowledged; 0 = none. */
+/* Leader only: the newest committed entry that this member has acknowledged; 0 = none. */
 raft_index raft_acked_index(const struct raft *r, raft_member id);
-/* Whether this node leads and this member needs a snapshot, because the next block for it is compacted. */
+/* Whether this node leads and this member needs a snapshot, because the next entry for it is compacted. */
 bool raft_peer_needs_snapshot(const struct raft *r, raft_member id);
 /* Copies the configuration in force, or with committed = true the newest that is known to be committed. For tests and
- * the simulator; the server reads configurations from its blocks. */
+ * the simulator; the server reads configurations from its entries. */
 void raft_configuration_read(const struct raft *r, bool committed, struct raft_configuration *ret);
 /* Tells a leader which configuration to propose next in order to reach `target`: a joint configuration if voters
- * change, otherwise the target. Changes nothing. After RAFT_CHANGE_MAY, seal a block with *ret and propose the block
+ * change, otherwise the target. Changes nothing. After RAFT_CHANGE_MAY, seal an entry with *ret and propose the entry
  * before the next event.
  * target      not joint
  * forced      the operator overrules LAGS and LOSES_QUORUM. The other reasons protect safety and always count

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* read.c - linearizable reads without a log entry (ReadIndex, thesis 6.4), and lease reads.
  * Thread: the core's. Owns: struct reads.
- * - R5: a new leader's commit index may be old, so reads wait until a block of the own term is committed (T46).
+ * - R5: a new leader's commit index may be old, so reads wait until an entry of the own term is committed (T46).
  * - Rounds have unique, growing numbers, so an answer never confirms another round (T47).
  * - Every read is answered or, when leadership ends, fails (T46).
  *

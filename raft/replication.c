@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* replication.c - log replication on the leader: proposals, sending AppendEntries, acks, the commit rule.
  * Thread: the core's. Owns: every member's progress, the leader's commit index, the number of uncommitted bytes.
- * - R4: the commit index moves only to a block of our own term that is durable on a majority. Older blocks are
+ * - R4: the commit index moves only to an entry of our own term that is durable on a majority. Older entries are
  *   committed with it (T18). The leader counts itself only up to its durable index (T28).
  * - R10: uncommitted bytes are limited.
- * - Until the first block of the term is proposed, only heartbeats leave: a probe needs a block.
+ * - Until the first entry of the term is proposed, only heartbeats leave: a probe needs an entry.
  * - Heartbeats leave on time, even if AppendEntries are stuck (T24). Each heartbeat is also a round for reads. */
 #include "raft/internal.h"
 
@@ -13,7 +13,7 @@ uint64_t raft_lead_bytes_of(const struct raft *r, raft_index first, raft_index l
     uint64_t sum = 0;
     while (first <= last) {
         raft_index packed_last = 0;
-        uint64_t bytes = r->options.blocks_pack(r->options.blocks_context, first, last, UINT64_MAX, &packed_last);
+        uint64_t bytes = r->options.entries_pack(r->options.entries_context, first, last, UINT64_MAX, &packed_last);
         if (bytes == 0) break;
         lk_assert(packed_last >= first && packed_last <= last);
         sum += bytes;
@@ -113,7 +113,7 @@ void raft_advance_commit_index(struct raft *r)
     for (uint32_t i = 0; i < r->configuration.count; i++)
         match[i] = is_self(r, i) ? r->persists.durable_index : r->members[i].progress.match_index;
     raft_index reached = raft_quorum_reached(&r->configuration, match);
-    if (reached <= r->commit_index || reached < r->term_first_index) return; /* R4: not a block of our term */
+    if (reached <= r->commit_index || reached < r->term_first_index) return; /* R4: not an entry of our term */
     uint64_t bytes = raft_lead_bytes_of(r, r->commit_index + 1, reached);
     r->uncommitted_bytes -= bytes < r->uncommitted_bytes ? bytes : r->uncommitted_bytes;
     lk_assert(reached <= r->log.last_index && raft_log_term_at(&r->log, reached) == r->hard_state.term); /* R4 */
@@ -176,7 +176,7 @@ static void send_append_entries(struct raft *r, uint32_t i, raft_index last, uin
     if (r->append_entries_inflight_max < p->window_count) r->append_entries_inflight_max = p->window_count;
 }
 
-static void send_blocks(struct raft *r, uint32_t i, struct raft_effects *fx)
+static void send_entries(struct raft *r, uint32_t i, struct raft_effects *fx)
 {
     struct progress *p = &r->members[i].progress;
     if (raft_install_needed(r, p)) {
@@ -194,9 +194,9 @@ static void send_blocks(struct raft *r, uint32_t i, struct raft_effects *fx)
         if (budget == 0) return;
         raft_index last = 0;
         uint64_t bytes =
-            r->options.blocks_pack(r->options.blocks_context, p->next_index, r->log.last_index, budget, &last);
+            r->options.entries_pack(r->options.entries_context, p->next_index, r->log.last_index, budget, &last);
         if (bytes == 0) {
-            lk_assert(p->next_index <= r->commit_index); /* a block leaves the ring only when it is in the log store */
+            lk_assert(p->next_index <= r->commit_index); /* an entry leaves the ring only when it is in the log store */
             p->load = PROGRESS_LOAD_ASKED;
             p->load_first = p->next_index;
             p->load_last = r->commit_index;
@@ -207,7 +207,7 @@ static void send_blocks(struct raft *r, uint32_t i, struct raft_effects *fx)
             return;
         }
         lk_assert(last >= p->next_index && last <= r->log.last_index);
-        if (bytes > budget && p->window_count > 0) return; /* a large block waits until nothing is in flight */
+        if (bytes > budget && p->window_count > 0) return; /* a large entry waits until nothing is in flight */
         send_append_entries(r, i, last, bytes, false, fx);
     }
 }
@@ -241,7 +241,7 @@ void raft_lead_take(struct raft *r, struct raft_effects *fx)
     if (r->now_ns >= r->heartbeat_due_ns || raft_read_wants_round(r)) send_heartbeats(r, fx);
     if (r->log.last_index < r->term_first_index) return;
     for (uint32_t i = 0; i < r->configuration.count; i++)
-        if (!is_self(r, i)) send_blocks(r, i, fx);
+        if (!is_self(r, i)) send_entries(r, i, fx);
 }
 
 uint64_t raft_lead_deadline(const struct raft *r)

@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshot.c - tells peers that need compacted blocks to fetch a snapshot, and replaces our log with such a snapshot.
+/* snapshot.c - tells peers that need compacted entries to fetch a snapshot, and replaces our log with such a snapshot.
  * Thread: the core's. Owns: the snapshot being installed here.
  *
  *   leader     next <= base: InstallSnapshot names the base, once a heartbeat, until an ack shows that the peer's log reaches it
  *   follower   result.install: the caller fetches a snapshot and checks it
- *              [INSTALL]: no blocks, no campaign; then durable [INSTALLED]: the new log is empty
+ *              [INSTALL]: no entries, no campaign; then durable [INSTALLED]: the new log is empty
  *
- * - A snapshot never replaces committed or matching blocks; the follower then acknowledges these blocks instead (T38).
+ * - A snapshot never replaces committed or matching entries; the follower then acknowledges these entries instead (T38).
  *   So a snapshot is installed only if our log ends earlier or contradicts the snapshot, and the log is empty
  *   afterwards.
- * - A snapshot is installed only if a leader of our term or an earlier term has said that its last block is committed.
- *   Every later leader has that block, so it counts as validated. The giver of the bytes may be in any term.
+ * - A snapshot is installed only if a leader of our term or an earlier term has said that its last entry is committed.
+ *   Every later leader has that entry, so it counts as validated. The giver of the bytes may be in any term.
  * - R6: the configuration in the snapshot comes with INSTALLED.
  * Source: thesis 5, figure 5.3; etcd raft. The thesis also sends the last configuration and discards the log. */
 #include "raft/internal.h"
@@ -33,7 +33,7 @@ bool raft_peer_needs_snapshot(const struct raft *r, raft_member id)
 void raft_send_install_snapshot(struct raft *r, uint32_t i, struct raft_effects *fx)
 {
     struct progress *p = &r->members[i].progress;
-    if (p->load == PROGRESS_LOAD_READY) p->load = PROGRESS_LOAD_NONE; /* the peer needs earlier blocks */
+    if (p->load == PROGRESS_LOAD_READY) p->load = PROGRESS_LOAD_NONE; /* the peer needs earlier entries */
     if (r->now_ns < p->install_due_ns || raft_lead_is_silent(r, p)) return;
     struct raft_message m = raft_message_to(r, r->configuration.members[i].id, RAFT_INSTALL_SNAPSHOT);
     m.as.install = (struct raft_install_snapshot){.index = r->log.base_index,
@@ -46,9 +46,9 @@ void raft_send_install_snapshot(struct raft *r, uint32_t i, struct raft_effects 
 
 /* --- following ---------------------------------------------------------------------------------------------------- */
 
-/* ret  whether this last block of a snapshot is committed here or matches our log
- * Returns EPROTO if the block contradicts a committed or validated block. */
-static int log_holds_block(const struct raft *r, raft_index index, raft_term term, bool *ret)
+/* ret  whether this last entry of a snapshot is committed here or matches our log
+ * Returns EPROTO if the entry contradicts a committed or validated entry. */
+static int log_holds_entry(const struct raft *r, raft_index index, raft_term term, bool *ret)
 {
     const struct raft_log *log = &r->log;
     raft_term ours = raft_log_term_at(log, index);
@@ -65,7 +65,7 @@ int raft_handle_install_snapshot(struct raft *r, const struct raft_message *m, s
     const struct raft_install_snapshot *s = &m->as.install;
     bool held = false;
     int rc = raft_follow(r, m);
-    if (rc == 0) rc = log_holds_block(r, s->index, s->term, &held);
+    if (rc == 0) rc = log_holds_entry(r, s->index, s->term, &held);
     if (rc != 0) return rc;
     raft_follow_round(r, s->round);
     if (r->install_commit < s->commit) r->install_commit = s->commit;
@@ -82,7 +82,7 @@ int raft_handle_install_snapshot(struct raft *r, const struct raft_message *m, s
 int raft_install_begin(struct raft *r, const struct raft_event *event)
 {
     bool held = false;
-    int rc = log_holds_block(r, event->as.install.index, event->as.install.term, &held);
+    int rc = log_holds_entry(r, event->as.install.index, event->as.install.term, &held);
     if (rc != 0) return rc;
     if (held || r->role == RAFT_LEADER) return LOCKSTEP_EEXIST;
     if (event->as.install.index > r->install_commit) return LOCKSTEP_EUNAVAILABLE;

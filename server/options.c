@@ -87,7 +87,7 @@ enum {
     BOOTSTRAP_WAIT,
     TRUSTED_PEERS,
     COMMAND,
-    BLOCK,
+    ENTRY,
     GRPC_MESSAGE,
     RING,
     APPEND_INFLIGHT,
@@ -149,14 +149,14 @@ static const struct setting settings[SETTINGS] = {
     [TRUSTED_PEERS] = {"raft.trusted_peers", KIND_TEXT, PLACE(node.trusted_peers), 0, 0, "",
                        "Names, with commas, that may lead this node although its file lacks them or its log shows "
                        "their removal. Give this for one start, when status asks for it."},
-    [COMMAND] = {"limits.command", KIND_BYTES, PLACE(node.command_bytes_max), KIB, BLOCK_BYTES_MAX, "1MiB",
-                 "The largest command. Must fit into a block."},
-    [BLOCK] = {"limits.block", KIND_BYTES, PLACE(node.block_bytes_max), 4 * KIB, BLOCK_BYTES_MAX, "2MiB",
-               "The largest block of commands. Must be below grpc_message, and at most a quarter of the ring."},
+    [COMMAND] = {"limits.command", KIND_BYTES, PLACE(node.command_bytes_max), KIB, ENTRY_BYTES_MAX, "1MiB",
+                 "The largest command. Must fit into a log entry."},
+    [ENTRY] = {"limits.entry", KIND_BYTES, PLACE(node.entry_bytes_max), 4 * KIB, ENTRY_BYTES_MAX, "2MiB",
+               "The largest log entry, a batch of commands. Must be below grpc_message, and at most a quarter of the ring."},
     [GRPC_MESSAGE] = {"limits.grpc_message", KIND_BYTES, PLACE(grpc_message_bytes_max), 8 * KIB, 64 * MIB, "4MiB",
                       "The largest message that a client may send."},
     [RING] = {"limits.ring", KIND_BYTES, PLACE(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
-              "Memory for the newest blocks; a power of two. The smallest ring in the cluster counts."},
+              "Memory for the newest log entries; a power of two. The smallest ring in the cluster counts."},
     [APPEND_INFLIGHT] = {"limits.append_inflight", KIND_BYTES, PLACE(node.append_inflight_bytes_max), 64 * KIB, TIB,
                          "16MiB", "How much the leader sends to a follower ahead of the follower's answers."},
     [CONNECTIONS] = {"limits.connections", KIND_COUNT, PLACE(connections_max), 1, 1000000, "10000",
@@ -179,11 +179,11 @@ static const struct setting settings[SETTINGS] = {
          "Keep the journal here instead of in the data directory. Each node makes a folder with its own name."},
     [SNAPSHOT_AFTER] = {"storage.snapshot_after", KIND_BYTES, PLACE(node.snapshot_after_bytes), 4 * KIB, 64 * TIB,
                         "64MiB",
-                        "Take a snapshot after so many bytes of blocks, or after four times the last snapshot's size "
+                        "Take a snapshot after so many bytes of log entries, or after four times the last snapshot's size "
                         "if that is more."},
     [SNAPSHOT_AGE] = {"storage.snapshot_age", KIND_DURATION, PLACE(node.snapshot_age_ns), 1000 * MS,
                       UINT64_C(365) * 86400000 * MS, "24h",
-                      "When the last snapshot is this old, the next block causes a new snapshot."},
+                      "When the last snapshot is this old, the next log entry causes a new snapshot."},
     [SNAPSHOT_WORK] =
         {"storage.snapshot_work", KIND_DURATION, PLACE(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "5s",
          "Take a snapshot after so much time of applying, or after four times the last snapshot's duration "
@@ -672,14 +672,14 @@ static int together_check(struct reader *reader)
                         "raft.heartbeat %s is not below raft.election_timeout %s; a fifth of it is typical",
                         number_write(KIND_DURATION, n->heartbeat_ns).text,
                         number_write(KIND_DURATION, n->election_timeout_ns).text);
-    if (BLOCK_HEADER_BYTES + command_bytes(n->command_bytes_max) > n->block_bytes_max)
-        return complain(reader, blame(reader, COMMAND, BLOCK),
-                        "limits.command %s does not fit into limits.block %s with its headers; command < block",
-                        text_write_bytes(n->command_bytes_max).text, text_write_bytes(n->block_bytes_max).text);
-    if (n->block_bytes_max >= o->grpc_message_bytes_max)
-        return complain(reader, blame(reader, BLOCK, GRPC_MESSAGE),
-                        "limits.block %s is not below limits.grpc_message %s; command < block < grpc_message",
-                        text_write_bytes(n->block_bytes_max).text, text_write_bytes(o->grpc_message_bytes_max).text);
+    if (ENTRY_HEADER_BYTES + command_bytes(n->command_bytes_max) > n->entry_bytes_max)
+        return complain(reader, blame(reader, COMMAND, ENTRY),
+                        "limits.command %s does not fit into limits.entry %s with its headers; command < entry",
+                        text_write_bytes(n->command_bytes_max).text, text_write_bytes(n->entry_bytes_max).text);
+    if (n->entry_bytes_max >= o->grpc_message_bytes_max)
+        return complain(reader, blame(reader, ENTRY, GRPC_MESSAGE),
+                        "limits.entry %s is not below limits.grpc_message %s; command < entry < grpc_message",
+                        text_write_bytes(n->entry_bytes_max).text, text_write_bytes(o->grpc_message_bytes_max).text);
     if ((n->ring_bytes & (n->ring_bytes - 1)) != 0)
         return complain(reader, &reader->sources[RING], "limits.ring %s is no power of two; take %s",
                         text_write_bytes(n->ring_bytes).text,
@@ -688,10 +688,10 @@ static int together_check(struct reader *reader)
         return complain(reader, &reader->sources[EVENTS], "limits.events %s is no power of two; take %s",
                         text_write_bytes(n->events_bytes).text,
                         text_write_bytes((uint64_t)1 << (63 - __builtin_clzll(n->events_bytes))).text);
-    if (n->ring_bytes / 4 < n->block_bytes_max) /* R10: uncommitted bytes are at most a quarter of the ring */
-        return complain(reader, blame(reader, RING, BLOCK),
-                        "limits.block %s is more than a quarter of limits.ring %s; make the ring larger",
-                        text_write_bytes(n->block_bytes_max).text, text_write_bytes(n->ring_bytes).text);
+    if (n->ring_bytes / 4 < n->entry_bytes_max) /* R10: uncommitted bytes are at most a quarter of the ring */
+        return complain(reader, blame(reader, RING, ENTRY),
+                        "limits.entry %s is more than a quarter of limits.ring %s; make the ring larger",
+                        text_write_bytes(n->entry_bytes_max).text, text_write_bytes(n->ring_bytes).text);
     if (n->journal_bytes / 4 < n->ring_bytes)
         return complain(reader, blame(reader, JOURNAL, RING),
                         "storage.journal %s is less than four times limits.ring %s; make it at least %s",
@@ -964,7 +964,7 @@ void server_epoch_options(const struct server_options *options, uint64_t cluster
                     .ring_bytes = o->ring_bytes,
                     .journal_bytes = o->journal_bytes,
                     .map_bytes = o->map_bytes,
-                    .block_bytes_max = BLOCK_BYTES_MAX,
+                    .entry_bytes_max = ENTRY_BYTES_MAX,
                     .keep_bytes = UINT64_MAX, /* no compaction here: the node decides that later */
                     .disk = disk_posix(),
                     .kv = kv_lmdb()},

@@ -13,7 +13,7 @@
 
 enum {
     BOARD_BYTES = 256 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
-    INBOX_BYTES = 4 * BLOCK_BYTES_MAX,
+    INBOX_BYTES = 4 * ENTRY_BYTES_MAX,
     EVENTS_BYTES = 16 << 20,
     STATE_BYTES = 4 << 20,
     LINES_BYTES = 64 << 10,
@@ -69,7 +69,7 @@ void channel_protect(struct channel_board *board)
     (void)mprotect(channel.queries.bytes, channel.queries.capacity, PROT_READ);
 }
 
-uint32_t channel_base_crc(const struct block_base *base)
+uint32_t channel_base_crc(const struct entry_base *base)
 {
     const uint64_t words[] = {base->index, base->term, base->crc, base->next_position, base->time_ns};
     return crc32c(words, sizeof words);
@@ -158,30 +158,30 @@ static bool channel_skip_covers(const struct skipped_command *skip, const struct
                skip->mark.hash;
 }
 
-/* The commands are searched in the original block, because the machine can change the copy at any time. */
-static void channel_mark_skipped(uint8_t *copy, const uint8_t *block, const struct block_header *header,
+/* The commands are searched in the original entry, because the machine can change the copy at any time. */
+static void channel_mark_skipped(uint8_t *copy, const uint8_t *entry, const struct entry_header *header,
                                  const struct skipped_command *skip)
 {
-    struct block_cursor cursor = block_cursor(block, header);
+    struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view view;
-    while (block_cursor_next(&cursor, &view)) {
+    while (entry_cursor_next(&cursor, &view)) {
         if (!channel_skip_covers(skip, &view)) continue;
         view.header.kind = COMMAND_SKIPPED;
         memcpy(&view.header.entity, &skip->fault, sizeof view.header.entity);
-        memcpy(copy + (view.payload - block) - COMMAND_HEADER_BYTES, &view.header, COMMAND_HEADER_BYTES);
+        memcpy(copy + (view.payload - entry) - COMMAND_HEADER_BYTES, &view.header, COMMAND_HEADER_BYTES);
     }
 }
 
-bool channel_put_block(struct channel *channel, const uint8_t *block, const struct block_header *header,
+bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
                        const struct skipped_command *skips, size_t skip_count)
 {
     uint8_t *copy = mailbox_claim(&channel->inbox, header->bytes);
     if (copy == NULL) return false;
-    memcpy(copy, block, header->bytes);
-    for (size_t i = 0; header->type == BLOCK_COMMANDS && i < skip_count; i++)
+    memcpy(copy, entry, header->bytes);
+    for (size_t i = 0; header->type == ENTRY_COMMANDS && i < skip_count; i++)
         if (skips[i].position < header->first_position + header->count && skips[i].last >= header->first_position)
-            channel_mark_skipped(copy, block, header, &skips[i]);
-    mailbox_publish(&channel->inbox, RECORD_BLOCK, header->bytes);
+            channel_mark_skipped(copy, entry, header, &skips[i]);
+    mailbox_publish(&channel->inbox, RECORD_ENTRY, header->bytes);
     return true;
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* channel.h - the memory that a node shares with a runner: a setup, a board of single words, and six mailboxes.
  *
- *   node ── inbox: a snapshot to restore, then committed blocks ──> runner
+ *   node ── inbox: a snapshot to restore, then committed entries ─> runner
  *        ── queries ──────────────────────────────────────────────>
  *        <───────────────────────────────────────────── answers ──
  *        <───────────────── events and commands, for watchers ──
@@ -15,7 +15,7 @@
 #define LOCKSTEP_STATEMACHINE_CHANNEL_H
 
 #include "base/reply.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 #include "statemachine/entities/application.h"
 #include "statemachine/mailbox.h"
 #include "statemachine/metrics.h"
@@ -44,22 +44,22 @@ struct runner_setup {
     struct machine_constants constants;
     uint64_t cluster_id; /* the cluster id in the birth record */
 
-    bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and block 1 comes first */
+    bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and entry 1 comes first */
     bool converts;       /* U3: another version wrote the snapshot, so the hash of its state cannot be checked */
     char written_by[64]; /* the text of the version that wrote the snapshot */
-    /* The snapshot already contains the first block's commands before this position; 0 = none of them. */
+    /* The snapshot already contains the first entry's commands before this position; 0 = none of them. */
     log_position first_position;
 
     uint64_t snapshot_after_bytes; /* N1; 0 = snapshots are taken only on request */
     uint64_t log_bytes_max;        /* N1; 0 = no limit */
     uint64_t snapshot_age_ns;      /* N1; 0 = only by bytes */
-    /* N1: a suspect follows this block. After so much time of applying, a snapshot is taken there, with a pause. */
+    /* N1: a suspect follows this entry. After so much time of applying, a snapshot is taken there, with a pause. */
     raft_index snapshot_index;
     uint64_t snapshot_worth_ns;
 
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
-    raft_index replay_goal; /* D5: publish the hashes after this block as `replayed`; 0 = none */
+    raft_index replay_goal; /* D5: publish the hashes after this entry as `replayed`; 0 = none */
     bool keeps_events;      /* otherwise `events` stays empty */
     bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
     bool without_hash;      /* X8: hash() is never called */
@@ -69,7 +69,7 @@ struct runner_setup {
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 
-/* M6: the hashes of a replica after the block `index`. A state hash of zero = the machine has none. */
+/* M6: the hashes of a replica after the entry `index`. A state hash of zero = the machine has none. */
 struct runner_hashes {
     raft_index index;
     struct lockstep_hash state, replies;
@@ -91,7 +91,7 @@ enum runner_flag {
     RUNNER_STARTED = 1, /* the machine is open and restored; `version` is set */
     RUNNER_HAS_HASH = 2,
     RUNNER_CAN_SNAPSHOT = 4,
-    RUNNER_PARKED = 8,          /* the next block has a required type that this build does not know */
+    RUNNER_PARKED = 8,          /* the next entry has a required type that this build does not know */
     RUNNER_AT_END = 16,         /* the runner has reached `end_index` and `end_position` */
     RUNNER_FAILED = 32,         /* the machine is never called again; `fault` and `why` are set */
     RUNNER_HAS_ENTITIES = 64,   /* the built-in machine; N5: it compares its hash with the bytes that it writes */
@@ -107,7 +107,7 @@ enum application_step { APPLICATION_NEVER_WANTED, APPLICATION_WANTED, APPLICATIO
 struct channel_board {
     struct mailbox_counters inbox, queries, answers, events, state, lines;
 
-    /* Written by the node. The first three words are stored before the block to which they matter is published. */
+    /* Written by the node. The first three words are stored before the entry to which they matter is published. */
     _Atomic log_position answer_from; /* earlier commands are applied without an answer; UINT64_MAX = all */
     _Atomic raft_index end_index;     /* the struct log_point at which the runner stops applying */
     _Atomic log_position end_position;
@@ -116,7 +116,7 @@ struct channel_board {
     _Atomic uint32_t snapshot_wanted;     /* enum state_purpose: take a snapshot now; the runner clears the word */
     _Atomic uint32_t snapshot_pauses;     /* N5: a snapshot for the disk sets paused_index */
     _Atomic uint64_t snapshot_overdue_ns; /* N1: a snapshot is due after so much time of applying; 0 = never */
-    /* The runner applies and answers nothing, because it writes the snapshot of this block. The runner sets the word,
+    /* The runner applies and answers nothing, because it writes the snapshot of this entry. The runner sets the word,
      * and the node resets it to 0. */
     _Atomic raft_index paused_index;
     _Atomic uint32_t watched;          /* wake the node for new events */
@@ -143,7 +143,7 @@ struct channel_board {
 };
 
 enum record_type {
-    RECORD_BLOCK = 1,   /* a whole block */
+    RECORD_ENTRY = 1,   /* a whole entry */
     RECORD_STATE_BEGIN, /* struct state_begin; only in `state` */
     RECORD_STATE,       /* the next bytes of a snapshot */
     RECORD_STATE_END,   /* the snapshot is complete */
@@ -157,14 +157,14 @@ enum record_type {
 };
 
 struct state_begin {
-    struct block_base base; /* the last whole block in the snapshot */
-    uint32_t base_crc;      /* channel_base_crc() from the time when that block was applied */
+    struct entry_base base; /* the last whole entry in the snapshot */
+    uint32_t base_crc;      /* channel_base_crc() from the time when that entry was applied */
     uint32_t purpose;       /* enum state_purpose */
 };
 
 struct query_record {
     uint64_t entity;
-    raft_index min_index;                  /* the query runs when this block has been applied */
+    raft_index min_index;                  /* the query runs when this entry has been applied */
     uint64_t session, seq;                 /* not 0: the record asks for the outcome of this command */
     char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = no name */
 };
@@ -196,7 +196,7 @@ struct command_record {
     int32_t code;
 };
 
-enum { EVENT_RECORD_BYTES_MAX = sizeof(struct command_record) + BLOCK_BYTES_MAX + LOCKSTEP_REPLY_BYTES_MAX };
+enum { EVENT_RECORD_BYTES_MAX = sizeof(struct command_record) + ENTRY_BYTES_MAX + LOCKSTEP_REPLY_BYTES_MAX };
 
 /* One side's view of the memory. */
 struct channel {
@@ -212,7 +212,7 @@ size_t channel_bytes(const struct runner_setup *setup);
 void channel_prepare(void *memory, const struct runner_setup *setup);
 struct channel channel_at(void *memory, const struct runner_setup *setup);
 /* A snapshot's base becomes the base of the log, so the node checks that no wild write has changed it. */
-uint32_t channel_base_crc(const struct block_base *base);
+uint32_t channel_base_crc(const struct entry_base *base);
 /* X7, X8: the hash by which commands or queries with the same bytes are recognised. The client's name counts,
  * because a machine may fail for one client only, and that client must not be able to block the requests of others. */
 uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t *bytes, size_t count);
@@ -228,8 +228,8 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
 
 /* --- for the node --- */
 
-/* Copy a checked block into the inbox, and mark those of its commands that are among `skips`. false = no space. */
-bool channel_put_block(struct channel *channel, const uint8_t *block, const struct block_header *header,
+/* Copy a checked entry into the inbox, and mark those of its commands that are among `skips`. false = no space. */
+bool channel_put_entry(struct channel *channel, const uint8_t *entry, const struct entry_header *header,
                        const struct skipped_command *skips, size_t skip_count);
 
 /* Copy the figures, after APPLICATION_READY. X1: in the copy, all counts are in range and all names are valid. */
@@ -276,8 +276,8 @@ struct runner_status {
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
     uint64_t tick_due_ns;       /* M9: the result of the machine's due_ns(); UINT64_MAX = never */
-    uint64_t snapshot_interval; /* N1: bytes of blocks between two snapshots */
-    uint64_t apply_ns;          /* how long this runner has spent applying blocks */
+    uint64_t snapshot_interval; /* N1: bytes of entries between two snapshots */
+    uint64_t apply_ns;          /* how long this runner has spent applying entries */
 };
 void channel_status_read(const struct channel *channel, struct runner_status *ret);
 

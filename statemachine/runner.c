@@ -2,13 +2,13 @@
 /* runner.c - see runner.h.
  * Thread: the machine's. Owns: the machine and its sessions.
  *
- * A run is the work of one runner_work(): consecutive blocks of the inbox. To the machine, a run is a batch. A run ends
- *   - where the inbox has no further block, after RUN_BLOCK_BYTES or RUN_NS, or at the end that the node has set;
- *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before a block of an unknown type;
+ * A run is the work of one runner_work(): consecutive entries of the inbox. To the machine, a run is a batch. A run ends
+ *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, or at the end that the node has set;
+ *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
  *     there is space again;
  *   - before and after a command that is suspected of a fault (X3).
- * Rules, worded in README.md: H1 whole-blocks; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
+ * Rules, worded in README.md: H1 whole-entries; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
  * no-allocation; H6 space-first; M1 applied-once (here: apply_in_runner()). */
 #include <errno.h>
 #include <inttypes.h>
@@ -136,41 +136,41 @@ void runner_stop(struct runner *runner, enum fault_cause cause, int detail, cons
     runner->env.wake_node(runner->env.context);
 }
 
-/* --- blocks --- */
+/* --- entries --- */
 
-/* Begin the next block of the inbox. false = the run ends before this block. */
-static bool enter_block(struct runner *runner)
+/* Begin the next entry of the inbox. false = the run ends before this entry. */
+static bool enter_entry(struct runner *runner)
 {
     struct run *run = &runner->run;
-    const struct block_header *header = &run->header;
+    const struct entry_header *header = &run->header;
     struct mailbox_record record;
     if (!mailbox_peek(&runner->channel.inbox, &record)) return false;
-    if (block_header_read(record.bytes, record.count, &run->header) != 0 || header->index != runner->base.index + 1) {
+    if (entry_header_read(record.bytes, record.count, &run->header) != 0 || header->index != runner->base.index + 1) {
         runner_stop(runner, CAUSE_GARBAGE, 0, "");
         return false;
     }
-    run->block = record.bytes;
+    run->entry = record.bytes;
     run->bytes += header->bytes;
     run->answer_from = runner->board->answer_from;
     run->end_position = runner->board->end_index == header->index ? runner->board->end_position : UINT64_MAX;
     runner->at_end = run->end_position == 0;
     if (runner->at_end) return false;
 
-    run->cursor = (struct block_cursor){NULL, NULL, header->first_position};
-    if (header->type == BLOCK_COMMANDS) {
+    run->cursor = (struct entry_cursor){NULL, NULL, header->first_position};
+    if (header->type == ENTRY_COMMANDS) {
         struct command_view applied;
-        run->cursor = block_cursor(run->block, header);
-        while (run->cursor.position < runner->setup.first_position && block_cursor_next(&run->cursor, &applied))
+        run->cursor = entry_cursor(run->entry, header);
+        while (run->cursor.position < runner->setup.first_position && entry_cursor_next(&run->cursor, &applied))
             continue;
-    } else if (header->type != BLOCK_TERM && header->type != BLOCK_CONFIGURATION && header->type != BLOCK_SNAPSHOT &&
-               (header->type & BLOCK_TYPE_IGNORABLE) == 0) {
-        runner_log(runner, "block %" PRIu64 " is of type %u, which this version does not know: nothing is applied",
+    } else if (header->type != ENTRY_TERM && header->type != ENTRY_CONFIGURATION && header->type != ENTRY_SNAPSHOT &&
+               (header->type & ENTRY_TYPE_IGNORABLE) == 0) {
+        runner_log(runner, "entry %" PRIu64 " is of type %u, which this version does not know: nothing is applied",
                    header->index, header->type);
         runner->parked = true;
         return false;
     }
-    sessions_block(runner->sessions, (header->flags & BLOCK_RESUMES) != 0, header->time_ns);
-    run->in_block = true;
+    sessions_entry(runner->sessions, (header->flags & ENTRY_RESUMES) != 0, header->time_ns);
+    run->in_entry = true;
     return true;
 }
 
@@ -179,29 +179,29 @@ static bool is_hash_index(const struct runner *runner, raft_index index)
     return index % HASH_EVERY == 0 || index == runner->setup.replay_goal;
 }
 
-static void leave_block(struct runner *runner)
+static void leave_entry(struct runner *runner)
 {
     struct run *run = &runner->run;
     mailbox_pass(&runner->channel.inbox);
-    run->in_block = false;
+    run->in_entry = false;
     run->at_checkpoint =
         runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
-    run->complete = runner_snapshot_after(runner, &run->header, run->block) || run->at_checkpoint ||
-                    is_hash_index(runner, run->header.index) || run->bytes >= RUN_BLOCK_BYTES ||
+    run->complete = runner_snapshot_after(runner, &run->header, run->entry) || run->at_checkpoint ||
+                    is_hash_index(runner, run->header.index) || run->bytes >= RUN_ENTRY_BYTES ||
                     run->spent_ns >= RUN_NS;
 }
 
-/* Go to the next command of the run, which may be in a later block. false = the run has no more commands. */
+/* Go to the next command of the run, which may be in a later entry. false = the run has no more commands. */
 static bool seek_command(struct runner *runner)
 {
     struct run *run = &runner->run;
     for (;;) {
-        if (run->in_block) {
+        if (run->in_entry) {
             if (run->cursor.at < run->cursor.end) return true;
-            leave_block(runner);
+            leave_entry(runner);
         }
-        if (run->complete || !enter_block(runner)) return false;
+        if (run->complete || !enter_entry(runner)) return false;
     }
 }
 
@@ -442,7 +442,7 @@ static bool stage_command(struct runner *runner)
     do {
         if (runner->stopped || !reserve_command(runner)) return false;
         struct command_view view;
-        bool found = block_cursor_next(&run->cursor, &view);
+        bool found = entry_cursor_next(&run->cursor, &view);
         lk_assert(found);
         run->command = (struct lockstep_command){
             .size = sizeof run->command,
@@ -484,16 +484,16 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     return &run->command;
 }
 
-/* Only the commands of the current block are shown. X3: nothing is shown up to the end of a suspect's block. Otherwise a
+/* Only the commands of the current entry are shown. X3: nothing is shown up to the end of a suspect's entry. Otherwise a
  * payload that breaks the machine would do so again at each command before it. */
 static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
     const struct run *run = (const struct run *)(void *)batch;
-    struct block_cursor cursor = run->cursor;
+    struct entry_cursor cursor = run->cursor;
     struct command_view view;
     size_t count = 0;
     if (run->ended || run->header.first_position <= run->runner->setup.suspects_last) return 0;
-    while (count < capacity && block_cursor_next(&cursor, &view))
+    while (count < capacity && entry_cursor_next(&cursor, &view))
         if (view.header.kind == COMMAND_MACHINE)
             ret[count++] = (struct lockstep_payload){view.payload, view.header.bytes};
     return count;
@@ -501,7 +501,7 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
 
 /* --- one step --- */
 
-static bool has_blocks(struct runner *runner)
+static bool has_entries(struct runner *runner)
 {
     struct mailbox_record record;
     return !runner->stopped && !runner->parked && !runner->at_end && runner->board->paused_index == 0 &&
@@ -531,8 +531,8 @@ static void apply_run(struct runner *runner)
     if (mailbox_release(&runner->channel.inbox) || runner->setup.is_trial || runner->board->watched)
         runner->unannounced++;
     runner_publish_applied(runner);
-    bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_blocks(runner);
-    if (hash_due && runner->base.index != before && !run->in_block) runner_publish_hashes(runner);
+    bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_entries(runner);
+    if (hash_due && runner->base.index != before && !run->in_entry) runner_publish_hashes(runner);
     run->spent_ns = runner_clock_ns(runner) - run->began_ns;
     board_set(&runner->board->apply_ns, runner->board->apply_ns + run->spent_ns);
     if (runner->parked) board_flag(runner, RUNNER_PARKED);
@@ -582,11 +582,11 @@ static void run_outcome(struct runner *runner, const struct query_record *query,
     board_count(&runner->board->queries_run);
 }
 
-/* H1: whether the state contains some commands of a block, but not all. */
-static bool is_within_block(const struct runner *runner)
+/* H1: whether the state contains some commands of an entry, but not all. */
+static bool is_within_entry(const struct runner *runner)
 {
     const struct run *run = &runner->run;
-    if (run->in_block) return run->cursor.position != run->header.first_position;
+    if (run->in_entry) return run->cursor.position != run->header.first_position;
     return runner->setup.first_position > runner->base.next_position;
 }
 
@@ -607,7 +607,7 @@ static bool step_query(struct runner *runner)
     if (runner->board->paused_index != 0 || !mailbox_peek(&runner->channel.queries, &record)) return false;
     memcpy(&query, record.bytes, sizeof query);
     bool reached = query.min_index <= runner->base.index;
-    if (is_within_block(runner) || (!reached && !runner->parked)) return false;
+    if (is_within_entry(runner) || (!reached && !runner->parked)) return false;
     uint8_t *place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     if (place == NULL) return false;
     struct reply reply = {.index = runner->base.index};
@@ -643,10 +643,10 @@ static void runner_start(struct runner *runner)
     runner_enter(runner, runner->setup.restores ? CALL_RESTORE : CALL_OPEN);
     runner_publish_due(runner);
     runner_enter(runner, CALL_NONE);
-    log_position next = is_within_block(runner) ? runner->setup.first_position : runner->base.next_position;
+    log_position next = is_within_entry(runner) ? runner->setup.first_position : runner->base.next_position;
     if (runner->base.index != 0) board_set(&runner->board->applied_position, next - 1);
     runner_publish_applied(runner);
-    if (!is_within_block(runner)) runner_publish_hashes(runner);
+    if (!is_within_entry(runner)) runner_publish_hashes(runner);
     snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
     runner->started = true;
     board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
@@ -671,7 +671,7 @@ static void runner_describe_application(struct runner *runner)
 bool runner_work(struct runner *runner)
 {
     if (!runner->started && !runner->stopped) runner_start(runner);
-    if (runner->started && has_blocks(runner)) apply_run(runner);
+    if (runner->started && has_entries(runner)) apply_run(runner);
     if (runner->channel.inbox.broken || runner->channel.queries.broken) runner_stop(runner, CAUSE_GARBAGE, 0, "");
     if (!runner->started || runner->stopped) return false;
     if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
@@ -680,7 +680,7 @@ bool runner_work(struct runner *runner)
     while (queries < QUERIES_A_STEP_MAX && step_query(runner)) queries++;
     if (runner->unannounced > 0) announce(runner);
     more |= runner->channel.queries.broken; /* the next step reports the fault */
-    return more || queries == QUERIES_A_STEP_MAX || (!runner->run.out_of_space && has_blocks(runner));
+    return more || queries == QUERIES_A_STEP_MAX || (!runner->run.out_of_space && has_entries(runner));
 }
 
 /* --- open and close --- */

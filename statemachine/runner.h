@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner.h - runs a machine: restores a snapshot, applies blocks, answers queries, takes snapshots.
+/* runner.h - runs a machine: restores a snapshot, applies entries, answers queries, takes snapshots.
  * A runner knows only its machine and its channel (channel.h). In the server it has a process of its own (X1); tests
  * and the kit call it directly. A runner starts once and never recovers: after a fault the node starts another one (X2).
  * Threads: the machine's thread calls runner_work(), the writer's thread runner_write().
@@ -35,12 +35,12 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
 /* Close the machine and free the runner, after both threads have left it. Takes NULL. */
 void runner_close(struct runner *runner);
 
-/* Do a limited amount of work: start, apply a run of blocks, answer queries. true = there is more to do at once. */
+/* Do a limited amount of work: start, apply a run of entries, answer queries. true = there is more to do at once. */
 bool runner_work(struct runner *runner);
 /* Write the frozen state into the channel, if a state is frozen. Equal states give equal bytes. */
 void runner_write(struct runner *runner);
 
-/* The body of a configuration block. */
+/* The body of a configuration entry. */
 struct runner_configuration {
     raft_index index; /* 0 = none: the configuration of the birth record is in force */
     uint32_t count;
@@ -49,9 +49,9 @@ struct runner_configuration {
 
 /* So many bytes of a snapshot are enough for runner_snapshot_peek(). */
 enum { RUNNER_PEEK_BYTES = 256 + CONFIGURATION_BYTES_MAX };
-/* Read the last block and the checked configuration from the beginning of a snapshot, without a machine. Any thread.
+/* Read the last entry and the checked configuration from the beginning of a snapshot, without a machine. Any thread.
  * ECORRUPT; EFOREIGN: the snapshot is not of the machine with this name; EVERSION. */
-int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct block_base *ret_base,
+int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct entry_base *ret_base,
                          struct runner_configuration *ret_configuration);
 
 #endif

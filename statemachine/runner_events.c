@@ -76,7 +76,7 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
         .error = (int16_t)(is_repeated ? LOCKSTEP_EREPLIED : answer->error),
         .code = is_repeated ? 0 : answer->code,
     };
-    /* In the block, too, the name follows the payload. */
+    /* In the entry, too, the name follows the payload. */
     events_put(runner, RECORD_COMMAND, &record, sizeof record,
                (struct lockstep_payload){command->payload, command->payload_bytes + record.client_bytes},
                (struct lockstep_payload){answer->body, is_repeated ? 0 : answer->body_bytes});

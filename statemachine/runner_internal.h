@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* runner_internal.h - the private parts of a runner. Only the files runner*.c include this header, and a hostile
  * machine of the tests.
- *   runner.c            applies blocks, answers queries, publishes hashes
+ *   runner.c            applies entries, answers queries, publishes hashes
  *   runner_events.c     passes events and commands to the node, for watchers
  *   runner_snapshot.c   freezes, writes and restores the state */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
@@ -17,8 +17,8 @@
 
 enum {
     HASH_EVERY = 1024,
-    CHECKPOINT_NS = 1000000000, /* H3: the first block in each such period of log time is a checkpoint */
-    RUN_BLOCK_BYTES = 1 << 20,  /* a run takes no further block after so many bytes */
+    CHECKPOINT_NS = 1000000000, /* H3: the first entry in each such period of log time is a checkpoint */
+    RUN_ENTRY_BYTES = 1 << 20,  /* a run takes no further entry after so many bytes */
     RUN_NS = 10000000,          /* or after so much time: queries and snapshots wait for the end of a run */
     QUERIES_A_STEP_MAX = 256,
     /* wake the loop after so many answers, so that the first answers of a slow batch need not wait for its end */
@@ -39,15 +39,15 @@ enum command_state {
 struct run {
     struct lockstep_batch face; /* must be first: the machine gets a pointer to this member */
     struct runner *runner;
-    uint64_t bytes;              /* of the blocks that this run has entered */
+    uint64_t bytes;              /* of the entries that this run has entered */
     uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
-    bool complete;               /* the run takes no further block */
-    /* The current block, which the next run continues if this run ends within it. */
-    bool in_block;
+    bool complete;               /* the run takes no further entry */
+    /* The current entry, which the next run continues if this run ends within it. */
+    bool in_entry;
     log_position answer_from, end_position;
-    const uint8_t *block;
-    struct block_header header;
-    struct block_cursor cursor;
+    const uint8_t *entry;
+    struct entry_header header;
+    struct entry_cursor cursor;
     /* The current command. */
     struct lockstep_command command;
     enum command_state state;
@@ -90,7 +90,7 @@ struct runner {
     uint32_t unannounced; /* news since the node was last woken */
 
     /* The replicated state besides the machine. */
-    struct block_base base; /* the last block that was applied; index 0 = none */
+    struct entry_base base; /* the last entry that was applied; index 0 = none */
     uint32_t base_crc;
     struct lockstep_hash reply_hash;
     struct sessions *sessions;
@@ -98,8 +98,8 @@ struct runner {
     uint64_t cluster_id; /* of that configuration (E7) */
 
     /* N1: when the next snapshot is due. */
-    uint64_t bytes_since; /* bytes of blocks that were applied since the last snapshot */
-    uint64_t snapshot_ns; /* log time of the last snapshot, or of the first block; 0 = there was neither */
+    uint64_t bytes_since; /* bytes of entries that were applied since the last snapshot */
+    uint64_t snapshot_ns; /* log time of the last snapshot, or of the first entry; 0 = there was neither */
     uint64_t saved_ns;    /* board->apply_ns at the last snapshot */
     bool snapshot_due;
 
@@ -139,8 +139,8 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
 /* runner_snapshot.c; for the machine's thread */
 /* Restore the snapshot in the inbox, if the setup announces one. A failure stops the runner. */
 void runner_restore(struct runner *runner);
-/* A block was applied. true = a snapshot is due, so the run must end here. */
-bool runner_snapshot_after(struct runner *runner, const struct block_header *header, const uint8_t *block);
+/* An entry was applied. true = a snapshot is due, so the run must end here. */
+bool runner_snapshot_after(struct runner *runner, const struct entry_header *header, const uint8_t *entry);
 /* Call this between runs. It freezes the state if a snapshot is due or wanted, or releases a state that was written.
  * true = there is more to do at once. */
 bool runner_snapshot_step(struct runner *runner);

@@ -6,7 +6,7 @@
  *   bytes ends the section
  *                sections: configuration {index u64, body} · sessions · machine · end
  *   head         0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 flags u32 (1: the machine has a hash)
- *               16 index  24 term  32 next_position  40 time_ns  48 block crc u32  52 crc u32 of
+ *               16 index  24 term  32 next_position  40 time_ns  48 entry crc u32  52 crc u32 of
  *               configuration and sessions
  *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
  *
@@ -30,7 +30,7 @@ enum {
     FREEZE_RUN_NS_PER_BYTE = 4,    /* after a long run, a step takes about a twentieth of the run's time */
 };
 
-/* The next snapshot is due after blocks of so many times the size of the last. So at most a fifth of all bytes written
+/* The next snapshot is due after entries of so many times the size of the last. So at most a fifth of all bytes written
  * to disk are snapshots (thesis 5.1.2). */
 enum { LOG_PER_SNAPSHOT = 4 };
 
@@ -39,7 +39,7 @@ enum section { SECTION_END, SECTION_CONFIGURATION, SECTION_SESSIONS, SECTION_MAC
 struct head {
     uint32_t magic, crc, version, flags;
     uint64_t index, term, next_position, time_ns;
-    uint32_t block_crc, parts_crc;
+    uint32_t entry_crc, parts_crc;
     struct lockstep_hash state_hash, sessions_hash, reply_hash;
     char machine[64];
 };
@@ -66,7 +66,7 @@ static void snapshot_bytes_set(struct runner *runner, uint64_t bytes)
     runner->board->snapshot_interval = interval;
 }
 
-static void base_set(struct runner *runner, struct block_base base)
+static void base_set(struct runner *runner, struct entry_base base)
 {
     runner->base = base;
     runner->base_crc = channel_base_crc(&base);
@@ -88,26 +88,26 @@ static int apply_configuration(struct runner *runner, raft_index index, const ui
     return 0;
 }
 
-bool runner_snapshot_after(struct runner *runner, const struct block_header *header, const uint8_t *block)
+bool runner_snapshot_after(struct runner *runner, const struct entry_header *header, const uint8_t *entry)
 {
-    base_set(runner, block_base_after(header));
+    base_set(runner, entry_base_after(header));
     int rc = 0;
-    if (header->type == BLOCK_CONFIGURATION)
-        rc = apply_configuration(runner, header->index, block + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES);
+    if (header->type == ENTRY_CONFIGURATION)
+        rc = apply_configuration(runner, header->index, entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES);
     if (rc != 0) {
         runner_stop(runner, CAUSE_LOG, rc, "its configuration cannot be read");
         return true;
     }
     runner->bytes_since += header->bytes;
     if (runner->snapshot_ns == 0) runner->snapshot_ns = header->time_ns;
-    /* A snapshot from before a rewind of log time may be later than this block. It counts as old, too. */
+    /* A snapshot from before a rewind of log time may be later than this entry. It counts as old, too. */
     bool is_old =
         runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
     const struct channel_board *board = runner->board;
     uint64_t unsaved_ns = board->apply_ns - runner->saved_ns + runner->run.spent_ns;
     bool is_overdue = board->snapshot_overdue_ns != 0 && unsaved_ns >= board->snapshot_overdue_ns;
     bool is_due =
-        header->type == BLOCK_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
+        header->type == ENTRY_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
     bool precedes_suspect =
         header->index == runner->setup.snapshot_index && unsaved_ns >= runner->setup.snapshot_worth_ns;
     runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->table.snapshot_begin != NULL &&
@@ -115,11 +115,11 @@ bool runner_snapshot_after(struct runner *runner, const struct block_header *hea
     return runner->snapshot_due;
 }
 
-/* The purpose of the snapshot to take now. Only a successor can continue within a block. */
+/* The purpose of the snapshot to take now. Only a successor can continue within an entry. */
 static enum state_purpose purpose_take(struct runner *runner)
 {
     uint32_t wanted = runner->board->snapshot_wanted;
-    bool possible = wanted == STATE_FOR_SUCCESSOR || (!runner->run.in_block && runner->base.index != 0 &&
+    bool possible = wanted == STATE_FOR_SUCCESSOR || (!runner->run.in_entry && runner->base.index != 0 &&
                                                       runner->setup.first_position <= runner->base.next_position);
     if (wanted != STATE_UNWANTED && possible &&
         atomic_compare_exchange_strong(&runner->board->snapshot_wanted, &wanted, STATE_UNWANTED))
@@ -269,7 +269,7 @@ static void section_end(struct sink *sink)
 /* Returns the result of the machine's snapshot_write. */
 static int state_write(struct runner *runner, struct sink *sink)
 {
-    const struct block_base *base = &runner->frozen_is.begin.base;
+    const struct entry_base *base = &runner->frozen_is.begin.base;
     const struct runner_configuration *configuration = &runner->frozen_is.configuration;
     struct head head = {
         .magic = MAGIC,
@@ -279,7 +279,7 @@ static int state_write(struct runner *runner, struct sink *sink)
         .term = base->term,
         .next_position = base->next_position,
         .time_ns = base->time_ns,
-        .block_crc = base->crc,
+        .entry_crc = base->crc,
         .parts_crc =
             crc32c_extend(configuration_crc(configuration), runner->frozen_sessions, runner->frozen_sessions_bytes),
         .state_hash = runner->frozen_is.state_hash,
@@ -495,12 +495,12 @@ static int read_state_head(struct source *source, const char *machine, struct he
     return strcmp(head->machine, machine) == 0 ? 0 : LOCKSTEP_EFOREIGN;
 }
 
-static struct block_base state_head_base(const struct head *head)
+static struct entry_base state_head_base(const struct head *head)
 {
-    return (struct block_base){head->index, head->term, head->block_crc, head->next_position, head->time_ns};
+    return (struct entry_base){head->index, head->term, head->entry_crc, head->next_position, head->time_ns};
 }
 
-int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct block_base *ret_base,
+int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct entry_base *ret_base,
                          struct runner_configuration *ret_configuration)
 {
     struct source source = {.at = bytes, .left = count};

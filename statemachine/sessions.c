@@ -31,7 +31,7 @@
 #include "base/assert.h"
 #include "base/formats.h"
 #include "lockstep/errors.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 
 #define NONE UINT32_MAX
 #define FILL (UINT64_C(1) << 63) /* bit 63, which no session id has */
@@ -458,7 +458,7 @@ static void sessions_rewind(struct sessions *s, uint64_t time_ns)
     s->floor_ns = time_ns;
 }
 
-void sessions_block(struct sessions *sessions, bool touches_all, uint64_t time_ns)
+void sessions_entry(struct sessions *sessions, bool touches_all, uint64_t time_ns)
 {
     if (time_ns < sessions->now_ns) sessions_rewind(sessions, time_ns);
     sessions->now_ns = time_ns;

@@ -68,11 +68,11 @@ static inline uint64_t session_id(uint64_t cluster_id, log_position position)
 int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct sessions **ret);
 void sessions_close(struct sessions *sessions); /* takes NULL */
 
-/* Call this at the beginning of each block. Log time becomes time_ns, and expired sessions end. A second call for the
- * same block changes nothing.
+/* Call this at the beginning of each entry. Log time becomes time_ns, and expired sessions end. A second call for the
+ * same entry changes nothing.
  * touches_all  touch every session first, so that none expires. A time that falls does so, too. */
-void sessions_block(struct sessions *sessions, bool touches_all, uint64_t time_ns);
-/* The log time of the last block that touched all sessions; 0 = there was none. */
+void sessions_entry(struct sessions *sessions, bool touches_all, uint64_t time_ns);
+/* The log time of the last entry that touched all sessions; 0 = there was none. */
 uint64_t sessions_resumed_ns(const struct sessions *sessions);
 
 /* In the following functions, `client` is the caller's name as in a command; "" = no name.

@@ -140,12 +140,12 @@ int archive_base_add(struct archive *a, const struct backup_head *head)
     return 0;
 }
 
-int archive_change_add(struct archive *a, const uint8_t *entry, const struct block_header *header)
+int archive_change_add(struct archive *a, const uint8_t *entry, const struct entry_header *header)
 {
     struct configuration configuration;
     const struct machine_record *r = &configuration.machine;
-    if (header->type != BLOCK_CONFIGURATION) return 0;
-    if (configuration_read(entry + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &configuration) != 0)
+    if (header->type != ENTRY_CONFIGURATION) return 0;
+    if (configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration) != 0)
         return LOCKSTEP_ECORRUPT;
     if (r->newest.index != header->index) return 0;
     struct archive_change change = {r->newest, r->previous, r->active, r->active_from, .group = header->group};
@@ -240,7 +240,7 @@ int archive_load(struct archive *a, char *why, size_t why_capacity)
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
         const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
         const uint8_t *entry;
-        struct block_header header;
+        struct entry_header header;
         if (!log->has_change) continue;
         path = archive_log_path(a, log);
         rc = archive_log_read(a, log, NULL, why, why_capacity);
@@ -254,7 +254,7 @@ int archive_load(struct archive *a, char *why, size_t why_capacity)
 
 /* --- log files --- */
 
-const uint8_t *archive_entry_next(const struct archive *a, size_t *offset, struct block_header *ret)
+const uint8_t *archive_entry_next(const struct archive *a, size_t *offset, struct entry_header *ret)
 {
     if (*offset == buffer_count(&a->entries)) return NULL;
     const uint8_t *entry = buffer_bytes(&a->entries) + *offset;
@@ -297,13 +297,13 @@ static int archive_log_expand(struct archive *a, struct disk_file *file)
     return rc;
 }
 
-int archive_log_read(struct archive *a, const struct archive_log *log, struct block_base *ret_last, char *why,
+int archive_log_read(struct archive *a, const struct archive_log *log, struct entry_base *ret_last, char *why,
                      size_t why_capacity)
 {
     const struct archive_path path = archive_log_path(a, log);
     struct disk_file *file = NULL;
-    struct block_base last = {0};
-    struct block_header header;
+    struct entry_base last = {0};
+    struct entry_header header;
     buffer_clear(&a->entries);
     int rc = a->disk->open(a->disk->context, path.text, DISK_READ_ONLY, &file);
     if (rc == 0) rc = archive_log_expand(a, file);
@@ -311,10 +311,10 @@ int archive_log_read(struct archive *a, const struct archive_log *log, struct bl
     for (size_t at = 0; rc == 0 && at < buffer_count(&a->entries); at += header.bytes) {
         rc = backup_entry_read(buffer_bytes(&a->entries) + at, buffer_count(&a->entries) - at, &header);
         if (rc == LOCKSTEP_EINVAL ||
-            (rc == 0 && (at == 0 ? header.index != log->first : block_chain_check(&last, &header) != 0)))
+            (rc == 0 && (at == 0 ? header.index != log->first : entry_chain_check(&last, &header) != 0)))
             rc = LOCKSTEP_ECORRUPT;
         if (rc != 0) break;
-        last = block_base_after(&header);
+        last = entry_base_after(&header);
     }
     if (rc == 0 && last.index != log->last) rc = LOCKSTEP_ECORRUPT;
     if (rc == 0 && ret_last != NULL) *ret_last = last;
@@ -343,7 +343,7 @@ int archive_log_write(struct archive *a, char *why, size_t why_capacity)
     const size_t changes_bytes = buffer_count(&a->changes);
     struct archive_log log = {.time_s = UINT64_MAX};
     struct backup_writer writer;
-    struct block_header header;
+    struct entry_header header;
     const uint8_t *entry;
     int rc = buffer_claim(&a->logs, sizeof log) != NULL ? 0 : LOCKSTEP_ENOMEM;
     for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;) {
@@ -402,7 +402,7 @@ static int archive_verify_base(const struct archive *a, const struct archive_pat
 
 int archive_verify(struct archive *a, char *why, size_t why_capacity)
 {
-    struct block_base last = {0};
+    struct entry_base last = {0};
     int rc = 0;
     for (size_t at = 0; at < buffer_count(&a->strays);) {
         const char *name = (const char *)buffer_bytes(&a->strays) + at;
@@ -418,12 +418,12 @@ int archive_verify(struct archive *a, char *why, size_t why_capacity)
     }
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_log, a->logs); i++) {
         const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
-        const struct block_base before = last;
-        struct block_header first;
+        const struct entry_base before = last;
+        struct entry_header first;
         rc = archive_log_read(a, log, &last, why, why_capacity);
         if (rc != 0 || i == 0 || log->first > before.index + 1) continue;
         (void)archive_entry_next(a, &(size_t){0}, &first);
-        if (block_chain_check(&before, &first) != 0)
+        if (entry_chain_check(&before, &first) != 0)
             rc = archive_fail(LOCKSTEP_ECORRUPT, archive_log_path(a, log).text, why, why_capacity);
     }
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, a->changes); i++) {

@@ -31,7 +31,7 @@ struct archive_folder {
 };
 
 struct archive_base {
-    struct block_base snapshot;
+    struct entry_base snapshot;
     uint64_t made_ns, snapshot_bytes;
     uint64_t first_cluster_id; /* of the birth record, and so the same in all incarnations */
 };
@@ -82,7 +82,7 @@ struct archive_path archive_log_path(const struct archive *archive, const struct
 
 /* Note a base or a log entry in the archive's lists. ENOMEM; ECORRUPT: a configuration cannot be read. */
 int archive_base_add(struct archive *archive, const struct backup_head *head);
-int archive_change_add(struct archive *archive, const uint8_t *entry, const struct block_header *header);
+int archive_change_add(struct archive *archive, const uint8_t *entry, const struct entry_header *header);
 /* X6: whether the snapshot has the effect of a command that a later entry takes back. */
 bool archive_base_is_outdated(const struct archive *archive, const struct archive_base *base);
 
@@ -91,16 +91,16 @@ const struct archive_log *archive_log_find(const struct archive *archive, raft_i
 /* The last entry that the log files reach without a gap, from the entry after `index` on; `index` if they lack that entry. */
 raft_index archive_reach(const struct archive *archive, raft_index index);
 /* Read and check a log file, into archive->entries. ret_last: may be NULL. ECORRUPT, EVERSION, ENOTFOUND, EIO, ENOMEM. */
-int archive_log_read(struct archive *archive, const struct archive_log *log, struct block_base *ret_last, char *why,
+int archive_log_read(struct archive *archive, const struct archive_log *log, struct entry_base *ret_last, char *why,
                      size_t why_capacity);
 /* The entry at *offset of archive->entries, which moves on. NULL: there are no more. */
-const uint8_t *archive_entry_next(const struct archive *archive, size_t *offset, struct block_header *ret);
+const uint8_t *archive_entry_next(const struct archive *archive, size_t *offset, struct entry_header *ret);
 /* Write archive->entries, which are checked and not empty, as a new log file. EIO, ENOSPC, ENOMEM. */
 int archive_log_write(struct archive *archive, char *why, size_t why_capacity);
 
 /* A stretch of the history to any point of which the archive can be restored. */
 struct archive_range {
-    struct block_base from, to;
+    struct entry_base from, to;
     size_t bases, logs; /* numbers of files */
 };
 /* Find the ranges, the oldest first. The caller closes *ret. Errors as archive_log_read(). */

@@ -24,7 +24,7 @@ enum {
     FLUSH_BYTES = 4 << 20, /* flush this often, so that other writers on this disk wait for few bytes */
 };
 
-enum part_kind { PART_PIECE = 1, PART_BLOCK = 2, PART_END = 3, PART_FILE_PIECE = 4, PART_FILE_END = 5 };
+enum part_kind { PART_PIECE = 1, PART_ENTRY = 2, PART_END = 3, PART_FILE_PIECE = 4, PART_FILE_END = 5 };
 
 struct head_bytes {
     uint32_t magic, crc, version, bytes;
@@ -46,15 +46,15 @@ struct part_head {
 static_assert(sizeof(struct part_head) == 24, "as documented");
 
 struct end_bytes {
-    uint64_t blocks;
+    uint64_t entries;
     struct base_bytes base;
     uint32_t zero;
 };
 static_assert(sizeof(struct end_bytes) == 48, "as documented");
 
-enum { PART_BYTES_MAX = BLOCK_BYTES_MAX };
+enum { PART_BYTES_MAX = ENTRY_BYTES_MAX };
 
-static bool base_same(const struct block_base *a, const struct block_base *b)
+static bool base_same(const struct entry_base *a, const struct entry_base *b)
 {
     return a->index == b->index && a->term == b->term && a->next_position == b->next_position &&
            a->time_ns == b->time_ns && a->crc == b->crc;
@@ -121,7 +121,7 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
     return rc == 0 && is_possible ? 0 : LOCKSTEP_ECORRUPT;
 }
 
-struct block_base backup_head_base(const struct backup_head *head)
+struct entry_base backup_head_base(const struct backup_head *head)
 {
     return head->snapshot.base.index != 0 ? head->snapshot.base : birth_record_base(&head->birth);
 }
@@ -136,26 +136,26 @@ void backup_summary_begin(struct backup_summary *summary, const struct backup_he
     version_needs_follow(&summary->versions, &summary->configuration);
 }
 
-int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct block_header *header)
+int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header)
 {
-    if (block_chain_check(&summary->base, header) != 0) return LOCKSTEP_ECORRUPT;
-    if (header->type == BLOCK_CONFIGURATION) {
+    if (entry_chain_check(&summary->base, header) != 0) return LOCKSTEP_ECORRUPT;
+    if (header->type == ENTRY_CONFIGURATION) {
         struct storage_configuration *next = &summary->configuration;
-        if (configuration_read(entry + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &next->configuration) !=
+        if (configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &next->configuration) !=
             0)
             return LOCKSTEP_ECORRUPT;
         next->index = header->index;
         version_needs_follow(&summary->versions, next);
     }
-    summary->base = block_base_after(header);
-    summary->blocks++;
+    summary->base = entry_base_after(header);
+    summary->entries++;
     return 0;
 }
 
-int backup_entry_read(const uint8_t *bytes, size_t count, struct block_header *ret)
+int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret)
 {
-    int rc = block_header_read(bytes, count, ret);
-    return rc != 0 ? rc : ret->bytes > count ? LOCKSTEP_EINVAL : block_body_check(bytes, ret);
+    int rc = entry_header_read(bytes, count, ret);
+    return rc != 0 ? rc : ret->bytes > count ? LOCKSTEP_EINVAL : entry_body_check(bytes, ret);
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
@@ -285,7 +285,7 @@ int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count)
 
 int backup_write_entry(struct backup_writer *w, const uint8_t *entry, size_t bytes)
 {
-    return write_part(w, PART_BLOCK, entry, bytes);
+    return write_part(w, PART_ENTRY, entry, bytes);
 }
 
 int backup_write_file(struct backup_writer *w, const struct version_file *file)
@@ -299,7 +299,7 @@ int backup_write_file(struct backup_writer *w, const struct version_file *file)
 
 int backup_write_end(struct backup_writer *w, struct backup_summary *summary)
 {
-    const struct end_bytes end = {.blocks = summary->blocks, .base = base_to_bytes(&summary->base)};
+    const struct end_bytes end = {.entries = summary->entries, .base = base_to_bytes(&summary->base)};
     int rc = write_part(w, PART_END, &end, sizeof end);
     summary->bytes = w->offset;
     return rc;
@@ -329,16 +329,16 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
         }
     }
     for (raft_index index = summary->base.index + 1; rc == 0 && index <= head->last; index++) {
-        const uint8_t *block;
-        struct block_header header;
-        rc = inspect_block(inspection, index, &block, &header, NULL, NULL);
-        if (rc == 0) rc = backup_summary_add(summary, block, &header);
+        const uint8_t *entry;
+        struct entry_header header;
+        rc = inspect_entry(inspection, index, &entry, &header, NULL, NULL);
+        if (rc == 0) rc = backup_summary_add(summary, entry, &header);
         if (rc != 0) {
-            snprintf(why, why_capacity, "block %" PRIu64 ": %s; make the backup from another node", index,
+            snprintf(why, why_capacity, "entry %" PRIu64 ": %s; make the backup from another node", index,
                      lockstep_error_text(rc));
             return rc;
         }
-        rc = backup_write_entry(w, block, header.bytes);
+        rc = backup_write_entry(w, entry, header.bytes);
     }
     for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++) {
         const struct machine_version *version = &summary->versions.of[i].version;
@@ -374,7 +374,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     }
     if (v->versions.outdated != 0) {
         snprintf(why, why_capacity,
-                 "the decision of block %" PRIu64
+                 "the decision of entry %" PRIu64
                  " has changed a command in this node's snapshot; make the backup from another node",
                  v->versions.outdated);
         return LOCKSTEP_ECORRUPT;
@@ -408,7 +408,7 @@ struct reading {
     uint32_t snapshot_checksum;
     struct version_file file;         /* the pieces of the next file */
     bool has_file[VERSION_FILES_MAX]; /* for each element of summary.versions */
-    bool blocks_ended, ended;
+    bool entries_ended, ended;
     uint8_t *buffer; /* the part that was read last */
     size_t capacity;
     char *why;
@@ -490,7 +490,7 @@ static int backup_read_head(struct reading *r)
 static int backup_take_piece(struct reading *r, uint32_t count)
 {
     const struct storage_snapshot *is = &r->summary.head.snapshot;
-    if (r->summary.blocks != 0 || count == 0 || count > BACKUP_SNAPSHOT_PIECE_BYTES_MAX ||
+    if (r->summary.entries != 0 || count == 0 || count > BACKUP_SNAPSHOT_PIECE_BYTES_MAX ||
         count > is->bytes - r->snapshot_bytes)
         return backup_damaged(r, "a piece of the snapshot where none can be");
     r->snapshot_checksum = crc32c_extend(r->snapshot_checksum, r->buffer, count);
@@ -505,26 +505,26 @@ static int backup_take_piece(struct reading *r, uint32_t count)
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
 }
 
-static int backup_take_block(struct reading *r, uint32_t count)
+static int backup_take_entry(struct reading *r, uint32_t count)
 {
-    struct block_header header;
+    struct entry_header header;
     if (r->snapshot_bytes != r->summary.head.snapshot.bytes)
         return backup_damaged(r, "the end of the snapshot is missing");
-    if (r->blocks_ended) return backup_damaged(r, "a block follows a machine's file");
+    if (r->entries_ended) return backup_damaged(r, "an entry follows a machine's file");
     int rc = backup_entry_read(r->buffer, count, &header);
     if (rc == LOCKSTEP_EVERSION)
         return backup_refuse(
-            r, rc, "a block of a newer version of lockstep (format %d, this one reads up to %d); use that version",
-            header.version, BLOCK_VERSION);
-    if (rc != 0 || header.bytes != count) return backup_damaged(r, "a block is damaged");
-    if (block_chain_check(&r->summary.base, &header) != 0)
+            r, rc, "an entry of a newer version of lockstep (format %d, this one reads up to %d); use that version",
+            header.version, ENTRY_VERSION);
+    if (rc != 0 || header.bytes != count) return backup_damaged(r, "an entry is damaged");
+    if (entry_chain_check(&r->summary.base, &header) != 0)
         return backup_refuse(r, LOCKSTEP_ECORRUPT,
-                             "block %" PRIu64 " does not follow block %" PRIu64 "; take another backup", header.index,
+                             "entry %" PRIu64 " does not follow entry %" PRIu64 "; take another backup", header.index,
                              r->summary.base.index);
     if (backup_summary_add(&r->summary, r->buffer, &header) != 0)
         return backup_damaged(r, "a configuration is damaged");
-    if (r->sink == NULL || r->sink->block == NULL) return 0;
-    rc = r->sink->block(r->sink->context, r->buffer, &header);
+    if (r->sink == NULL || r->sink->entry == NULL) return 0;
+    rc = r->sink->entry(r->sink->context, r->buffer, &header);
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
 }
 
@@ -537,7 +537,7 @@ static int backup_take_file_piece(struct reading *r, uint32_t count)
     memcpy(more + r->file.count, r->buffer, count);
     r->file.bytes = more;
     r->file.count += count;
-    r->blocks_ended = true;
+    r->entries_ended = true;
     return 0;
 }
 
@@ -559,8 +559,8 @@ static int take_end(struct reading *r, uint32_t count)
     struct end_bytes end;
     if (count != sizeof end || r->file.count != 0) return backup_damaged(r, "its end is damaged");
     memcpy(&end, r->buffer, sizeof end);
-    struct block_base base = base_from_bytes(&end.base);
-    if (end.zero != 0 || end.blocks != r->summary.blocks || !base_same(&base, &r->summary.base) ||
+    struct entry_base base = base_from_bytes(&end.base);
+    if (end.zero != 0 || end.entries != r->summary.entries || !base_same(&base, &r->summary.base) ||
         base.index != r->summary.head.last || r->snapshot_bytes != r->summary.head.snapshot.bytes)
         return backup_damaged(r, "it is not all that its head names");
     for (unsigned i = 0; i < r->summary.versions.count; i++)
@@ -584,7 +584,7 @@ static int read_part(struct reading *r)
     if (part.crc != part_crc(&part, r->buffer)) return backup_damaged(r, "a part is damaged");
     switch (part.kind) {
     case PART_PIECE: rc = backup_take_piece(r, part.bytes); break;
-    case PART_BLOCK: rc = backup_take_block(r, part.bytes); break;
+    case PART_ENTRY: rc = backup_take_entry(r, part.bytes); break;
     case PART_FILE_PIECE: rc = backup_take_file_piece(r, part.bytes); break;
     case PART_FILE_END: rc = backup_take_file_end(r, part.bytes); break;
     case PART_END: rc = take_end(r, part.bytes); break;

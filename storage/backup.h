@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup.h - a cluster's committed state in one file: the birth record, the newest snapshot, the blocks after the
- * snapshot, and the files of the machine's versions that apply those blocks (U2).
+/* backup.h - a cluster's committed state in one file: the birth record, the newest snapshot, the entries after the
+ * snapshot, and the files of the machine's versions that apply those entries (U2).
  *
  *   head    0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 bytes u32  16 made_ns u64  24 member_id u64
  *          32 node[64]  96 snapshot: base (40 bytes), bytes u64, checksum u32, zero u32   152 last u64
  *         160 configuration_index u64
  *         168 birth_bytes u32  172 configuration_bytes u32   176 the birth record, the configuration
  *   part    0 magic u32  4 crc u32 (bytes 8.., with the content)  8 kind u32  12 bytes u32  16 number u64, from 1
- *          24 the content: a piece of the snapshot | a block | a piece of a file | that file's SHA-256 | the end
- *   end     0 blocks u64   8 the base after the last block (40 bytes)
+ *          24 the content: a piece of the snapshot | an entry | a piece of a file | that file's SHA-256 | the end
+ *   end     0 entries u64  8 the base after the last entry (40 bytes)
  *   base    0 index u64  8 term u64  16 next_position u64  24 time_ns u64  32 crc u32  36 zero u32
- * The order is: the head, the snapshot's pieces, the blocks, the files, the end. Nothing follows the end.
+ * The order is: the head, the snapshot's pieces, the entries, the files, the end. Nothing follows the end.
  * Magic, crc and version of the head keep their places in every later version.
- * A backup holds committed blocks only. An uncommitted block may never become part of the log.
+ * A backup holds committed entries only. An uncommitted entry may never become part of the log.
  * Thread: the caller's. Allocates. The reader treats the file as untrusted input. */
 #ifndef LOCKSTEP_STORAGE_BACKUP_H
 #define LOCKSTEP_STORAGE_BACKUP_H
@@ -41,26 +41,26 @@ struct backup_head {
     char node[IDENTITY_NAME_BYTES_MAX]; /* name of that directory's node */
     struct birth_record birth;
     struct storage_snapshot snapshot;           /* index 0 = none */
-    raft_index last;                            /* newest block in the backup, or in its snapshot's state */
+    raft_index last;                            /* newest entry in the backup, or in its snapshot's state */
     struct storage_configuration configuration; /* in force at the snapshot; index 0 = the birth record's */
 };
 
 struct backup_summary {
     struct backup_head head;
-    uint64_t blocks, bytes;                     /* number of blocks; size of the file */
-    struct block_base base;                     /* after the last block */
-    struct storage_configuration configuration; /* in force after the last block; index 0 = the birth record's */
+    uint64_t entries, bytes;                     /* number of entries; size of the file */
+    struct entry_base base;                     /* after the last entry */
+    struct storage_configuration configuration; /* in force after the last entry; index 0 = the birth record's */
     struct version_needs versions;
 };
 
 /* What the first log entry of the backup follows: the snapshot, or the bootstrap. */
-struct block_base backup_head_base(const struct backup_head *head);
+struct entry_base backup_head_base(const struct backup_head *head);
 /* Begin a summary with a head, and continue it with each checked log entry.
  * ECORRUPT: the entry does not follow the summary's last entry, or its configuration cannot be read. */
 void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head);
-int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct block_header *header);
+int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct entry_header *header);
 /* Read and check the log entry at the beginning of these bytes. EINVAL: the entry is incomplete; ECORRUPT, EVERSION. */
-int backup_entry_read(const uint8_t *bytes, size_t count, struct block_header *ret);
+int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret);
 
 enum { BACKUP_HEAD_BYTES_MAX = 176 + (int)BIRTH_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX };
 /* Returns the number of bytes. */
@@ -113,7 +113,7 @@ struct backup_sink {
     int (*head)(void *context, const struct backup_head *head);
     int (*piece)(void *context, const uint8_t *bytes, size_t count);
     int (*snapshot_end)(void *context);
-    int (*block)(void *context, const uint8_t *block, const struct block_header *header);
+    int (*entry)(void *context, const uint8_t *entry, const struct entry_header *header);
     int (*file)(void *context, const struct version_file *file);
 };
 

@@ -83,7 +83,7 @@ int backup_fetch_head(struct backup_fetch *f, raft_index index_min, struct backu
     return 0;
 }
 
-int backup_fetch_entries(struct backup_fetch *f, struct block_base *base, raft_index last, size_t bytes_max,
+int backup_fetch_entries(struct backup_fetch *f, struct entry_base *base, raft_index last, size_t bytes_max,
                          struct buffer *to)
 {
     size_t whole = buffer_count(to);
@@ -92,7 +92,7 @@ int backup_fetch_entries(struct backup_fetch *f, struct block_base *base, raft_i
         const struct backup_request request = {
             .part = BACKUP_ENTRIES, .index = base->index + 1, .last = last, .offset = buffer_count(to) - whole};
         struct backup_answer answer;
-        struct block_header header;
+        struct entry_header header;
         rc = fetch_part(f, request, &answer);
         if (rc == 0 && !buffer_append(to, answer.bytes, answer.count)) rc = fetch_no_memory(f);
         while (rc == 0 && base->index < last) {
@@ -103,14 +103,14 @@ int backup_fetch_entries(struct backup_fetch *f, struct block_base *base, raft_i
             }
             if (rc != 0) {
                 rc = rc == LOCKSTEP_EVERSION ? fetch_other_format(f) : fetch_malformed(f, "a corrupt log entry");
-            } else if (block_chain_check(base, &header) != 0) {
+            } else if (entry_chain_check(base, &header) != 0) {
                 rc = text_fail(LOCKSTEP_ECORRUPT, f->why, f->why_capacity,
                                "log entry %" PRIu64
                                " of the cluster does not follow the backup's last entry: the cluster "
                                "has lost committed entries; keep this backup, and begin another one",
                                header.index);
             } else {
-                *base = block_base_after(&header);
+                *base = entry_base_after(&header);
                 whole += header.bytes;
             }
         }
@@ -168,12 +168,12 @@ static int fetch_copy_log(struct backup_fetch *f, struct backup_writer *w, struc
 {
     struct buffer entries;
     int rc = 0;
-    buffer_open(&entries, 4 * BLOCK_BYTES_MAX);
+    buffer_open(&entries, 4 * ENTRY_BYTES_MAX);
     while (rc == 0 && summary->base.index < summary->head.last) {
-        struct block_base base = summary->base;
-        struct block_header header;
-        rc = backup_fetch_entries(f, &base, summary->head.last, BLOCK_BYTES_MAX, &entries);
-        while (rc == 0 && block_header_read(buffer_bytes(&entries), buffer_count(&entries), &header) == 0) {
+        struct entry_base base = summary->base;
+        struct entry_header header;
+        rc = backup_fetch_entries(f, &base, summary->head.last, ENTRY_BYTES_MAX, &entries);
+        while (rc == 0 && entry_header_read(buffer_bytes(&entries), buffer_count(&entries), &header) == 0) {
             rc = backup_summary_add(summary, buffer_bytes(&entries), &header) != 0
                      ? fetch_malformed(f, "a corrupt configuration")
                      : backup_write_entry(w, buffer_bytes(&entries), header.bytes);

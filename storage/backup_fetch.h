@@ -67,7 +67,7 @@ int backup_fetch_newest(struct backup_fetch *fetch, bool is_stale);
 int backup_fetch_head(struct backup_fetch *fetch, raft_index index_min, struct backup_head *ret);
 /* Append whole, checked log entries to `to`, from the entry after *base on, and move *base. Ends at entry `last`, or
  * when `to` has bytes_max. ECORRUPT: the cluster's log does not follow *base. */
-int backup_fetch_entries(struct backup_fetch *fetch, struct block_base *base, raft_index last, size_t bytes_max,
+int backup_fetch_entries(struct backup_fetch *fetch, struct entry_base *base, raft_index last, size_t bytes_max,
                          struct buffer *to);
 /* Get a version's file. The caller frees ret->bytes. */
 int backup_fetch_file(struct backup_fetch *fetch, const struct version_id *id, struct version_file *ret);

@@ -20,7 +20,7 @@ struct backup_follow {
     struct backup_fetch fetch;
     struct archive_folder folder; /* cluster_id 0 = no archive is open */
     struct archive archive;
-    struct block_base cursor; /* the next log file begins after this entry */
+    struct entry_base cursor; /* the next log file begins after this entry */
     raft_index unbroken;      /* the log has no gap from the entry after this one on */
     uint64_t bytes_since_base, base_again_ns;
     raft_index checked;    /* after the index of the newest base that this process has written or read; 0 = none */
@@ -229,13 +229,13 @@ static int follow_attach(struct backup_follow *f)
 /* --- the log --- */
 
 /* U2: a version's file is durable before the log file that names the version. */
-static int follow_store_version(struct backup_follow *f, const uint8_t *entry, const struct block_header *header)
+static int follow_store_version(struct backup_follow *f, const uint8_t *entry, const struct entry_header *header)
 {
     struct configuration configuration;
     const struct machine_record *record = &configuration.machine;
     struct version_file file;
-    if (header->type != BLOCK_CONFIGURATION) return 0;
-    int rc = configuration_read(entry + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &configuration);
+    if (header->type != ENTRY_CONFIGURATION) return 0;
+    int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
     if (rc != 0 || record->newest.index != header->index || record->newest.kind == DECISION_SKIP) return 0;
     rc = backup_fetch_file(&f->fetch, &record->active.id, &file);
     if (rc != 0) return rc;
@@ -247,8 +247,8 @@ static int follow_store_version(struct backup_follow *f, const uint8_t *entry, c
 static int follow_write_log(struct backup_follow *f, raft_index last)
 {
     struct archive *a = &f->archive;
-    struct block_base cursor = f->cursor;
-    struct block_header header;
+    struct entry_base cursor = f->cursor;
+    struct entry_header header;
     const uint8_t *entry;
     buffer_clear(&a->entries);
     int rc = backup_fetch_entries(&f->fetch, &cursor, last, ARCHIVE_LOG_BYTES, &a->entries);
@@ -258,7 +258,7 @@ static int follow_write_log(struct backup_follow *f, raft_index last)
     for (size_t at = 0; (entry = archive_entry_next(a, &at, &header)) != NULL; whole = at) {
         rc = follow_store_version(f, entry, &header);
         if (rc != 0) break;
-        cursor = block_base_after(&header);
+        cursor = entry_base_after(&header);
     }
     if (whole == 0) return rc;
     buffer_truncate(&a->entries, whole);
@@ -274,10 +274,10 @@ static int follow_write_log(struct backup_follow *f, raft_index last)
 }
 
 /* Fetch the entries from the end of the unbroken log after `start` up to the next file. Returns whether any have come. */
-static bool follow_fill_gap(struct backup_follow *f, struct block_base start)
+static bool follow_fill_gap(struct backup_follow *f, struct entry_base start)
 {
     struct archive *a = &f->archive;
-    const struct block_base end = f->cursor;
+    const struct entry_base end = f->cursor;
     const raft_index reach = archive_reach(a, start.index);
     const struct archive_log *before = archive_log_find(a, reach), *next = ARCHIVE_ITEMS(struct archive_log, a->logs);
     if (reach >= f->unbroken) return false;

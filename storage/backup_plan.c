@@ -54,34 +54,34 @@ static int plan_on_file(void *context, const struct version_file *file)
     return r->sink.file != NULL ? r->sink.file(r->sink.context, file) : 0;
 }
 
-static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const struct block_header *header)
+static int plan_give_entry(struct plan_reading *r, const uint8_t *entry, const struct entry_header *header)
 {
     if (backup_summary_add(&r->plan->summary, entry, header) != 0)
         return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
                          "%s: log entry %" PRIu64 " does not follow the entries before it; the folder has files of "
                          "different backups",
                          r->plan->archive.folder.text, header->index);
-    return r->sink.block != NULL ? r->sink.block(r->sink.context, entry, header) : 0;
+    return r->sink.entry != NULL ? r->sink.entry(r->sink.context, entry, header) : 0;
 }
 
 /* Give an entry, or those of its commands that are not after the end. */
-static int plan_on_entry(void *context, const uint8_t *entry, const struct block_header *header)
+static int plan_on_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct plan_reading *r = context;
     const log_position end = r->plan->end.position;
     if (plan_has_ended(r->plan) || header->index <= r->plan->summary.base.index) return 0;
-    if (header->type != BLOCK_COMMANDS || header->first_position > end ||
-        block_base_after(header).next_position - 1 <= end)
+    if (header->type != ENTRY_COMMANDS || header->first_position > end ||
+        entry_base_after(header).next_position - 1 <= end)
         return plan_give_entry(r, entry, header);
-    struct block_header shorter = *header;
-    struct block_cursor cursor = block_cursor(entry, header);
+    struct entry_header shorter = *header;
+    struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view command;
-    while (cursor.position <= end && block_cursor_next(&cursor, &command)) continue;
+    while (cursor.position <= end && entry_cursor_next(&cursor, &command)) continue;
     shorter.count = (uint32_t)(end - header->first_position + 1);
     shorter.bytes = (uint32_t)(cursor.at - entry);
     uint8_t *copy = malloc(shorter.bytes);
     if (copy == NULL) return text_fail(LOCKSTEP_ENOMEM, r->why, r->why_capacity, "out of memory; free some");
-    block_seal(memcpy(copy, entry, shorter.bytes), &shorter);
+    entry_seal(memcpy(copy, entry, shorter.bytes), &shorter);
     int rc = plan_give_entry(r, copy, &shorter);
     free(copy);
     return rc;
@@ -91,11 +91,11 @@ static int plan_give_logs(struct plan_reading *r)
 {
     struct backup_plan *plan = r->plan;
     struct archive *a = &plan->archive;
-    const struct block_base *base = &plan->summary.base;
+    const struct entry_base *base = &plan->summary.base;
     while (!plan_has_ended(plan)) {
         const struct archive_log *log = archive_log_find(a, base->index + 1);
         const uint8_t *entry;
-        struct block_header header;
+        struct entry_header header;
         if (log == NULL)
             return text_fail(LOCKSTEP_EGONE, r->why, r->why_capacity,
                              "%s: the log %s after position %" PRIu64 "; restore with --until %" PRIu64
@@ -118,10 +118,10 @@ static int plan_give_logs(struct plan_reading *r)
 /* BK4: append a machine-change entry that came after the end. */
 static int plan_give_change(struct plan_reading *r, const struct archive_change *change)
 {
-    const struct block_base *base = &r->plan->summary.base;
+    const struct entry_base *base = &r->plan->summary.base;
     struct configuration next = r->plan->summary.configuration.configuration;
     struct machine_record *record = &next.machine;
-    uint8_t entry[BLOCK_HEADER_BYTES + CONFIGURATION_BYTES_MAX];
+    uint8_t entry[ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX];
     configuration_end_joint(&next); /* R6: no other step may follow a joint configuration */
     record->newest = (struct decision){change->is.kind, base->index + 1, record->newest.index, change->is.at};
     if (change->is.kind == DECISION_SKIP) {
@@ -139,15 +139,15 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
     if (!configuration_valid(&next))
         return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
                          "%s: has an impossible machine change; take another backup", r->plan->archive.folder.text);
-    struct block_header header = {.bytes = BLOCK_HEADER_BYTES + configuration_write(&next, entry + BLOCK_HEADER_BYTES),
-                                  .type = BLOCK_CONFIGURATION,
+    struct entry_header header = {.bytes = ENTRY_HEADER_BYTES + configuration_write(&next, entry + ENTRY_HEADER_BYTES),
+                                  .type = ENTRY_CONFIGURATION,
                                   .index = base->index + 1,
                                   .term = base->term,
                                   .time_ns = base->time_ns,
                                   .first_position = base->next_position,
                                   .group = change->group,
                                   .previous_crc = base->crc};
-    block_seal(entry, &header);
+    entry_seal(entry, &header);
     return plan_give_entry(r, entry, &header);
 }
 
@@ -229,7 +229,7 @@ static int plan_scan_head(void *context, const struct backup_head *head)
     return archive_base_add(&((struct plan_scan *)context)->plan->archive, head);
 }
 
-static int plan_scan_entry(void *context, const uint8_t *entry, const struct block_header *header)
+static int plan_scan_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct plan_scan *scan = context;
     plan_scan_point(scan, header->index, header->time_ns);
@@ -242,7 +242,7 @@ static int plan_scan_logs(struct plan_scan *scan, bool needs_time, char *why, si
     struct archive *a = &scan->plan->archive;
     for (size_t i = ARCHIVE_COUNT(struct archive_log, a->logs); i-- > 0;) {
         const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, a->logs)[i];
-        struct block_header header;
+        struct entry_header header;
         scan->last = MAX(scan->last, log->last);
         if (!needs_time || log->last <= scan->timely) break;
         if (log->time_s > scan->time_ns / 1000000000) continue;
@@ -279,11 +279,11 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
 {
     struct archive *a = &plan->archive;
     struct plan_scan scan = {.plan = plan, .time_ns = until.kind == BACKUP_UNTIL_TIME ? until.value : UINT64_MAX};
-    const struct backup_sink sink = {.context = &scan, .head = plan_scan_head, .block = plan_scan_entry};
+    const struct backup_sink sink = {.context = &scan, .head = plan_scan_head, .entry = plan_scan_entry};
     snprintf(why, why_capacity, "out of memory; free some");
     int rc = plan->is_folder ? 0 : plan_read_base(plan, &sink, why, why_capacity);
     for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, a->bases); i++) {
-        const struct block_base *snapshot = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot;
+        const struct entry_base *snapshot = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot;
         plan_scan_point(&scan, snapshot->index, snapshot->time_ns);
     }
     if (a->corrupt_base != 0) scan.last = MAX(scan.last, a->corrupt_base - 1);

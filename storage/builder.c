@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* builder.c - see builder.h.
- * Nothing here waits for time to pass. A work function that asks for a later call only waits for more blocks, and none
+ * Nothing here waits for time to pass. A work function that asks for a later call only waits for more entries, and none
  * will come; so the builder calls again at once, with a later time. */
 #include "storage/builder.h"
 
@@ -16,16 +16,16 @@
 
 enum { PERSIST_BYTES = 1 << 20 /* approximate size of a frame */ };
 
-static const uint64_t LATER_NS = 1000000000ull; /* longer than any work function waits for more blocks */
+static const uint64_t LATER_NS = 1000000000ull; /* longer than any work function waits for more entries */
 
 struct builder {
     struct storage *storage;
     struct storage_recovered recovered;
     struct ring *ring;
-    uint32_t block_bytes_max;
+    uint32_t entry_bytes_max;
     struct storage_hard_state hard_state;
     uint64_t seq, now_ns;
-    raft_index persisted; /* newest submitted block */
+    raft_index persisted; /* newest submitted entry */
     uint64_t unsubmitted_bytes;
     char why[512];
 };
@@ -61,7 +61,7 @@ int builder_open(const struct storage_options *options, struct builder **ret, ch
     }
     b->ring = storage_ring(b->storage);
     uint64_t largest = own.ring_bytes / RING_PER_UNCOMMITTED;
-    b->block_bytes_max = largest < own.block_bytes_max ? (uint32_t)largest : own.block_bytes_max;
+    b->entry_bytes_max = largest < own.entry_bytes_max ? (uint32_t)largest : own.entry_bytes_max;
     b->hard_state = b->recovered.hard_state;
     b->persisted = b->recovered.last.index;
     storage_commit(b->storage, b->recovered.commit);
@@ -111,7 +111,7 @@ static int builder_work(struct builder *b)
     return 0;
 }
 
-/* Make the published blocks durable, and commit them: no other member takes part. */
+/* Make the published entries durable, and commit them: no other member takes part. */
 static int builder_persist(struct builder *b)
 {
     raft_index last = ring_last(b->ring).index;
@@ -150,7 +150,7 @@ int builder_install(struct builder *b, const struct storage_snapshot *snapshot,
                     const struct storage_install_configuration *configuration)
 {
     struct storage_incoming held;
-    struct block_base base;
+    struct entry_base base;
     if (!storage_incoming(b->storage, &held) || !held.complete || held.snapshot.base.index != snapshot->base.index)
         return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is not whole");
     int rc = 0;
@@ -173,26 +173,26 @@ int builder_install(struct builder *b, const struct storage_snapshot *snapshot,
     return builder_work(b);
 }
 
-/* Read the checksum of a block in the log. */
+/* Read the checksum of an entry in the log. */
 static int crc_of(struct builder *b, raft_index index, uint32_t *ret)
 {
     struct ring_slot slot;
     struct storage_reader *reader = NULL;
-    const uint8_t *block;
-    struct block_header header = {.header_crc = b->recovered.base.crc};
+    const uint8_t *entry;
+    struct entry_header header = {.header_crc = b->recovered.base.crc};
     int rc = 0;
     if (ring_find(b->ring, index, &slot) == 0) {
         *ret = slot.header_crc;
         return 0;
     }
     if (index != b->recovered.base.index) rc = storage_reader_open(b->storage, &reader);
-    if (rc == 0 && reader != NULL) rc = storage_read(reader, index, &block, &header);
+    if (rc == 0 && reader != NULL) rc = storage_read(reader, index, &entry, &header);
     storage_reader_close(reader);
     *ret = header.header_crc;
-    return rc == 0 ? 0 : builder_refuse(b, rc, "block %" PRIu64 " of the log cannot be read", index);
+    return rc == 0 ? 0 : builder_refuse(b, rc, "entry %" PRIu64 " of the log cannot be read", index);
 }
 
-/* The log holds the snapshot's block. That block is committed in the cluster, so commit and store it here, too. Then
+/* The log holds the snapshot's entry. That entry is committed in the cluster, so commit and store it here, too. Then
  * put the snapshot beside the log. */
 static int heal_beside(struct builder *b, raft_index index)
 {
@@ -204,7 +204,7 @@ static int heal_beside(struct builder *b, raft_index index)
     rc = builder_work(b);
     storage_status_read(b->storage, &status);
     if (rc != 0 || status.damaged_snapshot == 0) return rc;
-    return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the name of the snapshot of block %" PRIu64 "; free some",
+    return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the name of the snapshot of entry %" PRIu64 "; free some",
                           index);
 }
 
@@ -214,10 +214,10 @@ int builder_heal(struct builder *b, const struct storage_install_configuration *
     uint32_t crc = 0;
     if (!storage_incoming(b->storage, &held) || !held.complete)
         return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is not whole");
-    const struct block_base *base = &held.snapshot.base;
+    const struct entry_base *base = &held.snapshot.base;
     if (base->index < b->recovered.base.index)
         return builder_refuse(b, LOCKSTEP_ECORRUPT,
-                              "the snapshot of block %" PRIu64 " does not reach block %" PRIu64
+                              "the snapshot of entry %" PRIu64 " does not reach entry %" PRIu64
                               ", where the log begins",
                               base->index, b->recovered.base.index + 1);
     bool reached = base->index <= ring_last(b->ring).index;
@@ -226,9 +226,9 @@ int builder_heal(struct builder *b, const struct storage_install_configuration *
     if (reached && crc == base->crc) return heal_beside(b, base->index);
     if (reached && base->index <= b->recovered.commit)
         return builder_refuse(b, LOCKSTEP_ECORRUPT,
-                              "the snapshot of block %" PRIu64 " contradicts what is committed here", base->index);
-    /* The log ends before the snapshot's block, or holds a different block there, which can never be committed. So the
-     * snapshot contains every committed block of this log. */
+                              "the snapshot of entry %" PRIu64 " contradicts what is committed here", base->index);
+    /* The log ends before the snapshot's entry, or holds a different entry there, which can never be committed. So the
+     * snapshot contains every committed entry of this log. */
     return builder_install(b, &held.snapshot, configuration);
 }
 
@@ -244,30 +244,30 @@ static int claim(struct builder *b, uint32_t bytes, uint8_t **ret)
         int rc = builder_persist(b);
         if (rc != 0) return rc;
     }
-    if (bytes > b->block_bytes_max || !storage_persist_fits(b->storage, bytes) || ring_claim(b->ring, bytes, ret) != 0)
+    if (bytes > b->entry_bytes_max || !storage_persist_fits(b->storage, bytes) || ring_claim(b->ring, bytes, ret) != 0)
         return builder_refuse(
             b, LOCKSTEP_EFULL,
-            "a block of %" PRIu32 " bytes does not fit; set [limits] ring and [storage] journal larger", bytes);
+            "an entry of %" PRIu32 " bytes does not fit; set [limits] ring and [storage] journal larger", bytes);
     b->unsubmitted_bytes += bytes;
     return 0;
 }
 
-int builder_block(struct builder *b, const uint8_t *block, const struct block_header *header)
+int builder_entry(struct builder *b, const uint8_t *entry, const struct entry_header *header)
 {
     uint8_t *to;
-    struct block_base last = ring_last(b->ring);
-    int rc = block_chain_check(&last, header);
+    struct entry_base last = ring_last(b->ring);
+    int rc = entry_chain_check(&last, header);
     if (rc != 0)
-        return builder_refuse(b, rc, "block %" PRIu64 " does not follow block %" PRIu64, header->index, last.index);
+        return builder_refuse(b, rc, "entry %" PRIu64 " does not follow entry %" PRIu64, header->index, last.index);
     rc = claim(b, header->bytes, &to);
     if (rc != 0) return rc;
-    memcpy(to, block, header->bytes);
+    memcpy(to, entry, header->bytes);
     ring_publish(b->ring, header);
     if (header->term > b->hard_state.term) b->hard_state = (struct storage_hard_state){.term = header->term};
     return 0;
 }
 
-int builder_finish(struct builder *b, struct block_base *ret)
+int builder_finish(struct builder *b, struct entry_base *ret)
 {
     int rc = builder_persist(b);
     if (rc == 0 && storage_stored(b->storage) != ring_last(b->ring).index) {
@@ -277,5 +277,5 @@ int builder_finish(struct builder *b, struct block_base *ret)
     if (rc != 0) return rc;
     *ret = ring_last(b->ring);
     if (storage_stored(b->storage) == ret->index) return 0;
-    return builder_refuse(b, LOCKSTEP_EIO, "block %" PRIu64 " did not reach data.mdb", ret->index);
+    return builder_refuse(b, LOCKSTEP_EIO, "entry %" PRIu64 " did not reach data.mdb", ret->index);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* builder.h - writes a data directory from one thread while no node runs. `recover` and `backup restore` use this.
- * Blocks pass through ring, journal and log as in a running node, so the files are in the same formats.
+ * Entries pass through ring, journal and log as in a running node, so the files are in the same formats.
  * Thread: the caller's, which does the work of the loop, the journal thread and the log thread in turn.
  * Allocates; waits for the disk. */
 #ifndef LOCKSTEP_STORAGE_BUILDER_H
@@ -28,19 +28,19 @@ int builder_install(struct builder *builder, const struct storage_snapshot *snap
                     const struct storage_install_configuration *configuration);
 
 /* J7: replace a damaged snapshot by the pieces that were added; options->without_snapshot was set. If the log holds the
- * snapshot's block, the log stays as it is; else the log begins after the snapshot. In both cases the directory again
+ * snapshot's entry, the log stays as it is; else the log begins after the snapshot. In both cases the directory again
  * holds everything that the node has promised.
- * ECORRUPT: the snapshot ends before the log's first block, or contradicts a committed block. */
+ * ECORRUPT: the snapshot ends before the log's first entry, or contradicts a committed entry. */
 int builder_heal(struct builder *builder, const struct storage_install_configuration *configuration);
 /* Remove the pieces that were added. */
 int builder_snapshot_drop(struct builder *builder);
 /* The open storage, for readers. */
 struct storage *builder_storage(struct builder *builder);
 
-/* Append a whole, checked block. ECORRUPT: the block does not follow the last block. EFULL: too large for the ring. */
-int builder_block(struct builder *builder, const uint8_t *block, const struct block_header *header);
-/* Commit all blocks and store them durably in data.mdb. ret: the last block. */
-int builder_finish(struct builder *builder, struct block_base *ret);
+/* Append a whole, checked entry. ECORRUPT: the entry does not follow the last entry. EFULL: too large for the ring. */
+int builder_entry(struct builder *builder, const uint8_t *entry, const struct entry_header *header);
+/* Commit all entries and store them durably in data.mdb. ret: the last entry. */
+int builder_finish(struct builder *builder, struct entry_base *ret);
 
 /* A sentence about the last error. Every function above may also return EIO, ENOSPC and ENOMEM. */
 const char *builder_why(const struct builder *builder);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* configuration.h - the members of the group, their roles, and the settings that all members agreed on at the cluster's
- * birth. The same bytes are the body of a configuration block, a part of the birth record, and a row in data.mdb.
- *   - A configuration is in force from the moment when its block is appended until the next configuration (R6). The
+ * birth. The same bytes are the body of a configuration entry, a part of the birth record, and a row in data.mdb.
+ *   - A configuration is in force from the moment when its entry is appended until the next configuration (R6). The
  *     birth record holds the configuration of index 0.
  *   - While a configuration is joint, decisions need two majorities: of the voters before the change, and of those
  *     after it.
@@ -52,7 +52,7 @@ struct machine_constants {
 };
 
 struct configuration {
-    /* R10: a leader appends no larger block, and no more uncommitted bytes in total. The ring of each member is at
+    /* R10: a leader appends no larger entry, and no more uncommitted bytes in total. The ring of each member is at
      * least four times as large. This limit never falls. */
     uint64_t uncommitted_bytes_max;
     uint32_t level; /* enum durability_level */
@@ -72,7 +72,7 @@ struct configuration {
     struct machine_record machine;
 };
 
-/* The configuration of the block at this index. */
+/* The configuration of the entry at this index. */
 struct storage_configuration {
     raft_index index;
     struct configuration configuration;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* decision.h - the log's record of the machine: which version applies commands, and which commands are skipped.
- * Each configuration contains this record. A decision is a configuration block that changes
+ * Each configuration contains this record. A decision is a configuration entry that changes
  * the record. So decisions reach snapshots, backups and new members in the same way as the list of members does.
  * The structs have no padding and are stored as they are. Pure functions; any thread. */
 #ifndef LOCKSTEP_STORAGE_DECISION_H
@@ -12,7 +12,7 @@
 
 #include "base/ids.h"
 
-/* A place in the log: before the command `position` of block `index`. Position 0 = before the whole block.
+/* A place in the log: before the command `position` of entry `index`. Position 0 = before the whole entry.
  * Index 0 = no place. */
 struct log_point {
     raft_index index;
@@ -21,7 +21,7 @@ struct log_point {
 
 /* Below 0: a comes first; 0: the same place; above 0: b comes first. */
 int log_point_compare(struct log_point a, struct log_point b);
-/* Whether a replica has passed `point` after it has applied these blocks and commands. */
+/* Whether a replica has passed `point` after it has applied these entries and commands. */
 bool log_point_is_passed(struct log_point point, raft_index applied_index, log_position applied_position);
 
 /* A version is one build of a machine. Its id is the SHA-256 of its file; all zero = none. */
@@ -70,7 +70,7 @@ enum fault_cause {
     CAUSE_PROCESS,  /* the system has no space for the process */
     CAUSE_FILE,     /* the version's file is missing, damaged, or no machine */
     CAUSE_STATE,    /* the snapshot cannot be read */
-    CAUSE_LOG,      /* a block cannot be read or understood */
+    CAUSE_LOG,      /* an entry cannot be read or understood */
     CAUSE_OUTDATED, /* X6: a decision or a newer snapshot has overtaken this start of the machine */
     CAUSE_KINDS,
 };
@@ -118,9 +118,9 @@ enum decision_kind {
 
 struct decision {
     uint64_t kind;       /* enum decision_kind */
-    raft_index index;    /* the decision's own block */
-    raft_index previous; /* the block of the decision before; 0 = none */
-    struct log_point at; /* not after the decision's own block */
+    raft_index index;    /* the decision's own entry */
+    raft_index previous; /* the entry of the decision before; 0 = none */
+    struct log_point at; /* not after the decision's own entry */
 };
 
 enum { SKIPPED_KEPT = 64 };

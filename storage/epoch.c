@@ -45,9 +45,9 @@ static int epoch_begin(const struct epoch_options *options, const struct identit
                                  .member_id = identity->member_id,
                                  .configuration = recovered->configurations[recovered->configuration_count - 1],
                                  .last = recovered->last};
-    /* The new life has begun. If a full disk keeps blocks out of data.mdb, they stay in the journal, and the node
+    /* The new life has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the node
      * stores them later. */
-    struct block_base last;
+    struct entry_base last;
     (void)builder_finish(builder, &last);
     builder_close(builder);
     return 0;
@@ -99,10 +99,10 @@ static int take_snapshot_end(void *context)
     return took(r, builder_install(r->builder, &r->snapshot, &r->configuration));
 }
 
-static int epoch_take_block(void *context, const uint8_t *block, const struct block_header *header)
+static int epoch_take_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct restoring *r = context;
-    return took(r, builder_block(r->builder, block, header));
+    return took(r, builder_entry(r->builder, entry, header));
 }
 
 static int epoch_take_file(void *context, const struct version_file *file)
@@ -139,7 +139,7 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
                                      .head = take_head,
                                      .piece = epoch_take_piece,
                                      .snapshot_end = take_snapshot_end,
-                                     .block = epoch_take_block,
+                                     .entry = epoch_take_entry,
                                      .file = epoch_take_file};
     lk_assert(options->random_id != 0 && options->cluster_id != 0);
     int rc =
@@ -150,7 +150,7 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
     r.identity = (struct identity){.member_id = options->random_id, .state = IDENTITY_COMPLETE};
     snprintf(r.identity.name, sizeof r.identity.name, "%s", options->node);
     rc = backup_plan_read(backup, &sink, why, why_capacity);
-    struct block_base last;
+    struct entry_base last;
     if (rc == 0) rc = took(&r, builder_finish(r.builder, &last));
     builder_close(r.builder);
     if (rc == 0) rc = epoch_begin(options, &r.identity, ret, why, why_capacity);

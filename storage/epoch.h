@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* epoch.h - begin a new life (life.h) of a cluster with a single member, from a backup or from the directory of a
  * surviving node.
- *   - The new log continues the old log. All blocks that are taken over count as committed.
- *   - The birth record stays, because the log's first block follows it. New members join later, with empty
+ *   - The new log continues the old log. All entries that are taken over count as committed.
+ *   - The birth record stays, because the log's first entry follows it. New members join later, with empty
  *     directories.
  * Thread: the caller's. Waits for the disk; allocates. */
 #ifndef LOCKSTEP_STORAGE_EPOCH_H
@@ -25,7 +25,7 @@ struct epoch_result {
     struct birth_record birth;
     raft_member member_id;
     struct storage_configuration configuration; /* the only member, and the new cluster id */
-    struct block_base last;                     /* the configuration's block */
+    struct entry_base last;                     /* the configuration's entry */
 };
 
 /* Make a data directory from a backup. The directory must be new, or hold no files of a node. Its identity is written

@@ -9,7 +9,7 @@
 #include "lockstep/errors.h"
 
 static_assert(FRAME_HEADER_BYTES_MAX <= 512, "a header is one sector: whole or not there");
-static_assert(FRAME_FIXED_BYTES % 8 == 0 && FRAME_GROUP_BYTES % 8 == 0, "blocks after it are 8-byte aligned");
+static_assert(FRAME_FIXED_BYTES % 8 == 0 && FRAME_GROUP_BYTES % 8 == 0, "entries after it are 8-byte aligned");
 
 enum { CRC_FROM = 8 };
 
@@ -18,7 +18,7 @@ struct fixed {
     uint16_t version, type, header_bytes;
     uint8_t groups, repeats;
     uint64_t journal_id, lap, boot, seq, flushed_seq;
-    uint32_t blocks_bytes, block_count, previous_crc, zero;
+    uint32_t entries_bytes, entry_count, previous_crc, zero;
 };
 static_assert(sizeof(struct fixed) == FRAME_FIXED_BYTES, "the struct is its bytes on disk");
 static_assert(sizeof(struct frame_group) == FRAME_GROUP_BYTES, "the struct is its bytes on disk");
@@ -30,7 +30,7 @@ uint32_t frame_header_bytes(const struct frame_header *header)
 
 uint64_t frame_bytes(const struct frame_header *header)
 {
-    uint64_t bytes = (uint64_t)frame_header_bytes(header) + header->blocks_bytes;
+    uint64_t bytes = (uint64_t)frame_header_bytes(header) + header->entries_bytes;
     return (bytes + FRAME_PAGE_BYTES - 1) & ~(uint64_t)(FRAME_PAGE_BYTES - 1);
 }
 
@@ -48,8 +48,8 @@ void frame_header_write(struct frame_header *header, uint8_t to[FRAME_HEADER_BYT
                           .boot = header->boot,
                           .seq = header->seq,
                           .flushed_seq = header->flushed_seq,
-                          .blocks_bytes = header->blocks_bytes,
-                          .block_count = header->block_count,
+                          .entries_bytes = header->entries_bytes,
+                          .entry_count = header->entry_count,
                           .previous_crc = header->previous_crc};
     uint8_t *at = to;
     memcpy(at, &fixed, sizeof fixed);
@@ -95,15 +95,15 @@ int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *r
                                   .boot = fixed.boot,
                                   .seq = fixed.seq,
                                   .flushed_seq = fixed.flushed_seq,
-                                  .blocks_bytes = fixed.blocks_bytes,
-                                  .block_count = fixed.block_count,
+                                  .entries_bytes = fixed.entries_bytes,
+                                  .entry_count = fixed.entry_count,
                                   .previous_crc = fixed.previous_crc,
                                   .header_bytes = fixed.header_bytes,
                                   .header_crc = fixed.header_crc};
     if (frame_header_bytes(&header) != fixed.header_bytes) return LOCKSTEP_ECORRUPT;
     if (header.flushed_seq >= header.seq) return LOCKSTEP_ECORRUPT;
-    if (!header.has_group && (header.block_count != 0 || header.type == FRAME_INSTALL)) return LOCKSTEP_ECORRUPT;
-    if (header.type == FRAME_INSTALL && header.block_count != 0) return LOCKSTEP_ECORRUPT;
+    if (!header.has_group && (header.entry_count != 0 || header.type == FRAME_INSTALL)) return LOCKSTEP_ECORRUPT;
+    if (header.type == FRAME_INSTALL && header.entry_count != 0) return LOCKSTEP_ECORRUPT;
     at += FRAME_FIXED_BYTES;
     if (header.has_group) {
         memcpy(&header.group, at, sizeof header.group);

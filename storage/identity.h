@@ -13,7 +13,7 @@
 
 #include "base/formats.h"
 #include "base/ids.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 #include "storage/configuration.h"
 #include "storage/disk.h"
 
@@ -27,7 +27,7 @@ enum identity_state { IDENTITY_FRESH = 0, IDENTITY_PENDING = 1, IDENTITY_COMPLET
  * cluster. */
 struct birth_record {
     uint64_t cluster_id; /* of the first life; `configuration` has the same id */
-    uint64_t time_ns;    /* log time before the first block; 0, so that no single clock sets it (M11) */
+    uint64_t time_ns;    /* log time before the first entry; 0, so that no single clock sets it (M11) */
     char cluster[IDENTITY_NAME_BYTES_MAX];
     char machine[IDENTITY_NAME_BYTES_MAX];
     struct configuration configuration; /* at the birth */
@@ -81,8 +81,8 @@ int identity_store(struct identity_directory *directory, const struct identity *
  * (forget.h). */
 int identity_renew(struct identity_directory *directory, const struct identity *identity);
 
-/* The base that the log's first block follows. */
-struct block_base birth_record_base(const struct birth_record *record);
+/* The base that the log's first entry follows. */
+struct entry_base birth_record_base(const struct birth_record *record);
 
 /* The birth record as bytes, for frames and files: little-endian, versioned, checksummed. */
 enum { BIRTH_RECORD_BYTES_MAX = 32 + 2 * IDENTITY_NAME_BYTES_MAX + CONFIGURATION_BYTES_MAX };

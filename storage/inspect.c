@@ -28,9 +28,9 @@ struct inspection {
     struct kv_txn *txn;
     struct journal journal;
     struct recovery recovery;
-    struct block_base stored; /* after the last block in data.mdb; only index and crc if that block is damaged */
+    struct entry_base stored; /* after the last entry in data.mdb; only index and crc if that entry is damaged */
     struct inspect_view view;
-    uint8_t *block; /* BLOCK_BYTES_MAX: a block from the journal, or a piece of a snapshot */
+    uint8_t *entry; /* ENTRY_BYTES_MAX: an entry from the journal, or a piece of a snapshot */
     char snapshot_name[SNAPSHOT_NAME_BYTES];
     struct inspect_issue *issues;
     size_t issue_count;
@@ -177,13 +177,13 @@ static void look_at_table(struct inspection *i)
     raft_index snapshot = table.snapshot.base.index;
     if (table.base.index > snapshot || snapshot > table.last_index)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
-              "its log begins after block %" PRIu64 ", and it has no snapshot of it; %s", table.base.index,
+              "its log begins after entry %" PRIu64 ", and it has no snapshot of it; %s", table.base.index,
               ADVICE_LOST);
     if (table.last_index == table.base.index) return;
-    const uint8_t *block;
-    struct block_header header;
-    i->stored = (struct block_base){.index = table.last_index, .crc = table.last_crc};
-    if (table_block_read(kv, i->txn, table.last_index, &block, &header) == 0) i->stored = block_base_after(&header);
+    const uint8_t *entry;
+    struct entry_header header;
+    i->stored = (struct entry_base){.index = table.last_index, .crc = table.last_crc};
+    if (table_entry_read(kv, i->txn, table.last_index, &entry, &header) == 0) i->stored = entry_base_after(&header);
     v->last_term = i->stored.term;
 }
 
@@ -230,9 +230,9 @@ static void look_at_journal(struct inspection *i)
     v->has_tail = true;
     v->hard_state = i->recovery.hard_state;
     v->commit = i->recovery.commit;
-    v->last = v->stored + i->recovery.block_count;
-    if (i->recovery.block_count != 0) v->last_term = i->recovery.blocks[i->recovery.block_count - 1].term;
-    v->tail_bytes = i->recovery.blocks_bytes;
+    v->last = v->stored + i->recovery.entry_count;
+    if (i->recovery.entry_count != 0) v->last_term = i->recovery.entries[i->recovery.entry_count - 1].term;
+    v->tail_bytes = i->recovery.entries_bytes;
     v->journal_end_seq = i->recovery.end.seq;
 }
 
@@ -264,7 +264,7 @@ static void look_at_configuration(struct inspection *i)
     if (index != 0) rc = table_configuration_read(i->options.kv, i->txn, index, &read.configuration);
     if (rc == 0 && !configuration_is_newer(to, &read)) *to = read;
     if (rc == LOCKSTEP_ECORRUPT)
-        found(i, rc, "data.mdb", UINT64_MAX, index, "the configuration of block %" PRIu64 " is damaged or missing; %s",
+        found(i, rc, "data.mdb", UINT64_MAX, index, "the configuration of entry %" PRIu64 " is damaged or missing; %s",
               index, ADVICE_LOST);
     if (rc == LOCKSTEP_EVERSION) {
         const void *value;
@@ -273,14 +273,14 @@ static void look_at_configuration(struct inspection *i)
             found_format(i, "data.mdb", i->options.kv->offset_of(i->txn, value), index, "a configuration is",
                          configuration_version(value), CONFIGURATION_VERSION);
     }
-    v->committed = *to; /* data.mdb holds only committed blocks */
+    v->committed = *to; /* data.mdb holds only committed entries */
     look_at_versions(i);
     for (index = v->stored + 1; index <= v->last; index++) {
-        const uint8_t *block;
-        struct block_header header;
-        if (inspect_block(i, index, &block, &header, NULL, NULL) != 0 || header.type != BLOCK_CONFIGURATION) continue;
+        const uint8_t *entry;
+        struct entry_header header;
+        if (inspect_entry(i, index, &entry, &header, NULL, NULL) != 0 || header.type != ENTRY_CONFIGURATION) continue;
         read.index = index;
-        if (configuration_read(block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &read.configuration) == 0)
+        if (configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &read.configuration) == 0)
             *to = read;
         if (index > v->commit) continue;
         v->committed = *to;
@@ -291,9 +291,9 @@ static void look_at_configuration(struct inspection *i)
 int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_capacity)
 {
     struct inspection *i = calloc(1, sizeof *i);
-    if (i != NULL) i->block = malloc(BLOCK_BYTES_MAX);
+    if (i != NULL) i->entry = malloc(ENTRY_BYTES_MAX);
     if (i != NULL) i->issues = calloc(ISSUES_MAX, sizeof *i->issues);
-    if (i == NULL || i->block == NULL || i->issues == NULL) {
+    if (i == NULL || i->entry == NULL || i->issues == NULL) {
         snprintf(why, why_capacity, "out of memory; free some");
         inspect_close(i);
         return LOCKSTEP_ENOMEM;
@@ -323,7 +323,7 @@ void inspect_close(struct inspection *i)
     i->options.kv->abort(i->txn);
     i->options.kv->close(i->map);
     identity_close(i->directory);
-    free(i->block);
+    free(i->entry);
     free(i->issues);
     free(i);
 }
@@ -339,26 +339,26 @@ const struct inspect_issue *inspect_issues(const struct inspection *i, size_t *r
     return i->issues;
 }
 
-/* --- blocks ------------------------------------------------------------------------------------------------ */
+/* --- entries ----------------------------------------------------------------------------------------------- */
 
-/* Read a block that only the journal holds. */
-static int tail_block(struct inspection *i, raft_index index, const uint8_t **ret_block,
-                      struct block_header *ret_header, uint64_t *ret_offset)
+/* Read an entry that only the journal holds. */
+static int tail_entry(struct inspection *i, raft_index index, const uint8_t **ret_entry,
+                      struct entry_header *ret_header, uint64_t *ret_offset)
 {
-    const struct recovery_block *from = &i->recovery.blocks[index - i->view.stored - 1];
+    const struct recovery_entry *from = &i->recovery.entries[index - i->view.stored - 1];
     size_t count = 0;
-    struct block_header header;
-    int rc = i->options.disk->pread(i->journal.file, i->block, from->bytes, from->offset, &count);
-    if (rc == 0) rc = block_header_read(i->block, count, &header);
-    if (rc == 0) rc = header.header_crc == from->crc ? block_body_check(i->block, &header) : LOCKSTEP_ECORRUPT;
+    struct entry_header header;
+    int rc = i->options.disk->pread(i->journal.file, i->entry, from->bytes, from->offset, &count);
+    if (rc == 0) rc = entry_header_read(i->entry, count, &header);
+    if (rc == 0) rc = header.header_crc == from->crc ? entry_body_check(i->entry, &header) : LOCKSTEP_ECORRUPT;
     if (rc != 0) return rc;
-    *ret_block = i->block;
+    *ret_entry = i->entry;
     *ret_header = header;
     *ret_offset = from->offset;
     return 0;
 }
 
-int inspect_block(struct inspection *i, raft_index index, const uint8_t **ret_block, struct block_header *ret_header,
+int inspect_entry(struct inspection *i, raft_index index, const uint8_t **ret_entry, struct entry_header *ret_header,
                   const char **ret_file, uint64_t *ret_offset)
 {
     const struct inspect_view *v = &i->view;
@@ -367,11 +367,11 @@ int inspect_block(struct inspection *i, raft_index index, const uint8_t **ret_bl
     uint64_t offset = UINT64_MAX;
     int rc;
     if (in_log) {
-        rc = table_block_read(i->options.kv, i->txn, index, ret_block, ret_header);
+        rc = table_entry_read(i->options.kv, i->txn, index, ret_entry, ret_header);
         if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;
-        if (rc == 0 && ret_offset != NULL) offset = i->options.kv->offset_of(i->txn, *ret_block);
+        if (rc == 0 && ret_offset != NULL) offset = i->options.kv->offset_of(i->txn, *ret_entry);
     } else {
-        rc = tail_block(i, index, ret_block, ret_header, &offset);
+        rc = tail_entry(i, index, ret_entry, ret_header, &offset);
     }
     if (ret_file != NULL) *ret_file = in_log ? "data.mdb" : "journal";
     if (ret_offset != NULL) *ret_offset = offset;
@@ -392,39 +392,39 @@ void inspect_configuration(struct inspection *i, raft_index at, struct storage_c
 
 /* --- verify ------------------------------------------------------------------------------------------------------- */
 
-static void found_block(struct inspection *i, raft_index index, int rc, const struct block_header *header)
+static void found_entry(struct inspection *i, raft_index index, int rc, const struct entry_header *header)
 {
     const void *value = NULL;
     size_t count = 0;
     uint64_t offset = UINT64_MAX;
-    if (i->options.kv->get(i->txn, TABLE_BLOCKS, index, &value, &count) == 0)
+    if (i->options.kv->get(i->txn, TABLE_ENTRIES, index, &value, &count) == 0)
         offset = i->options.kv->offset_of(i->txn, value);
     if (rc == LOCKSTEP_EVERSION)
-        found_format(i, "data.mdb", offset, index, "a block is", header->version, BLOCK_VERSION);
+        found_format(i, "data.mdb", offset, index, "an entry is", header->version, ENTRY_VERSION);
     else if (rc == LOCKSTEP_EIO)
-        found(i, rc, "data.mdb", offset, index, "block %" PRIu64 " cannot be read; look at the disk", index);
+        found(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; look at the disk", index);
     else
-        found(i, LOCKSTEP_ECORRUPT, "data.mdb", offset, index, "block %" PRIu64 " is %s; %s", index,
+        found(i, LOCKSTEP_ECORRUPT, "data.mdb", offset, index, "entry %" PRIu64 " is %s; %s", index,
               value == NULL ? "missing" : "damaged", ADVICE_LOST);
 }
 
-/* Check the rows that belong to a block: the run of its term, and its configuration. */
-static void verify_beside(struct inspection *i, const uint8_t *block, const struct block_header *header, bool new_term,
+/* Check the rows that belong to an entry: the run of its term, and its configuration. */
+static void verify_beside(struct inspection *i, const uint8_t *entry, const struct entry_header *header, bool new_term,
                           const struct storage_term_run **run, const struct storage_term_run *end)
 {
     while (*run < end && (*run)->first_index < header->index) ++*run;
     if (new_term && end != NULL &&
         (*run == end || (*run)->first_index != header->index || (*run)->term != header->term))
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, header->index,
-              "term %" PRIu64 ", which begins with block %" PRIu64 ", is not in the table of terms; %s", header->term,
+              "term %" PRIu64 ", which begins with entry %" PRIu64 ", is not in the table of terms; %s", header->term,
               header->index, ADVICE_LOST);
-    if (header->type != BLOCK_CONFIGURATION) return;
+    if (header->type != ENTRY_CONFIGURATION) return;
     const void *row = NULL;
     size_t count = 0;
     int rc = i->options.kv->get(i->txn, TABLE_CONFIGURATIONS, header->index, &row, &count);
-    if (rc != 0 || count != header->bytes - BLOCK_HEADER_BYTES || memcmp(row, block + BLOCK_HEADER_BYTES, count) != 0)
+    if (rc != 0 || count != header->bytes - ENTRY_HEADER_BYTES || memcmp(row, entry + ENTRY_HEADER_BYTES, count) != 0)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", rc == 0 ? i->options.kv->offset_of(i->txn, row) : UINT64_MAX,
-              header->index, "the configuration kept beside block %" PRIu64 " is not the one in it; %s", header->index,
+              header->index, "the configuration kept beside entry %" PRIu64 " is not the one in it; %s", header->index,
               ADVICE_LOST);
 }
 
@@ -436,37 +436,37 @@ static int verify_log(struct inspection *i)
     if (rc == LOCKSTEP_ENOMEM) return rc;
     if (rc != 0) found(i, rc, "data.mdb", UINT64_MAX, 0, "the table of terms is damaged; %s", ADVICE_LOST);
     const struct storage_term_run *run = runs, *end = runs != NULL ? runs + v->table.run_count : NULL;
-    struct block_base base = v->table.base;
+    struct entry_base base = v->table.base;
     bool chained = true;
     uint64_t bytes = 0, last = 0;
     for (raft_index index = v->first; index <= v->stored; index++) {
-        const uint8_t *block;
-        struct block_header header = {0};
-        rc = table_block_read(i->options.kv, i->txn, index, &block, &header);
+        const uint8_t *entry;
+        struct entry_header header = {0};
+        rc = table_entry_read(i->options.kv, i->txn, index, &entry, &header);
         if (rc != 0) {
-            found_block(i, index, rc, &header);
+            found_entry(i, index, rc, &header);
             chained = false;
             continue;
         }
-        if (chained && block_chain_check(&base, &header) != 0)
-            found(i, LOCKSTEP_ECORRUPT, "data.mdb", i->options.kv->offset_of(i->txn, block), index,
-                  "block %" PRIu64 " does not follow block %" PRIu64 "; %s", index, index - 1, ADVICE_LOST);
-        verify_beside(i, block, &header, chained && header.term != base.term, &run, end);
-        base = block_base_after(&header);
+        if (chained && entry_chain_check(&base, &header) != 0)
+            found(i, LOCKSTEP_ECORRUPT, "data.mdb", i->options.kv->offset_of(i->txn, entry), index,
+                  "entry %" PRIu64 " does not follow entry %" PRIu64 "; %s", index, index - 1, ADVICE_LOST);
+        verify_beside(i, entry, &header, chained && header.term != base.term, &run, end);
+        base = entry_base_after(&header);
         chained = true;
         bytes += header.bytes;
     }
     free(runs);
     if (v->stored >= v->first && chained && base.crc != v->table.last_crc)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, v->stored,
-              "block %" PRIu64 " is not the one that the state record names; %s", v->stored, ADVICE_LOST);
-    if (i->options.kv->last(i->txn, TABLE_BLOCKS, &last) == 0 && last > v->stored)
+              "entry %" PRIu64 " is not the one that the state record names; %s", v->stored, ADVICE_LOST);
+    if (i->options.kv->last(i->txn, TABLE_ENTRIES, &last) == 0 && last > v->stored)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, last,
-              "block %" PRIu64 " lies after the last one that the state record names, %" PRIu64 "; %s", last, v->stored,
+              "entry %" PRIu64 " lies after the last one that the state record names, %" PRIu64 "; %s", last, v->stored,
               ADVICE_LOST);
-    if (i->issue_count == 0 && bytes != v->table.blocks_bytes)
+    if (i->issue_count == 0 && bytes != v->table.entries_bytes)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
-              "its blocks have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes, v->table.blocks_bytes,
+              "its entries have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes, v->table.entries_bytes,
               ADVICE_LOST);
     return 0;
 }
@@ -491,10 +491,10 @@ static int inspect_snapshot_file(struct inspection *i, const char *name, const s
     if (rc == 0 && !snapshot_same(&ret_head->is, is)) rc = LOCKSTEP_ECORRUPT;
     while (rc == 0 && *ret_offset < is->bytes) {
         size_t count = 0;
-        rc = snapshot_file_read(file, ret_head, *ret_offset, i->block, &count);
-        if (rc == 0) rc = piece(context, i->block, count);
+        rc = snapshot_file_read(file, ret_head, *ret_offset, i->entry, &count);
+        if (rc == 0) rc = piece(context, i->entry, count);
         if (rc != 0) break;
-        checksum = crc32c_extend(checksum, i->block, count);
+        checksum = crc32c_extend(checksum, i->entry, count);
         *ret_offset += count;
     }
     snapshot_file_close(file);
@@ -526,7 +526,7 @@ void inspect_verify_snapshot(struct inspection *i)
     if (head.piece_bytes != 0)
         at = SNAPSHOT_FILE_HEAD_BYTES + offset / head.piece_bytes * (SNAPSHOT_PIECE_HEAD_BYTES + head.piece_bytes);
     found(i, rc, i->snapshot_name, at, is.base.index,
-          "the state after block %" PRIu64 " is damaged at its byte %" PRIu64 "; %s", is.base.index, offset,
+          "the state after entry %" PRIu64 " is damaged at its byte %" PRIu64 "; %s", is.base.index, offset,
           ADVICE_LOST);
 }
 
@@ -556,12 +556,12 @@ int inspect_verify(struct inspection *i)
     int rc = verify_log(i);
     if (rc != 0) return rc;
     for (raft_index index = v->stored + 1; index <= v->last; index++) { /* the replay has checked their chain */
-        const uint8_t *block;
-        struct block_header header;
+        const uint8_t *entry;
+        struct entry_header header;
         uint64_t offset = UINT64_MAX;
-        rc = inspect_block(i, index, &block, &header, NULL, &offset);
+        rc = inspect_entry(i, index, &entry, &header, NULL, &offset);
         if (rc != 0)
-            found(i, LOCKSTEP_ECORRUPT, "journal", offset, index, "block %" PRIu64 " is damaged; %s", index,
+            found(i, LOCKSTEP_ECORRUPT, "journal", offset, index, "entry %" PRIu64 " is damaged; %s", index,
                   ADVICE_LOST);
     }
     inspect_verify_snapshot(i);
@@ -584,7 +584,7 @@ void inspect_snapshot(struct inspection *i, enum storage_which which, struct sto
         return;
     }
     int rc = snapshot_file_open(i->options.disk, i->options.directory, SNAPSHOT_NAME_INCOMING, false, &file, &head);
-    if (rc == 0) rc = snapshot_file_scan(file, &head, i->block, ret_held_bytes, &checksum);
+    if (rc == 0) rc = snapshot_file_scan(file, &head, i->entry, ret_held_bytes, &checksum);
     if (rc == 0) *ret = head.is;
     snapshot_file_close(file);
 }

@@ -11,7 +11,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "proto/block.h"
+#include "proto/entry.h"
 #include "storage/boot.h"
 #include "storage/configuration.h"
 #include "storage/disk.h"
@@ -36,7 +36,7 @@ struct inspect_issue {
     int error; /* ECORRUPT: damage; EVERSION: a newer format; EIO: unreadable; EFOREIGN: another directory's file */
     const char *file; /* name within the directory */
     uint64_t offset;  /* within the file; UINT64_MAX = unknown, or the whole file */
-    raft_index index; /* of the damaged block; 0 = none, or unknown */
+    raft_index index; /* of the damaged entry; 0 = none, or unknown */
     char text[512];   /* the problem and the next step */
 };
 
@@ -54,12 +54,12 @@ struct inspect_view {
     uint64_t journal_end_seq;     /* the newest good frame */
     uint64_t data_bytes;          /* of data.mdb */
     struct storage_hard_state hard_state;
-    raft_index first, stored, last, commit;     /* the log is first..last; data.mdb holds the blocks up to `stored` */
-    raft_term last_term;                        /* of block `last` */
-    uint64_t tail_bytes;                        /* of blocks that only the journal holds */
+    raft_index first, stored, last, commit;     /* the log is first..last; data.mdb holds the entries up to `stored` */
+    raft_term last_term;                        /* of entry `last` */
+    uint64_t tail_bytes;                        /* of entries that only the journal holds */
     struct storage_configuration configuration; /* the newest, committed or not; index 0 = the birth record's */
     struct storage_configuration committed;     /* the newest that is known to be committed */
-    struct version_needs versions;              /* for the committed blocks after the snapshot */
+    struct version_needs versions;              /* for the committed entries after the snapshot */
 };
 
 /* ELOCKED, ENOTFOUND (no data directory), EINVAL, ENOMEM; why: a sentence for the user. */
@@ -70,7 +70,7 @@ void inspect_close(struct inspection *inspection); /* takes NULL */
 const struct inspect_view *inspect_view(const struct inspection *inspection);
 const struct inspect_issue *inspect_issues(const struct inspection *inspection, size_t *ret_count);
 
-/* Read and check all data that is still in use: each block of the log and its link to the previous block, term runs,
+/* Read and check all data that is still in use: each entry of the log and its link to the previous entry, term runs,
  * configurations, the snapshot. O(bytes). ENOMEM. */
 int inspect_verify(struct inspection *inspection);
 /* Check only the snapshot. */
@@ -80,12 +80,12 @@ void inspect_verify_versions(struct inspection *inspection);
 /* Read and check a version's file, as version_file_read() does. */
 int inspect_version(struct inspection *inspection, const struct version_id *id, struct version_file *ret);
 
-/* Read and check a block; valid until the next call. ret_file, ret_offset: where the block was found; may be NULL.
+/* Read and check an entry; valid until the next call. ret_file, ret_offset: where the entry was found; may be NULL.
  * ENOTFOUND: not in first..last; ECORRUPT: damaged or missing; EVERSION; EIO. */
-int inspect_block(struct inspection *inspection, raft_index index, const uint8_t **ret_block,
-                  struct block_header *ret_header, const char **ret_file, uint64_t *ret_offset);
+int inspect_entry(struct inspection *inspection, raft_index index, const uint8_t **ret_entry,
+                  struct entry_header *ret_header, const char **ret_file, uint64_t *ret_offset);
 
-/* The committed configuration in force at block `at`, which data.mdb holds or has compacted; index 0 = the birth
+/* The committed configuration in force at entry `at`, which data.mdb holds or has compacted; index 0 = the birth
  * record's. */
 void inspect_configuration(struct inspection *inspection, raft_index at, struct storage_configuration *ret);
 

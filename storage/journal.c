@@ -9,7 +9,7 @@
 #include "base/assert.h"
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 #include "storage/record_file.h"
 
 enum {
@@ -36,10 +36,10 @@ static uint64_t page_up(uint64_t bytes)
     return (bytes + FRAME_PAGE_BYTES - 1) & ~(uint64_t)(FRAME_PAGE_BYTES - 1);
 }
 
-struct journal_shape journal_shape(uint64_t bytes, uint32_t block_bytes_max)
+struct journal_shape journal_shape(uint64_t bytes, uint32_t entry_bytes_max)
 {
     bytes &= ~(uint64_t)(FRAME_PAGE_BYTES - 1);
-    uint64_t least = page_up(FRAME_HEADER_BYTES_MAX + (uint64_t)block_bytes_max);
+    uint64_t least = page_up(FRAME_HEADER_BYTES_MAX + (uint64_t)entry_bytes_max);
     uint64_t frame_bytes_max = bytes / 16 & ~(uint64_t)(FRAME_PAGE_BYTES - 1);
     if (frame_bytes_max > JOURNAL_FRAME_BYTES_MAX) frame_bytes_max = JOURNAL_FRAME_BYTES_MAX;
     if (frame_bytes_max < least) frame_bytes_max = least;
@@ -172,7 +172,7 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
     uint8_t header_bytes[FRAME_HEADER_BYTES_MAX];
     frame_header_write(header, header_bytes);
     parts[0] = (struct iovec){.iov_base = header_bytes, .iov_len = header->header_bytes};
-    uint64_t padding = bytes - header->header_bytes - header->blocks_bytes;
+    uint64_t padding = bytes - header->header_bytes - header->entries_bytes;
     parts[part_count + 1] = (struct iovec){.iov_base = zeros, .iov_len = padding};
     int rc = fill_up_to(journal, offset + bytes);
     if (rc != 0) return rc;

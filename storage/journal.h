@@ -22,7 +22,7 @@
 
 enum {
     JOURNAL_FRAME_BYTES_MAX = 8 << 20,
-    JOURNAL_PARTS_MAX = 256, /* ranges of blocks in a frame */
+    JOURNAL_PARTS_MAX = 256, /* ranges of entries in a frame */
     JOURNAL_FILL_STEP_BYTES = 1 << 20,
     JOURNAL_FILL_AHEAD_BYTES = 8 << 20,
 };
@@ -54,8 +54,8 @@ struct journal {
     struct frame_group last_group; /* the next frame repeats this record */
 };
 
-/* The shape of a journal of this size, with frames that are large enough for a block of block_bytes_max. */
-struct journal_shape journal_shape(uint64_t bytes, uint32_t block_bytes_max);
+/* The shape of a journal of this size, with frames that are large enough for an entry of entry_bytes_max. */
+struct journal_shape journal_shape(uint64_t bytes, uint32_t entry_bytes_max);
 /* journal_span: the bytes of a lap that frames may use. journal_linear: lap and offset as a single number that grows
  * from frame to frame. The difference of two such numbers is the space between them, including the unused end of a
  * lap. */
@@ -80,7 +80,7 @@ void journal_start(struct journal *journal, const struct journal_shape *shape, c
 
 /* Write a frame and flush it. The caller sets the header's type, group and counts; this function sets the fields about
  * its place.
- * parts  space for JOURNAL_PARTS_MAX + 2; the blocks are in parts[1] and the following, part_count of them
+ * parts  space for JOURNAL_PARTS_MAX + 2; the entries are in parts[1] and the following, part_count of them
  * The caller has made sure that no needed frame is overwritten. EIO: final.
  * ENOSPC: nothing was appended; when there is space, this frame or a later one is written to the same place. */
 int journal_append(struct journal *journal, struct frame_header *header, struct iovec *parts, int part_count);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* journal_work.c - the journal thread: all queued requests become one frame, with a single write and a single flush.
  * Thread: journal. Owns: the journal file, the batch, and the summaries of frames[] until it publishes them.
- * J1  Each flush writes a frame. Blocks are written straight from the ring, where the loop's pin holds them.
+ * J1  Each flush writes a frame. Entries are written straight from the ring, where the loop's pin holds them.
  * J2  1 ms after the last frame, a marker records that the frame was flushed.
  * J5  A frame never overwrites a frame that is not reclaimed; requests wait in the queue instead.
  * J8  If there is no space for a frame, the whole frame is written again later, to the same place. It counts once a
@@ -84,7 +84,7 @@ static struct frame_header batch_header(const struct storage *s, struct frame_su
     if (s->batch[0].install) {
         header.type = FRAME_INSTALL;
         summary->install_index = s->batch[0].last;
-        summary->cut = 1; /* all earlier blocks are dead */
+        summary->cut = 1; /* all earlier entries are dead */
         group->last_index = durable_last = s->batch[0].last;
         group->last_crc = s->batch[0].last_crc;
     }
@@ -97,8 +97,8 @@ static struct frame_header batch_header(const struct storage *s, struct frame_su
         raft_index commit = r->commit < durable_last ? r->commit : durable_last;
         if (commit > group->commit) group->commit = commit;
         if (r->count == 0) continue;
-        header.block_count += r->count;
-        header.blocks_bytes += r->bytes;
+        header.entry_count += r->count;
+        header.entries_bytes += r->bytes;
         summary->last = r->last;
         if (r->pack) continue;
         if (r->first < summary->cut) summary->cut = r->first;
@@ -173,8 +173,8 @@ int storage_frame_write(struct storage *s)
         space_bytes += r->space_bytes;
         if (r->count != 0 && r->pos + r->bytes > pos) pos = r->pos + r->bytes;
     }
-    atomic_fetch_add_explicit(&s->block_count, header.block_count, memory_order_relaxed);
-    atomic_fetch_add_explicit(&s->block_bytes, header.blocks_bytes, memory_order_relaxed);
+    atomic_fetch_add_explicit(&s->entry_count, header.entry_count, memory_order_relaxed);
+    atomic_fetch_add_explicit(&s->entry_bytes, header.entries_bytes, memory_order_relaxed);
     /* Each store is a release: a thread that sees the new value also sees all earlier stores, above all journal_end. */
     atomic_store_explicit(&s->durable_pos, pos, memory_order_release);
     atomic_fetch_add_explicit(&s->taken_space_bytes, space_bytes, memory_order_release);
@@ -186,7 +186,7 @@ int storage_frame_write(struct storage *s)
     return 0;
 }
 
-/* Wake the log thread when the journal fills up: at a quarter, at each further sixteenth, and whenever blocks or frames
+/* Wake the log thread when the journal fills up: at a quarter, at each further sixteenth, and whenever entries or frames
  * wait for space, because any new frame may allow Q to move. */
 static void wake_log_under_pressure(struct storage *s, uint64_t end_before)
 {

@@ -2,7 +2,7 @@
 /* life.h - the next life of a cluster, which begins with a single member.
  *   - A new life has a new cluster id and the next life number; both are in its configurations. Because of the new id,
  *     no node listens to members of the old life (I1).
- *   - The new life begins with up to three configurations after the log's last block. They lead in legal steps (R6)
+ *   - The new life begins with up to three configurations after the log's last entry. They lead in legal steps (R6)
  *     from the old members to the single member, so every node that receives this log later can follow them.
  *   - storage_open() appends these configurations (storage_options.new_life). They take effect in the same transaction
  *     that makes the start count. A crash before that transaction leaves the old life unchanged.

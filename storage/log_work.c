@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* log_work.c - the log thread: moves committed, durable blocks from the ring to LMDB; then Q moves, and the journal has
+/* log_work.c - the log thread: moves committed, durable entries from the ring to LMDB; then Q moves, and the journal has
  * free space.
  * Thread: log. Owns: LMDB's write transactions, and live_last of the summaries in frames[].
- * J4  A transaction stores blocks, the newest durable hard state, and Q. In all frames up to Q, every block is in
+ * J4  A transaction stores entries, the newest durable hard state, and Q. In all frames up to Q, every entry is in
  *     data.mdb or dead.
- * J5  If committed blocks cannot move Q, this thread asks for a pack: copies of the live blocks at the journal's end.
- * J6  Transactions have at most 4 MiB. Small amounts wait a short time for more blocks.
- * A block is moved only after the journal has flushed this very version; its ring position shows that. So data.mdb
- * never holds a block that the journal does not know, and replay finds no contradiction.
+ * J5  If committed entries cannot move Q, this thread asks for a pack: copies of the live entries at the journal's end.
+ * J6  Transactions have at most 4 MiB. Small amounts wait a short time for more entries.
+ * An entry is moved only after the journal has flushed this very version; its ring position shows that. So data.mdb
+ * never holds an entry that the journal does not know, and replay finds no contradiction.
  *
- * Dead blocks: when a flushed frame begins with block c, all blocks from c on in earlier frames are dead. live_last is
+ * Dead entries: when a flushed frame begins with entry c, all entries from c on in earlier frames are dead. live_last is
  * a running maximum, so it never decreases from frame to frame, and a cut goes back only over the frames whose
  * live_last it lowers. */
 #include <string.h>
@@ -18,14 +18,14 @@
 #include "lockstep/errors.h"
 #include "storage/state.h"
 
-static const uint64_t LINGER_NS = 100 * 1000000ull; /* how long a small amount waits for more blocks */
+static const uint64_t LINGER_NS = 100 * 1000000ull; /* how long a small amount waits for more entries */
 
 static struct frame_summary *frame_summary_of(struct storage *s, uint64_t seq)
 {
     return &s->frames[seq % s->frame_capacity];
 }
 
-/* Mark blocks from `cut` on as dead in all frames before `seq`. */
+/* Mark entries from `cut` on as dead in all frames before `seq`. */
 static void frames_cut(struct storage *s, uint64_t seq, raft_index cut)
 {
     for (uint64_t i = seq - 1; i > s->table.q.seq && frame_summary_of(s, i)->live_last >= cut; i--) {
@@ -51,7 +51,7 @@ void storage_frames_look(struct storage *s)
     }
 }
 
-/* The newest frame that Q may name once blocks up to `stored` are in data.mdb. */
+/* The newest frame that Q may name once entries up to `stored` are in data.mdb. */
 static struct journal_place q_after(struct storage *s, raft_index stored)
 {
     struct journal_place q = s->table.q;
@@ -64,8 +64,8 @@ static uint64_t place_linear(const struct storage *s, const struct journal_place
     return journal_linear(&s->shape, place->lap, place->offset);
 }
 
-/* Find the blocks that can be moved: committed, flushed by the journal (ring position below `durable`), and together at
- * most bytes_max, but at least one block. Returns their bytes; 0 = none. */
+/* Find the entries that can be moved: committed, flushed by the journal (ring position below `durable`), and together at
+ * most bytes_max, but at least one entry. Returns their bytes; 0 = none. */
 static uint64_t movable(struct storage *s, raft_index commit, ring_pos durable, uint64_t bytes_max,
                         raft_index *ret_last)
 {
@@ -74,7 +74,7 @@ static uint64_t movable(struct storage *s, raft_index commit, ring_pos durable, 
     for (raft_index i = stored + 1; i <= commit; i++) {
         struct ring_slot slot;
         int rc = ring_find(s->ring, i, &slot);
-        lk_assert(rc == 0); /* the block is committed and not released, so the ring has it */
+        lk_assert(rc == 0); /* the entry is committed and not released, so the ring has it */
         if (slot.pos + slot.bytes > durable || (bytes != 0 && bytes + slot.bytes > bytes_max)) break;
         bytes += slot.bytes;
         *ret_last = i;
@@ -82,22 +82,22 @@ static uint64_t movable(struct storage *s, raft_index commit, ring_pos durable, 
     return bytes;
 }
 
-/* compacted: a snapshot contains these blocks, so only their configurations are stored. */
-static int put_blocks(struct storage *s, struct kv_txn *txn, raft_index last, bool compacted, struct table_state *next,
-                      struct block_base *base)
+/* compacted: a snapshot contains these entries, so only their configurations are stored. */
+static int put_entries(struct storage *s, struct kv_txn *txn, raft_index last, bool compacted, struct table_state *next,
+                      struct entry_base *base)
 {
     for (raft_index i = s->table.last_index + 1; i <= last; i++) {
         struct ring_slot slot;
-        struct block_header header;
+        struct entry_header header;
         int rc = ring_find(s->ring, i, &slot);
         lk_assert(rc == 0);
-        const uint8_t *block = ring_at(s->ring, slot.pos);
-        memcpy(&header, block, sizeof header);
-        lk_assert(block_chain_check(base, &header) == 0);
+        const uint8_t *entry = ring_at(s->ring, slot.pos);
+        memcpy(&header, entry, sizeof header);
+        lk_assert(entry_chain_check(base, &header) == 0);
         if (!compacted) {
-            rc = table_block_put(s->kv, txn, i, block, header.bytes);
+            rc = table_entry_put(s->kv, txn, i, entry, header.bytes);
             if (rc != 0) return rc;
-            next->blocks_bytes += header.bytes;
+            next->entries_bytes += header.bytes;
         }
         if (!compacted && (header.term != base->term || next->run_count == 0)) {
             const struct storage_term_run run = {.first_index = i, .term = header.term};
@@ -105,12 +105,12 @@ static int put_blocks(struct storage *s, struct kv_txn *txn, raft_index last, bo
             if (rc != 0) return rc;
             next->run_count++;
         }
-        if (header.type == BLOCK_CONFIGURATION) {
-            rc = table_configuration_put(s->kv, txn, i, block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES);
+        if (header.type == ENTRY_CONFIGURATION) {
+            rc = table_configuration_put(s->kv, txn, i, entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES);
             if (rc != 0) return rc;
             next->configuration_index = i;
         }
-        *base = block_base_after(&header);
+        *base = entry_base_after(&header);
     }
     next->last_index = base->index;
     next->last_crc = base->crc;
@@ -120,7 +120,7 @@ static int put_blocks(struct storage *s, struct kv_txn *txn, raft_index last, bo
 int storage_transaction(struct storage *s, raft_index last, const struct storage_snapshot *snapshot)
 {
     struct table_state next = s->table;
-    struct block_base base = s->stored_base;
+    struct entry_base base = s->stored_base;
     struct kv_txn *txn = NULL;
     next.hard_state = s->hard_state_durable;
     next.q = q_after(s, last);
@@ -128,11 +128,11 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     if (next.install_index != 0 && s->install_seq != 0 && next.q.seq >= s->install_seq) next.install_index = 0;
     int rc = s->kv->begin_write(s->map, &txn);
     if (rc != 0) return rc;
-    rc = put_blocks(s, txn, last, snapshot != NULL, &next, &base);
+    rc = put_entries(s, txn, last, snapshot != NULL, &next, &base);
     if (rc == 0 && snapshot != NULL) {
         next.snapshot = *snapshot;
         next.base = snapshot->base;
-        next.blocks_bytes = 0;
+        next.entries_bytes = 0;
         rc = table_runs_trim(s->kv, txn, &next, true);
     }
     if (rc == 0) rc = table_state_write(s->kv, txn, &next);
@@ -145,7 +145,7 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     s->table = next;
     s->stored_base = base;
     atomic_fetch_add_explicit(&s->transactions, 1, memory_order_relaxed);
-    atomic_store_explicit(&s->blocks_bytes, next.blocks_bytes, memory_order_relaxed);
+    atomic_store_explicit(&s->entries_bytes, next.entries_bytes, memory_order_relaxed);
     atomic_store_explicit(&s->stored, last, memory_order_release);
     /* seq_cst: pairs with journal_has_space(), which sets its flag and then loads `reclaimed` again. */
     atomic_store(&s->reclaimed, place_linear(s, &next.q));
@@ -159,12 +159,12 @@ static uint64_t transaction_space_bytes(uint64_t bytes)
 }
 
 /* J8: how much of the disk the log must leave free for the next snapshot; 0 if a snapshot would free none of the log's
- * space. The first snapshot may be as large as all blocks. */
+ * space. The first snapshot may be as large as all entries. */
 static uint64_t next_snapshot_bytes(const struct storage *s)
 {
     const struct storage_snapshot *newest = &s->table.snapshot;
-    if (s->table.blocks_bytes <= s->keep_bytes) return 0;
-    return newest->base.index != 0 ? newest->bytes + newest->bytes / 4 : s->table.blocks_bytes;
+    if (s->table.entries_bytes <= s->keep_bytes) return 0;
+    return newest->base.index != 0 ? newest->bytes + newest->bytes / 4 : s->table.entries_bytes;
 }
 
 int storage_grow(struct storage *s, uint64_t bytes)
@@ -184,17 +184,17 @@ int storage_grow(struct storage *s, uint64_t bytes)
 bool storage_has_flushed(struct storage *s, raft_index index)
 {
     struct ring_slot slot;
-    /* acquire, and before the frames are read, as in blocks_work() */
+    /* acquire, and before the frames are read, as in entries_work() */
     ring_pos durable = atomic_load_explicit(&s->durable_pos, memory_order_acquire);
     storage_frames_look(s);
     int rc = ring_find(s->ring, index, &slot);
-    lk_assert(rc == 0); /* the block is applied and not released, so the ring has it */
+    lk_assert(rc == 0); /* the entry is applied and not released, so the ring has it */
     return slot.pos + slot.bytes <= durable;
 }
 
-/* Run a transaction with blocks up to `last`. Without space for a large transaction, try small ones next. False:
+/* Run a transaction with entries up to `last`. Without space for a large transaction, try small ones next. False:
  * wait. */
-static bool log_move_blocks(struct storage *s, raft_index last, uint64_t bytes, uint64_t now_ns)
+static bool log_move_entries(struct storage *s, raft_index last, uint64_t bytes, uint64_t now_ns)
 {
     if (last > s->table.last_index) {
         ring_pos pos;
@@ -203,7 +203,7 @@ static bool log_move_blocks(struct storage *s, raft_index last, uint64_t bytes, 
         lk_assert(found == 0);
         pos = slot.pos;
         int held = ring_pin(s->ring, RING_PIN_LOG, pos);
-        lk_assert(held == 0); /* blocks are released only after this thread has stored them */
+        lk_assert(held == 0); /* entries are released only after this thread has stored them */
     }
     int rc = storage_grow(s, bytes);
     if (rc == 0) rc = storage_transaction(s, last, NULL);
@@ -213,7 +213,7 @@ static bool log_move_blocks(struct storage *s, raft_index last, uint64_t bytes, 
         return true;
     }
     if (rc == LOCKSTEP_ENOSPC) {
-        /* Nothing is lost: blocks stay in ring and journal until there is space. When ring and journal are full,
+        /* Nothing is lost: entries stay in ring and journal until there is space. When ring and journal are full,
          * appends are refused. */
         atomic_store_explicit(&s->log_stalled, true, memory_order_relaxed);
         s->stalled_until_ns = now_ns + STORAGE_STALL_RETRY_NS;
@@ -228,7 +228,7 @@ static bool log_move_blocks(struct storage *s, raft_index last, uint64_t bytes, 
         return false;
     }
     if (bytes != 0)
-        atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* there was space for blocks */
+        atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* there was space for entries */
     atomic_store(&s->space_wanted, false);
     s->wake(s->wake_context, STORAGE_LOOP);
     if (atomic_exchange(&s->journal_waits, false)) s->wake(s->wake_context, STORAGE_JOURNAL);
@@ -241,7 +241,7 @@ static uint64_t journal_used(const struct storage *s)
            atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
 }
 
-/* No blocks can be moved, but the journal fills up. Move only Q, or ask for a pack. */
+/* No entries can be moved, but the journal fills up. Move only Q, or ask for a pack. */
 static bool relieve_journal(struct storage *s, uint64_t now_ns)
 {
     uint64_t span = journal_span(&s->shape), used = journal_used(s);
@@ -249,15 +249,15 @@ static bool relieve_journal(struct storage *s, uint64_t now_ns)
     if (used < span / 4 && !waits) return false;
     struct journal_place q = q_after(s, s->table.last_index);
     uint64_t gain = place_linear(s, &q) - atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
-    if (gain >= span / 16 || (waits && gain > 0)) return log_move_blocks(s, s->table.last_index, 0, now_ns);
+    if (gain >= span / 16 || (waits && gain > 0)) return log_move_entries(s, s->table.last_index, 0, now_ns);
     if ((used >= span / 2 || waits) && !atomic_exchange(&s->pack_wanted, true)) s->wake(s->wake_context, STORAGE_LOOP);
     return false;
 }
 
-/* Run a transaction if there are enough blocks, or if they have waited long enough. */
-static uint64_t blocks_work(struct storage *s, uint64_t now_ns)
+/* Run a transaction if there are enough entries, or if they have waited long enough. */
+static uint64_t entries_work(struct storage *s, uint64_t now_ns)
 {
-    if (now_ns < s->stalled_until_ns) { /* no space for blocks; but hard states must go on, so keep the journal free */
+    if (now_ns < s->stalled_until_ns) { /* no space for entries; but hard states must go on, so keep the journal free */
         storage_frames_look(s);
         return relieve_journal(s, now_ns) ? 0 : s->stalled_until_ns - now_ns;
     }
@@ -266,7 +266,7 @@ static uint64_t blocks_work(struct storage *s, uint64_t now_ns)
     atomic_store(&s->log_idle, true);
     raft_index commit = atomic_load(&s->commit);
     /* acquire, and before the frames are read: then this thread knows the frames that made these bytes durable, and
-     * which older blocks those frames cut. So Q can pass the dead blocks. */
+     * which older entries those frames cut. So Q can pass the dead entries. */
     ring_pos durable = atomic_load_explicit(&s->durable_pos, memory_order_acquire);
     storage_frames_look(s);
     raft_index last = 0;
@@ -277,7 +277,7 @@ static uint64_t blocks_work(struct storage *s, uint64_t now_ns)
         if (relieve_journal(s, now_ns)) return 0;
         if (s->stalled_until_ns != 0) return STORAGE_STALL_RETRY_NS;
         if (commit == s->table.last_index) return UINT64_MAX;
-        return LINGER_NS; /* other members have committed these blocks; this node has not flushed them yet */
+        return LINGER_NS; /* other members have committed these entries; this node has not flushed them yet */
     }
     atomic_store(&s->log_idle, false);
     if (!s->pending) s->pending_since_ns = now_ns;
@@ -286,7 +286,7 @@ static uint64_t blocks_work(struct storage *s, uint64_t now_ns)
     bool filling = journal_used(s) >= journal_span(&s->shape) / 4 && q.seq > s->table.q.seq;
     uint64_t due_ns = s->pending_since_ns + LINGER_NS;
     if (bytes < storage_enough_bytes(s) && !filling && now_ns < due_ns) return due_ns - now_ns;
-    if (!log_move_blocks(s, last, bytes, now_ns)) return s->stalled_until_ns != 0 ? STORAGE_STALL_RETRY_NS : UINT64_MAX;
+    if (!log_move_entries(s, last, bytes, now_ns)) return s->stalled_until_ns != 0 ? STORAGE_STALL_RETRY_NS : UINT64_MAX;
     s->pending = false;
     return 0;
 }
@@ -294,15 +294,15 @@ static uint64_t blocks_work(struct storage *s, uint64_t now_ns)
 void storage_finish(struct storage *s, uint64_t now_ns)
 {
     do {
-        s->pending = true; /* no more blocks will come, so the wait for them is over */
+        s->pending = true; /* no more entries will come, so the wait for them is over */
         s->pending_since_ns = now_ns - LINGER_NS;
-    } while (storage_failed(s, NULL) == 0 && storage_stored(s) < s->commit && blocks_work(s, now_ns) == 0);
+    } while (storage_failed(s, NULL) == 0 && storage_stored(s) < s->commit && entries_work(s, now_ns) == 0);
 }
 
 uint64_t storage_log_work(struct storage *s, uint64_t now_ns)
 {
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
-    uint64_t wait_ns = blocks_work(s, now_ns);
+    uint64_t wait_ns = entries_work(s, now_ns);
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
     s->snapshot_stalled = false;
     if (storage_snapshot_work(s)) return 0;

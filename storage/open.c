@@ -237,7 +237,7 @@ static int table_open(struct opening *o)
     raft_index snapshot = table->snapshot.base.index;
     if (table->base.index > snapshot || snapshot > table->last_index)
         return opening_refuse(o, LOCKSTEP_ECORRUPT,
-                              "data.mdb has compacted its log up to block %" PRIu64 " and has no snapshot of it; %s",
+                              "data.mdb has compacted its log up to entry %" PRIu64 " and has no snapshot of it; %s",
                               table->base.index, ADVICE_LOST);
     o->has_table = true;
     return 0;
@@ -292,24 +292,24 @@ static void missing_add(struct opening *o, const struct storage_missing *missing
     if (o->missing_count < STORAGE_MISSING_MAX) o->missing[o->missing_count++] = *missing;
 }
 
-/* Store patches for blocks that are damaged or missing in data.mdb. The state record, or the next block, has named the
- * checksum of each such block. */
+/* Store patches for entries that are damaged or missing in data.mdb. The state record, or the next entry, has named the
+ * checksum of each such entry. */
 static int log_patch(struct opening *o)
 {
     struct storage *s = o->storage;
     const struct table_state *table = &s->table;
     for (uint32_t i = 0; o->has_table && i < o->options->patch_count; i++) {
         const struct storage_patch *patch = &o->options->patches[i];
-        const uint8_t *block = NULL;
-        struct block_header header;
+        const uint8_t *entry = NULL;
+        struct entry_header header;
         struct kv_txn *txn = NULL;
         if (patch->index <= table->base.index || patch->index > table->last_index) continue;
-        if (table_block_read(s->kv, o->txn, patch->index, &block, &header) == 0) continue;
+        if (table_entry_read(s->kv, o->txn, patch->index, &entry, &header) == 0) continue;
         s->kv->abort(o->txn); /* an open read transaction would keep old pages in use */
         o->txn = NULL;
         int rc = storage_grow(s, patch->bytes);
         if (rc == 0) rc = s->kv->begin_write(s->map, &txn);
-        if (rc == 0) rc = table_block_put(s->kv, txn, patch->index, patch->block, patch->bytes);
+        if (rc == 0) rc = table_entry_put(s->kv, txn, patch->index, patch->entry, patch->bytes);
         if (rc == 0) {
             rc = s->kv->commit(txn);
             txn = NULL;
@@ -317,13 +317,13 @@ static int log_patch(struct opening *o)
         s->kv->abort(txn);
         if (rc == 0) rc = s->kv->begin_read(s->map, &o->txn);
         if (rc != 0)
-            return opening_refuse(o, rc, "block %" PRIu64 " in data.mdb was damaged and cannot be put right: %s; %s",
+            return opening_refuse(o, rc, "entry %" PRIu64 " in data.mdb was damaged and cannot be put right: %s; %s",
                                   patch->index, lockstep_error_text(rc), ADVICE_LOST);
     }
     return 0;
 }
 
-/* Read the whole log from its end down. Each block names its predecessor, so a damaged or missing block can be
+/* Read the whole log from its end down. Each entry names its predecessor, so a damaged or missing entry can be
  * identified. The state machine would read the log now anyway. */
 static int log_check(struct opening *o)
 {
@@ -333,10 +333,10 @@ static int log_check(struct opening *o)
     uint32_t expected = table->last_crc;
     raft_index bad = 0;
     for (raft_index i = table->last_index; o->has_table && i > table->base.index; i--) {
-        const uint8_t *block = NULL;
-        struct block_header header;
-        int rc = table_block_read(s->kv, o->txn, i, &block, &header);
-        if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "data.mdb holds a block", header.version, BLOCK_VERSION);
+        const uint8_t *entry = NULL;
+        struct entry_header header;
+        int rc = table_entry_read(s->kv, o->txn, i, &entry, &header);
+        if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "data.mdb holds an entry", header.version, ENTRY_VERSION);
         if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOMEM)
             return opening_refuse(o, rc, "data.mdb cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
         bool good = rc == 0 && (run.index != 0 || header.header_crc == expected);
@@ -352,13 +352,13 @@ static int log_check(struct opening *o)
     }
     if (run.index != 0) missing_add(o, &run);
     if (bad == 0 && o->has_table && expected != table->base.crc)
-        bad = table->base.index + 1; /* no other record names this block's checksum */
+        bad = table->base.index + 1; /* no other record names this entry's checksum */
     if (bad == 0) return 0;
-    return opening_refuse(o, LOCKSTEP_ECORRUPT, "block %" PRIu64 " in data.mdb is damaged or missing; %s", bad,
+    return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is damaged or missing; %s", bad,
                           ADVICE_LOST);
 }
 
-/* Check that the log's last block is the block in the state record. This notices a lost tail. */
+/* Check that the log's last entry is the entry in the state record. This notices a lost tail. */
 static int table_last(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -367,17 +367,17 @@ static int table_last(struct opening *o)
         s->stored_base = s->table.base;
         return 0;
     }
-    int rc = s->kv->last(o->txn, TABLE_BLOCKS, &last);
-    const uint8_t *block = NULL;
-    struct block_header header;
-    if (rc == 0) rc = table_block_read(s->kv, o->txn, s->table.last_index, &block, &header);
-    if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "data.mdb holds a block", header.version, BLOCK_VERSION);
+    int rc = s->kv->last(o->txn, TABLE_ENTRIES, &last);
+    const uint8_t *entry = NULL;
+    struct entry_header header;
+    if (rc == 0) rc = table_entry_read(s->kv, o->txn, s->table.last_index, &entry, &header);
+    if (rc == LOCKSTEP_EVERSION) return refuse_format(o, "data.mdb holds an entry", header.version, ENTRY_VERSION);
     if (rc == LOCKSTEP_EIO)
         return opening_refuse(o, rc, "data.mdb cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
     if (rc != 0 || last != s->table.last_index || header.header_crc != s->table.last_crc)
-        return opening_refuse(o, LOCKSTEP_ECORRUPT, "block %" PRIu64 " in data.mdb is damaged or missing; %s",
+        return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is damaged or missing; %s",
                               s->table.last_index, ADVICE_LOST);
-    s->stored_base = block_base_after(&header);
+    s->stored_base = entry_base_after(&header);
     return 0;
 }
 
@@ -432,7 +432,7 @@ static int journal_reserve(struct opening *o)
                           s->shape.bytes, o->journal_directory, lockstep_error_text(rc));
 }
 
-/* Replay the journal's blocks that data.mdb lacks. */
+/* Replay the journal's entries that data.mdb lacks. */
 static int opening_replay(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -462,7 +462,7 @@ static struct storage_configuration *configuration_add(struct storage *s, raft_i
     return added;
 }
 
-/* Read the newest configuration in data.mdb. It is committed; configurations of later blocks may still be cut. */
+/* Read the newest configuration in data.mdb. It is committed; configurations of later entries may still be cut. */
 static int configuration_stored(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -475,13 +475,13 @@ static int configuration_stored(struct opening *o)
     size_t count = 0;
     if (rc == LOCKSTEP_EVERSION && s->kv->get(o->txn, TABLE_CONFIGURATIONS, stored->index, &value, &count) == 0)
         return refuse_format(o, "data.mdb holds a configuration", configuration_version(value), CONFIGURATION_VERSION);
-    return opening_refuse(o, rc, "the configuration of block %" PRIu64 " in data.mdb is damaged or missing; %s",
+    return opening_refuse(o, rc, "the configuration of entry %" PRIu64 " in data.mdb is damaged or missing; %s",
                           stored->index, ADVICE_LOST);
 }
 
 /* --- the ring ----------------------------------------------------------------------------------------------------- */
 
-/* R10: a node with a smaller ring could not take the largest blocks, and would fall behind unnoticed. */
+/* R10: a node with a smaller ring could not take the largest entries, and would fall behind unnoticed. */
 static int ring_check(struct opening *o, uint64_t uncommitted_bytes_max)
 {
     uint64_t ring_bytes = o->options->ring_bytes, needed = RING_PER_UNCOMMITTED * uncommitted_bytes_max;
@@ -493,21 +493,21 @@ static int ring_check(struct opening *o, uint64_t uncommitted_bytes_max)
         text_write_bytes(needed).text, text_write_bytes(ring_bytes).text, text_write_bytes(needed).text);
 }
 
-/* Read the live blocks from the journal into the ring, and check them again. */
-static int ring_fill(struct opening *o, uint32_t block_bytes_max)
+/* Read the live entries from the journal into the ring, and check them again. */
+static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
 {
     struct storage *s = o->storage;
     const struct recovery *recovery = &o->recovery;
-    for (size_t i = 0; i < recovery->block_count; i++) {
-        const struct recovery_block *from = &recovery->blocks[i];
-        struct block_header header;
+    for (size_t i = 0; i < recovery->entry_count; i++) {
+        const struct recovery_entry *from = &recovery->entries[i];
+        struct entry_header header;
         uint8_t *to = NULL;
         size_t count = 0;
-        struct block_base last = ring_last(s->ring);
-        int rc = from->bytes <= block_bytes_max ? ring_claim(s->ring, from->bytes, &to) : LOCKSTEP_EFULL;
+        struct entry_base last = ring_last(s->ring);
+        int rc = from->bytes <= entry_bytes_max ? ring_claim(s->ring, from->bytes, &to) : LOCKSTEP_EFULL;
         if (rc != 0)
             return opening_refuse(o, LOCKSTEP_EINVAL,
-                                  "its journal holds a block of %" PRIu32 " bytes, too large for a ring of %" PRIu64
+                                  "its journal holds an entry of %" PRIu32 " bytes, too large for a ring of %" PRIu64
                                   "; set [limits] ring to its old, larger size",
                                   from->bytes, s->ring_bytes);
         rc = 0;
@@ -518,22 +518,22 @@ static int ring_fill(struct opening *o, uint32_t block_bytes_max)
             rc = s->journal.disk->pread(s->journal.file, to, from->bytes, from->offset, &count);
         if (rc != 0)
             return opening_refuse(o, rc, "its journal cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
-        rc = block_header_read(to, count, &header);
-        if (rc == 0) rc = header.header_crc == from->crc ? block_body_check(to, &header) : LOCKSTEP_ECORRUPT;
-        if (rc == 0) rc = block_chain_check(&last, &header);
-        if (rc == 0 && header.type == BLOCK_CONFIGURATION) {
+        rc = entry_header_read(to, count, &header);
+        if (rc == 0) rc = header.header_crc == from->crc ? entry_body_check(to, &header) : LOCKSTEP_ECORRUPT;
+        if (rc == 0) rc = entry_chain_check(&last, &header);
+        if (rc == 0 && header.type == ENTRY_CONFIGURATION) {
             struct storage_configuration *configuration = configuration_add(s, header.index);
             if (configuration == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
-            rc = configuration_read(to + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES,
+            rc = configuration_read(to + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES,
                                     &configuration->configuration);
             if (rc == LOCKSTEP_EVERSION)
                 return refuse_format(o, "its journal holds a configuration",
-                                     configuration_version(to + BLOCK_HEADER_BYTES), CONFIGURATION_VERSION);
+                                     configuration_version(to + ENTRY_HEADER_BYTES), CONFIGURATION_VERSION);
             if (rc == 0 && ring_check(o, configuration->configuration.uncommitted_bytes_max) != 0)
                 return LOCKSTEP_EINVAL;
         }
         if (rc != 0)
-            return opening_refuse(o, LOCKSTEP_ECORRUPT, "block %" PRIu64 " in its journal is damaged; %s", from->index,
+            return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in its journal is damaged; %s", from->index,
                                   ADVICE_LOST);
         ring_publish(s->ring, &header);
     }
@@ -545,14 +545,14 @@ static int ring_fill(struct opening *o, uint32_t block_bytes_max)
 static int configuration_append(struct opening *o, const struct configuration *configuration, raft_term term)
 {
     struct storage *s = o->storage;
-    struct block_base last = ring_last(s->ring);
+    struct entry_base last = ring_last(s->ring);
     struct storage_configuration *added = configuration_add(s, last.index + 1);
     uint8_t body[CONFIGURATION_BYTES_MAX], *to = NULL;
     if (added == NULL) return opening_refuse(o, LOCKSTEP_ENOMEM, "out of memory; free some");
     added->configuration = *configuration;
     uint32_t bytes = configuration_write(configuration, body);
-    struct block_header header = {.type = BLOCK_CONFIGURATION,
-                                  .bytes = BLOCK_HEADER_BYTES + bytes,
+    struct entry_header header = {.type = ENTRY_CONFIGURATION,
+                                  .bytes = ENTRY_HEADER_BYTES + bytes,
                                   .index = last.index + 1,
                                   .term = term,
                                   .time_ns = last.time_ns,
@@ -560,15 +560,15 @@ static int configuration_append(struct opening *o, const struct configuration *c
                                   .previous_crc = last.crc};
     int rc = ring_claim(s->ring, header.bytes, &to);
     lk_assert(rc == 0); /* memory_open() made space for it */
-    memcpy(to + BLOCK_HEADER_BYTES, body, bytes);
-    block_seal(to, &header);
+    memcpy(to + ENTRY_HEADER_BYTES, body, bytes);
+    entry_seal(to, &header);
     ring_publish(s->ring, &header);
-    o->recovery.blocks_bytes += header.bytes;
+    o->recovery.entries_bytes += header.bytes;
     return 0;
 }
 
-/* Begin a new life with its first configurations. Their blocks have a term of their own, as if this node had won an
- * election alone: one above the last block's term. A higher term that this node heard of belongs to the old life. */
+/* Begin a new life with its first configurations. Their entries have a term of their own, as if this node had won an
+ * election alone: one above the last entry's term. A higher term that this node heard of belongs to the old life. */
 static int life_begin(struct opening *o, uint32_t *run_count)
 {
     struct storage *s = o->storage;
@@ -581,7 +581,7 @@ static int life_begin(struct opening *o, uint32_t *run_count)
         return opening_refuse(o, LOCKSTEP_EFULL,
                               "the cluster has %d voters: there is no space for a step to another one",
                               RAFT_MEMBERS_MAX);
-    struct block_base last = ring_last(s->ring);
+    struct entry_base last = ring_last(s->ring);
     s->runs[(*run_count)++] = (struct storage_term_run){.first_index = last.index + 1, .term = last.term + 1};
     for (uint32_t i = 0; i < count; i++) {
         int rc = configuration_append(o, &steps[i], last.term + 1);
@@ -598,7 +598,7 @@ static int life_begin(struct opening *o, uint32_t *run_count)
 static int opening_pack(struct opening *o)
 {
     struct storage *s = o->storage;
-    struct block_base last = ring_last(s->ring);
+    struct entry_base last = ring_last(s->ring);
     raft_index first = s->stored_base.index + 1;
     uint64_t limit = journal_linear(&s->shape, s->table.q.lap, s->table.q.offset) + journal_span(&s->shape);
     struct request request = {
@@ -625,8 +625,8 @@ static int opening_pack(struct opening *o)
         if (journal_end_after(&s->journal, FRAME_HEADER_BYTES_MAX + request.bytes + FRAME_PAGE_BYTES) > limit)
             return opening_refuse(o, LOCKSTEP_ENOSPC,
                                   "its journal of %" PRIu64 " bytes has no space for the %" PRIu64
-                                  " bytes of live blocks; set [storage] journal to a larger size",
-                                  s->shape.bytes, o->recovery.blocks_bytes);
+                                  " bytes of live entries; set [storage] journal to a larger size",
+                                  s->shape.bytes, o->recovery.entries_bytes);
         int rc = storage_frame_write(s);
         if (rc != 0)
             return opening_refuse(o, rc, "its journal cannot be written: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
@@ -677,25 +677,25 @@ static int check_options(struct opening *o)
     return ring_check(o, options->uncommitted_bytes_max);
 }
 
-/* The ring's size: as configured, but at least large enough for the live blocks. They may come from a larger ring, or
+/* The ring's size: as configured, but at least large enough for the live entries. They may come from a larger ring, or
  * from a full ring after which a new life begins. */
 static uint64_t ring_bytes_needed(const struct opening *o)
 {
-    uint64_t bytes = o->recovery.blocks_bytes, count = o->recovery.block_count + 1, ring_bytes = o->options->ring_bytes;
+    uint64_t bytes = o->recovery.entries_bytes, count = o->recovery.entry_count + 1, ring_bytes = o->options->ring_bytes;
     lk_assert(ring_bytes != 0);
     if (o->options->new_life != NULL) {
-        bytes += LIFE_STEPS_MAX * (BLOCK_HEADER_BYTES + CONFIGURATION_BYTES_MAX);
+        bytes += LIFE_STEPS_MAX * (ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX);
         count += LIFE_STEPS_MAX;
     }
     while (ring_bytes < bytes || ring_segment_slots(ring_bytes) < count) ring_bytes *= 2;
     return ring_bytes;
 }
 
-static int memory_open(struct opening *o, uint32_t block_bytes_max)
+static int memory_open(struct opening *o, uint32_t entry_bytes_max)
 {
     struct storage *s = o->storage;
     const struct ring_options ring_options = {.bytes = ring_bytes_needed(o),
-                                              .block_bytes_max = block_bytes_max,
+                                              .entry_bytes_max = entry_bytes_max,
                                               .group = o->options->group,
                                               .member_id = o->options->member_id,
                                               .boot = o->next.boot};
@@ -721,7 +721,7 @@ static void counters_start(struct opening *o)
     struct storage *s = o->storage;
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
-    struct block_base last = ring_last(s->ring);
+    struct entry_base last = ring_last(s->ring);
     s->submitted_pos = ring.tail;
     s->submitted_last = last.index;
     s->submitted_crc = last.crc;
@@ -738,7 +738,7 @@ static void counters_start(struct opening *o)
     atomic_store(&s->snapshot_bytes, s->table.snapshot.bytes);
     atomic_store(&s->snapshot_ns, s->table.snapshot.base.time_ns);
     atomic_store(&s->snapshot_index, s->table.snapshot.base.index);
-    atomic_store(&s->blocks_bytes, s->table.blocks_bytes);
+    atomic_store(&s->entries_bytes, s->table.entries_bytes);
     atomic_store(&s->reclaimed, journal_linear(&s->shape, s->table.q.lap, s->table.q.offset));
 }
 
@@ -746,7 +746,7 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
 {
     struct storage *s = o->storage;
     const struct recovery *recovery = &o->recovery;
-    uint32_t more = (uint32_t)recovery->block_count + 1; /* + 1 for a new life */
+    uint32_t more = (uint32_t)recovery->entry_count + 1; /* + 1 for a new life */
     int rc = table_runs_read(s->kv, o->txn, &s->table, more, &s->runs);
     if (rc == LOCKSTEP_ENOMEM) return opening_refuse(o, rc, "out of memory; free some");
     uint32_t count = (uint32_t)s->table.run_count;
@@ -761,10 +761,10 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
     count -= gone;
     memmove(s->runs, s->runs + gone, count * sizeof *s->runs);
     if (count != 0 && s->runs[0].first_index <= base) s->runs[0].first_index = base + 1;
-    for (size_t i = 0; i < recovery->block_count; i++) {
-        const struct recovery_block *block = &recovery->blocks[i];
-        if (count != 0 && s->runs[count - 1].term == block->term) continue;
-        s->runs[count++] = (struct storage_term_run){.first_index = block->index, .term = block->term};
+    for (size_t i = 0; i < recovery->entry_count; i++) {
+        const struct recovery_entry *entry = &recovery->entries[i];
+        if (count != 0 && s->runs[count - 1].term == entry->term) continue;
+        s->runs[count++] = (struct storage_term_run){.first_index = entry->index, .term = entry->term};
     }
     *ret_count = count;
     return 0;
@@ -775,7 +775,7 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     const struct storage_options *options = o->options;
     struct storage *s = o->storage;
     uint64_t quarter = options->ring_bytes / RING_PER_UNCOMMITTED;
-    uint32_t block_bytes_max = quarter < options->block_bytes_max ? (uint32_t)quarter : options->block_bytes_max;
+    uint32_t entry_bytes_max = quarter < options->entry_bytes_max ? (uint32_t)quarter : options->entry_bytes_max;
     uint32_t run_count = 0;
     int rc = check_options(o);
     if (rc == 0) rc = boot_look(o);
@@ -789,7 +789,7 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     if (!o->has_table) table_birth(o);
     /* An existing journal never shrinks, even if a smaller size is configured. */
     uint64_t bytes = options->journal_bytes > s->table.shape.bytes ? options->journal_bytes : s->table.shape.bytes;
-    s->shape = journal_shape(bytes, block_bytes_max);
+    s->shape = journal_shape(bytes, entry_bytes_max);
     if (s->shape.frame_bytes_max < s->table.shape.frame_bytes_max)
         s->shape.frame_bytes_max = s->table.shape.frame_bytes_max;
     rc = log_patch(o);
@@ -798,10 +798,10 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     if (rc == 0) rc = journal_find(o);
     if (rc == 0) rc = opening_replay(o);
     if (rc == 0) rc = recovered_runs(o, &run_count);
-    if (rc == 0) rc = memory_open(o, block_bytes_max);
+    if (rc == 0) rc = memory_open(o, entry_bytes_max);
     if (rc != 0) return rc;
     ring_start(s->ring, &s->stored_base);
-    rc = ring_fill(o, block_bytes_max);
+    rc = ring_fill(o, entry_bytes_max);
     if (rc == 0) rc = snapshots_check(o);
     if (rc == 0 && options->new_life != NULL) rc = life_begin(o, &run_count);
     if (rc == 0) rc = journal_reserve(o);

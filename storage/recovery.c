@@ -1,21 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* recovery.c - see recovery.h.
  *
- * The replay builds a list of blocks, ascending without gaps. At the end, the list's blocks above the last block in
- * data.mdb are the live tail. Meanwhile the list may start lower: frames after Q can hold older versions of blocks that
+ * The replay builds a list of entries, ascending without gaps. At the end, the list's entries above the last entry in
+ * data.mdb are the live tail. Meanwhile the list may start lower: frames after Q can hold older versions of entries that
  * data.mdb has, and later frames then bring data.mdb's own versions:
  *
  *   data.mdb     1 2 3 4 5 6
  *   the list             5'6'7'         older versions; a later frame with 5 and 6 cuts 5' to 7' (T50)
  *
- * Blocks at or below the base are no longer in data.mdb, so nothing can be compared there; the log counts as committed.
- * A new block there cuts the whole list above (T50: the new block may be below the base, the cut blocks above); a
- * pack's copy does not. The list must still lead to the base's block.
- * Frames before the record of an install hold only dead blocks. So until the replay reaches the record of the install
+ * Entries at or below the base are no longer in data.mdb, so nothing can be compared there; the log counts as committed.
+ * A new entry there cuts the whole list above (T50: the new entry may be below the base, the cut entries above); a
+ * pack's copy does not. The list must still lead to the base's entry.
+ * Frames before the record of an install hold only dead entries. So until the replay reaches the record of the install
  * that the state record names, only hard states are taken.
  *
- * A block that the list already holds, with the same checksum, cuts nothing. A truncation always puts a different block
- * at its index; only a pack writes the same block again. Such a copy must not remove the blocks above, because the
+ * An entry that the list already holds, with the same checksum, cuts nothing. A truncation always puts a different entry
+ * at its index; only a pack writes the same entry again. Such a copy must not remove the entries above, because the
  * pack's next frame may be missing.
  * Source: etcd#22442 (T50); TigerBeetle's journal recovery (torn or damaged is a decision, not a guess). */
 #include "storage/recovery.h"
@@ -37,7 +37,7 @@ struct replay {
     const struct kv *kv;
     struct kv_txn *txn;
     const struct table_state *state;
-    const struct block_base *stored;
+    const struct entry_base *stored;
     const struct boot *boot;
     const struct storage_patch *patches;
     uint32_t patch_count;
@@ -46,16 +46,16 @@ struct replay {
     size_t why_capacity;
 
     struct journal_place at;   /* after the last replayed frame */
-    struct journal_place hole; /* before the first frame whose blocks are missing */
-    bool holed;                /* the list has missing blocks; blocks below them may have been overwritten, too */
+    struct journal_place hole; /* before the first frame whose entries are missing */
+    bool holed;                /* the list has missing entries; entries below them may have been overwritten, too */
     bool power_lost;
-    bool skipping;     /* blocks are dead until the record of the install that the state record names */
+    bool skipping;     /* entries are dead until the record of the install that the state record names */
     bool at_crc_known; /* false after a frame whose header is damaged */
     uint8_t *buffer;   /* for a frame */
     uint8_t *scan;
-    struct recovery_block *parsed;
+    struct recovery_entry *parsed;
     size_t parsed_capacity;
-    struct recovery_block *list;
+    struct recovery_entry *list;
     size_t list_count, list_capacity;
 };
 
@@ -64,7 +64,7 @@ struct read_frame {
     struct frame_header header; /* valid if header_good */
     bool header_good, good;
     uint64_t lap, offset;
-    size_t parsed_count; /* number of good blocks before the first bad block */
+    size_t parsed_count; /* number of good entries before the first bad entry */
 };
 
 __attribute__((format(printf, 3, 4))) static int replay_refuse(struct replay *r, int rc, const char *format, ...)
@@ -84,14 +84,14 @@ static int replay_refuse_newer(struct replay *r, const char *what, uint32_t form
                          what, offset, format, known);
 }
 
-/* Parse and check a block at `at`, where `capacity` bytes are readable. Does not set ret->offset. */
-static int parse_block(const uint8_t *at, uint32_t capacity, uint32_t group, struct recovery_block *ret)
+/* Parse and check an entry at `at`, where `capacity` bytes are readable. Does not set ret->offset. */
+static int parse_entry(const uint8_t *at, uint32_t capacity, uint32_t group, struct recovery_entry *ret)
 {
-    struct block_header header;
-    int rc = block_header_read(at, capacity, &header);
+    struct entry_header header;
+    int rc = entry_header_read(at, capacity, &header);
     if (rc != 0) return rc == LOCKSTEP_EVERSION ? rc : LOCKSTEP_ECORRUPT;
     if (header.bytes > capacity || header.group != group || header.index == 0) return LOCKSTEP_ECORRUPT;
-    rc = block_body_check(at, &header);
+    rc = entry_body_check(at, &header);
     if (rc != 0) return rc;
     ret->index = header.index;
     ret->term = header.term;
@@ -103,13 +103,13 @@ static int parse_block(const uint8_t *at, uint32_t capacity, uint32_t group, str
     return 0;
 }
 
-int recovery_parse_blocks(const uint8_t *blocks, uint32_t bytes, uint32_t count, uint32_t group,
-                          struct recovery_block *ret, size_t capacity)
+int recovery_parse_entries(const uint8_t *entries, uint32_t bytes, uint32_t count, uint32_t group,
+                          struct recovery_entry *ret, size_t capacity)
 {
     uint32_t at = 0;
     for (uint32_t i = 0; i < count; i++) {
         if (i == capacity) return LOCKSTEP_ECORRUPT;
-        int rc = parse_block(blocks + at, bytes - at, group, &ret[i]);
+        int rc = parse_entry(entries + at, bytes - at, group, &ret[i]);
         if (rc != 0) return rc;
         ret[i].offset = at;
         at += ret[i].bytes;
@@ -139,7 +139,7 @@ static bool chains(const struct replay *r, const struct read_frame *frame)
 static int parsed_reserve(struct replay *r, size_t count)
 {
     if (count <= r->parsed_capacity) return 0;
-    struct recovery_block *more = realloc(r->parsed, count * sizeof *more);
+    struct recovery_entry *more = realloc(r->parsed, count * sizeof *more);
     if (more == NULL) return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
     r->parsed = more;
     r->parsed_capacity = count;
@@ -160,24 +160,24 @@ static int read_frame(struct replay *r, struct read_frame *ret)
     frame.header_good = rc == 0 && chains(r, &frame);
     if (!frame.header_good) goto out;
     const struct frame_header *h = &frame.header;
-    if (h->block_count > h->blocks_bytes / BLOCK_HEADER_BYTES) goto out;
-    rc = parsed_reserve(r, h->block_count);
+    if (h->entry_count > h->entries_bytes / ENTRY_HEADER_BYTES) goto out;
+    rc = parsed_reserve(r, h->entry_count);
     if (rc != 0) return rc;
-    size_t whole = (size_t)h->header_bytes + h->blocks_bytes;
+    size_t whole = (size_t)h->header_bytes + h->entries_bytes;
     rc = replay_read_at(r, r->buffer, whole, frame.offset, &count);
     if (rc != 0) return rc;
     if (count != whole) goto out;
-    for (uint32_t i = 0; i < h->block_count; i++) r->parsed[i].bytes = 0;
-    rc = recovery_parse_blocks(r->buffer + h->header_bytes, h->blocks_bytes, h->block_count, r->state->group, r->parsed,
-                               h->block_count);
-    while (frame.parsed_count < h->block_count && r->parsed[frame.parsed_count].bytes != 0) frame.parsed_count++;
+    for (uint32_t i = 0; i < h->entry_count; i++) r->parsed[i].bytes = 0;
+    rc = recovery_parse_entries(r->buffer + h->header_bytes, h->entries_bytes, h->entry_count, r->state->group, r->parsed,
+                               h->entry_count);
+    while (frame.parsed_count < h->entry_count && r->parsed[frame.parsed_count].bytes != 0) frame.parsed_count++;
     if (rc == LOCKSTEP_EVERSION) {
-        const struct recovery_block *before = frame.parsed_count != 0 ? &r->parsed[frame.parsed_count - 1] : NULL;
+        const struct recovery_entry *before = frame.parsed_count != 0 ? &r->parsed[frame.parsed_count - 1] : NULL;
         uint64_t at = h->header_bytes + (before != NULL ? before->offset + before->bytes : 0);
-        struct block_header newer;
-        rc = block_header_read(r->buffer + at, whole - at, &newer);
+        struct entry_header newer;
+        rc = entry_header_read(r->buffer + at, whole - at, &newer);
         lk_assert(rc == LOCKSTEP_EVERSION);
-        return replay_refuse_newer(r, "a block", newer.version, BLOCK_VERSION, frame.offset + at);
+        return replay_refuse_newer(r, "an entry", newer.version, ENTRY_VERSION, frame.offset + at);
     }
     frame.good = rc == 0;
     for (size_t i = 0; i < frame.parsed_count; i++) r->parsed[i].offset += frame.offset + h->header_bytes;
@@ -274,17 +274,17 @@ static int stored_crc(struct replay *r, raft_index index, uint32_t *ret)
         *ret = r->state->base.crc;
         return 0;
     }
-    const uint8_t *block = NULL;
-    struct block_header header;
-    int rc = table_block_read(r->kv, r->txn, index, &block, &header);
+    const uint8_t *entry = NULL;
+    struct entry_header header;
+    int rc = table_entry_read(r->kv, r->txn, index, &entry, &header);
     if (rc != 0)
         return replay_refuse(r, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc,
-                             "log: block %" PRIu64 " is damaged or missing in data.mdb; %s", index, ADVICE_LOST);
+                             "log: entry %" PRIu64 " is damaged or missing in data.mdb; %s", index, ADVICE_LOST);
     *ret = header.header_crc;
     return 0;
 }
 
-/* The index of the list's first block, or of the block that would be the first. */
+/* The index of the list's first entry, or of the entry that would be the first. */
 static raft_index list_first(const struct replay *r)
 {
     return r->list_count != 0 ? r->list[0].index : r->stored->index + 1;
@@ -295,7 +295,7 @@ static raft_index list_last(const struct replay *r)
     return r->list_count != 0 ? r->list[r->list_count - 1].index : r->stored->index;
 }
 
-/* Frame bad_seq was flushed and is damaged. Write an error that names the lost blocks. */
+/* Frame bad_seq was flushed and is damaged. Write an error that names the lost entries. */
 static int name_damage(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     uint64_t bad_seq = r->at.seq + 1;
@@ -307,11 +307,11 @@ static int name_damage(struct replay *r, const struct read_frame *bad, const str
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: damaged: frame %" PRIu64 " at byte %" PRIu64
                              " and the one after it cannot be read, "
-                             "blocks from %" PRIu64 " on and votes may be lost; %s",
+                             "entries from %" PRIu64 " on and votes may be lost; %s",
                              bad_seq, bad->offset, first, ADVICE_LOST);
-    if (last < first) first = last; /* the frame cut the tail, and its last block replaced an older block */
+    if (last < first) first = last; /* the frame cut the tail, and its last entry replaced an older entry */
     return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                         "journal: damaged: block %" PRIu64 " (of those up to %" PRIu64 ") in frame %" PRIu64
+                         "journal: damaged: entry %" PRIu64 " (of those up to %" PRIu64 ") in frame %" PRIu64
                          " at byte %" PRIu64 "; %s",
                          first, last, bad_seq, bad->offset, ADVICE_LOST);
 }
@@ -326,123 +326,123 @@ static void take_hard_state(struct recovery *out, const struct frame_group *grou
     if (group->commit > out->commit) out->commit = group->commit;
 }
 
-/* Replace the damaged blocks of a frame with a good header by the same blocks from data.mdb. A damaged block's index
- * follows from the previous block, or from the frame's last index; its length is the stored block's. True: all blocks
+/* Replace the damaged entries of a frame with a good header by the same entries from data.mdb. A damaged entry's index
+ * follows from the previous entry, or from the frame's last index; its length is the stored entry's. True: all entries
  * are now good, and r->parsed is complete. */
 static bool frame_heal(struct replay *r, struct read_frame *frame)
 {
     const struct frame_header *h = &frame->header;
-    const uint8_t *blocks = r->buffer + h->header_bytes;
-    raft_index index = h->group.last_index + 1 - h->block_count; /* unless the frame cut some of its own blocks */
+    const uint8_t *entries = r->buffer + h->header_bytes;
+    raft_index index = h->group.last_index + 1 - h->entry_count; /* unless the frame cut some of its own entries */
     uint32_t at = 0;
-    for (uint32_t i = 0; i < h->block_count; i++) {
-        struct recovery_block *block = &r->parsed[i];
+    for (uint32_t i = 0; i < h->entry_count; i++) {
+        struct recovery_entry *entry = &r->parsed[i];
         const uint8_t *stored = NULL;
-        struct block_header header;
-        if (parse_block(blocks + at, h->blocks_bytes - at, r->state->group, block) != 0) {
+        struct entry_header header;
+        if (parse_entry(entries + at, h->entries_bytes - at, r->state->group, entry) != 0) {
             if (index <= r->state->base.index || index > r->stored->index) return false;
-            if (table_block_read(r->kv, r->txn, index, &stored, &header) != 0) return false;
-            if (header.bytes > h->blocks_bytes - at) return false;
-            *block = (struct recovery_block){.index = index,
+            if (table_entry_read(r->kv, r->txn, index, &stored, &header) != 0) return false;
+            if (header.bytes > h->entries_bytes - at) return false;
+            *entry = (struct recovery_entry){.index = index,
                                              .term = header.term,
                                              .bytes = header.bytes,
                                              .crc = header.header_crc,
                                              .crc_known = true,
                                              .previous_crc = header.previous_crc};
         }
-        block->offset = frame->offset + h->header_bytes + at;
-        at += block->bytes;
-        index = block->index + 1;
+        entry->offset = frame->offset + h->header_bytes + at;
+        at += entry->bytes;
+        index = entry->index + 1;
     }
-    return at == h->blocks_bytes;
+    return at == h->entries_bytes;
 }
 
 /* --- taking a good frame ---------------------------------------------------------------------------------------- */
 
-static int list_push(struct replay *r, const struct recovery_block *block)
+static int list_push(struct replay *r, const struct recovery_entry *entry)
 {
     if (r->list_count == r->list_capacity) {
         size_t capacity = r->list_capacity == 0 ? 1024 : r->list_capacity * 2;
-        struct recovery_block *more = realloc(r->list, capacity * sizeof *more);
+        struct recovery_entry *more = realloc(r->list, capacity * sizeof *more);
         if (more == NULL)
             return replay_refuse(r, LOCKSTEP_ENOMEM, "journal: out of memory while it is read; free some");
         r->list = more;
         r->list_capacity = capacity;
     }
-    r->list[r->list_count++] = *block;
+    r->list[r->list_count++] = *entry;
     return 0;
 }
 
-static struct recovery_block missing_block(raft_index index, uint32_t crc)
+static struct recovery_entry missing_entry(raft_index index, uint32_t crc)
 {
-    return (struct recovery_block){.index = index, .crc = crc, .crc_known = true};
+    return (struct recovery_entry){.index = index, .crc = crc, .crc_known = true};
 }
 
-static int bad_chain(struct replay *r, const struct recovery_block *block)
+static int bad_chain(struct replay *r, const struct recovery_entry *entry)
 {
     return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                         "journal: damaged: block %" PRIu64 " at byte %" PRIu64 " does not follow block %" PRIu64
+                         "journal: damaged: entry %" PRIu64 " at byte %" PRIu64 " does not follow entry %" PRIu64
                          "; " ADVICE_LOST,
-                         block->index, block->offset, block->index - 1);
+                         entry->index, entry->offset, entry->index - 1);
 }
 
-/* Take a block at or below the base, whose index is lower than any in the list. */
-static int take_compacted(struct replay *r, const struct recovery_block *block, bool packed)
+/* Take an entry at or below the base, whose index is lower than any in the list. */
+static int take_compacted(struct replay *r, const struct recovery_entry *entry, bool packed)
 {
     if (r->list_count != 0 && packed) return 0; /* a pack's copy cuts nothing */
     r->list_count = 0;
-    return list_push(r, block);
+    return list_push(r, entry);
 }
 
-/* Cut the list at the block's index. *ret_held: the same block is there already, so nothing was cut. */
-static int list_cut(struct replay *r, const struct recovery_block *block, bool packed, bool *ret_held)
+/* Cut the list at the entry's index. *ret_held: the same entry is there already, so nothing was cut. */
+static int list_cut(struct replay *r, const struct recovery_entry *entry, bool packed, bool *ret_held)
 {
     *ret_held = false;
-    if (block->index < list_first(r)) {
+    if (entry->index < list_first(r)) {
         uint32_t crc = 0;
-        int rc = stored_crc(r, block->index, &crc);
+        int rc = stored_crc(r, entry->index, &crc);
         if (rc != 0) return rc;
-        *ret_held = crc == block->crc;
+        *ret_held = crc == entry->crc;
         if (!*ret_held) r->list_count = 0;
-    } else if (block->index <= list_last(r)) {
-        size_t place = (size_t)(block->index - list_first(r));
-        struct recovery_block *there = &r->list[place];
-        *ret_held = there->crc_known ? there->crc == block->crc : packed; /* a pack repeats blocks */
-        if (*ret_held && there->bytes == 0) *there = *block;
+    } else if (entry->index <= list_last(r)) {
+        size_t place = (size_t)(entry->index - list_first(r));
+        struct recovery_entry *there = &r->list[place];
+        *ret_held = there->crc_known ? there->crc == entry->crc : packed; /* a pack repeats entries */
+        if (*ret_held && there->bytes == 0) *there = *entry;
         if (!*ret_held) r->list_count = place;
     }
     return 0;
 }
 
-/* Check that the block follows the end of the list, or the block in data.mdb if the list is empty. With missing blocks
- * in the list, its end may be unknown, or an overwritten version; then this block names the right version. */
-static int predecessor_check(struct replay *r, const struct recovery_block *block)
+/* Check that the entry follows the end of the list, or the entry in data.mdb if the list is empty. With missing entries
+ * in the list, its end may be unknown, or an overwritten version; then this entry names the right version. */
+static int predecessor_check(struct replay *r, const struct recovery_entry *entry)
 {
     if (r->list_count == 0) {
         uint32_t crc = 0;
-        int rc = stored_crc(r, block->index - 1, &crc);
+        int rc = stored_crc(r, entry->index - 1, &crc);
         if (rc != 0) return rc;
-        return crc == block->previous_crc ? 0 : bad_chain(r, block);
+        return crc == entry->previous_crc ? 0 : bad_chain(r, entry);
     }
-    struct recovery_block *before = &r->list[r->list_count - 1];
-    bool wrong = before->crc_known && before->crc != block->previous_crc;
-    if (wrong && !r->holed) return bad_chain(r, block);
-    if (wrong || !before->crc_known) *before = missing_block(before->index, block->previous_crc);
+    struct recovery_entry *before = &r->list[r->list_count - 1];
+    bool wrong = before->crc_known && before->crc != entry->previous_crc;
+    if (wrong && !r->holed) return bad_chain(r, entry);
+    if (wrong || !before->crc_known) *before = missing_entry(before->index, entry->previous_crc);
     return 0;
 }
 
-static int replay_take_block(struct replay *r, const struct recovery_block *block, bool packed)
+static int replay_take_entry(struct replay *r, const struct recovery_entry *entry, bool packed)
 {
     bool held;
-    if (block->index > list_last(r) + 1) return bad_chain(r, block); /* a frame is missing */
-    if (block->index < list_first(r) && block->index <= r->state->base.index) return take_compacted(r, block, packed);
-    int rc = list_cut(r, block, packed, &held);
+    if (entry->index > list_last(r) + 1) return bad_chain(r, entry); /* a frame is missing */
+    if (entry->index < list_first(r) && entry->index <= r->state->base.index) return take_compacted(r, entry, packed);
+    int rc = list_cut(r, entry, packed, &held);
     if (rc != 0 || held) return rc;
-    rc = predecessor_check(r, block);
-    return rc == 0 ? list_push(r, block) : rc;
+    rc = predecessor_check(r, entry);
+    return rc == 0 ? list_push(r, entry) : rc;
 }
 
-/* Mark blocks that a later block of the same frame cuts. The predecessor of such a block may be gone: the same cut made
+/* Mark entries that a later entry of the same frame cuts. The predecessor of such an entry may be gone: the same cut made
  * the predecessor dead, so Q may have passed its frame. */
 static void mark_dead(struct replay *r, uint32_t count)
 {
@@ -456,33 +456,33 @@ static void mark_dead(struct replay *r, uint32_t count)
 static int take_frame(struct replay *r, const struct read_frame *frame)
 {
     const struct frame_header *h = &frame->header;
-    mark_dead(r, h->block_count);
-    for (uint32_t i = 0; i < h->block_count && !r->skipping; i++) {
+    mark_dead(r, h->entry_count);
+    for (uint32_t i = 0; i < h->entry_count && !r->skipping; i++) {
         if (r->parsed[i].dead) continue;
-        int rc = replay_take_block(r, &r->parsed[i], h->type == FRAME_PACK);
+        int rc = replay_take_entry(r, &r->parsed[i], h->type == FRAME_PACK);
         if (rc != 0) return rc;
     }
     if (h->has_group) take_hard_state(r->out, &h->group);
     if (h->type == FRAME_INSTALL) {
         if (h->group.last_index > r->state->base.index)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                                 "journal: names a snapshot of block %" PRIu64
+                                 "journal: names a snapshot of entry %" PRIu64
                                  " that data.mdb does not have: " ADVICE_TIMES,
                                  h->group.last_index);
         r->list_count = 0;
         if (h->group.last_index == r->state->install_index) r->skipping = false;
     }
-    /* The frame names its group's last block; check that the list ends there. Not for a pack: each of its frames names
-     * the last block of the whole pack. */
+    /* The frame names its group's last entry; check that the list ends there. Not for a pack: each of its frames names
+     * the last entry of the whole pack. */
     if (r->skipping) {
         lk_assert(r->list_count == 0);
     } else if (h->type == FRAME_RECORDS && h->has_group && r->list_count != 0) {
-        struct recovery_block *last = &r->list[r->list_count - 1];
-        if (!last->crc_known) *last = missing_block(last->index, h->group.last_crc);
+        struct recovery_entry *last = &r->list[r->list_count - 1];
+        if (!last->crc_known) *last = missing_entry(last->index, h->group.last_crc);
         if (last->index != h->group.last_index || last->crc != h->group.last_crc) return bad_chain(r, last);
     } else if (h->type == FRAME_RECORDS && h->has_group && h->group.last_index > r->stored->index) {
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                             "journal: damaged: block %" PRIu64 " is missing before byte %" PRIu64 "; " ADVICE_LOST,
+                             "journal: damaged: entry %" PRIu64 " is missing before byte %" PRIu64 "; " ADVICE_LOST,
                              h->group.last_index, frame->offset);
     }
     r->at = (struct journal_place){.seq = h->seq,
@@ -521,23 +521,23 @@ static const struct frame_group *group_after(const struct read_frame *bad, const
     return evidence->next && evidence->head.has_repeat ? &evidence->head.repeat : NULL;
 }
 
-/* Make the group's last block the end of the list. If the list was shorter, the blocks in between are missing. */
+/* Make the group's last entry the end of the list. If the list was shorter, the entries in between are missing. */
 static int list_end_at(struct replay *r, const struct frame_group *group)
 {
     int rc = 0;
     for (raft_index i = list_last(r) + 1; i <= group->last_index && rc == 0; i++)
-        rc = list_push(r, &(struct recovery_block){.index = i});
+        rc = list_push(r, &(struct recovery_entry){.index = i});
     if (rc != 0) return rc;
     if (r->list_count == 0 || group->last_index < r->list[0].index) return LOCKSTEP_ECORRUPT;
     r->list_count = (size_t)(group->last_index - r->list[0].index) + 1;
-    struct recovery_block *last = &r->list[r->list_count - 1];
-    if (!last->crc_known || last->crc != group->last_crc) *last = missing_block(group->last_index, group->last_crc);
+    struct recovery_entry *last = &r->list[r->list_count - 1];
+    if (!last->crc_known || last->crc != group->last_crc) *last = missing_entry(group->last_index, group->last_crc);
     return 0;
 }
 
-/* J7: neither the journal nor data.mdb holds all blocks of the bad frame. Take its good blocks, and mark the others as
- * missing, up to the frame's last block. The frame may also have overwritten blocks below; fill_holes() notices these
- * by the previous_crc of the blocks above. */
+/* J7: neither the journal nor data.mdb holds all entries of the bad frame. Take its good entries, and mark the others as
+ * missing, up to the frame's last entry. The frame may also have overwritten entries below; fill_holes() notices these
+ * by the previous_crc of the entries above. */
 static int leave_hole(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     if (!r->holed) {
@@ -548,8 +548,8 @@ static int leave_hole(struct replay *r, const struct read_frame *bad, const stru
     if (group == NULL) return LOCKSTEP_ECORRUPT;
     bool packed = bad->header_good && bad->header.type == FRAME_PACK;
     for (size_t i = 0; i < bad->parsed_count && !r->skipping; i++) {
-        if (r->parsed[i].index > list_last(r) + 1) break; /* dead: the unreadable part of the frame cut this block */
-        int rc = replay_take_block(r, &r->parsed[i], packed);
+        if (r->parsed[i].index > list_last(r) + 1) break; /* dead: the unreadable part of the frame cut this entry */
+        int rc = replay_take_entry(r, &r->parsed[i], packed);
         if (rc != 0) return rc;
     }
     take_hard_state(r->out, group);
@@ -559,7 +559,7 @@ static int leave_hole(struct replay *r, const struct read_frame *bad, const stru
     return list_end_at(r, group);
 }
 
-/* A flushed frame cannot be read. Continue without the frame if data.mdb holds its blocks; else mark the blocks as
+/* A flushed frame cannot be read. Continue without the frame if data.mdb holds its entries; else mark the entries as
  * missing. */
 static int pass_damage(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
@@ -579,7 +579,7 @@ static int pass_damage(struct replay *r, const struct read_frame *bad, const str
     /* the bad frame may be the record of the install */
     if (group->last_index == r->state->install_index) r->skipping = false;
     take_hard_state(r->out, group);
-    r->list_count = 0; /* the frame's last block is in data.mdb, so the frame cut everything above */
+    r->list_count = 0; /* the frame's last entry is in data.mdb, so the frame cut everything above */
     continue_after(r, bad, evidence);
     return 0;
 }
@@ -609,39 +609,39 @@ static int replay_frames(struct replay *r)
     }
 }
 
-static const struct storage_patch *patch_find(const struct replay *r, const struct recovery_block *block)
+static const struct storage_patch *patch_find(const struct replay *r, const struct recovery_entry *entry)
 {
     for (uint32_t i = 0; i < r->patch_count; i++)
-        if (r->patches[i].index == block->index && r->patches[i].crc == block->crc) return &r->patches[i];
+        if (r->patches[i].index == entry->index && r->patches[i].crc == entry->crc) return &r->patches[i];
     return NULL;
 }
 
-/* J7: go down from the end of the list; each block names its predecessor. Take missing blocks from the patches, or
+/* J7: go down from the end of the list; each entry names its predecessor. Take missing entries from the patches, or
  * report them. */
 static int fill_holes(struct replay *r)
 {
     for (size_t i = r->list_count; r->holed && i-- > 0;) {
-        struct recovery_block *block = &r->list[i];
-        if (block->bytes == 0) {
-            lk_assert(block->crc_known); /* from the next block, or from a frame's group record */
-            const struct storage_patch *patch = patch_find(r, block);
-            struct recovery_block given;
-            if (patch == NULL || parse_block(patch->block, patch->bytes, r->state->group, &given) != 0 ||
-                given.index != block->index || given.crc != block->crc) {
+        struct recovery_entry *entry = &r->list[i];
+        if (entry->bytes == 0) {
+            lk_assert(entry->crc_known); /* from the next entry, or from a frame's group record */
+            const struct storage_patch *patch = patch_find(r, entry);
+            struct recovery_entry given;
+            if (patch == NULL || parse_entry(patch->entry, patch->bytes, r->state->group, &given) != 0 ||
+                given.index != entry->index || given.crc != entry->crc) {
                 size_t low = i;
                 while (low > 0 && r->list[low - 1].bytes == 0) low--;
                 r->out->missing =
-                    (struct storage_missing){.index = block->index, .first = r->list[low].index, .crc = block->crc};
+                    (struct storage_missing){.index = entry->index, .first = r->list[low].index, .crc = entry->crc};
                 r->at = r->hole;
                 return LOCKSTEP_ECORRUPT; /* `why` already names the damaged frame */
             }
-            *block = given;
-            block->patch = patch->block;
+            *entry = given;
+            entry->patch = patch->entry;
         }
         if (i == 0) break;
-        struct recovery_block *before = &r->list[i - 1];
-        if (!before->crc_known || before->crc != block->previous_crc)
-            *before = missing_block(before->index, block->previous_crc);
+        struct recovery_entry *before = &r->list[i - 1];
+        if (!before->crc_known || before->crc != entry->previous_crc)
+            *before = missing_entry(before->index, entry->previous_crc);
     }
     if (!r->holed || r->list_count == 0 || r->list[0].index <= r->state->base.index) return 0;
     uint32_t held = 0;
@@ -650,39 +650,39 @@ static int fill_holes(struct replay *r)
     return rc;
 }
 
-/* Compare the list with data.mdb at the last block that both have. The blocks above are the live tail. */
+/* Compare the list with data.mdb at the last entry that both have. The entries above are the live tail. */
 static int replay_finish(struct replay *r)
 {
     size_t skip = 0;
     while (skip < r->list_count && r->list[skip].index <= r->stored->index) skip++;
     if (skip != 0) {
-        const struct recovery_block *last = &r->list[skip - 1];
+        const struct recovery_entry *last = &r->list[skip - 1];
         uint32_t held = last->crc;
         if (last->index >= r->state->base.index) {
             int rc = stored_crc(r, last->index, &held);
             if (rc != 0) return rc;
         }
-        /* The frames with data.mdb's own blocks were lost, and with them the cut. So the whole list is dead. */
+        /* The frames with data.mdb's own entries were lost, and with them the cut. So the whole list is dead. */
         if (held != last->crc && r->power_lost) skip = r->list_count;
         if (held != last->crc && !r->power_lost)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                                 "journal: its block %" PRIu64 " is not the one in data.mdb: " ADVICE_TIMES,
+                                 "journal: its entry %" PRIu64 " is not the one in data.mdb: " ADVICE_TIMES,
                                  last->index);
         memmove(r->list, r->list + skip, (r->list_count - skip) * sizeof *r->list);
         r->list_count -= skip;
     }
-    for (size_t i = 0; i < r->list_count; i++) r->out->blocks_bytes += r->list[i].bytes;
+    for (size_t i = 0; i < r->list_count; i++) r->out->entries_bytes += r->list[i].bytes;
     raft_index last = list_last(r);
     if (r->out->commit < r->stored->index) r->out->commit = r->stored->index;
     if (r->out->commit > last) r->out->commit = last;
-    r->out->blocks = r->list;
-    r->out->block_count = r->list_count;
+    r->out->entries = r->list;
+    r->out->entry_count = r->list_count;
     r->list = NULL;
     return 0;
 }
 
 int recovery_replay(const struct journal *journal, const struct kv *kv, struct kv_txn *txn,
-                    const struct table_state *state, const struct block_base *stored, const struct boot *boot,
+                    const struct table_state *state, const struct entry_base *stored, const struct boot *boot,
                     const struct storage_patch *patches, uint32_t patch_count, bool power_lost, struct recovery *ret,
                     char *why, size_t why_capacity)
 {
@@ -721,7 +721,7 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
 
 void recovery_free(struct recovery *recovery)
 {
-    free(recovery->blocks);
-    recovery->blocks = NULL;
-    recovery->block_count = 0;
+    free(recovery->entries);
+    recovery->entries = NULL;
+    recovery->entry_count = 0;
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* recovery.h - reads the journal at a start: the live blocks that are not in data.mdb yet, the hard state, the commit
+/* recovery.h - reads the journal at a start: the live entries that are not in data.mdb yet, the hard state, the commit
  * index.
  * Thread: the opener's. Reads only; storage_open() then makes the result durable (J3).
- * J2: flushed_seq tells a damaged frame from a torn tail. J7: patches supply the missing blocks.
+ * J2: flushed_seq tells a damaged frame from a torn tail. J7: patches supply the missing entries.
  * J4: the frames after Q are replayed in order. The higher term wins; within a term, a vote wins over no vote. */
 #ifndef LOCKSTEP_STORAGE_RECOVERY_H
 #define LOCKSTEP_STORAGE_RECOVERY_H
@@ -16,14 +16,14 @@
 #include "storage/kv.h"
 #include "storage/table.h"
 
-/* A live block, and its place in the journal. */
-struct recovery_block {
+/* A live entry, and its place in the journal. */
+struct recovery_entry {
     raft_index index;
     raft_term term;
     uint64_t offset;
-    uint32_t bytes, crc, previous_crc; /* bytes 0 = the block is missing; crc may be unknown then */
+    uint32_t bytes, crc, previous_crc; /* bytes 0 = the entry is missing; crc may be unknown then */
     bool crc_known;
-    bool dead;            /* a later block of the same frame cut this block */
+    bool dead;            /* a later entry of the same frame cut this entry */
     const uint8_t *patch; /* use these bytes instead of those at offset; NULL = none */
 };
 
@@ -31,28 +31,28 @@ struct recovery {
     struct storage_hard_state hard_state;
     raft_index commit;
     struct journal_place end;      /* after the last good frame; also set on error */
-    struct recovery_block *blocks; /* blocks that are not in data.mdb, ascending; free() */
-    size_t block_count;
-    uint64_t blocks_bytes;
-    struct storage_missing missing; /* after ECORRUPT: the blocks to supply; index 0 = no block would help */
+    struct recovery_entry *entries; /* entries that are not in data.mdb, ascending; free() */
+    size_t entry_count;
+    uint64_t entries_bytes;
+    struct storage_missing missing; /* after ECORRUPT: the entries to supply; index 0 = no entry would help */
 };
 
-/* Replay the journal after state->q on top of data.mdb, as txn shows it. stored: the last block in data.mdb.
+/* Replay the journal after state->q on top of data.mdb, as txn shows it. stored: the last entry in data.mdb.
  * boot  the directory's starts: a frame of any other start is refused (I3). NULL: the file `boot` cannot be read
  * power_lost  the host went down before frames were flushed: the first unreadable frame ends the journal, even if
  *             frames follow. Where data.mdb contradicts an older frame, data.mdb is right
  * why   on error a sentence for the user that names the damage
  * ECORRUPT, EVERSION, EIO, ENOMEM. Allocates. */
 int recovery_replay(const struct journal *journal, const struct kv *kv, struct kv_txn *txn,
-                    const struct table_state *state, const struct block_base *stored, const struct boot *boot,
+                    const struct table_state *state, const struct entry_base *stored, const struct boot *boot,
                     const struct storage_patch *patches, uint32_t patch_count, bool power_lost, struct recovery *ret,
                     char *why, size_t why_capacity);
 void recovery_free(struct recovery *recovery);
 
-/* Parse the blocks of a frame, for replay and for the fuzzer. Fills at most `capacity` entries; offsets are relative to
- * `blocks`.
- * bytes  the frame's blocks_bytes. ECORRUPT: the bytes are not exactly `count` whole blocks of this group. */
-int recovery_parse_blocks(const uint8_t *blocks, uint32_t bytes, uint32_t count, uint32_t group,
-                          struct recovery_block *ret, size_t capacity);
+/* Parse the entries of a frame, for replay and for the fuzzer. Fills at most `capacity` entries; offsets are relative to
+ * `entries`.
+ * bytes  the frame's entries_bytes. ECORRUPT: the bytes are not exactly `count` whole entries of this group. */
+int recovery_parse_entries(const uint8_t *entries, uint32_t bytes, uint32_t count, uint32_t group,
+                          struct recovery_entry *ret, size_t capacity);
 
 #endif

@@ -2,14 +2,14 @@
 /* ring.c - see ring.h. proto/ring_segment.h describes the memory that other processes map.
  * Thread: the loop writes; any thread reads under a pin. Owns: the segment and its mappings.
  *
- * Head and pins (S6: the writer never waits). The head moves only when a claim needs space, so old blocks stay readable
+ * Head and pins (S6: the writer never waits). The head moves only when a claim needs space, so old entries stay readable
  * as long as possible. The writer stores the head, then loads the pins; a reader stores its pin, then loads the head;
  * all four are seq_cst. So at least one side sees the other's store: either the reader learns that its pin came too
  * late, or the writer sees the pin and keeps the bytes (hazard pointers, Michael 2004). Bytes that the writer once
  * found free therefore stay free, whichever pins follow, and the writer loads the pins again only when those bytes are
  * used up.
  *
- * Readers in other processes hold no pin. They copy a block and then check the head again; ring_copy() explains why
+ * Readers in other processes hold no pin. They copy an entry and then check the head again; ring_copy() explains why
  * that is enough.
  *
  * Threads other than the loop read a slot as index, fields, index again. The writer clears the index, writes the
@@ -38,19 +38,19 @@ struct ring {
     uint8_t *bytes_at;
     int fd;
     uint64_t bytes;
-    uint32_t slot_count, block_bytes_max;
+    uint32_t slot_count, entry_bytes_max;
     bool sealed; /* other processes may map the ring */
 
-    /* Only the loop uses these. The ring holds blocks first..last.index; it may drop those up to `released` to make
+    /* Only the loop uses these. The ring holds entries first..last.index; it may drop those up to `released` to make
      * space. */
     ring_pos head, tail;
-    struct block_base before_first, last;
+    struct entry_base before_first, last;
     raft_index first, released, commit;
-    uint64_t held_bytes;        /* of blocks first..last */
-    uint64_t live_bytes;        /* of blocks above released */
-    uint64_t uncommitted_bytes; /* of blocks above commit */
+    uint64_t held_bytes;        /* of entries first..last */
+    uint64_t live_bytes;        /* of entries above released */
+    uint64_t uncommitted_bytes; /* of entries above commit */
     uint64_t claimed_bytes;     /* 0 = no open claim */
-    ring_pos cut_end;           /* all bytes of cut blocks lie below this position */
+    ring_pos cut_end;           /* all bytes of cut entries lie below this position */
     ring_pos limit;             /* the end of the free bytes after the tail, when the pins were last read */
 
     _Atomic uint64_t pins[RING_PINS];
@@ -61,7 +61,7 @@ static struct ring_map_slot *ring_slot_of(const struct ring *ring, raft_index in
     return &ring->slots[index % ring->slot_count];
 }
 
-/* The slot of a block that the ring certainly holds. Loop. */
+/* The slot of an entry that the ring certainly holds. Loop. */
 static struct ring_slot held_slot(const struct ring *ring, raft_index index)
 {
     struct ring_slot slot;
@@ -89,14 +89,14 @@ int ring_open(const struct ring_options *options, struct ring **ret)
 {
     bool power_of_two = options->bytes != 0 && (options->bytes & (options->bytes - 1)) == 0;
     if (!power_of_two || options->bytes < RING_BYTES_MIN || options->bytes > RING_BYTES_MAX) return LOCKSTEP_EINVAL;
-    if (options->block_bytes_max < BLOCK_HEADER_BYTES || options->block_bytes_max > options->bytes / 2) {
+    if (options->entry_bytes_max < ENTRY_HEADER_BYTES || options->entry_bytes_max > options->bytes / 2) {
         return LOCKSTEP_EINVAL;
     }
     struct ring *ring = calloc(1, sizeof *ring);
     if (ring == NULL) return LOCKSTEP_ENOMEM;
     ring->fd = -1;
     ring->bytes = options->bytes;
-    ring->block_bytes_max = options->block_bytes_max;
+    ring->entry_bytes_max = options->entry_bytes_max;
     ring->slot_count = ring_segment_slots(options->bytes);
     uint64_t bytes_at = ring_segment_bytes_at(ring->slot_count);
     int rc = reserve_memory(ring, bytes_at);
@@ -115,7 +115,7 @@ int ring_open(const struct ring_options *options, struct ring **ret)
     ring->segment->boot = options->boot;
     ring_word_store(&ring->segment->epoch, 2); /* readers use 0 for "none" */
     for (unsigned i = 0; i < RING_PINS; i++) atomic_init(&ring->pins[i], PIN_NONE);
-    ring_start(ring, &(struct block_base){.next_position = 1});
+    ring_start(ring, &(struct entry_base){.next_position = 1});
     *ret = ring;
     return 0;
 fail:
@@ -143,7 +143,7 @@ static void look_at_pins(struct ring *ring)
     ring->limit = lowest + ring->bytes;
 }
 
-void ring_start(struct ring *ring, const struct block_base *base)
+void ring_start(struct ring *ring, const struct entry_base *base)
 {
     lk_assert(ring->tail == 0);
     lk_assert(ring->claimed_bytes == 0);
@@ -157,9 +157,9 @@ void ring_start(struct ring *ring, const struct block_base *base)
     ring_word_store(&ring->segment->commit, base->index);
 }
 
-/* R10: while bytes of cut blocks lie between uncommitted blocks, keep space to publish the uncommitted blocks again.
- * Without that space, blocks that cannot be stored yet would hold the dead bytes forever. Without dead bytes no reserve
- * is needed: R10 limits uncommitted blocks to a quarter of the ring, so a later cut still finds enough space. */
+/* R10: while bytes of cut entries lie between uncommitted entries, keep space to publish the uncommitted entries again.
+ * Without that space, entries that cannot be stored yet would hold the dead bytes forever. Without dead bytes no reserve
+ * is needed: R10 limits uncommitted entries to a quarter of the ring, so a later cut still finds enough space. */
 static uint64_t reserve_bytes(const struct ring *ring)
 {
     if (ring->commit == ring->last.index) return 0;
@@ -171,14 +171,14 @@ static ring_pos first_held_pos(const struct ring *ring)
     return ring->first <= ring->last.index ? held_slot(ring, ring->first).pos : ring->tail;
 }
 
-/* Drop the oldest block, and the dead bytes after it. */
+/* Drop the oldest entry, and the dead bytes after it. */
 static void ring_drop_first(struct ring *ring)
 {
     lk_assert(ring->first <= ring->released);
     struct ring_slot slot = held_slot(ring, ring->first);
-    struct block_header header;
+    struct entry_header header;
     memcpy(&header, ring_at(ring, slot.pos), sizeof header);
-    ring->before_first = block_base_after(&header);
+    ring->before_first = entry_base_after(&header);
     ring_map_clear(ring_slot_of(ring, ring->first));
     ring->held_bytes -= slot.bytes;
     ring->first++;
@@ -196,7 +196,7 @@ static uint64_t free_bytes(const struct ring *ring)
     return ring->limit > ring->tail ? ring->limit - ring->tail : 0;
 }
 
-/* Move the head until `bytes` and a slot are free for the next block, or until the head can go no further. */
+/* Move the head until `bytes` and a slot are free for the next entry, or until the head can go no further. */
 static void ring_make_space(struct ring *ring, uint64_t bytes)
 {
     if (free_bytes(ring) >= bytes && !slots_full(ring)) return;
@@ -216,11 +216,11 @@ void ring_cluster_set(struct ring *ring, uint64_t cluster_id)
 int ring_claim(struct ring *ring, uint32_t bytes, uint8_t **ret)
 {
     lk_assert(ring->claimed_bytes == 0);
-    lk_assert(bytes >= BLOCK_HEADER_BYTES);
-    lk_assert(bytes <= ring->block_bytes_max);
+    lk_assert(bytes >= ENTRY_HEADER_BYTES);
+    lk_assert(bytes <= ring->entry_bytes_max);
     uint64_t claim = ((uint64_t)bytes + 7) & ~(uint64_t)7;
     uint64_t reserve = reserve_bytes(ring);
-    uint64_t need = reserve == 0 ? claim : reserve + 2 * claim; /* the new block may have to be published again, too */
+    uint64_t need = reserve == 0 ? claim : reserve + 2 * claim; /* the new entry may have to be published again, too */
     ring_make_space(ring, need);
     if (free_bytes(ring) < need || slots_full(ring)) return LOCKSTEP_EFULL;
     ring->claimed_bytes = claim;
@@ -228,8 +228,8 @@ int ring_claim(struct ring *ring, uint32_t bytes, uint8_t **ret)
     return 0;
 }
 
-/* The block's bytes are at the tail. Set its slot and move the tail. */
-static void publish_at_tail(struct ring *ring, const struct block_header *header)
+/* The entry's bytes are at the tail. Set its slot and move the tail. */
+static void publish_at_tail(struct ring *ring, const struct entry_header *header)
 {
     struct ring_slot slot = {.index = header->index,
                              .term = header->term,
@@ -237,22 +237,22 @@ static void publish_at_tail(struct ring *ring, const struct block_header *header
                              .bytes = header->bytes,
                              .header_crc = header->header_crc};
     ring->tail += header->bytes;
-    ring->last = block_base_after(header);
+    ring->last = entry_base_after(header);
     ring->held_bytes += header->bytes;
     ring->live_bytes += header->bytes;
     ring->uncommitted_bytes += header->bytes;
     ring_map_write(ring_slot_of(ring, header->index), &slot);
-    /* Store in this order: block, slot, tail, index. A reader that loads the index then finds all of them. */
+    /* Store in this order: entry, slot, tail, index. A reader that loads the index then finds all of them. */
     ring_word_store(&ring->segment->tail, ring->tail);
     ring_word_store(&ring->segment->last_index, header->index);
 }
 
-void ring_publish(struct ring *ring, const struct block_header *header)
+void ring_publish(struct ring *ring, const struct entry_header *header)
 {
     lk_assert(ring->claimed_bytes != 0);
     lk_assert(header->bytes <= ring->claimed_bytes);
     lk_assert(header->bytes % 8 == 0);
-    lk_assert(block_chain_check(&ring->last, header) == 0);
+    lk_assert(entry_chain_check(&ring->last, header) == 0);
     lk_assert(memcmp(ring->bytes_at + ring->tail % ring->bytes, header, sizeof *header) == 0);
     ring->claimed_bytes = 0;
     publish_at_tail(ring, header);
@@ -279,10 +279,10 @@ uint64_t ring_space_bytes(struct ring *ring, uint64_t bytes)
 uint64_t ring_space(struct ring *ring, uint64_t bytes)
 {
     uint64_t capacity = ring_space_bytes(ring, bytes);
-    /* Small blocks may run out of slots before they run out of bytes. Each claim can take the slots of released
-     * blocks. */
+    /* Small entries may run out of slots before they run out of bytes. Each claim can take the slots of released
+     * entries. */
     uint64_t slots = ring->slot_count - (ring->last.index - ring->released);
-    return capacity < slots * BLOCK_HEADER_BYTES ? capacity : slots * BLOCK_HEADER_BYTES;
+    return capacity < slots * ENTRY_HEADER_BYTES ? capacity : slots * ENTRY_HEADER_BYTES;
 }
 
 static void assert_epoch_odd(const struct ring *ring)
@@ -309,12 +309,12 @@ void ring_cut(struct ring *ring, raft_index index)
         ring->last = ring->before_first;
         return;
     }
-    struct block_header header;
+    struct entry_header header;
     memcpy(&header, ring_at(ring, held_slot(ring, index - 1).pos), sizeof header);
-    ring->last = block_base_after(&header);
+    ring->last = entry_base_after(&header);
 }
 
-void ring_restart(struct ring *ring, const struct block_base *base)
+void ring_restart(struct ring *ring, const struct entry_base *base)
 {
     assert_epoch_odd(ring);
     lk_assert(ring->claimed_bytes == 0);
@@ -341,7 +341,7 @@ int ring_republish(struct ring *ring, raft_index first)
     if (free_bytes(ring) < bytes) return LOCKSTEP_EFULL;
     for (raft_index i = first; i <= last; i++) {
         struct ring_slot slot = held_slot(ring, i);
-        struct block_header header;
+        struct entry_header header;
         ring_pos pos = ring->tail;
         ring_write(ring->bytes_at + pos % ring->bytes, ring_at(ring, slot.pos), slot.bytes);
         memcpy(&header, ring_at(ring, pos), sizeof header);
@@ -419,7 +419,7 @@ int ring_find(const struct ring *ring, raft_index index, struct ring_slot *ret)
     return ring_map_read(ring_slot_of(ring, index), index, ret) ? 0 : LOCKSTEP_ENOTFOUND;
 }
 
-struct block_base ring_last(const struct ring *ring)
+struct entry_base ring_last(const struct ring *ring)
 {
     return ring->last;
 }

@@ -5,20 +5,20 @@
  *   taking   snapshot.taken: pieces, flushes, head, flush ── TAKEN_WHOLE ──> log thread: rename, then the record that counts
  *   loop     one command at a time: a piece, drop, install ──> log thread ── incoming_shown ──> loop
  *
- * The log thread handles one piece, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So blocks
+ * The log thread handles one piece, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
  * never wait for long.
  * - Only the log thread renames and removes files. First the file gets its name, durably; then a transaction stores the
  *   name; then the older file is removed. After a crash at any point, the state record names a whole file, and the next
  *   start removes the others.
- * - A snapshot is in force only once data.mdb holds its block, so the log always reaches its base. If data.mdb has no
- *   space for this block, the log begins again after the snapshot (J8).
- * - Compaction erases a bounded number of blocks in a transaction, which also moves the base. The base never passes the
- *   newest snapshot. `keep_bytes` of blocks before the snapshot stay, for peers that are slightly behind, but none that
+ * - A snapshot is in force only once data.mdb holds its entry, so the log always reaches its base. If data.mdb has no
+ *   space for this entry, the log begins again after the snapshot (J8).
+ * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes the
+ *   newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none that
  *   is older than the snapshot by more than `keep_ns` of log time.
- * - An install moves the base forward at once; the blocks below are erased later.
- * - base_index is stored before the transaction commits, so a reader that misses a block can see why.
- * - J7: for the sake of a damaged snapshot no block is removed. The next snapshot replaces it, even one of the same
- *   block. Damaged blocks are removed once a snapshot contains them.
+ * - An install moves the base forward at once; the entries below are erased later.
+ * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
+ * - J7: for the sake of a damaged snapshot no entry is removed. The next snapshot replaces it, even one of the same
+ *   entry. Damaged entries are removed once a snapshot contains them.
  * - J8: without space for its pieces, only the snapshot fails. R8: any other error of its file is final. */
 #include "storage/snapshot.h"
 
@@ -32,7 +32,7 @@
 #include "storage/state.h"
 
 enum {
-    COMPACT_BLOCKS_MAX = 1024, /* in a transaction */
+    COMPACT_ENTRIES_MAX = 1024, /* in a transaction */
 };
 
 int storage_snapshot_open(struct storage *s)
@@ -76,7 +76,7 @@ static int file_remove(struct storage *s, const char *name)
 
 /* --- taking: one thread ------------------------------------------------------------------------------------------- */
 
-int storage_snapshot_begin(struct storage *s, const struct block_base *base)
+int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
 {
     /* acquire: pairs with the release by which the log thread finishes the previous snapshot and frees the file's
      * name. */
@@ -247,7 +247,7 @@ bool storage_installing(const struct storage *s)
     return s->install.begun;
 }
 
-bool storage_install_done(struct storage *s, struct block_base *ret)
+bool storage_install_done(struct storage *s, struct entry_base *ret)
 {
     if (!s->install.begun || command_runs(s)) return false;
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return false;
@@ -279,7 +279,7 @@ static int transact_failed(struct storage *s, int rc)
     storage_fail(
         s, rc,
         rc == LOCKSTEP_ECORRUPT
-            ? "a block or a term in data.mdb that was to be compacted is damaged or missing; the other nodes "
+            ? "an entry or a term in data.mdb that was to be compacted is damaged or missing; the other nodes "
               "have it: keep this directory for looking at its disk, give the node an empty one and run member replace"
             : "data.mdb could not be written or flushed: the log is not safe on this disk; replace the disk, "
               "then start again");
@@ -314,11 +314,11 @@ static void show_snapshot(struct storage *s)
     atomic_store_explicit(&s->snapshot_bytes, s->table.snapshot.bytes, memory_order_relaxed);
     atomic_store_explicit(&s->snapshot_ns, s->table.snapshot.base.time_ns, memory_order_relaxed);
     atomic_store_explicit(&s->snapshot_index, s->table.snapshot.base.index, memory_order_relaxed);
-    atomic_store_explicit(&s->blocks_bytes, s->table.blocks_bytes, memory_order_relaxed);
+    atomic_store_explicit(&s->entries_bytes, s->table.entries_bytes, memory_order_relaxed);
     s->wake(s->wake_context, STORAGE_LOOP);
 }
 
-/* Remove the file of a replaced snapshot, unless the new snapshot is of the same block and so has the same file
+/* Remove the file of a replaced snapshot, unless the new snapshot is of the same entry and so has the same file
  * name. */
 static void file_replaced(struct storage *s, const struct storage_snapshot *snapshot)
 {
@@ -336,17 +336,17 @@ static int fill_snapshot(struct storage *s, struct kv_txn *txn, struct table_sta
     return 0;
 }
 
-/* Begin to remove blocks. */
+/* Begin to remove entries. */
 static void compact_begin(struct storage *s)
 {
     const struct table_state *table = &s->table;
     uint64_t keep_bytes = s->keep_bytes;
     if (keep_bytes != UINT64_MAX) keep_bytes += s->keep_more_bytes;
-    s->compact_bytes_due = table->blocks_bytes > keep_bytes ? table->blocks_bytes - keep_bytes : 0;
+    s->compact_bytes_due = table->entries_bytes > keep_bytes ? table->entries_bytes - keep_bytes : 0;
     s->compact_due = table->base.index < table->snapshot.base.index && (s->compact_bytes_due > 0 || s->keep_ns != 0);
 }
 
-/* J8: replace the log by the snapshot, and with it the next blocks, for which the disk has no space. */
+/* J8: replace the log by the snapshot, and with it the next entries, for which the disk has no space. */
 static int log_replace(struct storage *s, const struct storage_snapshot *is)
 {
     raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
@@ -357,14 +357,14 @@ static int log_replace(struct storage *s, const struct storage_snapshot *is)
         atomic_store_explicit(&s->base_index, base_before, memory_order_release);
         return transact_failed(s, rc);
     }
-    s->dead_blocks_due = true;
-    atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* erasing the old blocks will free space */
+    s->dead_entries_due = true;
+    atomic_store_explicit(&s->log_stalled, false, memory_order_relaxed); /* erasing the old entries will free space */
     if (atomic_exchange(&s->journal_waits, false)) s->wake(s->wake_context, STORAGE_JOURNAL);
     return 0;
 }
 
-/* Make a whole snapshot with the file `name` the newest snapshot. data.mdb holds its block, or has no space for that
- * block. False: no space, or the disk failed; the snapshot is removed. */
+/* Make a whole snapshot with the file `name` the newest snapshot. data.mdb holds its entry, or has no space for that
+ * entry. False: no space, or the disk failed; the snapshot is removed. */
 static bool newest_replace(struct storage *s, const char *name, const struct storage_snapshot *is)
 {
     struct storage_snapshot before = s->table.snapshot, next = *is;
@@ -382,8 +382,8 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
     return true;
 }
 
-/* Whether the snapshot that this node took can come into force: data.mdb holds its block, or has no space for that
- * block (J8). */
+/* Whether the snapshot that this node took can come into force: data.mdb holds its entry, or has no space for that
+ * entry (J8). */
 static bool taken_may_count(struct storage *s, raft_index index)
 {
     if (index <= s->table.last_index) return true;
@@ -488,7 +488,7 @@ static int fill_install(struct storage *s, struct kv_txn *txn, struct table_stat
     next->base = next->snapshot.base;
     next->last_index = next->base.index;
     next->last_crc = next->base.crc;
-    next->blocks_bytes = 0;
+    next->entries_bytes = 0;
     next->install_index = next->base.index;
     next->configuration_index = configuration->index;
     int rc = table_runs_trim(s->kv, txn, next, true);
@@ -521,7 +521,7 @@ static bool command_install(struct storage *s)
     file_replaced(s, &before);
     s->install_seq = 0;
     s->stored_base = s->table.base;
-    s->dead_blocks_due = true;
+    s->dead_entries_due = true;
     s->compact_due = false;
     atomic_store_explicit(&s->stored, s->table.last_index, memory_order_release);
     atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
@@ -557,14 +557,14 @@ static bool run_command(struct storage *s)
     return true;
 }
 
-static int fill_dead_blocks(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
+static int fill_dead_entries(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
     uint32_t *erased = context;
     uint64_t key = 0;
     int rc = 0;
-    while (*erased < COMPACT_BLOCKS_MAX && (rc = s->kv->first(txn, TABLE_BLOCKS, &key)) == 0) {
+    while (*erased < COMPACT_ENTRIES_MAX && (rc = s->kv->first(txn, TABLE_ENTRIES, &key)) == 0) {
         if (key > next->base.index) break;
-        rc = s->kv->erase(txn, TABLE_BLOCKS, key);
+        rc = s->kv->erase(txn, TABLE_ENTRIES, key);
         if (rc != 0) return rc;
         ++*erased;
     }
@@ -575,42 +575,42 @@ static int fill_dead_blocks(struct storage *s, struct kv_txn *txn, struct table_
 struct compaction {
     bool due;
     uint64_t bytes_due;
-    raft_index damaged; /* J7: remove all blocks up to this index, whatever keep_bytes says; 0 = none */
+    raft_index damaged; /* J7: remove all entries up to this index, whatever keep_bytes says; 0 = none */
 };
 
-/* Erase blocks that the snapshot contains, and move the base. A damaged block cannot become the base; then compaction
- * continues to the next good block, or to the snapshot's block (J7). */
+/* Erase entries that the snapshot contains, and move the base. A damaged entry cannot become the base; then compaction
+ * continues to the next good entry, or to the snapshot's entry (J7). */
 static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
     struct compaction *going = context;
-    const struct block_base *snapshot = &next->snapshot.base;
-    raft_index erased = next->base.index, enough = erased + COMPACT_BLOCKS_MAX;
+    const struct entry_base *snapshot = &next->snapshot.base;
+    raft_index erased = next->base.index, enough = erased + COMPACT_ENTRIES_MAX;
     while (erased < snapshot->index && (erased < enough || erased != next->base.index)) {
         const void *value = NULL;
         size_t count = 0;
-        struct block_header header;
-        int rc = s->kv->get(txn, TABLE_BLOCKS, erased + 1, &value, &count);
+        struct entry_header header;
+        int rc = s->kv->get(txn, TABLE_ENTRIES, erased + 1, &value, &count);
         if (rc != 0) return rc == LOCKSTEP_EIO ? rc : LOCKSTEP_ECORRUPT;
         bool follows = erased == next->base.index;
-        bool whole = block_header_read(value, count, &header) == 0 && header.index == erased + 1;
-        if (whole && follows) whole = block_chain_check(&next->base, &header) == 0;
-        /* A block from before a rewind of log time may be later than the snapshot. It counts as old, too. */
+        bool whole = entry_header_read(value, count, &header) == 0 && header.index == erased + 1;
+        if (whole && follows) whole = entry_chain_check(&next->base, &header) == 0;
+        /* An entry from before a rewind of log time may be later than the snapshot. It counts as old, too. */
         bool is_old = whole && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
         if (whole && follows && !is_old && count > going->bytes_due && erased >= going->damaged) {
             going->due = false;
             break;
         }
         going->bytes_due -= count < going->bytes_due ? count : going->bytes_due;
-        next->blocks_bytes -= count;
-        rc = s->kv->erase(txn, TABLE_BLOCKS, ++erased);
+        next->entries_bytes -= count;
+        rc = s->kv->erase(txn, TABLE_ENTRIES, ++erased);
         if (rc != 0) return rc;
-        if (whole) next->base = block_base_after(&header);
+        if (whole) next->base = entry_base_after(&header);
     }
     if (erased == snapshot->index) {
         next->base = *snapshot;
         going->due = false;
     }
-    /* before the commit: a reader that misses a block then sees that it was compacted */
+    /* before the commit: a reader that misses an entry then sees that it was compacted */
     atomic_store_explicit(&s->base_index, next->base.index, memory_order_release);
     return table_runs_trim(s->kv, txn, next, false);
 }
@@ -618,13 +618,13 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
 static bool clean_up(struct storage *s)
 {
     uint32_t erased = 0;
-    if (s->dead_blocks_due) {
-        if (transact(s, 0, fill_dead_blocks, &erased) != 0) return false;
-        s->dead_blocks_due = erased > 0;
+    if (s->dead_entries_due) {
+        if (transact(s, 0, fill_dead_entries, &erased) != 0) return false;
+        s->dead_entries_due = erased > 0;
         return true;
     }
     struct compaction going = {.due = true, .bytes_due = s->compact_bytes_due};
-    going.damaged = atomic_load_explicit(&s->damaged_block, memory_order_relaxed);
+    going.damaged = atomic_load_explicit(&s->damaged_entry, memory_order_relaxed);
     if (going.damaged <= s->table.base.index || going.damaged > s->table.snapshot.base.index) going.damaged = 0;
     if ((!s->compact_due && going.damaged == 0) || storage_snapshot_is_damaged(s, s->table.snapshot.base.index))
         return false;
@@ -724,9 +724,9 @@ int storage_snapshot_recover(struct storage *s)
     if (rc == 0) rc = incoming_recover(s);
     if (rc == 0) rc = s->kv->begin_read(s->map, &txn);
     if (rc != 0) return rc;
-    rc = s->kv->first(txn, TABLE_BLOCKS, &key);
+    rc = s->kv->first(txn, TABLE_ENTRIES, &key);
     s->kv->abort(txn);
-    s->dead_blocks_due = rc == 0 && key <= table->base.index;
+    s->dead_entries_due = rc == 0 && key <= table->base.index;
     compact_begin(s);
     storage_incoming_show(s);
     return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshot.h - the state machine's state after a block, stored beside the log. The log's older blocks can then be
+/* snapshot.h - the state machine's state after an entry, stored beside the log. The log's older entries can then be
  * removed. A snapshot is a file (snapshot_file.h). The file is written under a temporary name, flushed and renamed;
  * then a transaction names the snapshot in the state record. Only from then on is the snapshot in force, and compaction
  * follows. Besides that snapshot, two more may be in progress: the next snapshot of this node, and a snapshot from
@@ -13,7 +13,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "proto/block.h"
+#include "proto/entry.h"
 #include "storage/configuration.h"
 
 struct storage;
@@ -27,7 +27,7 @@ enum { SNAPSHOT_STEP_BYTES = 16 << 10 };
 
 /* Two equal records describe equal bytes. */
 struct storage_snapshot {
-    struct block_base base; /* the last block whose effects the snapshot contains; index 0 = no snapshot */
+    struct entry_base base; /* the last entry whose effects the snapshot contains; index 0 = no snapshot */
     uint64_t bytes;         /* of all pieces, compressed */
     uint32_t checksum;      /* crc32c of all pieces */
 };
@@ -35,7 +35,7 @@ struct storage_snapshot {
 /* --- taking a snapshot: a single thread, which may wait for the disk --- */
 
 /* Begin. EFULL: the previous snapshot is not in force yet. ENOMEM, ENOSPC; EIO is final. Allocates. */
-int storage_snapshot_begin(struct storage *storage, const struct block_base *base);
+int storage_snapshot_begin(struct storage *storage, const struct entry_base *base);
 /* Write the next bytes; they are compressed with zstd. After ENOSPC or ENOMEM, call storage_snapshot_end(); EIO is
  * final. */
 int storage_snapshot_write(struct storage *storage, const void *bytes, size_t count);
@@ -43,7 +43,7 @@ int storage_snapshot_write(struct storage *storage, const void *bytes, size_t co
  * the first error since the beginning. */
 int storage_snapshot_finish(struct storage *storage, struct storage_snapshot *ret);
 /* Keep the snapshot, or with keep = false drop it. The file is finished when this returns; the snapshot is in force
- * once its block is in data.mdb, too. Returns the first error since the beginning; then the snapshot is dropped. */
+ * once its entry is in data.mdb, too. Returns the first error since the beginning; then the snapshot is dropped. */
 int storage_snapshot_end(struct storage *storage, bool keep);
 /* Whether a snapshot is being taken, or is finished and not in force yet. Any thread. */
 bool storage_snapshot_busy(const struct storage *storage);
@@ -67,7 +67,7 @@ enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE
 int storage_piece_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count);
 
-/* The configuration in force at the block of a snapshot. If that is the birth record's, *ret is unchanged. ECORRUPT, EIO. */
+/* The configuration in force at the entry of a snapshot. If that is the birth record's, *ret is unchanged. ECORRUPT, EIO. */
 int storage_configuration_at(struct storage_reader *reader, raft_index at, struct storage_configuration *ret);
 
 /* Drop the newest snapshot from the page cache, so that the next reads come from the disk. Any thread. */
@@ -103,22 +103,22 @@ bool storage_incoming(const struct storage *storage, struct storage_incoming *re
 /* Drop the snapshot from the leader. Not while a command is in progress. */
 void storage_install_drop(struct storage *storage);
 
-/* The configuration in force at the snapshot's block (R6), as in its block; index 0 = the birth record's. */
+/* The configuration in force at the snapshot's entry (R6), as in its entry; index 0 = the birth record's. */
 struct storage_install_configuration {
     raft_index index;
     uint32_t count;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
 };
 
-/* Replace the log by the snapshot. The log is then empty after the snapshot's block, which is above the commit index.
- * The loop must not publish a block until storage_install_done() returns true. */
+/* Replace the log by the snapshot. The log is then empty after the snapshot's entry, which is above the commit index.
+ * The loop must not publish an entry until storage_install_done() returns true. */
 void storage_install(struct storage *storage, const struct storage_install_configuration *configuration);
-/* J7: the log holds the snapshot's block, so the log stays and only the newest snapshot is replaced. storage_incoming()
+/* J7: the log holds the snapshot's entry, so the log stays and only the newest snapshot is replaced. storage_incoming()
  * returns true when this is done. If there was no space to rename the file, the newest snapshot is unchanged. */
 void storage_install_beside(struct storage *storage);
 /* Returns true once, when the install is durable. Ring and journal then begin again after *ret. Call between
  * ring_epoch_begin and ring_epoch_end. */
-bool storage_install_done(struct storage *storage, struct block_base *ret);
+bool storage_install_done(struct storage *storage, struct entry_base *ret);
 bool storage_installing(const struct storage *storage);
 
 #endif

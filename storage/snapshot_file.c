@@ -35,7 +35,7 @@ struct snapshot_file {
 
 /* --- as bytes ----------------------------------------------------------------------------------------------------- */
 
-struct base_bytes base_to_bytes(const struct block_base *base)
+struct base_bytes base_to_bytes(const struct entry_base *base)
 {
     return (struct base_bytes){.index = base->index,
                                .term = base->term,
@@ -44,9 +44,9 @@ struct base_bytes base_to_bytes(const struct block_base *base)
                                .crc = base->crc};
 }
 
-struct block_base base_from_bytes(const struct base_bytes *bytes)
+struct entry_base base_from_bytes(const struct base_bytes *bytes)
 {
-    return (struct block_base){.index = bytes->index,
+    return (struct entry_base){.index = bytes->index,
                                .term = bytes->term,
                                .crc = bytes->crc,
                                .next_position = bytes->next_position,

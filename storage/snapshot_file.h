@@ -47,8 +47,8 @@ struct snapshot_bytes {
 } __attribute__((packed));
 static_assert(sizeof(struct snapshot_bytes) == 48, "as documented");
 
-struct base_bytes base_to_bytes(const struct block_base *base);
-struct block_base base_from_bytes(const struct base_bytes *bytes);
+struct base_bytes base_to_bytes(const struct entry_base *base);
+struct entry_base base_from_bytes(const struct base_bytes *bytes);
 struct snapshot_bytes snapshot_to_bytes(const struct storage_snapshot *snapshot);
 struct storage_snapshot snapshot_from_bytes(const struct snapshot_bytes *bytes);
 bool snapshot_same(const struct storage_snapshot *a, const struct storage_snapshot *b);

@@ -25,7 +25,7 @@
 #include "storage/table.h"
 
 enum {
-    /* Up to 1,024 persists may be outstanding. When half of the queue is full, persists with blocks are refused. The
+    /* Up to 1,024 persists may be outstanding. When half of the queue is full, persists with entries are refused. The
      * other half stays free for the parts of large persists, for a pack, and for all hard states. */
     STORAGE_REQUESTS_MAX = 4096,
     STORAGE_REQUESTS_BUSY = STORAGE_REQUESTS_MAX / 2,
@@ -34,7 +34,7 @@ enum {
     STORAGE_GROW_SLACK_BYTES = 1 << 20,
     STORAGE_TRANSACTION_BYTES_FULL = 1 << 20, /* if there is no space for a large transaction */
     /* J8: reserved in data.mdb for transactions that only move Q and hard state, or compact. On a full disk also for a
-     * transaction that stores blocks in free pages, because these may be fragmented. */
+     * transaction that stores entries in free pages, because these may be fragmented. */
     STORAGE_KEPT_BACK_BYTES = 2 * (STORAGE_TRANSACTION_BYTES_FULL + STORAGE_GROW_SLACK_BYTES),
 };
 
@@ -45,15 +45,15 @@ enum {
 struct request {
     uint64_t ticket;
     bool has_hard_state, pack, pack_last;
-    bool install; /* the record of an install, in a frame of its own: the log is empty after block `last` */
+    bool install; /* the record of an install, in a frame of its own: the log is empty after entry `last` */
     struct storage_hard_state hard_state;
-    raft_index first, last; /* 0, 0 = no blocks */
+    raft_index first, last; /* 0, 0 = no entries */
     uint32_t last_crc;
     ring_pos pos;
     uint32_t bytes, count;
     raft_index commit;
     uint64_t space_bytes;   /* most bytes that this request can take in the journal */
-    uint64_t reserve_bytes; /* J5: bytes that must stay free after this request, to copy the live blocks */
+    uint64_t reserve_bytes; /* J5: bytes that must stay free after this request, to copy the live entries */
 };
 
 /* Journal thread to log thread: a flushed frame. Only the log thread uses live_last. */
@@ -61,12 +61,12 @@ struct frame_summary {
     struct journal_place place;
     uint64_t linear_end;
     struct storage_hard_state hard_state; /* after the frame */
-    raft_index cut;                       /* lowest index that the frame's blocks cut; UINT64_MAX = none */
-    raft_index last;                      /* highest block in the frame, 0 = none */
+    raft_index cut;                       /* lowest index that the frame's entries cut; UINT64_MAX = none */
+    raft_index last;                      /* highest entry in the frame, 0 = none */
     uint64_t pack_from_seq;               /* in the last frame of a pack: seq of the pack's first frame; else 0 */
     raft_index pack_first;
     raft_index install_index; /* the frame is the record of this install; 0 = it is not */
-    raft_index live_last;     /* highest live block in this frame and all earlier frames */
+    raft_index live_last;     /* highest live entry in this frame and all earlier frames */
 };
 
 /* Loop to log thread; only one command at a time. */
@@ -87,7 +87,7 @@ struct incoming {
 /* The loop's record of a request. */
 struct ticket {
     uint64_t persist_seq; /* durable when the request is */
-    ring_pos pos;         /* where the request's new blocks begin; UINT64_MAX = none */
+    ring_pos pos;         /* where the request's new entries begin; UINT64_MAX = none */
 };
 
 struct storage {
@@ -103,7 +103,7 @@ struct storage {
     uint64_t ring_bytes;
     uint32_t group;
     uint32_t piece_bytes;        /* of snapshots that this node takes */
-    _Atomic uint64_t keep_bytes; /* of blocks to keep before a snapshot */
+    _Atomic uint64_t keep_bytes; /* of entries to keep before a snapshot */
     _Atomic uint64_t keep_more_bytes;
     uint64_t keep_ns; /* but none that is older than the snapshot by more log time; 0 = no limit */
     void (*wake)(void *context, enum storage_part part);
@@ -131,7 +131,7 @@ struct storage {
     struct spsc requests;
     _Atomic uint64_t commit;
     _Atomic bool pack_queued;  /* earlier hard states in the queue may then use the space that is reserved for them */
-    _Atomic bool space_wanted; /* blocks were refused because the journal is full */
+    _Atomic bool space_wanted; /* entries were refused because the journal is full */
 
     /* The next piece or command for a leader's snapshot. Owned by the loop while the command is INSTALL_NONE, else by
      * the log thread. */
@@ -144,7 +144,7 @@ struct storage {
         uint8_t *bytes; /* SNAPSHOT_PIECE_BYTES_MAX */
         struct storage_install_configuration configuration;
         bool begun; /* loop only: true from storage_install to storage_install_done */
-        struct block_base base;
+        struct entry_base base;
     } install;
     struct storage_incoming incoming_shown; /* handed over together with the command */
 
@@ -187,18 +187,18 @@ struct storage {
 
     /* --- log thread --- */
     struct table_state table; /* as last committed */
-    struct block_base stored_base;
+    struct entry_base stored_base;
     uint64_t frames_seen;
     struct storage_hard_state hard_state_durable;
     uint64_t pending_since_ns;
     bool pending;
     uint64_t stalled_until_ns;
-    bool transactions_small; /* no space for large transactions; until no blocks wait */
+    bool transactions_small; /* no space for large transactions; until no entries wait */
     struct incoming incoming;
     uint64_t install_seq; /* of the newest install's frame, 0 = not flushed yet */
     bool compact_due;
-    uint64_t compact_bytes_due; /* of blocks at or below the snapshot */
-    bool dead_blocks_due;
+    uint64_t compact_bytes_due; /* of entries at or below the snapshot */
+    bool dead_entries_due;
     bool snapshot_stalled; /* after ENOSPC: try again later */
 
     /* --- log thread to others --- */
@@ -207,18 +207,18 @@ struct storage {
     _Atomic bool log_idle;      /* the log thread sleeps until woken */
     _Atomic bool pack_wanted;
     _Atomic bool log_stalled;
-    _Atomic uint64_t base_index; /* blocks at or below are removed, or are being removed */
-    _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, blocks_bytes;
+    _Atomic uint64_t base_index; /* entries at or below are removed, or are being removed */
+    _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, entries_bytes;
     _Atomic bool snapshot_failed; /* no space for the newest snapshot that this node tried to take */
     _Atomic bool install_full;    /* no space for the newest piece or install of a leader's snapshot */
 
     /* --- any thread --- */
-    /* Damage that a reader found on this disk: the highest damaged snapshot, and the highest damaged block. They matter
-     * only while the state record names that snapshot, or the log still contains that block. */
-    _Atomic uint64_t damaged_snapshot, damaged_block;
+    /* Damage that a reader found on this disk: the highest damaged snapshot, and the highest damaged entry. They matter
+     * only while the state record names that snapshot, or the log still contains that entry. */
+    _Atomic uint64_t damaged_snapshot, damaged_entry;
     _Atomic int failed;
     _Atomic(const char *) failed_why;
-    _Atomic uint64_t flushes, frame_count, block_count, block_bytes, transactions, packs, snapshots, installs;
+    _Atomic uint64_t flushes, frame_count, entry_count, entry_bytes, transactions, packs, snapshots, installs;
 };
 
 /* J5: bytes of the journal that are reserved for hard state and installs. */
@@ -228,7 +228,7 @@ static inline uint64_t storage_hard_state_space_bytes(const struct storage *stor
     return span / 8 < STORAGE_HARD_STATE_SPACE_BYTES ? span / 8 : STORAGE_HARD_STATE_SPACE_BYTES;
 }
 
-/* With this many bytes of committed blocks, a transaction begins at once. */
+/* With this many bytes of committed entries, a transaction begins at once. */
 static inline uint64_t storage_enough_bytes(const struct storage *storage)
 {
     return storage->ring_bytes / 8 < 1 << 20 ? storage->ring_bytes / 8 : 1 << 20;
@@ -247,14 +247,14 @@ int storage_snapshot_check(struct storage *storage, bool without, char name[SNAP
 /* Continue or remove the snapshot files that an earlier process left unfinished. Opener, after all checks.
  * EIO, EINVAL. */
 int storage_snapshot_recover(struct storage *storage);
-/* Whether a reader found the snapshot of this block damaged. Any thread. */
+/* Whether a reader found the snapshot of this entry damaged. Any thread. */
 bool storage_snapshot_is_damaged(const struct storage *storage, raft_index index);
 /* Do a bounded piece of work for snapshots or compaction. False: nothing to do. Log thread. */
 bool storage_snapshot_work(struct storage *storage);
 /* Show the loop the state of the incoming snapshot. Log thread, while a command is in progress; and the opener. */
 void storage_incoming_show(struct storage *storage);
 /* storage.c: send the record of an install to the journal. Loop. */
-void storage_submit_install(struct storage *storage, const struct block_base *base);
+void storage_submit_install(struct storage *storage, const struct entry_base *base);
 
 /* Write the batch as a frame. Journal thread, and the opener. EIO: final. ENOSPC: the batch must be written again
  * later. */
@@ -267,12 +267,12 @@ void storage_frames_look(struct storage *storage);
 /* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves Q, or frees
  * space; only such a transaction may use the reserved space. Log thread. ENOSPC: not now. */
 int storage_grow(struct storage *storage, uint64_t bytes);
-/* In a single transaction, store blocks up to `last` (in the ring, pinned), the newest durable hard state, and Q. Log
+/* In a single transaction, store entries up to `last` (in the ring, pinned), the newest durable hard state, and Q. Log
  * thread.
- * snapshot  of block `last`: replaces the whole log, and these blocks are not stored. NULL: store the blocks
+ * snapshot  of entry `last`: replaces the whole log, and these entries are not stored. NULL: store the entries
  * Every error is final but ENOSPC, which changes nothing. */
 int storage_transaction(struct storage *storage, raft_index last, const struct storage_snapshot *snapshot);
-/* Whether the journal has flushed this version of an applied block that data.mdb does not have yet. Log thread. */
+/* Whether the journal has flushed this version of an applied entry that data.mdb does not have yet. Log thread. */
 bool storage_has_flushed(struct storage *storage, raft_index index);
 
 #endif

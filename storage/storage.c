@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* storage.c - the loop's side of storage: persist, commit, reclaim, and the reader.
  * Thread: loop, unless the headers name another thread. Owns: the ring's write side, the journal's pin, tickets.
- * J5  The journal always has space to copy all accepted blocks; storage_persist_fits() keeps that space free. */
+ * J5  The journal always has space to copy all accepted entries; storage_persist_fits() keeps that space free. */
 #include "storage/storage.h"
 
 #include <stdlib.h>
@@ -20,30 +20,30 @@ struct ring *storage_ring(struct storage *s)
 
 /* --- persist ---------------------------------------------------------------------------------------------------- */
 
-static uint64_t blocks_in_frame_max(const struct storage *s)
+static uint64_t entries_in_frame_max(const struct storage *s)
 {
     return s->shape.frame_bytes_max - FRAME_HEADER_BYTES_MAX;
 }
 
-/* The most journal bytes that these blocks can take. Two consecutive frames together hold more than fits a single
+/* The most journal bytes that these entries can take. Two consecutive frames together hold more than fits a single
  * frame, so frames are at least half full on average. */
-static uint64_t journal_space_bytes(const struct storage *s, uint64_t blocks_bytes)
+static uint64_t journal_space_bytes(const struct storage *s, uint64_t entries_bytes)
 {
-    uint64_t frames = 2 * (blocks_bytes / blocks_in_frame_max(s)) + 1;
-    return blocks_bytes + frames * JOURNAL_OVERHEAD_BYTES;
+    uint64_t frames = 2 * (entries_bytes / entries_in_frame_max(s)) + 1;
+    return entries_bytes + frames * JOURNAL_OVERHEAD_BYTES;
 }
 
-/* J5: journal bytes for a copy of the live blocks, with the unused end of a lap. The caller reserves this twice: for a
+/* J5: journal bytes for a copy of the live entries, with the unused end of a lap. The caller reserves this twice: for a
  * pack, and for the start after a crash, if the crash came before Q could pass the frames that the pack replaced. */
 static uint64_t packed_capacity_bytes(const struct storage *s, uint64_t live_bytes)
 {
     return journal_space_bytes(s, live_bytes) + s->shape.frame_bytes_max;
 }
 
-bool storage_persist_fits(struct storage *s, uint64_t block_bytes)
+bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
 {
     uint64_t outstanding = s->ticket - atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
-    uint64_t parts = block_bytes / blocks_in_frame_max(s) + 2;
+    uint64_t parts = entry_bytes / entries_in_frame_max(s) + 2;
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return false;
 
     /* Load `taken` before `end`. Bytes that move from one to the other in between are then counted twice, never
@@ -55,11 +55,11 @@ bool storage_persist_fits(struct storage *s, uint64_t block_bytes)
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
     uint64_t unsubmitted = ring.tail - s->submitted_pos; /* published in this turn */
-    used += journal_space_bytes(s, unsubmitted) + journal_space_bytes(s, block_bytes);
-    uint64_t packed = packed_capacity_bytes(s, ring.live_bytes + block_bytes);
+    used += journal_space_bytes(s, unsubmitted) + journal_space_bytes(s, entry_bytes);
+    uint64_t packed = packed_capacity_bytes(s, ring.live_bytes + entry_bytes);
     if (used + 2 * packed + storage_hard_state_space_bytes(s) <= span) return true;
     /* Wake the log thread. If nothing else is written, nothing else wakes it, and a new leader would wait forever for
-     * its first block. */
+     * its first entry. */
     if (!atomic_exchange(&s->space_wanted, true)) s->wake(s->wake_context, STORAGE_LOG);
     return false;
 }
@@ -78,7 +78,7 @@ static void request_submit(struct storage *s, struct request *request)
     lk_assert(pushed); /* the caller has asked storage_persist_fits() */
 }
 
-/* Submit blocks first..last, as a request for each contiguous range. Each request gets the caller's fields from
+/* Submit entries first..last, as a request for each contiguous range. Each request gets the caller's fields from
  * *request; only the last gets last_persist_seq. Returns the number of requests. dry: only count. */
 static uint32_t submit_ranges(struct storage *s, struct request *request, raft_index first, raft_index last, bool dry,
                               uint64_t last_persist_seq)
@@ -87,8 +87,8 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
     while (first <= last) {
         struct ring_slot slot, end;
         raft_index range_last = 0;
-        uint64_t bytes = ring_pack(s->ring, first, last, blocks_in_frame_max(s), &range_last);
-        lk_assert(bytes != 0 && bytes <= blocks_in_frame_max(s));
+        uint64_t bytes = ring_pack(s->ring, first, last, entries_in_frame_max(s), &range_last);
+        lk_assert(bytes != 0 && bytes <= entries_in_frame_max(s));
         parts++;
         if (!dry) {
             int rc = ring_find(s->ring, first, &slot);
@@ -112,7 +112,7 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
     return parts;
 }
 
-/* Pin all blocks that the journal thread still reads, from the first block of the oldest outstanding request on. */
+/* Pin all entries that the journal thread still reads, from the first entry of the oldest outstanding request on. */
 static void move_pin(struct storage *s)
 {
     uint64_t durable = atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
@@ -135,7 +135,7 @@ static void move_pin(struct storage *s)
     lk_assert(rc == 0); /* these bytes have been pinned since they were submitted */
 }
 
-void storage_submit_install(struct storage *s, const struct block_base *base)
+void storage_submit_install(struct storage *s, const struct entry_base *base)
 {
     struct request request = {.install = true, .last = base->index, .last_crc = base->crc, .commit = base->index};
     request_submit(s, &request);
@@ -203,7 +203,7 @@ static uint64_t pack_frees(const struct storage *s)
     return used > packed ? used - packed : 0;
 }
 
-/* J5: the log thread cannot move Q. Copy all blocks that data.mdb lacks to the journal's end, so that Q can pass the
+/* J5: the log thread cannot move Q. Copy all entries that data.mdb lacks to the journal's end, so that Q can pass the
  * old copies. */
 static void storage_pack(struct storage *s)
 {
@@ -213,10 +213,10 @@ static void storage_pack(struct storage *s)
                               .hard_state = s->hard_state,
                               .commit = atomic_load_explicit(&s->commit, memory_order_relaxed),
                               .pack = true};
-    struct block_base last = ring_last(s->ring);
+    struct entry_base last = ring_last(s->ring);
     if (last.index != s->submitted_last || last.crc != s->submitted_crc)
-        return;                 /* the turn has blocks that are not submitted yet: try in the next turn */
-    if (stored >= last.index) { /* no live blocks: Q can move without a pack */
+        return;                 /* the turn has entries that are not submitted yet: try in the next turn */
+    if (stored >= last.index) { /* no live entries: Q can move without a pack */
         atomic_store_explicit(&s->pack_wanted, false, memory_order_relaxed);
         return;
     }
@@ -228,7 +228,7 @@ static void storage_pack(struct storage *s)
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return; /* try again when requests complete */
     atomic_store_explicit(&s->pack_wanted, false, memory_order_relaxed);
     if (!atomic_load(&s->journal_waits) && pack_frees(s) < journal_span(&s->shape) / 16)
-        return; /* nearly all blocks in the journal are live */
+        return; /* nearly all entries in the journal are live */
     s->pack_pos = slot.pos;
     s->pack_ticket = s->ticket + parts;
     atomic_fetch_add_explicit(&s->packs, 1, memory_order_relaxed);
@@ -261,15 +261,15 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
         .stored = storage_stored(s),
         .flushes = atomic_load_explicit(&s->flushes, memory_order_relaxed),
         .frames = atomic_load_explicit(&s->frame_count, memory_order_relaxed),
-        .blocks = atomic_load_explicit(&s->block_count, memory_order_relaxed),
-        .bytes = atomic_load_explicit(&s->block_bytes, memory_order_relaxed),
+        .entries = atomic_load_explicit(&s->entry_count, memory_order_relaxed),
+        .bytes = atomic_load_explicit(&s->entry_bytes, memory_order_relaxed),
         .transactions = atomic_load_explicit(&s->transactions, memory_order_relaxed),
         .packs = atomic_load_explicit(&s->packs, memory_order_relaxed),
         .base = atomic_load_explicit(&s->base_index, memory_order_relaxed),
         .snapshot = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed),
         .snapshot_bytes = atomic_load_explicit(&s->snapshot_bytes, memory_order_relaxed),
         .snapshot_ns = atomic_load_explicit(&s->snapshot_ns, memory_order_relaxed),
-        .log_bytes = atomic_load_explicit(&s->blocks_bytes, memory_order_relaxed),
+        .log_bytes = atomic_load_explicit(&s->entries_bytes, memory_order_relaxed),
         .snapshots = atomic_load_explicit(&s->snapshots, memory_order_relaxed),
         .installs = atomic_load_explicit(&s->installs, memory_order_relaxed),
         .install_full = atomic_load_explicit(&s->install_full, memory_order_relaxed),
@@ -280,9 +280,9 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
         .journal_full = atomic_load_explicit(&s->journal_full, memory_order_relaxed),
         .log_stalled = atomic_load_explicit(&s->log_stalled, memory_order_relaxed),
     };
-    raft_index block = atomic_load_explicit(&s->damaged_block, memory_order_relaxed);
+    raft_index entry = atomic_load_explicit(&s->damaged_entry, memory_order_relaxed);
     if (storage_snapshot_is_damaged(s, ret->snapshot)) ret->damaged_snapshot = ret->snapshot;
-    if (block > ret->base) ret->damaged_block = block;
+    if (entry > ret->base) ret->damaged_entry = entry;
 }
 
 /* --- the reader --------------------------------------------------------------------------------------------------- */
@@ -326,7 +326,7 @@ bool storage_snapshot_is_damaged(const struct storage *s, raft_index index)
     return index != 0 && atomic_load_explicit(&s->damaged_snapshot, memory_order_relaxed) == index;
 }
 
-/* J7: a reader found the snapshot or the block `index` damaged or unreadable. The loop has a new snapshot taken; then
+/* J7: a reader found the snapshot or the entry `index` damaged or unreadable. The loop has a new snapshot taken; then
  * the log thread removes the damaged data. */
 static void damage_note(struct storage *s, _Atomic uint64_t *highest, raft_index index)
 {
@@ -344,11 +344,11 @@ static bool is_gone(const struct storage *s, raft_index index)
     return index <= atomic_load_explicit(&s->base_index, memory_order_acquire);
 }
 
-int storage_read(struct storage_reader *reader, raft_index index, const uint8_t **ret_block,
-                 struct block_header *ret_header)
+int storage_read(struct storage_reader *reader, raft_index index, const uint8_t **ret_entry,
+                 struct entry_header *ret_header)
 {
     struct storage *s = reader->storage;
-    /* Load `stored` before the transaction begins. The transaction then sees all blocks up to `stored`. */
+    /* Load `stored` before the transaction begins. The transaction then sees all entries up to `stored`. */
     raft_index stored = storage_stored(s);
     storage_read_end(reader);
     if (index > stored) return LOCKSTEP_ENOTFOUND;
@@ -356,10 +356,10 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
     int rc = s->kv->renew(reader->txn);
     if (rc != 0) return rc;
     reader->active = true;
-    rc = table_block_read(s->kv, reader->txn, index, ret_block, ret_header);
+    rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
     if (rc == LOCKSTEP_ENOTFOUND && is_gone(s, index)) return LOCKSTEP_EGONE; /* compacted in the meantime */
     if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;                     /* a gap is damage, not the end */
-    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) damage_note(s, &s->damaged_block, index);
+    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) damage_note(s, &s->damaged_entry, index);
     return rc;
 }
 

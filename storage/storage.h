@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* storage.h - the node's log. It is stored in three places, and this is their common interface.
- *   ring     (memory)   every live block, by position
+ *   ring     (memory)   every live entry, by position
  *   journal  (file)     all promises of this node, in order, a flush for each frame:  storage_journal_work
- *   log      (LMDB)     committed blocks only, in large transactions:                 storage_log_work
+ *   log      (LMDB)     committed entries only, in large transactions:                storage_log_work
  * Threads: the loop calls every function that names no other thread. The two work functions run on their own threads
  * (or inline) and never wait for more work. Requests and completions are records, passed by value in bounded queues.
  * Any error from journal or LMDB is final (R8): storage_failed() returns that error, and the process has to end. */
@@ -14,7 +14,7 @@
 
 #include "base/durations.h"
 #include "base/ids.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 #include "storage/configuration.h"
 #include "storage/disk.h"
 #include "storage/identity.h"
@@ -26,17 +26,17 @@
 
 enum storage_part { STORAGE_LOOP, STORAGE_JOURNAL, STORAGE_LOG };
 
-/* J7: a block that is damaged or missing here, to be fetched from any node that has it. header_crc identifies the
- * block. All blocks from `first` on may be supplied together, because each block names its predecessor. */
+/* J7: an entry that is damaged or missing here, to be fetched from any node that has it. header_crc identifies the
+ * entry. All entries from `first` on may be supplied together, because each entry names its predecessor. */
 struct storage_missing {
     raft_index index, first;
     uint32_t crc;
 };
-/* A whole, checked block that replaces a missing block. */
+/* A whole, checked entry that replaces a missing entry. */
 struct storage_patch {
     raft_index index;
     uint32_t crc, bytes;
-    const uint8_t *block;
+    const uint8_t *entry;
 };
 enum { STORAGE_MISSING_MAX = 16 /* reported at a time */ };
 
@@ -46,20 +46,20 @@ struct storage_options {
     uint64_t ring_bytes;
     uint64_t journal_bytes; /* at least 4 rings */
     uint64_t map_bytes;
-    uint32_t block_bytes_max; /* largest accepted, BLOCK_BYTES_MAX */
+    uint32_t entry_bytes_max; /* largest accepted, ENTRY_BYTES_MAX */
     /* R10: from the birth record, or from the configuration that admitted this member. storage_open() refuses a ring that
      * is too small for this number, or for the number in the log's newest configuration, before it writes anything. */
     uint64_t uncommitted_bytes_max;
     uint32_t piece_bytes; /* of snapshots taken here; 0 = SNAPSHOT_PIECE_BYTES; at most SNAPSHOT_PIECE_BYTES_MAX */
-    uint64_t keep_bytes;  /* keep this many bytes of blocks before a snapshot, for peers that are slightly behind */
-    uint64_t keep_ns;     /* but no block that is older than the snapshot by more log time; 0 = no limit */
+    uint64_t keep_bytes;  /* keep this many bytes of entries before a snapshot, for peers that are slightly behind */
+    uint64_t keep_ns;     /* but no entry that is older than the snapshot by more log time; 0 = no limit */
     uint32_t group;
     raft_member member_id;
     uint64_t random_id; /* for a new journal's id. Because the id is random, no client's payload can imitate a frame */
     uint32_t start_random; /* distinguishes this start from starts of copies of the directory */
     enum durability_level level;
     uint64_t promise_ns;     /* R5: how long a leader may rely on an answer of this process; 0 = no leases */
-    struct block_base birth; /* base at index 0, from the birth record */
+    struct entry_base birth; /* base at index 0, from the birth record */
     const struct disk *disk;
     const struct kv *kv;
     /* Wakes a thread: JOURNAL or LOG have a new request, or LOOP has a completion. Called from any thread. */
@@ -68,9 +68,9 @@ struct storage_options {
     /* The journal's thread adds how long each frame took to write and flush, by this clock. NULL = not measured. */
     struct durations *flush_times;
     uint64_t (*clock_ns)(void *wake_context);
-    const struct storage_patch *patches; /* blocks from other nodes that replace damaged blocks */
+    const struct storage_patch *patches; /* entries from other nodes that replace damaged entries */
     uint32_t patch_count;
-    /* Begin the cluster's next life, with this member alone; all blocks here then count as committed. NULL = no new
+    /* Begin the cluster's next life, with this member alone; all entries here then count as committed. NULL = no new
      * life. This also works in a directory that counts as wiped: its log ends at the first unreadable frame of the
      * journal. */
     const struct life *new_life;
@@ -92,25 +92,25 @@ struct storage_term_run {
 /* The recovered state. All of it is durable when storage_open() returns (J3). */
 struct storage_recovered {
     struct storage_hard_state hard_state;
-    struct block_base base;              /* last compacted block, or birth */
+    struct entry_base base;              /* last compacted entry, or birth */
     struct storage_snapshot snapshot;    /* at or above the base; the state machine starts from here; index 0 = none */
-    struct block_base last;              /* last live block */
+    struct entry_base last;              /* last live entry */
     raft_index commit;                   /* highest index known to be committed, from data.mdb or the newest frame */
-    raft_index stored;                   /* last block in data.mdb */
+    raft_index stored;                   /* last entry in data.mdb */
     uint64_t boot;                       /* number of this start, stored durably */
     uint64_t promise_ns;                 /* longest lease promise that may still last, earlier processes included */
-    const struct storage_term_run *runs; /* of blocks base+1..last; owned by storage, valid until storage_close */
+    const struct storage_term_run *runs; /* of entries base+1..last; owned by storage, valid until storage_close */
     uint32_t run_count;
     /* R6: all configurations to which a truncation can return, ascending: the newest in data.mdb, and those of later
-     * blocks. Below them is the birth record's. Owned by storage, valid until storage_close. */
+     * entries. Below them is the birth record's. Owned by storage, valid until storage_close. */
     const struct storage_configuration *configurations;
     uint32_t configuration_count;
-    /* After ECORRUPT only: blocks that would repair the log, if given as patches at the next attempt; none = no block
+    /* After ECORRUPT only: entries that would repair the log, if given as patches at the next attempt; none = no entry
      * helps. Then `boot` is the newest stored start. This start was not stored, so its number must not be sent to other
      * nodes. */
     struct storage_missing missing[STORAGE_MISSING_MAX];
     uint32_t missing_count;
-    /* After ECORRUPT: only the newest snapshot is damaged. A snapshot of block `base` or a later block can replace
+    /* After ECORRUPT: only the newest snapshot is damaged. A snapshot of entry `base` or a later entry can replace
      * it. */
     bool snapshot_damaged;
     /* After ECORRUPT: the newest readable configuration. Its members may have the missing data. Index 0 = the birth
@@ -119,8 +119,8 @@ struct storage_recovered {
     bool counts_as_wiped; /* after ECORRUPT: boot_counts_as_wiped() was true, and only `members` was read */
 };
 
-/* Open the storage, recover the log, and make the result durable. Blocks after `stored` are published in the ring.
- * why: on error, a sentence for the user. ECORRUPT (names the damaged block), EVERSION, EFOREIGN, EIO, ENOSPC, EINVAL
+/* Open the storage, recover the log, and make the result durable. Entries after `stored` are published in the ring.
+ * why: on error, a sentence for the user. ECORRUPT (names the damaged entry), EVERSION, EFOREIGN, EIO, ENOSPC, EINVAL
  * (journal smaller than 4 rings; live tail larger than the ring: both sizes are named), ENOMEM. Blocks; before the
  * loop. */
 int storage_open(const struct storage_options *options, struct storage **ret, struct storage_recovered *ret_recovered,
@@ -146,22 +146,22 @@ struct storage_persist {
     uint64_t seq; /* ascending */
     bool has_hard_state;
     struct storage_hard_state hard_state;
-    raft_index first, last; /* published blocks, pinned until they are flushed; 0, 0 = none */
+    raft_index first, last; /* published entries, pinned until they are flushed; 0, 0 = none */
     raft_index commit;      /* commit index at this moment */
 };
-/* Whether another persist with this many bytes of blocks fits the queue and the journal (J5's reserve included). If the
+/* Whether another persist with this many bytes of entries fits the queue and the journal (J5's reserve included). If the
  * journal is full, the log thread is asked to free space, and then wakes STORAGE_LOOP. */
-bool storage_persist_fits(struct storage *storage, uint64_t block_bytes);
-/* Queue a persist. With blocks, the caller must have asked storage_persist_fits() before it made them. A hard state
+bool storage_persist_fits(struct storage *storage, uint64_t entry_bytes);
+/* Queue a persist. With entries, the caller must have asked storage_persist_fits() before it made them. A hard state
  * alone always fits while fewer than STORAGE_PERSISTS_MAX persists are outstanding. */
 enum { STORAGE_PERSISTS_MAX = 1024 };
 void storage_persist(struct storage *storage, const struct storage_persist *persist);
 /* The newest seq that is durable. */
 uint64_t storage_persisted(const struct storage *storage);
 
-/* Blocks up to `commit` are committed: they may go to data.mdb. Also tells the ring. */
+/* Entries up to `commit` are committed: they may go to data.mdb. Also tells the ring. */
 void storage_commit(struct storage *storage, raft_index commit);
-/* Call once in each turn of the loop: lets the ring reuse the bytes of stored and flushed blocks. */
+/* Call once in each turn of the loop: lets the ring reuse the bytes of stored and flushed entries. */
 void storage_reclaim(struct storage *storage);
 
 /* 0, or the final error; why (may be NULL) is set to a static sentence. Any thread. */
@@ -171,28 +171,28 @@ int storage_failed(const struct storage *storage, const char **why);
  * wake-up (for example for the marker frame after 1 ms idle). UINT64_MAX = only after a wake-up. */
 uint64_t storage_journal_work(struct storage *storage, uint64_t now_ns);
 uint64_t storage_log_work(struct storage *storage, uint64_t now_ns);
-/* Move the committed blocks to data.mdb, as far as there is space. The journal does not tell that its newest blocks are
+/* Move the committed entries to data.mdb, as far as there is space. The journal does not tell that its newest entries are
  * committed, so a backup would lack them otherwise. Call after the threads have ended, and not during an install.
- * Waits for the disk. storage_failed() reports a failure; the blocks then stay in the journal. */
+ * Waits for the disk. storage_failed() reports a failure; the entries then stay in the journal. */
 void storage_finish(struct storage *storage, uint64_t now_ns);
 
 struct storage_status {
     raft_index stored;
-    uint64_t flushes, frames, blocks, bytes; /* journal, since start */
+    uint64_t flushes, frames, entries, bytes; /* journal, since start */
     uint64_t transactions;                   /* LMDB, since start */
-    raft_index base, snapshot;               /* last compacted block; block of the newest snapshot, 0 = none */
-    uint64_t snapshot_bytes, snapshot_ns;    /* its size on the disk; the log time of its block */
-    uint64_t log_bytes;                      /* of blocks in LMDB */
+    raft_index base, snapshot;               /* last compacted entry; entry of the newest snapshot, 0 = none */
+    uint64_t snapshot_bytes, snapshot_ns;    /* its size on the disk; the log time of its entry */
+    uint64_t log_bytes;                      /* of entries in LMDB */
     uint64_t snapshots, installs;            /* since start */
     bool snapshot_failed;                    /* no space for the newest snapshot that this node tried to take */
     bool install_full; /* no space for the newest piece of a leader's snapshot, or to install the snapshot */
-    /* J7: damage that a reader found on this disk: the newest snapshot, and the highest block of the log; 0 = none. The
+    /* J7: damage that a reader found on this disk: the newest snapshot, and the highest entry of the log; 0 = none. The
      * next snapshot at or above these indexes replaces both. */
-    raft_index damaged_snapshot, damaged_block;
-    uint64_t packs; /* how often live blocks were copied to free space in the journal */
+    raft_index damaged_snapshot, damaged_entry;
+    uint64_t packs; /* how often live entries were copied to free space in the journal */
     uint64_t journal_bytes, journal_used_bytes;
     bool journal_full; /* no space for the journal's next frame: nothing becomes durable until there is */
-    /* data.mdb has no space to grow: blocks stay in ring and journal, and appends fail when those are full. */
+    /* data.mdb has no space to grow: entries stay in ring and journal, and appends fail when those are full. */
     bool log_stalled;
 };
 void storage_status_read(const struct storage *storage, struct storage_status *ret);

@@ -28,7 +28,7 @@ struct state_bytes {
     uint64_t last_index;
     struct place_bytes q;
     uint32_t zero;
-    uint64_t flushed_seq, run_count, configuration_index, blocks_bytes, install_index;
+    uint64_t flushed_seq, run_count, configuration_index, entries_bytes, install_index;
     struct snapshot_bytes snapshot;
 } __attribute__((packed));
 static_assert(offsetof(struct state_bytes, base) == 72, "as documented");
@@ -88,7 +88,7 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
                                 .flushed_seq = bytes.flushed_seq,
                                 .run_count = bytes.run_count,
                                 .configuration_index = bytes.configuration_index,
-                                .blocks_bytes = bytes.blocks_bytes,
+                                .entries_bytes = bytes.entries_bytes,
                                 .install_index = bytes.install_index,
                                 .snapshot = snapshot_from_bytes(&bytes.snapshot)};
     return 0;
@@ -117,35 +117,35 @@ int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct tabl
                                 .flushed_seq = state->flushed_seq,
                                 .run_count = state->run_count,
                                 .configuration_index = state->configuration_index,
-                                .blocks_bytes = state->blocks_bytes,
+                                .entries_bytes = state->entries_bytes,
                                 .install_index = state->install_index,
                                 .snapshot = snapshot_to_bytes(&state->snapshot)};
     bytes.crc = state_crc(&bytes);
     return kv->put(txn, TABLE_STATE, STATE_KEY, &bytes, sizeof bytes);
 }
 
-int table_block_read(const struct kv *kv, struct kv_txn *txn, raft_index index, const uint8_t **ret_block,
-                     struct block_header *ret_header)
+int table_entry_read(const struct kv *kv, struct kv_txn *txn, raft_index index, const uint8_t **ret_entry,
+                     struct entry_header *ret_header)
 {
     const void *value = NULL;
     size_t count = 0;
-    struct block_header header;
-    int rc = kv->get(txn, TABLE_BLOCKS, index, &value, &count);
+    struct entry_header header;
+    int rc = kv->get(txn, TABLE_ENTRIES, index, &value, &count);
     if (rc != 0) return rc;
-    rc = block_header_read(value, count, &header);
+    rc = entry_header_read(value, count, &header);
     if (rc == LOCKSTEP_EVERSION) *ret_header = header;
     if (rc != 0) return rc == LOCKSTEP_EVERSION ? rc : LOCKSTEP_ECORRUPT;
     if (header.bytes != count || header.index != index) return LOCKSTEP_ECORRUPT;
-    rc = block_body_check(value, &header);
+    rc = entry_body_check(value, &header);
     if (rc != 0) return rc;
-    *ret_block = value;
+    *ret_entry = value;
     *ret_header = header;
     return 0;
 }
 
-int table_block_put(const struct kv *kv, struct kv_txn *txn, raft_index index, const void *block, uint32_t bytes)
+int table_entry_put(const struct kv *kv, struct kv_txn *txn, raft_index index, const void *entry, uint32_t bytes)
 {
-    return kv->put(txn, TABLE_BLOCKS, index, block, bytes);
+    return kv->put(txn, TABLE_ENTRIES, index, entry, bytes);
 }
 
 int table_run_put(const struct kv *kv, struct kv_txn *txn, const struct storage_term_run *run)

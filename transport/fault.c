@@ -339,7 +339,7 @@ static int fault_send(struct transport *t, const struct transport_send *send)
         {(void *)(uintptr_t)send->body, send->body_bytes},
         {(void *)(uintptr_t)send->more, send->more_bytes},
         {(void *)(uintptr_t)ring_bytes, send->ring_bytes},
-        {(void *)(uintptr_t)send->blocks, send->blocks_bytes},
+        {(void *)(uintptr_t)send->entries, send->entries_bytes},
     };
     for (unsigned i = fate == FATE_HELD_TWICE ? 0 : 1; i < 2; i++)
         lane_hold(fault, send->peer, DIRECTION_OUT, head, parts, 4);
@@ -351,9 +351,9 @@ static uint64_t fault_queued_bytes(struct transport *t, unsigned peer)
     return fault_of(t)->inner->ops->queued_bytes(fault_of(t)->inner, peer);
 }
 
-static bool fault_blocks_idle(struct transport *t, unsigned peer)
+static bool fault_entries_idle(struct transport *t, unsigned peer)
 {
-    return fault_of(t)->inner->ops->blocks_idle(fault_of(t)->inner, peer);
+    return fault_of(t)->inner->ops->entries_idle(fault_of(t)->inner, peer);
 }
 
 /* Get a received message that is due. The peers take turns. */
@@ -466,7 +466,7 @@ static void fault_close(struct transport *t)
 static const struct transport_ops fault_ops = {
     .send = fault_send,
     .queued_bytes = fault_queued_bytes,
-    .blocks_idle = fault_blocks_idle,
+    .entries_idle = fault_entries_idle,
     .next = fault_next,
     .consume = fault_consume,
     .flush = fault_flush,

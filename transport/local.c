@@ -4,11 +4,11 @@
  * for each reader of our ring, the reader's page (read-only).
  *
  *   leader:   send(AppendEntries, heartbeat) is left out, because the ring has the same content
- *             ring ----------------- blocks are copied and checked ----------------> next()  :follower
+ *             ring ----------------- entries are copied and checked ---------------> next()  :follower
  *             next() <-- ack made from the page <-- reader's page <-- written by --- send(ack)
  *
  * A follower reads the ring from its first matching ack on, see local_source.h. From then on its page names the
- * ring's epoch. While it does, the leader sends this follower neither blocks nor heartbeats. If the follower stops
+ * ring's epoch. While it does, the leader sends this follower neither entries nor heartbeats. If the follower stops
  * reading too early, the rest is lost as on a network, and Raft repeats it over TCP.
  *
  * Rules S1 to S8: proto/README.md and transport/README.md. In this file:
@@ -21,7 +21,7 @@
  * S7  The ring changes first, then sleepers are rung (bells_ring_all). A node that goes to sleep says so first and
  *     then checks for news (sleep_begin).
  *
- * Why a filter: founding, votes, forwards, snapshots and old blocks need a network transport in any case, which can
+ * Why a filter: founding, votes, forwards, snapshots and old entries need a network transport in any case, which can
  * take over at any moment without a handshake. */
 #include "transport/local.h"
 
@@ -104,7 +104,7 @@ struct local {
     bool beat_due;
     uint64_t beat_epoch, beat_round;
 
-    uint8_t *buffer; /* BLOCK_BYTES_MAX bytes for the blocks that next() returns */
+    uint8_t *buffer; /* ENTRY_BYTES_MAX bytes for the entries that next() returns */
 };
 
 static struct local *local_of(struct transport *t)
@@ -550,7 +550,7 @@ static bool reader_needs_bell(const struct reader *reader, const struct ring_vie
     if (now->epoch != before->epoch)
         return is_observer || reader_follows(reader, now->epoch) || reader_follows(reader, before->epoch);
     if (is_observer) return now->commit != before->commit;
-    /* A new commit index alone wakes no follower: the follower reads it with the next blocks or heartbeat. */
+    /* A new commit index alone wakes no follower: the follower reads it with the next entries or heartbeat. */
     return (now->tail != before->tail || now->beat != before->beat) && reader_follows(reader, now->epoch);
 }
 
@@ -596,7 +596,7 @@ static int local_send(struct transport *t, const struct transport_send *send)
         if (type == RAFT_HEARTBEAT || type == RAFT_APPEND_ENTRIES) {
             local->led_epoch = ring_epoch(local_ring(local));
             local->led_term = send->raft->term;
-            if (send->blocks_bytes == 0 && message_leave_to_ring(local, send)) return 0;
+            if (send->entries_bytes == 0 && message_leave_to_ring(local, send)) return 0;
         }
     }
     return local->inner->ops->send(local->inner, send);
@@ -607,9 +607,9 @@ static uint64_t local_queued_bytes(struct transport *t, unsigned peer)
     return local_of(t)->inner->ops->queued_bytes(local_of(t)->inner, peer);
 }
 
-static bool local_blocks_idle(struct transport *t, unsigned peer)
+static bool local_entries_idle(struct transport *t, unsigned peer)
 {
-    return local_of(t)->inner->ops->blocks_idle(local_of(t)->inner, peer);
+    return local_of(t)->inner->ops->entries_idle(local_of(t)->inner, peer);
 }
 
 static bool local_next(struct transport *t, struct transport_message *ret)
@@ -783,7 +783,7 @@ static void local_close(struct transport *t)
 static const struct transport_ops local_ops = {
     .send = local_send,
     .queued_bytes = local_queued_bytes,
-    .blocks_idle = local_blocks_idle,
+    .entries_idle = local_entries_idle,
     .next = local_next,
     .consume = local_consume,
     .flush = local_flush,
@@ -800,7 +800,7 @@ static const struct transport_ops local_ops = {
 int local_open(const struct local_options *options, struct transport **ret)
 {
     struct local *local = calloc(1, sizeof *local);
-    uint8_t *buffer = malloc(BLOCK_BYTES_MAX);
+    uint8_t *buffer = malloc(ENTRY_BYTES_MAX);
     if (local == NULL || buffer == NULL) {
         free(local);
         free(buffer);

@@ -23,7 +23,7 @@ struct local_options {
     void (*report)(void *context, const char *text);
 };
 
-/* Allocates a buffer for a block, and later a mapping of the ring of each peer that is followed. ENOMEM: inner and
+/* Allocates a buffer for an entry, and later a mapping of the ring of each peer that is followed. ENOMEM: inner and
  * link still belong to the caller. */
 int local_open(const struct local_options *options, struct transport **ret);
 

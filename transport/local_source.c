@@ -3,7 +3,7 @@
 #include "transport/local_source.h"
 
 #include "lockstep/errors.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 
 void source_stop(struct source *source)
 {
@@ -13,7 +13,7 @@ void source_stop(struct source *source)
     ring_ack_store(source->page, &source->ack);
 }
 
-/* Continue reading after block `validated`. False: the ring does not hold that block, and nothing has changed. */
+/* Continue reading after entry `validated`. False: the ring does not hold that entry, and nothing has changed. */
 static bool source_continue_after(struct source *source, const struct ring_view *view, raft_index validated)
 {
     struct ring_slot at;
@@ -26,7 +26,7 @@ static bool source_continue_after(struct source *source, const struct ring_view 
 }
 
 /* Begin to read the ring. An ack without a refusal means that the logs match up to validated_index in its term, so
- * reading continues from there if the ring still holds that block. */
+ * reading continues from there if the ring still holds that entry. */
 static bool source_begin(struct source *source, const struct raft_message *m)
 {
     struct ring_view view;
@@ -39,7 +39,7 @@ static bool source_begin(struct source *source, const struct raft_message *m)
     return true;
 }
 
-/* Skip the blocks that have arrived over TCP meanwhile. */
+/* Skip the entries that have arrived over TCP meanwhile. */
 static void source_skip_to(struct source *source, raft_index validated)
 {
     struct ring_view view;
@@ -51,7 +51,7 @@ bool source_speak(struct source *source, const struct raft_message *m)
 {
     const struct raft_append_entries_response *ack = &m->as.ack;
     if (source->reader == NULL || source->member != m->to) return false;
-    /* A block that was handed out in an earlier turn and is not validated now was refused or damaged. Raft repeats
+    /* An entry that was handed out in an earlier turn and is not validated now was refused or damaged. Raft repeats
      * it. */
     bool bad = ack->rejected || ack->full || m->term != source->term || ack->validated_index < source->settled;
     if (source->epoch != 0 && bad) {
@@ -85,21 +85,21 @@ static struct raft_message source_message(const struct source *source, raft_memb
     return (struct raft_message){.type = type, .from = source->member, .to = self, .term = source->term};
 }
 
-/* Copy the next blocks, at most TRANSPORT_APPEND_BYTES_MAX or a single larger block. Errors as ring_reader_copy(). */
-static int source_copy_blocks(const struct source *source, const struct ring_view *view, uint8_t *buffer,
-                              struct ring_blocks *blocks)
+/* Copy the next entries, at most TRANSPORT_APPEND_BYTES_MAX or a single larger entry. Errors as ring_reader_copy(). */
+static int source_copy_entries(const struct source *source, const struct ring_view *view, uint8_t *buffer,
+                              struct ring_entries *entries)
 {
     raft_index first = source->last + 1;
     int rc =
-        ring_reader_copy(source->reader, view, first, view->last_index, buffer, TRANSPORT_APPEND_BYTES_MAX, blocks);
+        ring_reader_copy(source->reader, view, first, view->last_index, buffer, TRANSPORT_APPEND_BYTES_MAX, entries);
     if (rc != LOCKSTEP_ETOOBIG) return rc;
-    return ring_reader_copy(source->reader, view, first, first, buffer, BLOCK_BYTES_MAX, blocks);
+    return ring_reader_copy(source->reader, view, first, first, buffer, ENTRY_BYTES_MAX, entries);
 }
 
 int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct transport_message *ret)
 {
     struct ring_view view;
-    struct ring_blocks blocks;
+    struct ring_entries entries;
     int rc = ring_reader_look(source->reader, &view);
     if (rc != 0) return rc;
     if (view.epoch != source->epoch) {
@@ -107,17 +107,17 @@ int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct
         return LOCKSTEP_EUNAVAILABLE;
     }
     *ret = (struct transport_message){.member_id = source->member, .type = MESSAGE_RAFT};
-    bool blocks_came = view.last_index > source->last;
+    bool entries_came = view.last_index > source->last;
     /* R5: a heartbeat is a message of its own, because its ack must not wait for the disk. */
-    if (view.beat != source->beat || (!blocks_came && view.commit != source->commit)) {
+    if (view.beat != source->beat || (!entries_came && view.commit != source->commit)) {
         ret->raft = source_message(source, self, RAFT_HEARTBEAT);
         ret->raft.as.heartbeat = (struct raft_heartbeat){.commit = view.commit, .round = view.round};
         source->beat = view.beat;
         source->commit = view.commit;
         return 0;
     }
-    if (!blocks_came) return LOCKSTEP_EUNAVAILABLE;
-    rc = source_copy_blocks(source, &view, buffer, &blocks);
+    if (!entries_came) return LOCKSTEP_EUNAVAILABLE;
+    rc = source_copy_entries(source, &view, buffer, &entries);
     if (rc == LOCKSTEP_ELAPPED || rc == LOCKSTEP_ENOTFOUND) {
         source_stop(source);
         return LOCKSTEP_ELAPPED;
@@ -126,15 +126,15 @@ int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct
     ret->raft = source_message(source, self, RAFT_APPEND_ENTRIES);
     ret->raft.as.append = (struct raft_append_entries){.prev_log_index = source->last,
                                                        .prev_log_term = source->last_term,
-                                                       .last_index = blocks.last,
+                                                       .last_index = entries.last,
                                                        .commit = view.commit,
                                                        .round = view.round};
     ret->body = buffer;
-    ret->body_bytes = blocks.bytes;
-    source->last = blocks.last;
-    source->last_term = blocks.last_term;
-    source->position = blocks.end;
+    ret->body_bytes = entries.bytes;
+    source->last = entries.last;
+    source->last_term = entries.last_term;
+    source->position = entries.end;
     source->commit = view.commit;
-    ring_word_store(&source->page->position, blocks.end);
+    ring_word_store(&source->page->position, entries.end);
     return 0;
 }

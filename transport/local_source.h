@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_source.h - a part of local.c: reads the ring of a peer on this host, and acknowledges its blocks in our
+/* local_source.h - a part of local.c: reads the ring of a peer on this host, and acknowledges its entries in our
  * page. Thread: loop.
  *
- *   IDLE -> PULLS   [source_speak] our node acknowledges block v, and the ring of that leader and term holds v
- *   PULLS -> IDLE   [source_stop]  blocks refused or not taken, reader too slow, other epoch or term, connection lost
+ *   IDLE -> PULLS   [source_speak] our node acknowledges entry v, and the ring of that leader and term holds v
+ *   PULLS -> IDLE   [source_stop]  entries refused or not taken, reader too slow, other epoch or term, connection lost
  *
- * S1  Blocks are copied, and ring_reader_copy() checks afterwards that they were not overwritten. The node checks
+ * S1  Entries are copied, and ring_reader_copy() checks afterwards that they were not overwritten. The node checks
  *     the copy.
  * S2  An acknowledgement counts only under the epoch that stands in the same page.
  * S8  A ring is read only while its node leads, in the term in which our own node acknowledges. */
@@ -28,9 +28,9 @@ struct source {
 
     uint64_t epoch; /* epoch under which we read the ring; 0 = we do not read */
     raft_term term;
-    raft_index last; /* last block that was handed to our node or that our node had before */
+    raft_index last; /* last entry that was handed to our node or that our node had before */
     raft_term last_term;
-    ring_pos position;   /* end of block `last` in the ring */
+    ring_pos position;   /* end of entry `last` in the ring */
     raft_index settled;  /* `last` at the end of the previous turn; our node has validated it by now */
     raft_index commit;   /* newest commit index handed to our node */
     uint64_t beat;       /* newest heartbeat handed to our node */
@@ -49,9 +49,9 @@ bool source_has_news(const struct source *source);
 
 /* Make the next message for our node from the changes in the ring. The source must be reading (epoch is not 0).
  * self    our node's member id
- * buffer  BLOCK_BYTES_MAX bytes for the blocks
+ * buffer  ENTRY_BYTES_MAX bytes for the entries
  * ret     filled except `peer`
- * Errors  EUNAVAILABLE: nothing new. ELAPPED: blocks were overwritten before we read them; reading has stopped.
+ * Errors  EUNAVAILABLE: nothing new. ELAPPED: entries were overwritten before we read them; reading has stopped.
  *         Others: the ring's content is invalid, end the connection. */
 int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct transport_message *ret);
 

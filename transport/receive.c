@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* receive.c - splits the received bytes of a peer into messages. Thread: loop.
- * Header and fields are checked as soon as they arrive, before the body. Blocks carry their own checksums, which the
+ * Header and fields are checked as soon as they arrive, before the body. Entries carry their own checksums, which the
  * node checks. All other bodies are checked here. */
 #include "transport/receive.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* sendq.c - the messages that wait to be written to a peer. Thread: loop.
- * Why sendq_pin_lowest searches the whole table: a later message may repeat earlier blocks, so the oldest segment
+ * Why sendq_pin_lowest searches the whole table: a later message may repeat earlier entries, so the oldest segment
  * does not always have the lowest position. The table is short, and the search runs once for each write. */
 #include "transport/sendq.h"
 
@@ -39,7 +39,7 @@ struct sendq {
     uint64_t copied_head, copied_tail;
     struct segment segments[SEGMENTS_MAX];
     uint32_t head, tail;
-    uint64_t blocks_bytes; /* waiting bytes from the ring and from memory */
+    uint64_t entries_bytes; /* waiting bytes from the ring and from memory */
     uint64_t memory_bytes;
     uint32_t ring_segments;
     ring_pos pinned; /* lowest waiting ring position; valid if ring_segments > 0 */
@@ -98,24 +98,24 @@ int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_sen
         fields_bytes = peer_message_write(send->raft, head + PEER_HEADER_BYTES);
     } else {
         lk_assert(send->ring_bytes == 0);
-        lk_assert(send->blocks_bytes == 0);
+        lk_assert(send->entries_bytes == 0);
         body_crc = crc32c_extend(crc32c(send->body, send->body_bytes), send->more, send->more_bytes);
     }
-    uint64_t blocks_bytes = send->ring_bytes + send->blocks_bytes;
+    uint64_t entries_bytes = send->ring_bytes + send->entries_bytes;
     size_t body_bytes = send->body_bytes + send->more_bytes;
     size_t copied_bytes = PEER_HEADER_BYTES + fields_bytes + body_bytes;
 
     if (SEGMENTS_MAX - (queue->tail - queue->head) < 3) return LOCKSTEP_EFULL;
     if (COPIED_BYTES_MAX - (queue->copied_tail - queue->copied_head) < copied_bytes) return LOCKSTEP_EFULL;
-    /* An empty queue takes any block, even if the block is larger than bytes_max. */
-    if (queue->blocks_bytes > 0 && queue->blocks_bytes + blocks_bytes > queue->bytes_max) return LOCKSTEP_EFULL;
+    /* An empty queue takes any entry, even if the entry is larger than bytes_max. */
+    if (queue->entries_bytes > 0 && queue->entries_bytes + entries_bytes > queue->bytes_max) return LOCKSTEP_EFULL;
     if (send->ring_bytes > 0 && (queue->ring_segments == 0 || send->ring_from < queue->pinned)) {
         int rc = ring_pin(ring, queue->pin, send->ring_from);
         if (rc != 0) return rc;
         queue->pinned = send->ring_from;
     }
 
-    peer_header_seal(head, send->type, 0, fields_bytes, body_bytes + blocks_bytes, body_crc);
+    peer_header_seal(head, send->type, 0, fields_bytes, body_bytes + entries_bytes, body_crc);
     sendq_copy(queue, head, PEER_HEADER_BYTES + fields_bytes);
     sendq_copy(queue, send->body, send->body_bytes);
     sendq_copy(queue, send->more, send->more_bytes);
@@ -128,12 +128,12 @@ int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_sen
         segment_add(queue, (struct segment){.kind = SEGMENT_RING, .bytes = send->ring_bytes, .from = send->ring_from});
         queue->ring_segments++;
     }
-    if (send->blocks_bytes > 0) {
+    if (send->entries_bytes > 0) {
         segment_add(queue,
-                    (struct segment){.kind = SEGMENT_MEMORY, .bytes = send->blocks_bytes, .memory = send->blocks});
-        queue->memory_bytes += send->blocks_bytes;
+                    (struct segment){.kind = SEGMENT_MEMORY, .bytes = send->entries_bytes, .memory = send->entries});
+        queue->memory_bytes += send->entries_bytes;
     }
-    queue->blocks_bytes += blocks_bytes;
+    queue->entries_bytes += entries_bytes;
     return 0;
 }
 
@@ -191,13 +191,13 @@ void sendq_written(struct sendq *queue, struct ring *ring, size_t bytes)
         case SEGMENT_COPIED: queue->copied_head += part; break;
         case SEGMENT_RING:
             s->from += part;
-            queue->blocks_bytes -= part;
+            queue->entries_bytes -= part;
             ring_moved = true;
             if (s->bytes == 0) queue->ring_segments--;
             break;
         case SEGMENT_MEMORY:
             s->memory += part;
-            queue->blocks_bytes -= part;
+            queue->entries_bytes -= part;
             queue->memory_bytes -= part;
             break;
         }
@@ -213,7 +213,7 @@ void sendq_clear(struct sendq *queue, struct ring *ring)
     if (queue->ring_segments > 0) ring_unpin(ring, queue->pin);
     queue->head = queue->tail = 0;
     queue->copied_head = queue->copied_tail = 0;
-    queue->blocks_bytes = queue->memory_bytes = 0;
+    queue->entries_bytes = queue->memory_bytes = 0;
     queue->ring_segments = 0;
 }
 
@@ -222,9 +222,9 @@ bool sendq_empty(const struct sendq *queue)
     return queue->head == queue->tail;
 }
 
-uint64_t sendq_blocks_queued_bytes(const struct sendq *queue)
+uint64_t sendq_entries_queued_bytes(const struct sendq *queue)
 {
-    return queue->blocks_bytes;
+    return queue->entries_bytes;
 }
 
 bool sendq_memory_idle(const struct sendq *queue)

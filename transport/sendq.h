@@ -6,7 +6,7 @@
  *   segments:  | copied 112 | ring 4096..9216 | copied 112 | ring 9216.. |     in the order of sending
  *
  * The pin protects the lowest ring position that is not written yet. Messages keep their order and are not merged.
- * Bounded: copied bytes by the buffer, bytes of blocks by bytes_max. An empty queue takes a message of any size. */
+ * Bounded: copied bytes by the buffer, bytes of entries by bytes_max. An empty queue takes a message of any size. */
 #ifndef LOCKSTEP_TRANSPORT_SENDQ_H
 #define LOCKSTEP_TRANSPORT_SENDQ_H
 
@@ -31,7 +31,7 @@ void sendq_written(struct sendq *queue, struct ring *ring, size_t bytes);
 void sendq_clear(struct sendq *queue, struct ring *ring);
 
 bool sendq_empty(const struct sendq *queue);
-uint64_t sendq_blocks_queued_bytes(const struct sendq *queue); /* blocks from the ring and from memory */
-bool sendq_memory_idle(const struct sendq *queue);             /* no message refers to `blocks` memory */
+uint64_t sendq_entries_queued_bytes(const struct sendq *queue); /* entries from the ring and from memory */
+bool sendq_memory_idle(const struct sendq *queue);             /* no message refers to `entries` memory */
 
 #endif

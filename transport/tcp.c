@@ -3,7 +3,7 @@
  * This file has the table of connections, the timer and the interface. tcp_dial.c and tcp_accept.c have the two
  * directions. docs/security.md has the rules P1 to P6.
  *
- * Why plain sockets with uv_poll instead of uv_tcp: blocks go from the ring to the socket with one sendmsg() a turn,
+ * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() a turn,
  * a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
  * Every wait is limited: connecting and greeting by CONNECT_MS, the hello of a stranger by HELLO_MS, unacknowledged
  * bytes by PROGRESS_MS (TCP_USER_TIMEOUT), a silent dead host by the keepalive.
@@ -325,10 +325,10 @@ static int tcp_send(struct transport *t, const struct transport_send *send)
 static uint64_t tcp_queued_bytes(struct transport *t, unsigned number)
 {
     struct peer *peer = tcp_peer(t, number);
-    return peer->queue != NULL ? sendq_blocks_queued_bytes(peer->queue) : 0;
+    return peer->queue != NULL ? sendq_entries_queued_bytes(peer->queue) : 0;
 }
 
-static bool tcp_blocks_idle(struct transport *t, unsigned number)
+static bool tcp_entries_idle(struct transport *t, unsigned number)
 {
     struct peer *peer = tcp_peer(t, number);
     return peer->queue == NULL || sendq_memory_idle(peer->queue);
@@ -470,7 +470,7 @@ static void tcp_close(struct transport *t)
 static const struct transport_ops tcp_ops = {
     .send = tcp_send,
     .queued_bytes = tcp_queued_bytes,
-    .blocks_idle = tcp_blocks_idle,
+    .entries_idle = tcp_entries_idle,
     .next = tcp_next,
     .consume = tcp_consume,
     .flush = tcp_flush,

@@ -28,7 +28,7 @@ struct tcp_options {
         const char *address;
     } peers[RAFT_MEMBERS_MAX]; /* the strings are copied */
     const char *listen;        /* HOST:PORT to listen on */
-    uint64_t queued_bytes_max; /* most bytes of blocks that wait for a peer */
+    uint64_t queued_bytes_max; /* most bytes of entries that wait for a peer */
     /* NULL without [tls]. Outlives the transport, and a reload changes the content. */
     const struct tls_policy *tls;
     struct tcp_reporter reporter;

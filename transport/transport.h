@@ -29,17 +29,17 @@
 enum { TRANSPORT_NAME_BYTES_MAX = 64, TRANSPORT_ADDRESS_BYTES_MAX = 272, TRANSPORT_REASON_BYTES_MAX = 256 };
 enum {
     TRANSPORT_APPEND_BYTES_MAX = 1 << 20
-}; /* most bytes of blocks in an AppendEntries; a single larger block is allowed */
+}; /* most bytes of entries in an AppendEntries; a single larger entry is allowed */
 
 enum transport_message_type {
     MESSAGE_UNKNOWN = 0,     /* never sent: a type of a newer version, which the node counts and ignores */
     MESSAGE_HELLO = 1,       /* the dialler's first message on every connection */
     MESSAGE_HELLO_REPLY = 2, /* the only message from acceptor to dialler: accepted, or refused with a reason */
-    MESSAGE_RAFT = 3,        /* a raft_message; an AppendEntries has blocks as its body */
+    MESSAGE_RAFT = 3,        /* a raft_message; an AppendEntries has entries as its body */
     MESSAGE_BIRTH = 4,       /* founds the cluster; the node defines the body */
     MESSAGE_FORWARD = 5,     /* a client's command or query, for the leader */
     MESSAGE_FORWARD_REPLY = 6,
-    MESSAGE_FETCH = 7, /* asks for a block, or for a chunk of a snapshot or of a version's file */
+    MESSAGE_FETCH = 7, /* asks for an entry, or for a chunk of a snapshot or of a version's file */
     MESSAGE_FETCH_REPLY = 8,
     MESSAGE_REPORT = 9, /* the hashes of the sender's machine, and the sender's health */
     MESSAGE_TYPES,      /* number of the types above, which are the types sent between nodes */
@@ -72,10 +72,10 @@ struct transport_hello {
 };
 
 /* The facts that a running node remembers about a peer. They are sent in the answer to the peer's hello, so that the
- * peer can tell whether its data directory still holds all acknowledged blocks. */
+ * peer can tell whether its data directory still holds all acknowledged entries. */
 struct transport_known {
     uint64_t boot;    /* newest start that answered at the peer's address; 0 = none */
-    raft_index index; /* newest committed block that the peer acknowledged; 0 = none */
+    raft_index index; /* newest committed entry that the peer acknowledged; 0 = none */
     raft_term term;
     raft_member from;                      /* member id of the node that remembers; 0 = nothing is remembered */
     char leader[TRANSPORT_NAME_BYTES_MAX]; /* I4: only in a refusal, the leader of the answering node; "" = not told */
@@ -89,24 +89,24 @@ struct transport_message {
     uint8_t type;          /* enum transport_message_type, except the two hellos */
     bool partial;
     struct raft_message raft; /* for MESSAGE_RAFT */
-    const uint8_t *body;      /* MESSAGE_RAFT: blocks, not checked yet; other types: the checked body */
+    const uint8_t *body;      /* MESSAGE_RAFT: entries, not checked yet; other types: the checked body */
     size_t body_bytes;
 };
 
-/* A message to send. `body` and `more` are copied at once. Blocks can also be written without a copy, either from
- * the ring, starting at ring_from, or from `blocks`, whose memory must not change until blocks_idle() returns true. */
+/* A message to send. `body` and `more` are copied at once. Entries can also be written without a copy, either from
+ * the ring, starting at ring_from, or from `entries`, whose memory must not change until entries_idle() returns true. */
 struct transport_send {
     unsigned peer;
     uint8_t type;
     const struct raft_message *raft; /* for MESSAGE_RAFT */
-    const void *body;                /* copied; for MESSAGE_RAFT, blocks that are not in the ring */
+    const void *body;                /* copied; for MESSAGE_RAFT, entries that are not in the ring */
     size_t body_bytes;
     const void *more; /* copied too; follows `body` */
     size_t more_bytes;
     ring_pos ring_from;
     uint64_t ring_bytes;
-    const uint8_t *blocks;
-    size_t blocks_bytes;
+    const uint8_t *entries;
+    size_t entries_bytes;
 };
 
 struct transport_peer_status {
@@ -121,7 +121,7 @@ struct transport_peer_status {
     uint64_t sent_bytes, received_bytes, messages_dropped;
     bool shared_memory; /* AppendEntries, heartbeats and acks go through shared memory */
     uint64_t lag_bytes; /* bytes of the ring that the reader has not read yet; 0 without shared memory */
-    uint64_t read_to;   /* the peer's position in our ring; it changes before the peer's node gets a block from there */
+    uint64_t read_to;   /* the peer's position in our ring; it changes before the peer's node gets an entry from there */
     uint64_t lapped;    /* how often the reader was too slow for the ring and continued over TCP */
     /* Bells that were rung, and bells that were not needed because the peer was awake or already rung. */
     uint64_t bells, bells_spared;
@@ -136,7 +136,7 @@ struct transport_observers {
     uint64_t bells, bells_spared;
 };
 
-/* An observer's request for blocks that are no longer in the ring. */
+/* An observer's request for entries that are no longer in the ring. */
 struct transport_question {
     uint64_t ticket; /* identifies the request in answer(); never used twice */
     struct local_ask ask;
@@ -148,10 +148,10 @@ struct transport_ops {
     /* Queue a message. 0: taken. EFULL: no space; the message is dropped and counted. EUNREACHABLE: the peer is not
      * connected. */
     int (*send)(struct transport *t, const struct transport_send *send);
-    /* queued_bytes: bytes of blocks that are queued for this peer and not written yet.
-     * blocks_idle: no message refers to memory given as `blocks` any more. */
+    /* queued_bytes: bytes of entries that are queued for this peer and not written yet.
+     * entries_idle: no message refers to memory given as `entries` any more. */
     uint64_t (*queued_bytes)(struct transport *t, unsigned peer);
-    bool (*blocks_idle)(struct transport *t, unsigned peer);
+    bool (*entries_idle)(struct transport *t, unsigned peer);
     /* next: the next received message; the peers take turns. False: there is none now.
      * consume: must follow each next(). Frees the message, whose pointers are invalid from then on. A partial
      * message is kept and comes again when it is complete. */

@@ -203,10 +203,10 @@ bool guest_end_state(struct guest *guest)
     return guest_put_record(guest, RECORD_STATE_END, NULL, 0) && guest_work(guest);
 }
 
-bool guest_put_entry(struct guest *guest, const uint8_t *entry, const struct block_header *header,
+bool guest_put_entry(struct guest *guest, const uint8_t *entry, const struct entry_header *header,
                      const struct skipped_command *skips, size_t skip_count)
 {
-    while (guest->pid != 0 && !channel_put_block(&guest->channel, entry, header, skips, skip_count))
+    while (guest->pid != 0 && !channel_put_entry(&guest->channel, entry, header, skips, skip_count))
         guest_step(guest, GUEST_WORK);
     return guest->pid != 0;
 }
@@ -250,7 +250,7 @@ _Noreturn static void guest_execute(int socket, int memory, bool is_heard, bool 
     (void)dup2(socket, STDIN_FILENO);
     if (!is_heard) (void)dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDERR_FILENO);
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);
-    /* malloc() and free() fill their blocks, except those that pass through the thread's cache. */
+    /* malloc() and free() fill their entries, except those that pass through the thread's cache. */
     if (is_dirty) (void)setenv("GLIBC_TUNABLES", "glibc.malloc.perturb=165:glibc.malloc.tcache_count=0", 1);
     (void)execl("/proc/self/exe", "lockstep", GUEST_PROCESS_FLAG, number, (char *)NULL);
     _exit(127);
@@ -300,23 +300,23 @@ static void guest_mark_end(const struct guest *guest, uint8_t *at)
 /* Put the open entry into the inbox, even without a command. The runner does not check the padding. */
 static bool guest_seal_entry(struct guest *guest)
 {
-    struct block_header *header = &guest->header;
+    struct entry_header *header = &guest->header;
     if (header->count == 0 && header->flags == 0)
-        *header = (struct block_header){.time_ns = guest->base.time_ns, .first_position = guest->base.next_position};
+        *header = (struct entry_header){.time_ns = guest->base.time_ns, .first_position = guest->base.next_position};
     size_t count = buffer_count(&guest->entry);
     uint8_t *place = NULL;
-    header->type = BLOCK_COMMANDS;
-    header->bytes = (uint32_t)(BLOCK_HEADER_BYTES + ((count + 7) & ~(size_t)7));
+    header->type = ENTRY_COMMANDS;
+    header->bytes = (uint32_t)(ENTRY_HEADER_BYTES + ((count + 7) & ~(size_t)7));
     header->index = guest->base.index + 1;
     header->term = 1;
     while (guest->pid != 0 && (place = mailbox_claim(&guest->channel.inbox, header->bytes + GUEST_TAIL_BYTES)) == NULL)
         guest_step(guest, GUEST_WORK);
     if (place == NULL) return false;
-    if (count > 0) memcpy(place + BLOCK_HEADER_BYTES, buffer_bytes(&guest->entry), count);
-    guest_mark_end(guest, place + BLOCK_HEADER_BYTES + count);
-    block_seal(place, header);
-    mailbox_publish(&guest->channel.inbox, RECORD_BLOCK, header->bytes + GUEST_TAIL_BYTES);
-    guest->base = block_base_after(header);
+    if (count > 0) memcpy(place + ENTRY_HEADER_BYTES, buffer_bytes(&guest->entry), count);
+    guest_mark_end(guest, place + ENTRY_HEADER_BYTES + count);
+    entry_seal(place, header);
+    mailbox_publish(&guest->channel.inbox, RECORD_ENTRY, header->bytes + GUEST_TAIL_BYTES);
+    guest->base = entry_base_after(header);
     header->count = header->flags = 0;
     buffer_clear(&guest->entry);
     return true;
@@ -329,18 +329,18 @@ bool guest_add_command(struct guest *guest, int32_t kind, uint64_t entity, const
                                            .kind = (uint16_t)kind,
                                            .client_bytes = (uint16_t)(client[0] != 0 ? strlen(client) + 1 : 0),
                                            .entity = entity};
-    size_t bytes = BLOCK_HEADER_BYTES + command_bytes(payload.bytes + command.client_bytes);
-    if (bytes > BLOCK_BYTES_MAX) return guest_fail(guest, "the command is too long for a log entry");
-    struct block_header *header = &guest->header;
+    size_t bytes = ENTRY_HEADER_BYTES + command_bytes(payload.bytes + command.client_bytes);
+    if (bytes > ENTRY_BYTES_MAX) return guest_fail(guest, "the command is too long for a log entry");
+    struct entry_header *header = &guest->header;
     bool fits = stamp.time_ns == header->time_ns && stamp.position == header->first_position + header->count &&
-                buffer_count(&guest->entry) + bytes <= BLOCK_BYTES_MAX;
+                buffer_count(&guest->entry) + bytes <= ENTRY_BYTES_MAX;
     if (header->count > 0 && !fits && !guest_seal_entry(guest)) return false;
     if (header->count == 0 && stamp.resumed_ns > guest->base.time_ns) { /* an outage has ended since the last entry */
-        *header = (struct block_header){
-            .flags = BLOCK_RESUMES, .time_ns = stamp.resumed_ns, .first_position = guest->base.next_position};
+        *header = (struct entry_header){
+            .flags = ENTRY_RESUMES, .time_ns = stamp.resumed_ns, .first_position = guest->base.next_position};
         if (!guest_seal_entry(guest)) return false;
     }
-    if (header->count == 0) *header = (struct block_header){.time_ns = stamp.time_ns, .first_position = stamp.position};
+    if (header->count == 0) *header = (struct entry_header){.time_ns = stamp.time_ns, .first_position = stamp.position};
     kit_append(&guest->entry, (struct word){"\0\0\0\0\0\0\0", -buffer_count(&guest->entry) % 8});
     kit_append(&guest->entry, BYTES_OF(command));
     kit_append(&guest->entry, payload);
@@ -358,7 +358,7 @@ bool guest_apply(struct guest *guest)
 bool guest_query_as(struct guest *guest, const char *client, struct word query)
 {
     size_t bytes = sizeof(struct query_record) + query.bytes;
-    if (bytes > BLOCK_BYTES_MAX) return guest_fail(guest, "the query is too long");
+    if (bytes > ENTRY_BYTES_MAX) return guest_fail(guest, "the query is too long");
     if (guest->pid == 0) return false;
     uint8_t *place = mailbox_claim(&guest->channel.queries, bytes + GUEST_TAIL_BYTES);
     if (place == NULL) return guest_fail(guest, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);

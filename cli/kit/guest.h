@@ -96,8 +96,8 @@ struct guest {
     struct runner_status status;
     bool has_more;      /* the process has stopped in the middle of its work, and waits for the kit */
     struct guest *heir; /* gets the snapshot that is being written; NULL = the snapshot becomes the answer */
-    struct block_base base;
-    struct block_header header; /* of `entry` */
+    struct entry_base base;
+    struct entry_header header; /* of `entry` */
     struct buffer entry;        /* the open log entry */
     struct buffer events, output, finished;
     struct guest_state state;
@@ -113,7 +113,7 @@ bool guest_load(struct guest *guest, const struct subject *subject, struct guest
 bool guest_open(struct guest *guest, struct runner_setup setup);
 /* Give the runner bytes of a snapshot, or a log entry. The runner works only if its inbox is full. */
 bool guest_put_state(struct guest *guest, const void *bytes, size_t count);
-bool guest_put_entry(struct guest *guest, const uint8_t *entry, const struct block_header *header,
+bool guest_put_entry(struct guest *guest, const uint8_t *entry, const struct entry_header *header,
                      const struct skipped_command *skips, size_t skip_count);
 /* Let the runner do all its work, and set status, state and answer. The answer has a result for each command or query: a
  * parcel of code, reply and events. An event is a parcel of a number, name and content. */

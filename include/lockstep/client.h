@@ -278,7 +278,7 @@ struct lockstep_member {
 };
 
 struct lockstep_counters {
-    uint64_t commands_appended, blocks_appended, bytes_appended;
+    uint64_t commands_appended, entries_appended, bytes_appended;
     uint64_t flushes;
     uint64_t append_entries_sent, append_entries_inflight_max;
     uint64_t elections;
@@ -312,15 +312,15 @@ struct lockstep_status {
     uint32_t warning_count;
     struct lockstep_member members[LOCKSTEP_MEMBERS_MAX];
     char warnings[8][LOCKSTEP_TEXT_BYTES_MAX];
-    /* of the block that lists the current members. 0 = the members are still those with which the
+    /* of the log entry that lists the current members. 0 = the members are still those with which the
      * cluster was founded */
     uint64_t configuration_index;
     bool joint; /* a change of the voters is in progress */
     /* known only to the leader: the progress of a member change. "" = no change is running */
     char change[LOCKSTEP_TEXT_BYTES_MAX];
-    uint64_t base_index;         /* the log begins after this block */
+    uint64_t base_index;         /* the log begins after this entry */
     uint64_t snapshot_index;     /* of the newest snapshot. 0 = none */
-    uint64_t last_term;          /* of block last_index */
+    uint64_t last_term;          /* of entry last_index */
     uint32_t observers;          /* processes on this computer that are following the node's log (tails) */
     uint64_t observer_lag_bytes; /* bytes of the ring that the slowest observer has not read yet */
     uint64_t observer_lapped;    /* how often an observer was too slow for the ring and had to read the log */
@@ -420,7 +420,7 @@ enum lockstep_command_kind {
 /* A command in the log. If the client had to send a command twice, two records may have the same session and seq; the
  * machine applies only the first. */
 struct lockstep_tail_record {
-    uint64_t index; /* of the command's block */
+    uint64_t index; /* of the command's log entry */
     uint64_t position, term, time_ns;
     uint64_t session, seq, entity; /* session 0 = none; entity 0 = the machine itself */
     uint32_t kind;                 /* enum lockstep_command_kind */
@@ -434,10 +434,10 @@ struct lockstep_tail_status {
     uint64_t cluster_id; /* Store this id together with a position. Like the next two, 0 until the node was found. */
     uint64_t member_id;
     uint64_t boot;            /* how often the node has been started */
-    uint64_t next_position;   /* of the next record. 0 = unknown before the first block */
-    uint64_t next_index;      /* of the next block. 0 = unknown before the first block */
+    uint64_t next_position;   /* of the next record. 0 = unknown before the first entry */
+    uint64_t next_index;      /* of the next log entry. 0 = unknown before the first entry */
     uint64_t commit_index;    /* the node's commit index when the tail last looked */
-    uint64_t lapped;          /* how often the next block had left the node's memory and was read from the log */
+    uint64_t lapped;          /* how often the next entry had left the node's memory and was read from the log */
     uint64_t restarts;        /* how often the node had to be found again */
     uint64_t oldest_position; /* with EGONE: the first position that the log still has */
 };

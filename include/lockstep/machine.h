@@ -73,12 +73,12 @@ enum lockstep_kind {
     LOCKSTEP_TICK_AFTER_SKIP = 5,
 };
 
-/* A command. The struct is valid until the next call of batch->next. The payload is read in place from its block: it has
+/* A command. The struct is valid until the next call of batch->next. The payload is read in place from its log entry: it has
  * NO alignment (read numbers with memcpy), and is valid only until apply() returns. */
 struct lockstep_command {
     uint32_t size;
     uint32_t kind;     /* enum lockstep_kind */
-    uint64_t index;    /* of the command's block */
+    uint64_t index;    /* of the command's log entry */
     uint64_t position; /* the command's number in the log, from 1, without gaps */
     uint64_t term;
     /* Log time in ns since 1970. Every replica sees the same value. Log time follows the clocks of a majority of the

@@ -9,7 +9,7 @@
  *
  *   - F11: a connection is a stranger until connection_admit() counts the connection for a client.
  *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
- *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open block;
+ *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open entry;
  *     consensus starts later, in the node's turn. All output is written by front_flush(), once a turn.
  *   - Consensus runs on the same thread. So reading and writing for clients end after turn_ns_max each, and continue
  *     in the next turn. Input that was read and not handled waits in `in`; unread input waits in the socket, new

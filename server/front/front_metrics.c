@@ -50,11 +50,11 @@ static void node_metrics(struct front *front, struct buffer *to)
     gauge(to, "is_leader", "1 while this node leads.", s->raft.role == RAFT_LEADER);
     gauge(to, "ready", "1 while commands and queries can be served from here.", s->ready);
     gauge(to, "term", "Current term.", s->raft.term);
-    gauge(to, "last_index", "Last block in this node's log.", s->raft.last_index);
-    gauge(to, "commit_index", "Last committed block.", s->raft.commit);
-    gauge(to, "durable_index", "Last block that is durable here.", s->raft.durable_index);
-    gauge(to, "stored_index", "Last block in LMDB.", s->storage.stored);
-    gauge(to, "applied_index", "Last block that the machine has applied.", s->runner.applied_index);
+    gauge(to, "last_index", "Last entry in this node's log.", s->raft.last_index);
+    gauge(to, "commit_index", "Last committed log entry.", s->raft.commit);
+    gauge(to, "durable_index", "Last log entry that is durable here.", s->raft.durable_index);
+    gauge(to, "stored_index", "Last log entry in LMDB.", s->storage.stored);
+    gauge(to, "applied_index", "Last log entry that the machine has applied.", s->runner.applied_index);
     gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
     gauge(to, "machine_stopped", "1 while no machine runs.", !s->runner.started);
     gauge(to, "machine_slow", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
@@ -68,8 +68,8 @@ static void node_metrics(struct front *front, struct buffer *to)
                     s->storage.snapshot_ns);
     counter(to, "commands_appended_total", "Commands that this node appended as leader.",
             s->counters.commands_appended);
-    counter(to, "blocks_appended_total", "Blocks that this node appended as leader.", s->counters.blocks_appended);
-    counter(to, "appended_bytes_total", "Bytes of those blocks.", s->counters.bytes_appended);
+    counter(to, "entries_appended_total", "Log entries that this node appended as leader.", s->counters.entries_appended);
+    counter(to, "appended_bytes_total", "Bytes of those entries.", s->counters.bytes_appended);
     counter(to, "append_entries_sent_total", "AppendEntries messages sent to peers.", s->counters.append_entries_sent);
     counter(to, "elections_total", "Elections that this node started.", s->counters.elections);
     counter(to, "rejected_full_total", "Commands and queries refused for lack of space.", s->counters.rejected_full);
@@ -255,11 +255,11 @@ static void ring_metrics(struct front *front, struct buffer *to)
     const struct node_status *s = &front->status;
     gauge(to, "ring_size_bytes", "Size of the ring.", s->ring.bytes);
     gauge(to, "ring_bytes", "Bytes in the ring that are not flushed and in LMDB yet.", s->ring.live_bytes);
-    gauge(to, "ring_dead_bytes", "Bytes in the ring of blocks that were cut.", s->ring.dead_bytes);
-    metric_head(to, "gauge", "ring_held_bytes", "Bytes from the oldest block that is held to the newest.");
+    gauge(to, "ring_dead_bytes", "Bytes in the ring of log entries that were cut.", s->ring.dead_bytes);
+    metric_head(to, "gauge", "ring_held_bytes", "Bytes from the oldest entry that is held to the newest.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
         labelled(to, "ring_held_bytes", "by", holders[i], (double)s->holds[i].bytes);
-    metric_head(to, "gauge", "ring_held_seconds", "How long the oldest block that is held has been that.");
+    metric_head(to, "gauge", "ring_held_seconds", "How long the oldest entry that is held has been that.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
         labelled(to, "ring_held_seconds", "by", holders[i], (double)s->holds[i].held_ns / 1e9);
 }
@@ -291,8 +291,8 @@ static void observer_metrics(const struct front *front, struct buffer *to)
     gauge(to, "observers", "Processes of this host that follow what is committed.", o->count);
     gauge(to, "observer_lag_bytes", "Bytes of the ring that the last of them has not read.", o->lag_bytes);
     counter(to, "observer_lapped_total", "Times that observers came too late for the ring.", o->lapped);
-    counter(to, "observer_blocks_total", "Blocks told to observers out of the log.",
-            front->status.counters.observer_blocks);
+    counter(to, "observer_entries_total", "Entries told to observers out of the log.",
+            front->status.counters.observer_entries);
     counter(to, "observer_bells_total", "Bells rung, to wake observers.", o->bells);
     counter(to, "observer_bells_spared_total", "Bells not rung: the observer was awake, or was rung already.",
             o->bells_spared);

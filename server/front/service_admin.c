@@ -31,7 +31,7 @@ static void fill_counters(const struct front *front, Lockstep__V1__Counters *ret
     const struct node_counters *node = &front->status.counters;
     lockstep__v1__counters__init(ret);
     ret->commands_appended = node->commands_appended;
-    ret->blocks_appended = node->blocks_appended;
+    ret->entries_appended = node->entries_appended;
     ret->bytes_appended = node->bytes_appended;
     ret->flushes = front->status.storage.flushes;
     ret->append_entries_sent = node->append_entries_sent;

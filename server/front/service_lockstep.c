@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_lockstep.c - Propose and Query: unary calls. Thread: loop.
- * A command is copied from the received bytes directly into the open block; a reply from the machine's reply queue
+ * A command is copied from the received bytes directly into the open entry; a reply from the machine's reply queue
  * directly into the bytes to send. */
 #include <stdio.h>
 

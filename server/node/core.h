@@ -16,7 +16,7 @@ enum {
     /* Peers' messages are handled only while the core has space for this many persists. Otherwise the messages wait in
      * the transport. */
     NODE_PERSIST_CAPACITY_TO_READ = 8,
-    /* A leader needs more space to seal a block than to read messages. So it still reads them when its disk hangs. */
+    /* A leader needs more space to seal an entry than to read messages. So it still reads them when its disk hangs. */
     NODE_PERSIST_CAPACITY_TO_SEAL = 2 * NODE_PERSIST_CAPACITY_TO_READ,
     NODE_ORIGIN_HERE = 0xff,    /* the request came from a client of this node, not from a peer */
     NODE_ORIGIN_TICKS = 0xfe,   /* the command is this leader's own tick */
@@ -203,7 +203,7 @@ int node_send(struct node *node, unsigned peer, enum transport_message_type type
               const uint8_t *more, size_t more_bytes);
 /* Take the core's effects and perform them: send, persist, apply, answer. None of this can fail. */
 void node_take_and_perform(struct node *node);
-/* S2: publish a new term or role in the ring's header, and remove the blocks from `cut` on (0 = none). */
+/* S2: publish a new term or role in the ring's header, and remove the entries from `cut` on (0 = none). */
 void node_ring_follow_raft(struct node *node, raft_index cut);
 
 #endif

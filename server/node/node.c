@@ -39,9 +39,9 @@ static const struct node_part *const parts[] = {
     &node_change_begin_part, /* change.c: a change of members was requested */
     &node_disk_part,         /* writes have become durable, or the disk is in trouble */
     &node_messages_part,     /* peers have sent messages */
-    &node_loads_part,        /* old blocks were read for a peer that lags */
+    &node_loads_part,        /* old entries were read for a peer that lags */
     &node_fetch_part,        /* a member fetches bytes from this node */
-    &node_observers_part,    /* an observer asks for old blocks */
+    &node_observers_part,    /* an observer asks for old entries */
     &node_install_part,      /* this node needs the snapshot of another member */
     &node_snapshots_part,    /* a snapshot is due, or has shortened the log */
     &node_clock_part,        /* core.c: time has passed */
@@ -52,17 +52,17 @@ static const struct node_part *const parts[] = {
     &node_upgrade_part,    /* take the next step of an upgrade */
     &node_read_round_part, /* reads.c: confirm leadership for new queries */
     &node_joint_part,      /* change.c: end a joint configuration */
-    &node_limits_part,     /* allow larger blocks */
+    &node_limits_part,     /* allow larger entries */
     &node_change_part,     /* take the next step of a change of members */
-    &node_proposals_part,  /* seal the open block */
+    &node_proposals_part,  /* seal the open entry */
 
     /* 3. Perform the core's effects. */
     &node_effects_part, /* core.c: send, persist, commit */
 
     /* 4. Run the machine. */
-    &node_children_part,     /* give committed blocks to the machine's processes, and notice their end */
+    &node_children_part,     /* give committed entries to the machine's processes, and notice their end */
     &node_answers_part,      /* report the machine's replies */
-    &node_progress_part,     /* member_health.c: note how far the sealed blocks have come */
+    &node_progress_part,     /* member_health.c: note how far the sealed entries have come */
     &node_events_part,       /* keep the machine's events for watchers */
     &node_replays_part,      /* compare a machine that has started again with the machine before */
     &node_machine_part,      /* start the machine, again after a fault, and at a new version */

@@ -7,7 +7,7 @@
  * function that made the request.
  *
  * One turn is one call of node_drain(). It gives all received events to the core and performs the effects. Then, if
- * this node still leads, it seals and publishes the open block. Then it sends. No I/O callback does any of this
+ * this node still leads, it seals and publishes the open entry. Then it sends. No I/O callback does any of this
  * work. */
 #ifndef LOCKSTEP_SERVER_NODE_H
 #define LOCKSTEP_SERVER_NODE_H
@@ -40,7 +40,7 @@ enum {
     NODE_SOURCE_BYTES_MAX = 160, /* of the text that says where a machine's file comes from */
     NODE_OWNER_WARNINGS_MAX = 5,
     NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
-    /* The map of data.mdb has this many times the size of the blocks that are kept after a snapshot, because it
+    /* The map of data.mdb has this many times the size of the entries that are kept after a snapshot, because it
      * must never become full. */
     NODE_MAP_PER_LOG = 8,
     /* R10: the most uncommitted bytes that the members agree on. A leader needs no more. So no ring has to be larger
@@ -78,7 +78,7 @@ struct node_options {
     char trusted_peers[1024]; /* I4: names, with commas, that may lead this node whatever its log and its file say */
     /* R5: linearizable reads need no round, as long as the clocks drift apart by less than 5 %. */
     bool lease_reads;
-    uint32_t command_bytes_max, block_bytes_max;
+    uint32_t command_bytes_max, entry_bytes_max;
     uint64_t ring_bytes, journal_bytes, map_bytes;
     uint64_t append_inflight_bytes_max;
     uint32_t proposals_max; /* most proposals that may wait for their outcome; a power of two */
@@ -86,7 +86,7 @@ struct node_options {
     /* The limits of a cluster that this node founds; an existing cluster keeps its own. 0 = the default limits. */
     struct session_limits sessions;
     uint64_t first_quota_bytes; /* M10; likewise. 0 = LOCKSTEP_QUOTA_BYTES_DEFAULT */
-    /* Take the next snapshot after this many bytes of blocks; 0 = take none and keep the whole log. */
+    /* Take the next snapshot after this many bytes of entries; 0 = take none and keep the whole log. */
     uint64_t snapshot_after_bytes;
     /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */
     uint64_t snapshot_age_ns;
@@ -190,7 +190,7 @@ struct node_owner {
 struct node;
 
 /* Open a node: lock the directory, read the identity and, if the node has a complete birth record, recover the
- * storage. This blocks, so call it before the loop runs.
+ * storage. This entries, so call it before the loop runs.
  * why  after an error, a sentence for people
  * Returns 0, EINVAL, or an error of storage_open() or identity_open(). */
 int node_open(const struct node_options *options, const struct node_env *env, const struct node_owner *owner,
@@ -252,7 +252,7 @@ struct node_query {
     uint64_t entity;
     const char *client; /* as in struct node_command */
     enum node_consistency consistency;
-    raft_index min_index;      /* the state must include this block; ETIMEDOUT if it is not committed here in time */
+    raft_index min_index;      /* the state must include this entry; ETIMEDOUT if it is not committed here in time */
     uint64_t cluster_id;       /* the cluster that min_index is from; 0 = not checked */
     uint64_t max_staleness_ns; /* for NODE_BOUNDED_STALE */
     uint64_t timeout_ns;       /* from now; 0 = 10 s */
@@ -378,17 +378,17 @@ unsigned node_leader(const struct node *node);
 uint64_t node_cluster_id(const struct node *node);
 /* The size of the largest command that this node accepts as a leader, and of the largest query. */
 uint32_t node_command_bytes_max(const struct node *node);
-/* R10: whether this node's ring has space for larger blocks than the cluster accepts. If so, ret names the member
+/* R10: whether this node's ring has space for larger entries than the cluster accepts. If so, ret names the member
  * whose ring is too small. */
 bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX]);
 /* How long a client should wait after EFULL. */
 uint32_t node_retry_after_ms(const struct node *node);
 
-/* Stop accepting proposals, hand leadership over, and let appended blocks finish. When node_drained() returns true,
+/* Stop accepting proposals, hand leadership over, and let appended entries finish. When node_drained() returns true,
  * the node may be closed. */
 void node_stop(struct node *node);
 bool node_drained(const struct node *node);
-/* Record on disk which blocks are committed. Call after the threads have ended. Takes NULL. */
+/* Record on disk which entries are committed. Call after the threads have ended. Takes NULL. */
 void node_finish(struct node *node);
 
 /* Whether this node was removed from its cluster and has told the other members what they needed. If so,
@@ -399,11 +399,11 @@ bool node_removed(const struct node *node);
 int node_failed(const struct node *node, const char **why);
 
 struct node_counters {
-    uint64_t commands_appended, blocks_appended, bytes_appended;
+    uint64_t commands_appended, entries_appended, bytes_appended;
     uint64_t append_entries_sent, elections, rejected_full, frames_refused;
     uint64_t commands_applied; /* without replays */
     uint64_t terms_refused;    /* R12: messages refused because their term was too far above this node's */
-    uint64_t observer_blocks;  /* blocks sent to observers from the log on the disk */
+    uint64_t observer_entries;  /* entries sent to observers from the log on the disk */
     uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */
     uint64_t machine_starts;   /* X1: processes that were started, also for trials and upgrades */
     uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */
@@ -412,7 +412,7 @@ struct node_counters {
     uint32_t append_entries_inflight_max;
 };
 
-/* The readers that keep blocks in the ring from being overwritten. */
+/* The readers that keep entries in the ring from being overwritten. */
 enum node_holder { NODE_HOLDER_JOURNAL, NODE_HOLDER_LOG, NODE_HOLDER_PEERS, NODE_HOLDERS };
 
 struct node_status {
@@ -449,8 +449,8 @@ struct node_status {
         char note[TRANSPORT_REASON_BYTES_MAX];
     } members[RAFT_MEMBERS_MAX]; /* by peer number */
     struct transport_observers observers;
-    raft_term last_term;            /* term of the last block */
-    raft_index configuration_index; /* index of the newest configuration's block; 0 = the birth record */
+    raft_term last_term;            /* term of the last entry */
+    raft_index configuration_index; /* index of the newest configuration's entry; 0 = the birth record */
     bool joint;
     /* What the running change of members does; "" = no change runs here. */
     char change[TRANSPORT_REASON_BYTES_MAX];

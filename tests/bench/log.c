@@ -16,12 +16,12 @@
 #include "storage/snapshot.h"
 #include "storage/snapshot_file.h"
 #include "storage/storage.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/workers.h"
 
 enum { DEPTH = 16, ROWS = 10, ROUNDS = 5, SNAPSHOT_EVERY = 64 << 20, PHASE_BYTES = 24 << 20, PHASE_PAYLOAD = 16 << 10 };
 
-/* The mix of blocks. A command has 467 bytes on average. */
+/* The mix of entries. A command has 467 bytes on average. */
 static const struct {
     uint32_t of_1000, commands, payload_bytes;
 } kinds[] = {{900, 64, 160}, {70, 16, 4096}, {25, 4, 65536}, {5, 1, 1 << 20}};
@@ -60,7 +60,7 @@ static double us(const struct histogram *of, unsigned percent)
 static void snapshot_take(void)
 {
     static const uint8_t state[64 << 10];
-    struct block_base base = ring_last(storage_ring(storage));
+    struct entry_base base = ring_last(storage_ring(storage));
     if (storage_snapshot_begin(storage, &base) != 0) return; /* the previous snapshot is still pending */
     int rc = storage_snapshot_write(storage, state, sizeof state);
     int error = storage_snapshot_end(storage, rc == 0);
@@ -71,19 +71,19 @@ static void snapshot_take(void)
 static bool submit(uint32_t commands, uint32_t payload_bytes)
 {
     struct ring *ring = storage_ring(storage);
-    struct block_base base = ring_last(ring);
-    struct block_header header;
+    struct entry_base base = ring_last(ring);
+    struct entry_header header;
     uint8_t *at = NULL;
-    uint32_t bytes = blocks_bytes(commands, payload_bytes);
+    uint32_t bytes = entries_bytes(commands, payload_bytes);
     if (!storage_persist_fits(storage, bytes) || ring_claim(ring, bytes, &at) != 0) return false;
-    blocks_make(at, &base, 1, commands, payload_bytes, base.index, &header);
+    entries_make(at, &base, 1, commands, payload_bytes, base.index, &header);
     ring_publish(ring, &header);
     storage_persist(storage, &(struct storage_persist){.seq = ++seq, .first = header.index, .last = header.index});
     since_snapshot += bytes;
     return true;
 }
 
-/* Appends until `commands` commands, or `bytes` bytes of equal-sized blocks, are durable. Commits only if `commit`. */
+/* Appends until `commands` commands, or `bytes` bytes of equal-sized entries, are durable. Commits only if `commit`. */
 static void load(uint64_t commands, uint64_t bytes, bool commit)
 {
     uint64_t sent_ns[DEPTH], acked = seq, kind = sizeof kinds / sizeof kinds[0];
@@ -98,7 +98,7 @@ static void load(uint64_t commands, uint64_t bytes, bool commit)
                 payload_bytes = kinds[kind].payload_bytes;
             }
             uint64_t now_ns = workers_now_ns();
-            if (!submit(count, payload_bytes)) break; /* the store is behind: retry this block later */
+            if (!submit(count, payload_bytes)) break; /* the store is behind: retry this entry later */
             sent_ns[seq % DEPTH] = now_ns;
             kind = sizeof kinds / sizeof kinds[0];
             commands_done += count;
@@ -108,7 +108,7 @@ static void load(uint64_t commands, uint64_t bytes, bool commit)
         workers_sleep(1000000);
         uint64_t durable = storage_persisted(storage), now_ns = workers_now_ns();
         for (; acked < durable; acked++) histogram_record(&persists, now_ns - sent_ns[(acked + 1) % DEPTH]);
-        if (commit) storage_commit(storage, acked); /* persist number n is block n */
+        if (commit) storage_commit(storage, acked); /* persist number n is entry n */
         storage_reclaim(storage);
         if (commit && since_snapshot >= SNAPSHOT_EVERY) snapshot_take();
         const char *why = NULL;
@@ -164,7 +164,7 @@ static int by_size(const void *a, const void *b)
     return x < y ? -1 : x > y;
 }
 
-/* Persists the same blocks alternately with an idle log thread and with a log thread that stores them. */
+/* Persists the same entries alternately with an idle log thread and with a log thread that stores them. */
 static void bench_log_thread(void)
 {
     double p50[2][ROUNDS], p99[2][ROUNDS];
@@ -199,7 +199,7 @@ int main(int argc, char **argv)
                                             .ring_bytes = 64 << 20,
                                             .journal_bytes = 256 << 20,
                                             .map_bytes = (uint64_t)1 << 36,
-                                            .block_bytes_max = BLOCK_BYTES_MAX,
+                                            .entry_bytes_max = ENTRY_BYTES_MAX,
                                             .keep_bytes = SNAPSHOT_EVERY / 4,
                                             .member_id = 1,
                                             .random_id = workers_now_ns(),

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* ring.c - measures a hop between two processes of one host through the ring, a Unix socket and TCP on loopback. Each
  * path runs once with spinning and once with sleeping in poll().
- * Latency: a block with one command of 64 bytes is sent and acknowledged, one at a time; a hop is half a round trip.
+ * Latency: an entry with one command of 64 bytes is sent and acknowledged, one at a time; a hop is half a round trip.
  * The ring's reader acknowledges in its page; a socket's ack has 64 bytes. The ring's bell is one byte on a socket,
  * sent only to a sleeping process.
- * Throughput: blocks of 1 and of 64 commands are made in place, sealed, sent and received, and their headers checked.
+ * Throughput: entries of 1 and of 64 commands are made in place, sealed, sent and received, and their headers checked.
  * The ring's writer is held back like a TCP sender, so that the reader is never lapped.
  * Usage: bench_ring [ROUNDS]. The paths take turns. The best round counts for each figure, because the host is shared.
  * Prints a table in Markdown. */
@@ -31,8 +31,8 @@
 enum {
     RING_BYTES = 8 << 20,
     PAYLOAD = 64,
-    BLOCK_COMMANDS_MOST = 64,
-    BLOCK_BYTES_MOST = 8192,
+    ENTRY_COMMANDS_MOST = 64,
+    ENTRY_BYTES_MOST = 8192,
     COPY_BYTES = 1 << 20,
     ACK_BYTES = 64,
     PINGS = 20000,
@@ -71,8 +71,8 @@ static struct ring *ring;
 static const struct ring_reader_page *slot_seen;
 static struct ring_reader_page *slot;
 static int ends[2], bells[2]; /* [0] the sender's, [1] the receiver's */
-static struct block_base last;
-static uint8_t body[BLOCK_BYTES_MOST];
+static struct entry_base last;
+static uint8_t body[ENTRY_BYTES_MOST];
 static uint64_t rung;
 
 static uint64_t now_ns(void)
@@ -148,7 +148,7 @@ static void tcp_pair(void)
     close(listener);
 }
 
-/* --- blocks ------------------------------------------------------------------------------------------------------- */
+/* --- entries ------------------------------------------------------------------------------------------------------ */
 
 static void body_make(void)
 {
@@ -156,37 +156,37 @@ static void body_make(void)
     const struct command_header command = {.bytes = PAYLOAD, .kind = 0};
     memset(payload, 0x5a, sizeof payload);
     size_t at = 0;
-    for (int i = 0; i < BLOCK_COMMANDS_MOST; i++) at += command_write(body + at, &command, payload);
-    lk_assert(at + BLOCK_HEADER_BYTES <= sizeof body);
+    for (int i = 0; i < ENTRY_COMMANDS_MOST; i++) at += command_write(body + at, &command, payload);
+    lk_assert(at + ENTRY_HEADER_BYTES <= sizeof body);
 }
 
-static uint32_t block_bytes(uint32_t commands)
+static uint32_t entry_bytes(uint32_t commands)
 {
-    return BLOCK_HEADER_BYTES + commands * (uint32_t)command_bytes(PAYLOAD);
+    return ENTRY_HEADER_BYTES + commands * (uint32_t)command_bytes(PAYLOAD);
 }
 
-static void block_make(uint8_t *to, uint32_t commands, struct block_header *ret)
+static void entry_make(uint8_t *to, uint32_t commands, struct entry_header *ret)
 {
-    *ret = (struct block_header){.bytes = block_bytes(commands),
-                                 .type = BLOCK_COMMANDS,
+    *ret = (struct entry_header){.bytes = entry_bytes(commands),
+                                 .type = ENTRY_COMMANDS,
                                  .count = commands,
                                  .index = last.index + 1,
                                  .term = 1,
                                  .time_ns = last.time_ns + 1,
                                  .first_position = last.next_position,
                                  .previous_crc = last.crc};
-    memcpy(to + BLOCK_HEADER_BYTES, body, ret->bytes - BLOCK_HEADER_BYTES);
-    block_seal(to, ret);
-    last = block_base_after(ret);
+    memcpy(to + ENTRY_HEADER_BYTES, body, ret->bytes - ENTRY_HEADER_BYTES);
+    entry_seal(to, ret);
+    last = entry_base_after(ret);
 }
 
-/* Checks the headers of the whole blocks in these bytes. Returns the bytes used. */
-static size_t blocks_take(const uint8_t *bytes, size_t count, uint64_t *ret_commands)
+/* Checks the headers of the whole entries in these bytes. Returns the bytes used. */
+static size_t entries_take(const uint8_t *bytes, size_t count, uint64_t *ret_commands)
 {
     size_t at = 0;
-    while (count - at >= BLOCK_HEADER_BYTES) {
-        struct block_header header;
-        int rc = block_header_read(bytes + at, count - at, &header);
+    while (count - at >= ENTRY_HEADER_BYTES) {
+        struct entry_header header;
+        int rc = entry_header_read(bytes + at, count - at, &header);
         lk_assert(rc == 0);
         if (header.bytes > count - at) break;
         at += header.bytes;
@@ -195,19 +195,19 @@ static size_t blocks_take(const uint8_t *bytes, size_t count, uint64_t *ret_comm
     return at;
 }
 
-static void block_send(uint32_t commands)
+static void entry_send(uint32_t commands)
 {
-    static uint8_t block[BLOCK_BYTES_MOST];
-    struct block_header header;
+    static uint8_t entry[ENTRY_BYTES_MOST];
+    struct entry_header header;
     if (path->medium != RING) {
-        block_make(block, commands, &header);
-        send_all(ends[0], block, header.bytes);
+        entry_make(entry, commands, &header);
+        send_all(ends[0], entry, header.bytes);
         return;
     }
     uint8_t *at;
-    int rc = ring_claim(ring, block_bytes(commands), &at);
+    int rc = ring_claim(ring, entry_bytes(commands), &at);
     lk_assert(rc == 0);
-    block_make(at, commands, &header);
+    entry_make(at, commands, &header);
     ring_publish(ring, &header);
     ring_commit(ring, header.index);
     ring_release(ring, header.index);
@@ -223,7 +223,7 @@ static void receive_from_ring(struct ring_reader *reader)
     uint64_t commands = 0, rung_by_us = 0;
     while (!atomic_load_explicit(&shared->stop, memory_order_relaxed)) {
         struct ring_view view;
-        struct ring_blocks blocks;
+        struct ring_entries entries;
         int rc = ring_reader_look(reader, &view);
         lk_assert(rc == 0);
         if (view.last_index < next) {
@@ -236,13 +236,13 @@ static void receive_from_ring(struct ring_reader *reader)
             ring_sleeps_store(&slot->sleeps, false);
             continue;
         }
-        rc = ring_reader_copy(reader, &view, next, view.last_index, bytes, sizeof bytes, &blocks);
+        rc = ring_reader_copy(reader, &view, next, view.last_index, bytes, sizeof bytes, &entries);
         lk_assert(rc == 0);
-        size_t used = blocks_take(bytes, blocks.bytes, &commands);
-        lk_assert(used == blocks.bytes);
-        next = blocks.last + 1;
-        ring_word_store(&slot->position, blocks.end);
-        const struct ring_ack ack = {.epoch = view.epoch, .durable = blocks.last, .validated = blocks.last};
+        size_t used = entries_take(bytes, entries.bytes, &commands);
+        lk_assert(used == entries.bytes);
+        next = entries.last + 1;
+        ring_word_store(&slot->position, entries.end);
+        const struct ring_ack ack = {.epoch = view.epoch, .durable = entries.last, .validated = entries.last};
         ring_ack_store(slot, &ack);
         if (path->sleeps && ring_sleeps_look(ring_reader_writer_sleeps(reader), &rung_by_us)) bell_ring(bells[1]);
         atomic_store_explicit(&shared->received, commands, memory_order_release);
@@ -259,7 +259,7 @@ static void receive_from_socket(bool acks)
         size_t count = receive_some(ends[1], bytes + have, sizeof bytes - have);
         if (count == 0) return;
         have += count;
-        size_t used = blocks_take(bytes, have, &commands);
+        size_t used = entries_take(bytes, have, &commands);
         memmove(bytes, bytes + used, have - used);
         have -= used;
         if (acks && used > 0) send_all(ends[1], ack, sizeof ack);
@@ -278,11 +278,11 @@ static void processor_take(int which)
 static pid_t receiver_start(bool acks)
 {
     *shared = (struct shared){0};
-    last = (struct block_base){.next_position = 1};
+    last = (struct entry_base){.next_position = 1};
     rung = 0;
     lk_assert(socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, bells) == 0);
     if (path->medium == RING) {
-        const struct ring_options options = {.bytes = RING_BYTES, .block_bytes_max = BLOCK_BYTES_MOST};
+        const struct ring_options options = {.bytes = RING_BYTES, .entry_bytes_max = ENTRY_BYTES_MOST};
         int fd, rc = ring_open(&options, &ring);
         lk_assert(rc == 0);
         ring_start(ring, &last);
@@ -366,7 +366,7 @@ static void ping(struct figures *best)
     pid_t pid = receiver_start(true);
     for (int i = -PINGS_BEFORE; i < PINGS; i++) {
         uint64_t from = now_ns();
-        block_send(1);
+        entry_send(1);
         ack_wait();
         if (i >= 0) ns[i] = now_ns() - from;
     }
@@ -386,10 +386,10 @@ static void flood(uint32_t commands, double *best)
     do {
         for (int i = 0; i < 64; i++) {
             if (path->medium == RING) {
-                uint64_t end = last.index * block_bytes(commands); /* without gaps, position = bytes sent */
+                uint64_t end = last.index * entry_bytes(commands); /* without gaps, position = bytes sent */
                 while (end - ring_word_load(&slot_seen->position) > RING_BYTES / 2) relax();
             }
-            block_send(commands);
+            entry_send(commands);
             sent += commands;
         }
     } while (now_ns() - from < FLOOD_NS);
@@ -413,11 +413,11 @@ int main(int argc, char **argv)
             path = &paths[i];
             ping(&best[i]);
             flood(1, &best[i].by_one);
-            flood(BLOCK_COMMANDS_MOST, &best[i].by_sixty_four);
+            flood(ENTRY_COMMANDS_MOST, &best[i].by_sixty_four);
         }
     }
     printf(
-        "| path | hop p50 us | p99 us | p99.9 us | commands/s, 1 a block | 64 a block |\n|---|---|---|---|---|---|\n");
+        "| path | hop p50 us | p99 us | p99.9 us | commands/s, 1 an entry | 64 an entry |\n|---|---|---|---|---|---|\n");
     for (int i = 0; i < PATHS; i++) {
         const struct figures *f = &best[i];
         printf("| %s | %.2f | %.2f | %.1f | %.1f million | %.1f million |\n", paths[i].name, f->p50, f->p99, f->p999,

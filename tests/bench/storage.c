@@ -9,7 +9,7 @@
 
 #include "base/histogram.h"
 #include "storage/storage.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/workers.h"
 
 enum { PAYLOAD_BYTES = 64, FLUSHES = 1000, FILE_BYTES = 4 << 20, PAGE = 4096 };
@@ -54,7 +54,7 @@ static void bench_flush(const char *directory)
     unlink(path);
 }
 
-/* Keeps `depth` persists of one block each in flight, and commits each block as soon as it is durable. */
+/* Keeps `depth` persists of one entry each in flight, and commits each entry as soon as it is durable. */
 static void bench_persists(uint32_t depth, uint64_t seconds, uint64_t *seq)
 {
     struct ring *ring = storage_ring(storage);
@@ -66,12 +66,12 @@ static void bench_persists(uint32_t depth, uint64_t seconds, uint64_t *seq)
     uint64_t start_ns = workers_now_ns(), end_ns = start_ns + seconds * 1000000000u;
     for (uint64_t acked = *seq; workers_now_ns() < end_ns || acked < *seq;) {
         while (*seq - acked < depth && workers_now_ns() < end_ns) {
-            struct block_base base = ring_last(ring);
+            struct entry_base base = ring_last(ring);
             uint8_t *at = NULL;
-            uint32_t bytes = blocks_bytes(1, PAYLOAD_BYTES);
+            uint32_t bytes = entries_bytes(1, PAYLOAD_BYTES);
             if (!storage_persist_fits(storage, bytes) || ring_claim(ring, bytes, &at) != 0) break;
-            struct block_header header;
-            blocks_make(at, &base, 1, 1, PAYLOAD_BYTES, base.index, &header);
+            struct entry_header header;
+            entries_make(at, &base, 1, 1, PAYLOAD_BYTES, base.index, &header);
             ring_publish(ring, &header);
             const struct storage_persist persist = {.seq = ++*seq, .first = header.index, .last = header.index};
             sent_ns[*seq % 64] = workers_now_ns();
@@ -89,7 +89,7 @@ static void bench_persists(uint32_t depth, uint64_t seconds, uint64_t *seq)
     snprintf(name, sizeof name, "persists, %u in flight", depth);
     print_latency(name, count, (double)(workers_now_ns() - start_ns) / 1e9);
     storage_status_read(storage, &after);
-    printf("%-24s %9" PRIu64 "     a flush carries %.1f blocks, %" PRIu64 " transactions\n", "  flushes",
+    printf("%-24s %9" PRIu64 "     a flush carries %.1f entries, %" PRIu64 " transactions\n", "  flushes",
            after.flushes - before.flushes, (double)count / (double)(after.flushes - before.flushes),
            after.transactions - before.transactions);
 }
@@ -104,7 +104,7 @@ int main(int argc, char **argv)
                                             .ring_bytes = 64 << 20,
                                             .journal_bytes = 256 << 20,
                                             .map_bytes = (uint64_t)1 << 36,
-                                            .block_bytes_max = BLOCK_BYTES_MAX,
+                                            .entry_bytes_max = ENTRY_BYTES_MAX,
                                             .member_id = 1,
                                             .random_id = workers_now_ns(),
                                             .level = DURABILITY_LEVEL_FSYNC,
@@ -127,7 +127,7 @@ int main(int argc, char **argv)
     storage_close(storage);
     start_ns = workers_now_ns();
     if (storage_open(&options, &storage, &recovered, why, sizeof why) != 0) die("storage", why);
-    printf("%-24s %9.1f ms, %" PRIu64 " blocks, %" PRIu64 " of them live\n", "second start",
+    printf("%-24s %9.1f ms, %" PRIu64 " entries, %" PRIu64 " of them live\n", "second start",
            (double)(workers_now_ns() - start_ns) / 1e6, recovered.last.index, recovered.last.index - recovered.stored);
     storage_close(storage);
     static const char *const files[] = {"boot", "journal", "data.mdb", "data.mdb-lock"};

@@ -6,14 +6,14 @@
  * found, 1 = not found.
  *
  * A state consists of the members' states (local.h), the packets on the network, the global facts (leaders, committed
- * blocks, waiting reads) and the number of faults left. From each state, every possible event is tried: each packet is
+ * entries, waiting reads) and the number of faults left. From each state, every possible event is tried: each packet is
  * delivered, in any order, once or (a fault) twice; each disk completes its oldest persist; each member crashes after
  * any part of its persists and restarts; each timer ends. A lost packet is never delivered, so loss needs no event.
  * States are visited in the order of their distance from the start, so no shorter path exists than the printed one.
  *
- * Checks after each event, in addition to those in local.h: one leader per term; a leader has all blocks that were
- * committed before its term; blocks with equal index and term have equal logs before them, in memory and on disks;
- * committed blocks stay committed on all members and are durable on a majority; a read sees everything that was
+ * Checks after each event, in addition to those in local.h: one leader per term; a leader has all entries that were
+ * committed before its term; entries with equal index and term have equal logs before them, in memory and on disks;
+ * committed entries stay committed on all members and are durable on a majority; a read sees everything that was
  * committed when it was asked (R5).
  *
  * Some packets are left out because they can never change anything: answers to a term that is durably over at their
@@ -38,12 +38,12 @@ enum fault { FAULT_CRASH, FAULT_REPEAT, FAULT_QUORUM_LOST, FAULT_READ, FAULT_TRA
 static const char *const fault_names[FAULTS] = {"crash=", "repeat=", "quorum-lost=", "read=", "transfer=", "change="};
 
 /* Words of the bounds:
- *   elected        start with member 1 as leader of term 1, its first block committed and an empty network. Default:
+ *   elected        start with member 1 as leader of term 1, its first entry committed and an empty network. Default:
  *                  new, empty members
- *   logs=T/T/T     start with blocks of these terms on the members' disks, like 12/1/13; none is known to be committed
+ *   logs=T/T/T     start with entries of these terms on the members' disks, like 12/1/13; none is known to be committed
  *   lease          pre-votes are messages, and members that heard a leader refuse until time passes. Default: pre-votes
  *                  always succeed
- *   terms=N blocks=N rounds=N   no campaigns, proposals and heartbeats above these numbers
+ *   terms=N entries=N rounds=N  no campaigns, proposals and heartbeats above these numbers
  *   quiet          the first heartbeats of a new leader are lost
  *   crash=N repeat=N quorum-lost=N read=N transfer=N   at most N of each event, at any moment
  *   change=VVV>VV- one change of the configuration, from and to. V = voter, L = learner, - = no member
@@ -52,37 +52,37 @@ static const struct bounds {
     const char *name, *words;
     unsigned level;
 } all_bounds[] = {
-    {"birth", "terms=1 blocks=2 crash=1", 0},
-    {"two-terms", "elected terms=2 blocks=2", 0},
-    {"three-terms", "elected terms=3 blocks=1", 0},
-    {"crash", "elected terms=2 blocks=2 crash=1", 1},
-    {"quorum-lost", "elected terms=2 blocks=2 quorum-lost=1", 1},
-    {"replaced", "elected terms=2 blocks=2 change=VVL>V-V", 1},
-    {"removed-crash", "elected terms=2 blocks=1 change=VVV>VV- crash=1", 1},
-    {"new-heartbeats", "elected terms=2 blocks=2 rounds=1", 1},
-    {"replaced-cut", "elected terms=3 blocks=1 change=VVL>V-V", 1},
-    {"crash-of-three", "elected terms=3 blocks=1 crash=1", 2},
-    {"two-crashes", "elected terms=2 blocks=2 crash=2", 2},
-    {"repeated", "elected terms=2 blocks=2 crash=1 repeat=1", 2},
-    {"three-blocks", "elected terms=2 blocks=3", 2},
+    {"birth", "terms=1 entries=2 crash=1", 0},
+    {"two-terms", "elected terms=2 entries=2", 0},
+    {"three-terms", "elected terms=3 entries=1", 0},
+    {"crash", "elected terms=2 entries=2 crash=1", 1},
+    {"quorum-lost", "elected terms=2 entries=2 quorum-lost=1", 1},
+    {"replaced", "elected terms=2 entries=2 change=VVL>V-V", 1},
+    {"removed-crash", "elected terms=2 entries=1 change=VVV>VV- crash=1", 1},
+    {"new-heartbeats", "elected terms=2 entries=2 rounds=1", 1},
+    {"replaced-cut", "elected terms=3 entries=1 change=VVL>V-V", 1},
+    {"crash-of-three", "elected terms=3 entries=1 crash=1", 2},
+    {"two-crashes", "elected terms=2 entries=2 crash=2", 2},
+    {"repeated", "elected terms=2 entries=2 crash=1 repeat=1", 2},
+    {"three-entries", "elected terms=2 entries=3", 2},
     {"uneven", "logs=111/12/12 terms=4", 2},
-    {"heartbeats", "terms=1 blocks=2 rounds=1", 2},
-    {"reads", "elected quiet terms=2 blocks=1 rounds=2 read=1", 2},
-    {"transfer", "elected terms=2 blocks=2 transfer=1", 2},
-    {"leases", "terms=1 blocks=1 lease", 2},
-    {"removed", "elected terms=2 blocks=2 change=VVV>VV-", 2},
-    {"leader-removed", "elected terms=2 blocks=2 change=VVV>-VV", 2},
-    {"promoted-crash", "elected terms=2 blocks=1 change=VVL>VVV crash=1", 2},
+    {"heartbeats", "terms=1 entries=2 rounds=1", 2},
+    {"reads", "elected quiet terms=2 entries=1 rounds=2 read=1", 2},
+    {"transfer", "elected terms=2 entries=2 transfer=1", 2},
+    {"leases", "terms=1 entries=1 lease", 2},
+    {"removed", "elected terms=2 entries=2 change=VVV>VV-", 2},
+    {"leader-removed", "elected terms=2 entries=2 change=VVV>-VV", 2},
+    {"promoted-crash", "elected terms=2 entries=1 change=VVL>VVV crash=1", 2},
 };
 
 struct run {
     const char *name;
     bool elected, lease, quiet;
     bool symmetric; /* members have equal roles, so states that differ only in the members' names are the same */
-    uint32_t members, terms, blocks, rounds;
+    uint32_t members, terms, entries, rounds;
     uint8_t faults[FAULTS];
     char configuration[LOCAL_MEMBERS_MAX + 1], target[LOCAL_MEMBERS_MAX + 1];
-    char logs[LOCAL_MEMBERS_MAX * (LOCAL_BLOCKS_MAX + 1)];
+    char logs[LOCAL_MEMBERS_MAX * (LOCAL_ENTRIES_MAX + 1)];
 };
 
 struct global {
@@ -91,8 +91,8 @@ struct global {
     uint8_t leaders[LOCAL_TERMS_MAX]; /* the leader of each term */
     uint8_t committed_last;
     struct {
-        uint8_t term, in; /* the block's term; the term of the leader that committed it */
-    } committed[LOCAL_BLOCKS_MAX + 1];
+        uint8_t term, in; /* the entry's term; the term of the leader that committed it */
+    } committed[LOCAL_ENTRIES_MAX + 1];
     uint8_t read_needs[LOCAL_MEMBERS_MAX]; /* the commit index that the waiting read must see, + 1; 0 = no read */
     uint16_t packet_count;
     uint32_t packets[PACKETS_MAX]; /* ascending, without duplicates */
@@ -405,12 +405,12 @@ static void report_core_abort(int signal)
 
 /* ---- rules ---- */
 
-static bool same_log(const struct local_block *a, const struct local_block *b, uint8_t last)
+static bool same_log(const struct local_entry *a, const struct local_entry *b, uint8_t last)
 {
     return memcmp(a + 1, b + 1, last * sizeof a[0]) == 0;
 }
 
-static bool logs_match(const struct local_block *a, uint8_t a_last, const struct local_block *b, uint8_t b_last)
+static bool logs_match(const struct local_entry *a, uint8_t a_last, const struct local_entry *b, uint8_t b_last)
 {
     uint8_t at = a_last < b_last ? a_last : b_last;
     while (at > 0 && a[at].term != b[at].term) at--;
@@ -433,7 +433,7 @@ static void check_matching(const struct global *g, uint32_t member)
     }
 }
 
-static bool has_committed_block(const struct local_view *v, const struct global *g, uint8_t index)
+static bool has_committed_entry(const struct local_view *v, const struct global *g, uint8_t index)
 {
     return v->last >= index && v->log[index].term == g->committed[index].term;
 }
@@ -443,8 +443,8 @@ static void check_elected_leader(struct global *g, const struct local_view *v)
     if (g->leaders[v->term] != 0 && g->leaders[v->term] != v->id) cluster_rule_broken("two leaders in one term");
     g->leaders[v->term] = v->id;
     for (uint8_t i = 1; i <= g->committed_last; i++)
-        if (g->committed[i].in < v->term && !has_committed_block(v, g, i))
-            cluster_rule_broken("leader completeness: a new leader lacks a committed block");
+        if (g->committed[i].in < v->term && !has_committed_entry(v, g, i))
+            cluster_rule_broken("leader completeness: a new leader lacks a committed entry");
 }
 
 /* Whether a majority has the leader's log up to v->commit on disk. The voters are those of the newest configuration in
@@ -469,11 +469,11 @@ static bool is_durable_on_majority(const struct global *g, const struct local_vi
     return old_hold > old_voters / 2 && new_hold > new_voters / 2;
 }
 
-static void check_committed_blocks(struct global *g, const struct local_view *v)
+static void check_committed_entries(struct global *g, const struct local_view *v)
 {
     for (uint8_t i = 1; i <= v->commit && i <= g->committed_last; i++)
         if (v->log[i].term != g->committed[i].term)
-            cluster_rule_broken("state machine safety: two blocks are committed at one index");
+            cluster_rule_broken("state machine safety: two entries are committed at one index");
     if (v->commit <= g->committed_last) return;
     if (v->role != RAFT_LEADER) cluster_rule_broken("a follower commits what no leader has committed");
     if (!is_durable_on_majority(g, v)) cluster_rule_broken("committed without being durable on a majority");
@@ -484,7 +484,7 @@ static void check_committed_blocks(struct global *g, const struct local_view *v)
     }
     for (uint32_t i = 0; i < run.members; i++) {
         const struct local_view *other = local_view_of(g->members[i]);
-        if (other->role == RAFT_LEADER && other->term > v->term && !has_committed_block(other, g, g->committed_last))
+        if (other->role == RAFT_LEADER && other->term > v->term && !has_committed_entry(other, g, g->committed_last))
             cluster_rule_broken("leader completeness: committed, and a newer leader lacks it");
     }
 }
@@ -556,7 +556,7 @@ static bool take_action(const struct global *g, struct action a, struct global *
         memcmp(before->disk, after->disk, sizeof after->disk) != 0)
         check_matching(ret, a.member);
     if (o->became_leader) check_elected_leader(ret, after);
-    if (after->commit > before->commit) check_committed_blocks(ret, after);
+    if (after->commit > before->commit) check_committed_entries(ret, after);
     if (o->read_ready || o->read_refused) check_read_answer(ret, a.member, o);
     return true;
 }
@@ -656,8 +656,8 @@ static bool read_bounds_word(const char *word)
     if (sscanf(word, "logs=%15[1-5/]", run.logs) == 1) return true;
     if (is_number_of(word, "terms=", &number))
         run.terms = (uint32_t)number;
-    else if (is_number_of(word, "blocks=", &number))
-        run.blocks = (uint32_t)number;
+    else if (is_number_of(word, "entries=", &number))
+        run.entries = (uint32_t)number;
     else if (is_number_of(word, "rounds=", &number))
         run.rounds = (uint32_t)number;
     else {
@@ -673,11 +673,11 @@ static bool read_bounds(const struct bounds *bounds)
 {
     char words[256];
     run = (struct run){
-        .name = bounds->name, .symmetric = true, .members = 3, .terms = 1, .blocks = 1, .configuration = "VVV"};
+        .name = bounds->name, .symmetric = true, .members = 3, .terms = 1, .entries = 1, .configuration = "VVV"};
     snprintf(words, sizeof words, "%s", bounds->words);
     for (const char *word = strtok(words, " "); word != NULL; word = strtok(NULL, " "))
         if (!read_bounds_word(word)) return false;
-    return run.terms < LOCAL_TERMS_MAX && run.blocks + run.terms + 2 <= LOCAL_BLOCKS_MAX;
+    return run.terms < LOCAL_TERMS_MAX && run.entries + run.terms + 2 <= LOCAL_ENTRIES_MAX;
 }
 
 /* Checks that the packets that were left out cannot change any visited state. */
@@ -703,7 +703,7 @@ static bool explore_bounds(enum local_plant plant)
         .target = run.target,
         .logs = run.logs,
         .terms_max = run.terms,
-        .blocks_max = run.blocks,
+        .entries_max = run.entries,
         .rounds_max = run.rounds,
         .quiet = run.quiet,
         .lease = run.lease,

@@ -16,7 +16,7 @@ static const uint64_t NOW_NS = 1000000 * MS;
 struct pending {
     uint8_t has_hard_state, term, vote;
     uint8_t first, last, commit;
-    struct local_block blocks[LOCAL_BLOCKS_MAX];
+    struct local_entry entries[LOCAL_ENTRIES_MAX];
 };
 
 /* The parts of a member outside the core. */
@@ -25,10 +25,10 @@ struct outside {
     uint8_t last, commit;
     uint8_t disk_last, disk_commit, disk_term, disk_vote;
     uint8_t pending_count;
-    struct local_block log[LOCAL_BLOCKS_MAX + 1], disk[LOCAL_BLOCKS_MAX + 1];
+    struct local_entry log[LOCAL_ENTRIES_MAX + 1], disk[LOCAL_ENTRIES_MAX + 1];
     struct pending pending[LOCAL_PERSISTS_MAX];
 };
-static_assert(sizeof(struct outside) == 8 + 2 * (LOCAL_BLOCKS_MAX + 1) * sizeof(struct local_block) +
+static_assert(sizeof(struct outside) == 8 + 2 * (LOCAL_ENTRIES_MAX + 1) * sizeof(struct local_entry) +
                                             LOCAL_PERSISTS_MAX * sizeof(struct pending),
               "no padding");
 
@@ -53,9 +53,9 @@ static struct images *state_images, *packet_images; /* by state, by packet */
 static uint32_t packet_images_max;
 static struct memory *memories; /* (state, event) -> outcome */
 static uint32_t memories_size;
-static struct local_outcome **outcomes; /* in blocks of OUTCOMES_STEP: they never move */
+static struct local_outcome **outcomes; /* in entries of OUTCOMES_STEP: they never move */
 static uint32_t outcome_count;
-enum { OUTCOMES_STEP = 4096, OUTCOME_BLOCKS_MAX = 1 << 16 };
+enum { OUTCOMES_STEP = 4096, OUTCOME_ENTRIES_MAX = 1 << 16 };
 
 /* The member in the current step. */
 static struct raft *raft;
@@ -201,7 +201,7 @@ static void note_view(uint32_t state)
         .round = (uint8_t)raft->round,
         .may_campaign =
             raft->role != RAFT_LEADER && raft_may_campaign(raft) && raft->hard_state.term < options.terms_max,
-        .may_propose = raft_may_propose(raft, 1) && member.last < options.blocks_max,
+        .may_propose = raft_may_propose(raft, 1) && member.last < options.entries_max,
         .may_transfer = raft_lead_established(raft) && raft->transfer.target == 0,
         .is_fresh = raft->role == RAFT_FOLLOWER && raft->leader != 0 && raft->contact_ns == NOW_NS,
         .reads = raft->reads.newest > 0,
@@ -328,7 +328,7 @@ static void read_letters(const char *letters, struct raft_configuration *ret)
 
 /* ---- the world around the core ---- */
 
-static uint64_t member_blocks_pack(void *context, raft_index first, raft_index last, uint64_t budget,
+static uint64_t member_entries_pack(void *context, raft_index first, raft_index last, uint64_t budget,
                                    raft_index *ret_last)
 {
     (void)context;
@@ -351,8 +351,8 @@ static void write_oldest(void)
     }
     if (one->first != 0) {
         lk_assert(one->first <= member.disk_last + 1);
-        for (uint8_t i = one->first; i <= one->last; i++) member.disk[i] = one->blocks[i - one->first];
-        for (uint8_t i = one->last + 1; i <= LOCAL_BLOCKS_MAX; i++) member.disk[i] = (struct local_block){0};
+        for (uint8_t i = one->first; i <= one->last; i++) member.disk[i] = one->entries[i - one->first];
+        for (uint8_t i = one->last + 1; i <= LOCAL_ENTRIES_MAX; i++) member.disk[i] = (struct local_entry){0};
         member.disk_last = one->last;
     }
     uint8_t commit = one->commit < member.disk_last ? one->commit : member.disk_last;
@@ -378,7 +378,7 @@ static void member_write_disk(void)
     }
     if (one->first == 0) return;
     lk_assert(one->last == member.last);
-    for (uint8_t i = one->first; i <= one->last; i++) one->blocks[i - one->first] = member.log[i];
+    for (uint8_t i = one->first; i <= one->last; i++) one->entries[i - one->first] = member.log[i];
 }
 
 /* R1, R2, R7: checks that every promise in an outgoing message is durable. */
@@ -394,12 +394,12 @@ static void check_durable_promise(const struct raft_message *m)
     raft_index durable = m->as.ack.durable_index;
     if (member.disk_term != m->term) member_rule_broken("R1: an ack leaves before its term is durable");
     if (durable > member.disk_last) {
-        member_rule_broken("R2: an ack leaves before its blocks are durable");
+        member_rule_broken("R2: an ack leaves before its entries are durable");
         return;
     }
     for (raft_index i = 1; i <= durable; i++)
         if (memcmp(&member.disk[i], &member.log[i], sizeof member.log[i]) != 0)
-            member_rule_broken("R2: other blocks are durable than those acked");
+            member_rule_broken("R2: other entries are durable than those acked");
 }
 
 /* Copies field by field, because the padding between fields may differ. */
@@ -451,8 +451,8 @@ static void member_send(const struct raft_send *send)
         return;
     if (send->first != 0) {
         lk_assert(send->last <= member.last);
-        packet.block_count = (uint32_t)(send->last - send->first + 1);
-        for (uint32_t i = 0; i < packet.block_count; i++) packet.blocks[i] = member.log[send->first + i];
+        packet.entry_count = (uint32_t)(send->last - send->first + 1);
+        for (uint32_t i = 0; i < packet.entry_count; i++) packet.entries[i] = member.log[send->first + i];
     }
     bool is_new;
     lk_assert(outcome.sent_count < LOCAL_SENT_MAX);
@@ -467,9 +467,9 @@ static void check_commit_index(void)
     if (effects->commit < member.commit) member_rule_broken("commit falls");
     if (effects->commit > member.last) member_rule_broken("commit passes the log");
     if (status.role == RAFT_FOLLOWER && effects->commit > status.validated_index)
-        member_rule_broken("R3: a follower commits a block that is not validated");
+        member_rule_broken("R3: a follower commits an entry that is not validated");
     if (status.role == RAFT_LEADER && member.log[effects->commit].term != status.term)
-        member_rule_broken("R4: a block of an earlier term is committed by counting");
+        member_rule_broken("R4: an entry of an earlier term is committed by counting");
     member.commit = (uint8_t)effects->commit;
 }
 
@@ -490,7 +490,7 @@ static void member_take(const struct raft_result *result, bool silent)
     lk_assert(effects->load_count == 0);
     if (effects->role_changed && effects->role == RAFT_LEADER) {
         outcome.became_leader = true;
-        member_propose(NULL); /* a leader's caller proposes the first block of the term at once */
+        member_propose(NULL); /* a leader's caller proposes the first entry of the term at once */
     } else if (effects->leave_joint) {
         struct raft_configuration left;
         raft_configuration_leave(&raft->configuration, &left);
@@ -504,15 +504,15 @@ static void step_core(struct raft_event *event, bool silent)
     event->now_ns = raft->now_ns > event->now_ns ? raft->now_ns : event->now_ns;
     raft_step(raft, event, &result);
     if (result.error == LOCKSTEP_EPROTO) member_rule_broken("T14: a proof that safety is lost was reported");
-    if (result.cut != 0 && result.cut <= member.commit) member_rule_broken("a committed block is cut");
+    if (result.cut != 0 && result.cut <= member.commit) member_rule_broken("a committed entry is cut");
     if (result.accept_first != 0) {
         const struct raft_entry *entries = event->as.message.entries;
         raft_index after = event->as.message.message->as.append.prev_log_index + 1;
         for (raft_index i = result.accept_first; i <= result.accept_last; i++)
             member.log[i] =
-                (struct local_block){.term = (uint8_t)entries[i - after].term,
+                (struct local_entry){.term = (uint8_t)entries[i - after].term,
                                      .configuration = configuration_number(entries[i - after].configuration)};
-        for (raft_index i = result.accept_last + 1; i <= LOCAL_BLOCKS_MAX; i++) member.log[i] = (struct local_block){0};
+        for (raft_index i = result.accept_last + 1; i <= LOCAL_ENTRIES_MAX; i++) member.log[i] = (struct local_entry){0};
         member.last = (uint8_t)result.accept_last;
     }
     member_take(&result, silent);
@@ -520,9 +520,9 @@ static void step_core(struct raft_event *event, bool silent)
 
 static void member_propose(const struct raft_configuration *carried)
 {
-    lk_assert(member.last < LOCAL_BLOCKS_MAX);
+    lk_assert(member.last < LOCAL_ENTRIES_MAX);
     uint8_t number = configuration_number(carried);
-    member.log[++member.last] = (struct local_block){.term = (uint8_t)raft->hard_state.term, .configuration = number};
+    member.log[++member.last] = (struct local_entry){.term = (uint8_t)raft->hard_state.term, .configuration = number};
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
                                .as.propose = {.index = member.last, .bytes = 1, .configuration = carried}};
     step_core(&event, false);
@@ -539,26 +539,26 @@ static void change_configuration(void)
 static void member_deliver(uint32_t packet)
 {
     struct local_packet p;
-    struct raft_entry entries[LOCAL_BLOCKS_MAX];
+    struct raft_entry entries[LOCAL_ENTRIES_MAX];
     memcpy(&p, intern_get(&packets, packet).bytes, sizeof p);
-    for (uint32_t i = 0; i < p.block_count; i++)
+    for (uint32_t i = 0; i < p.entry_count; i++)
         entries[i] = (struct raft_entry){
             .index = p.message.as.append.prev_log_index + 1 + i,
-            .term = p.blocks[i].term,
+            .term = p.entries[i].term,
             .bytes = 1,
-            .configuration = p.blocks[i].configuration != 0 ? &configurations[p.blocks[i].configuration] : NULL,
+            .configuration = p.entries[i].configuration != 0 ? &configurations[p.entries[i].configuration] : NULL,
         };
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE,
         .as.message = {
-            .message = &p.message, .entries = entries, .entry_count = p.block_count, .space_bytes = UINT64_MAX}};
+            .message = &p.message, .entries = entries, .entry_count = p.entry_count, .space_bytes = UINT64_MAX}};
     step_core(&event, false);
 }
 
 /* Starts the core from its disk. */
 static void member_start(void)
 {
-    struct raft_term_run runs[LOCAL_BLOCKS_MAX];
+    struct raft_term_run runs[LOCAL_ENTRIES_MAX];
     uint32_t run_count = 0;
     memcpy(member.log, member.disk, sizeof member.log);
     member.last = member.disk_last;
@@ -570,10 +570,10 @@ static void member_start(void)
         .self = member.id,
         .election_timeout_ns_min = 300 * MS,
         .heartbeat_ns = 60 * MS,
-        .append_bytes_max = LOCAL_BLOCKS_MAX,
-        .append_inflight_bytes_max = LOCAL_BLOCKS_MAX,
-        .uncommitted_bytes_max = LOCAL_BLOCKS_MAX,
-        .blocks_pack = member_blocks_pack,
+        .append_bytes_max = LOCAL_ENTRIES_MAX,
+        .append_inflight_bytes_max = LOCAL_ENTRIES_MAX,
+        .uncommitted_bytes_max = LOCAL_ENTRIES_MAX,
+        .entries_pack = member_entries_pack,
     };
     struct raft_start from = {
         .hard_state = {.term = member.disk_term, .vote = member.disk_vote},
@@ -602,7 +602,7 @@ static void crash(uint32_t persists_done)
     member.pending_count = 0;
     if (options.plant == PLANT_VOTE) member.disk_vote = 0;
     if (options.plant == PLANT_FLUSH && member.disk_last > member.disk_commit)
-        member.disk[member.disk_last--] = (struct local_block){0};
+        member.disk[member.disk_last--] = (struct local_entry){0};
     member_start();
 }
 
@@ -673,12 +673,12 @@ void local_begin(const struct local_options *wanted)
 {
     options = *wanted;
     lk_assert(options.members <= LOCAL_MEMBERS_MAX);
-    lk_assert(options.blocks_max + options.terms_max + 2 <=
-              LOCAL_BLOCKS_MAX); /* a first block or a configuration is always proposed */
+    lk_assert(options.entries_max + options.terms_max + 2 <=
+              LOCAL_ENTRIES_MAX); /* a first entry or a configuration is always proposed */
     lk_assert(options.terms_max < LOCAL_TERMS_MAX);
     if (raft == NULL) raft = explore_allocate((raft_bytes() + 15) & ~(size_t)15);
     if (effects == NULL) effects = explore_allocate(sizeof *effects);
-    if (outcomes == NULL) outcomes = explore_allocate(OUTCOME_BLOCKS_MAX * sizeof outcomes[0]);
+    if (outcomes == NULL) outcomes = explore_allocate(OUTCOME_ENTRIES_MAX * sizeof outcomes[0]);
     intern_clear(&states);
     intern_clear(&packets);
     packet_images_max = 0;
@@ -703,7 +703,7 @@ static void lay_log(raft_member id)
         }
         uint8_t term = (uint8_t)(*c - '0');
         if (member.disk_term < term) member.disk_term = term;
-        if (at == id) member.disk[++member.disk_last] = (struct local_block){.term = term};
+        if (at == id) member.disk[++member.disk_last] = (struct local_entry){.term = term};
     }
 }
 
@@ -791,7 +791,7 @@ const struct local_outcome *local_step(uint32_t state, struct local_event event)
     if (options.symmetric && outcome.broken == NULL) check_symmetry(state, event);
 
     if (outcome_count % OUTCOMES_STEP == 0) {
-        lk_assert(outcome_count / OUTCOMES_STEP < OUTCOME_BLOCKS_MAX);
+        lk_assert(outcome_count / OUTCOMES_STEP < OUTCOME_ENTRIES_MAX);
         outcomes[outcome_count / OUTCOMES_STEP] = explore_allocate(OUTCOMES_STEP * sizeof(struct local_outcome));
     }
     *outcome_at(outcome_count) = outcome;

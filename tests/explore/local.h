@@ -10,7 +10,7 @@
  *   field is part of the state without further work.
  * - Checks after each event: the core's own raft_check(); no message leaves before its promise is durable (R1, R2, R7);
  *   one vote per term; the commit index never falls within a life and never passes the validated index (R3); counting
- *   commits only blocks of the leader's own term (R4); the core never reports a proof of lost safety (T14).
+ *   commits only entries of the leader's own term (R4); the core never reports a proof of lost safety (T14).
  * Allocates memory as needed. The state is global, so only one run is possible at a time. */
 #ifndef LOCKSTEP_TESTS_EXPLORE_LOCAL_H
 #define LOCKSTEP_TESTS_EXPLORE_LOCAL_H
@@ -21,7 +21,7 @@
 
 enum {
     LOCAL_MEMBERS_MAX = 4,
-    LOCAL_BLOCKS_MAX = 8,
+    LOCAL_ENTRIES_MAX = 8,
     LOCAL_PERSISTS_MAX = 8,
     LOCAL_SENT_MAX = 16,
     LOCAL_TERMS_MAX = 6,
@@ -31,7 +31,7 @@ enum {
 enum local_plant {
     PLANT_NOTHING,
     PLANT_VOTE,  /* a crash loses the vote */
-    PLANT_FLUSH, /* a crash loses the newest flushed block, unless it is known to be committed */
+    PLANT_FLUSH, /* a crash loses the newest flushed entry, unless it is known to be committed */
 };
 
 struct local_options {
@@ -39,10 +39,10 @@ struct local_options {
     /* One letter for each member, in order: V voter, L learner, - no member. `target` is the configuration after a
      * change; NULL = no change. */
     const char *configuration, *target;
-    /* The logs on the disks at the start, as the terms of their blocks: "111/12/12". All members know the newest term.
-     * Empty: no blocks. */
+    /* The logs on the disks at the start, as the terms of their entries: "111/12/12". All members know the newest term.
+     * Empty: no entries. */
     const char *logs;
-    uint32_t terms_max, blocks_max; /* no campaigns and no proposals above these */
+    uint32_t terms_max, entries_max; /* no campaigns and no proposals above these */
     uint32_t rounds_max;            /* heartbeats of later rounds are lost */
     bool quiet;                     /* a new leader's first heartbeats are lost, too */
     bool lease;     /* pre-votes are messages, and members that heard a leader refuse until time passes. Otherwise
@@ -51,10 +51,10 @@ struct local_options {
     enum local_plant plant;
 };
 
-/* A term has one leader, which proposes each index once. So index and term identify a block's contents. */
-struct local_block {
+/* A term has one leader, which proposes each index once. So index and term identify an entry's contents. */
+struct local_entry {
     uint8_t term;
-    uint8_t configuration; /* the number of the configuration in this block; 0 = none */
+    uint8_t configuration; /* the number of the configuration in this entry; 0 = none */
 };
 
 enum local_event_type {
@@ -84,7 +84,7 @@ struct local_view {
     uint8_t pending; /* the number of unfinished persists */
     uint8_t round;
     bool may_campaign, may_propose, may_transfer, is_fresh, reads;
-    struct local_block log[LOCAL_BLOCKS_MAX + 1], disk[LOCAL_BLOCKS_MAX + 1];
+    struct local_entry log[LOCAL_ENTRIES_MAX + 1], disk[LOCAL_ENTRIES_MAX + 1];
 };
 
 struct local_outcome {
@@ -99,8 +99,8 @@ struct local_outcome {
 
 struct local_packet {
     struct raft_message message;
-    uint32_t block_count;
-    struct local_block blocks[LOCAL_BLOCKS_MAX];
+    uint32_t entry_count;
+    struct local_entry entries[LOCAL_ENTRIES_MAX];
 };
 
 /* Starts a run and frees the run before. */

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 explore_exe = executable('explore', 'explore.c', 'local.c', 'intern.c', dependencies: [dep_raft, dep_show])
 test('explore_short', explore_exe, args: '--short', suite: 'explore', timeout: 120)
-# The search must find planted bugs: a disk that loses votes, and a disk that loses flushed blocks.
+# The search must find planted bugs: a disk that loses votes, and a disk that loses flushed entries.
 foreach plant : ['vote', 'flush']
   test('explore_finds_a_lost_' + plant, explore_exe, args: ['--short', '--plant', plant], suite: 'explore', timeout: 120)
 endforeach
@@ -10,7 +10,7 @@ test('explore_not_to_its_end', explore_exe, args: ['--run', 'two-terms', '--stat
 
 # The ring's writer and readers: the real code, built so that its accesses to shared words are steps of the search.
 ring_exe = executable('ring', 'ring.c', 'steps.c', files('../../storage/ring.c', '../../proto/ring_reader.c', '../../proto/ring_segment.c'),
-  c_args: '-DRING_STEPPED', dependencies: [dep_proto, dep_blocks, dep_one_thread])
+  c_args: '-DRING_STEPPED', dependencies: [dep_proto, dep_entries, dep_one_thread])
 test('ring_short', ring_exe, args: '--short', suite: 'explore', timeout: 120)
 # The search must find planted bugs: sleeping without a second look, and checking for sleepers too early.
 foreach plant : ['bell-before-publish', 'flag-after-look']

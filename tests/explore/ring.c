@@ -3,11 +3,11 @@
  * storage/ring.c and proto/ring_reader.c. Each access to a shared word is a step (steps.h).
  *
  * A case defines a start, the actions of the node after it, and the actions of the readers in the same time. First the
- * node runs alone and records which blocks the log had under which epoch, which were committed and which left the ring.
+ * node runs alone and records which entries the log had under which epoch, which were committed and which left the ring.
  * In the exploration, these rules are checked against the record:
  *   - a view's term, role, commit, last index and round belong to its epoch
- *   - a copied block is complete, and is the block that the log has at this index under this epoch
- *   - a committed block is the one that was committed
+ *   - a copied entry is complete, and is the entry that the log has at this index under this epoch
+ *   - a committed entry is the one that was committed
  *   - a reader is told that it was lapped only if it was; nothing is called corrupt
  *   - the node counts an ack only under the epoch in which the ack was given
  *   - nobody waits forever, and every process ends even if the others stop at any step
@@ -26,7 +26,7 @@
 #include "proto/ring_reader.h"
 #include "storage/ring.h"
 #include "tests/explore/steps.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 
 enum {
     BYTES = RING_BYTES_MIN,
@@ -64,8 +64,8 @@ struct scenario {
     const char *name, *what;
     void (*set_up)(void), (*node)(void), (*reader)(void);
     unsigned readers;
-    uint32_t block_bytes;  /* the size of most blocks. Blocks are written and copied in halves */
-    raft_index first;      /* the first block that a reader wants */
+    uint32_t entry_bytes;  /* the size of most entries. Entries are written and copied in halves */
+    raft_index first;      /* the first entry that a reader wants */
     unsigned looks[SIZES]; /* how often each reader looks; 0 = this size is left out */
 };
 
@@ -73,7 +73,7 @@ static const struct scenario *now;
 static struct truth truths[EPOCHS_MAX];
 static uint32_t committed[INDEX_MAX];
 static uint64_t beat_round[BEATS_MAX], beat_epoch[BEATS_MAX], beats;
-static raft_index first_kept; /* the ring's first block at the end */
+static raft_index first_kept; /* the ring's first entry at the end */
 static bool rehearses;
 static enum size size = NORMAL;
 static const char *plant = "";
@@ -103,17 +103,17 @@ static struct truth *truth_now(void)
 
 static void publish_bytes(raft_term term, uint32_t bytes)
 {
-    static uint8_t block[BYTES / 2];
-    struct block_base base = ring_last(ring);
-    struct block_header header;
+    static uint8_t entry[BYTES / 2];
+    struct entry_base base = ring_last(ring);
+    struct entry_header header;
     uint8_t *at = NULL;
-    bool has_command = bytes > BLOCK_HEADER_BYTES;
-    uint32_t payload = has_command ? bytes - BLOCK_HEADER_BYTES - COMMAND_HEADER_BYTES : 0;
-    blocks_make(block, &base, term, has_command ? 1 : 0, payload, base.index + term, &header);
+    bool has_command = bytes > ENTRY_HEADER_BYTES;
+    uint32_t payload = has_command ? bytes - ENTRY_HEADER_BYTES - COMMAND_HEADER_BYTES : 0;
+    entries_make(entry, &base, term, has_command ? 1 : 0, payload, base.index + term, &header);
     lk_assert(header.bytes == bytes && header.index < INDEX_MAX);
     int rc = ring_claim(ring, bytes, &at);
     lk_assert(rc == 0);
-    ring_write(at, block, bytes);
+    ring_write(at, entry, bytes);
     ring_publish(ring, &header);
     if (!rehearses) return;
     truth_now()->crc[header.index] = header.header_crc;
@@ -122,11 +122,11 @@ static void publish_bytes(raft_term term, uint32_t bytes)
 
 static void writer_publish(raft_term term)
 {
-    publish_bytes(term, now->block_bytes);
+    publish_bytes(term, now->entry_bytes);
 }
 
 /* Begins a new epoch with this term and role.
- * cut        not 0: removes the blocks from this index on
+ * cut        not 0: removes the entries from this index on
  * meanwhile  called under the odd epoch; may be NULL */
 static void writer_change_epoch(raft_term term, bool leads, raft_index cut, void (*meanwhile)(void))
 {
@@ -153,7 +153,7 @@ static void writer_commit(raft_index index)
     }
 }
 
-static void writer_store_blocks(void)
+static void writer_store_entries(void)
 {
     writer_commit(ring_last(ring).index);
     ring_release(ring, ring_last(ring).index);
@@ -205,41 +205,41 @@ static void view_check(const struct ring_view *view)
     steps_check(!beat_is_of_epoch || view->round >= beat_round[view->beat], "a heartbeat without its round");
 }
 
-static void blocks_check(const struct ring_view *view, const uint8_t *bytes, raft_index first,
-                         const struct ring_blocks *blocks)
+static void entries_check(const struct ring_view *view, const uint8_t *bytes, raft_index first,
+                         const struct ring_entries *entries)
 {
     size_t at = 0;
-    for (raft_index i = first; i <= blocks->last; i++) {
-        struct block_header header;
-        steps_check(block_header_read(bytes + at, blocks->bytes - at, &header) == 0 &&
-                        block_body_check(bytes + at, &header) == 0,
-                    "S1: bytes that are no whole block");
-        steps_check(header.index == i, "S1: another block than was asked for");
-        steps_check(header.header_crc == truths[view->epoch / 2].crc[i], "S3: a block of another epoch");
-        steps_check(i > view->commit || header.header_crc == committed[i], "a committed block that was not committed");
-        steps_check(i != blocks->last || header.term == blocks->last_term, "the term of another block");
+    for (raft_index i = first; i <= entries->last; i++) {
+        struct entry_header header;
+        steps_check(entry_header_read(bytes + at, entries->bytes - at, &header) == 0 &&
+                        entry_body_check(bytes + at, &header) == 0,
+                    "S1: bytes that are no whole entry");
+        steps_check(header.index == i, "S1: another entry than was asked for");
+        steps_check(header.header_crc == truths[view->epoch / 2].crc[i], "S3: an entry of another epoch");
+        steps_check(i > view->commit || header.header_crc == committed[i], "a committed entry that was not committed");
+        steps_check(i != entries->last || header.term == entries->last_term, "the term of another entry");
         at += header.bytes;
     }
-    steps_check(at == blocks->bytes, "blocks that are not as long as was said");
+    steps_check(at == entries->bytes, "entries that are not as long as was said");
 }
 
-/* Copies at most two blocks from *next on and checks them. Returns whether there were any. */
+/* Copies at most two entries from *next on and checks them. Returns whether there were any. */
 static bool copy_some(const struct ring_view *view, raft_index *next, bool acks)
 {
     static uint8_t bytes[BYTES];
-    struct ring_blocks blocks;
-    int rc = ring_reader_copy(reader, view, *next, *next + 1, bytes, sizeof bytes, &blocks);
+    struct ring_entries entries;
+    int rc = ring_reader_copy(reader, view, *next, *next + 1, bytes, sizeof bytes, &entries);
     steps_check(rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_ETOOBIG, "S5: what an honest node wrote is called corrupt");
-    steps_check(rc != LOCKSTEP_ENOTFOUND || *next > view->last_index, "a block that is there is not found");
+    steps_check(rc != LOCKSTEP_ENOTFOUND || *next > view->last_index, "an entry that is there is not found");
     steps_check(rc != LOCKSTEP_ELAPPED || *next < first_kept, "S1: lapped, but it was not");
     if (rc == LOCKSTEP_ELAPPED) ++*next;
     if (rc != 0) return false;
-    blocks_check(view, bytes, *next, &blocks);
-    *next = blocks.last + 1;
+    entries_check(view, bytes, *next, &entries);
+    *next = entries.last + 1;
     if (!acks || !view->leads) return true;
-    ring_word_store(&ghost.acked[self][view->epoch / 2], blocks.last);
+    ring_word_store(&ghost.acked[self][view->epoch / 2], entries.last);
     const struct ring_ack ack = {
-        .epoch = view->epoch, .durable = blocks.last, .validated = blocks.last, .round = view->round};
+        .epoch = view->epoch, .durable = entries.last, .validated = entries.last, .round = view->round};
     ring_ack_store(slots[self], &ack);
     return true;
 }
@@ -296,20 +296,20 @@ static void publish_three(void)
     writer_commit(2);
 }
 
-/* Publishes 64 KiB of blocks that may leave the ring. */
+/* Publishes 64 KiB of entries that may leave the ring. */
 static void fill_bytes(void)
 {
     ring_lead();
     for (int i = 0; i < 64; i++) writer_publish(1);
-    writer_store_blocks();
+    writer_store_entries();
 }
 
-/* Publishes as many small blocks as the index map has slots. */
+/* Publishes as many small entries as the index map has slots. */
 static void fill_map(void)
 {
     ring_lead();
     for (int i = 0; i < BYTES / RING_BYTES_PER_SLOT; i++) writer_publish(1);
-    writer_store_blocks();
+    writer_store_entries();
 }
 
 static void fill_unevenly(void)
@@ -317,7 +317,7 @@ static void fill_unevenly(void)
     ring_lead();
     publish_bytes(1, 512);
     for (int i = 0; i < 63; i++) writer_publish(1);
-    writer_store_blocks();
+    writer_store_entries();
 }
 
 static void publish_two(void)
@@ -371,7 +371,7 @@ static void publish_again(void)
 
 static void restart(void)
 {
-    const struct block_base base = {.index = 100, .term = 1, .crc = 77, .next_position = 1000, .time_ns = 5};
+    const struct entry_base base = {.index = 100, .term = 1, .crc = 77, .next_position = 1000, .time_ns = 5};
     ring_restart(ring, &base);
 }
 
@@ -482,16 +482,16 @@ static void follow_and_sleep(void)
 
 static const struct scenario scenarios[] = {
     {"publish", "claim, publish, commit", ring_lead, publish_three, ring_watch, 1, 64, 1, {3, 3, 4}},
-    {"lap", "new blocks overwrite those being read", fill_bytes, publish_two, ring_watch, 1, 1024, 1, {2, 2, 3}},
+    {"lap", "new entries overwrite those being read", fill_bytes, publish_two, ring_watch, 1, 1024, 1, {2, 2, 3}},
     {"map", "slots of the index map are reused", fill_map, publish_two, ring_watch, 1, 64, 1, {2, 2, 3}},
-    {"end", "a block crosses the end of memory", fill_unevenly, publish_two, ring_watch, 1, 1024, 64, {2, 2, 3}},
+    {"end", "an entry crosses the end of memory", fill_unevenly, publish_two, ring_watch, 1, 1024, 64, {2, 2, 3}},
     {"cut", "a follower's log is cut and continues", follow_with_three, cut_and_go_on, ring_watch, 1, 64, 2, {2, 3, 4}},
     {"cut-twice", "cut twice", follow_with_three, cut_twice, ring_watch, 1, 64, 2, {1, 2, 3}},
-    {"again", "blocks are published again", lead_with_three, publish_again, ring_watch, 1, 64, 2, {2, 2, 3}},
+    {"again", "entries are published again", lead_with_three, publish_again, ring_watch, 1, 64, 2, {2, 2, 3}},
     {"restart", "a snapshot replaces the log", lead_with_three, start_from_snapshot, ring_watch, 1, 64, 1, {2, 2, 3}},
     {"beat", "heartbeats, and a new term", ring_lead, beat_in_two_terms, look_only, 1, 64, 1, {2, 3, 3}},
     {"ack", "a leader loses its role for a while", ring_lead, lose_and_lead_again, ring_follow, 1, 64, 1, {0, 2, 3}},
-    {"ack-cut", "acknowledged blocks are cut", lead_with_three, cut_and_lead_again, ring_follow, 1, 64, 2, {2, 2, 3}},
+    {"ack-cut", "acknowledged entries are cut", lead_with_three, cut_and_lead_again, ring_follow, 1, 64, 2, {2, 2, 3}},
     {"two", "two readers ack", ring_lead, count_two, ring_follow, 2, 64, 1, {0, 1, 1}},
     {"sleep", "both sleep when idle", ring_lead, publish_and_wait_for_acks, follow_and_sleep, 1, 64, 1, {2, 3, 4}},
 };
@@ -525,7 +525,7 @@ static void second_reader_reset(void)
 static bool word_is_glued(uint32_t word)
 {
     uint32_t at = word * 8;
-    return at >= BYTES_AT && at < BYTES_AT + BYTES && (at - BYTES_AT) % (now->block_bytes / 2) != 0;
+    return at >= BYTES_AT && at < BYTES_AT + BYTES && (at - BYTES_AT) % (now->entry_bytes / 2) != 0;
 }
 
 static void word_name(uint32_t word, char *to, size_t capacity)
@@ -554,10 +554,10 @@ static void word_name(uint32_t word, char *to, size_t capacity)
 
 static void case_open(void)
 {
-    const struct ring_options options = {.bytes = BYTES, .block_bytes_max = BYTES / 4};
+    const struct ring_options options = {.bytes = BYTES, .entry_bytes_max = BYTES / 4};
     int rc = ring_open(&options, &ring);
     lk_assert(rc == 0);
-    ring_start(ring, &(struct block_base){.next_position = 1});
+    ring_start(ring, &(struct entry_base){.next_position = 1});
     rc = ring_reader_open(ring_fd(ring), &reader);
     lk_assert(rc == 0);
     for (unsigned i = 0; i < READERS; i++) {

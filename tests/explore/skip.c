@@ -10,9 +10,9 @@
 #include "base/assert.h"
 #include "tests/explore/intern.h"
 
-enum { MEMBERS = 3, TERMS_MAX = 3, BLOCKS_MAX = TERMS_MAX + 2 };
+enum { MEMBERS = 3, TERMS_MAX = 3, ENTRIES_MAX = TERMS_MAX + 2 };
 
-/* A block is its term * KINDS + its kind. The first block of term 1 is committed everywhere, and is left out. */
+/* An entry is its term * KINDS + its kind. The first entry of term 1 is committed everywhere, and is left out. */
 enum kind { KIND_TERM, KIND_COMMAND, KIND_SKIP, KIND_SILENCE, KINDS };
 /* The read index of a member's open read: before the command, or not. */
 enum read { READ_NONE, READ_EARLY, READ_LATE };
@@ -31,7 +31,7 @@ struct report {
 };
 
 struct member {
-    uint8_t term, last, commit, log[BLOCKS_MAX + 1];
+    uint8_t term, last, commit, log[ENTRIES_MAX + 1];
     bool leads;
     bool has_effect; /* the running machine has applied the command */
     bool stands, reached;
@@ -53,7 +53,7 @@ struct world {
     bool is_cut[MEMBERS];  /* the link between the two other members */
     struct report delayed; /* from == to: none */
     uint8_t leaders[TERMS_MAX + 1];
-    uint8_t frozen; /* the member that the block of KIND_SILENCE names */
+    uint8_t frozen; /* the member that the entry of KIND_SILENCE names */
     struct budget left;
     bool proposed, skipped, seen;
     bool is_over; /* no log has a skip, and no leader will append a skip */
@@ -110,7 +110,7 @@ static enum plant plant;
 
 /* --- logs and links --------------------------------------------------------------------------------------------- */
 
-/* The index of the block of this kind; 0 = the log has none. */
+/* The index of the entry of this kind; 0 = the log has none. */
 static unsigned index_of(const struct member *m, enum kind kind)
 {
     unsigned index = m->last;
@@ -128,13 +128,13 @@ static unsigned term_at(const struct member *m, unsigned index)
     return index == 0 ? 1 : m->log[index] / KINDS;
 }
 
-static void block_append(struct member *m, enum kind kind)
+static void entry_append(struct member *m, enum kind kind)
 {
-    lk_assert(m->last < BLOCKS_MAX);
+    lk_assert(m->last < ENTRIES_MAX);
     m->log[++m->last] = (uint8_t)(m->term * (unsigned)KINDS + kind);
 }
 
-static uint8_t blocks_shared(const struct member *a, const struct member *b)
+static uint8_t entries_shared(const struct member *a, const struct member *b)
 {
     uint8_t index = 0;
     while (index < a->last && a->log[index + 1] == b->log[index + 1]) index++;
@@ -146,7 +146,7 @@ static bool is_linked(const struct world *w, unsigned a, unsigned b)
     return a == b || !w->is_cut[MEMBERS - a - b];
 }
 
-/* node_member_is_silent(). The model still lets such a member take blocks, as it can from the leader's ring. */
+/* node_member_is_silent(). The model still lets such a member take entries, as it can from the leader's ring. */
 static bool is_muted(const struct world *w, unsigned a, unsigned b)
 {
     return w->members[a].mutes && b == w->frozen;
@@ -190,7 +190,7 @@ static void leader_judge(struct member *m)
         m->pledge = (struct pledge){m->term, (uint8_t)(m->pledge.round + 1), wants};
         for (unsigned i = 0; i < MEMBERS; i++) m->knows[i] &= (uint8_t)~IS_PLEDGED;
     } else if (wants && complete && term_at(m, m->commit) == m->term) {
-        block_append(m, KIND_SKIP);
+        entry_append(m, KIND_SKIP);
     }
 }
 
@@ -256,7 +256,7 @@ static void world_forget(struct world *w)
 static bool event_propose(struct world *w, struct member *m)
 {
     if (!m->leads || w->proposed) return false;
-    block_append(m, KIND_COMMAND);
+    entry_append(m, KIND_COMMAND);
     w->proposed = true;
     return true;
 }
@@ -309,7 +309,7 @@ static bool event_elect(struct world *w, unsigned a, unsigned b)
     term_enter(voter, m->term);
     m->leads = true;
     w->leaders[m->term] = (uint8_t)a;
-    block_append(m, KIND_TERM);
+    entry_append(m, KIND_TERM);
     return true;
 }
 
@@ -320,10 +320,10 @@ static bool leader_reaches(struct world *w, unsigned a, unsigned b)
     return true;
 }
 
-static bool event_block(struct world *w, unsigned a, unsigned b)
+static bool event_entry(struct world *w, unsigned a, unsigned b)
 {
     struct member *m = &w->members[a], *to = &w->members[b];
-    uint8_t shared = blocks_shared(m, to);
+    uint8_t shared = entries_shared(m, to);
     if (!leader_reaches(w, a, b) || shared == m->last) return false;
     lk_assert(shared >= to->commit);
     to->last = (uint8_t)(shared + 1);
@@ -337,16 +337,16 @@ static bool event_block(struct world *w, unsigned a, unsigned b)
 static bool event_heartbeat(struct world *w, unsigned a, unsigned b)
 {
     struct member *m = &w->members[a], *to = &w->members[b];
-    if (to->commit < m->commit && to->commit < blocks_shared(m, to)) to->commit++;
+    if (to->commit < m->commit && to->commit < entries_shared(m, to)) to->commit++;
     return leader_reaches(w, a, b);
 }
 
-/* R4: commit the next block of the leader's own term. */
+/* R4: commit the next entry of the leader's own term. */
 static bool event_ack(struct world *w, unsigned a, unsigned b)
 {
     struct member *m = &w->members[a];
     if (!m->leads || !is_linked(w, a, b) || is_muted(w, a, b)) return false;
-    while (m->commit < blocks_shared(m, &w->members[b]))
+    while (m->commit < entries_shared(m, &w->members[b]))
         if (term_at(m, ++m->commit) == m->term) return true;
     return false;
 }
@@ -362,7 +362,7 @@ static bool event_cut(struct world *w, unsigned a, unsigned b)
 static bool event_mute(struct world *w, unsigned a, unsigned b)
 {
     if (!w->members[a].leads || w->proposed) return false;
-    block_append(&w->members[a], KIND_SILENCE);
+    entry_append(&w->members[a], KIND_SILENCE);
     w->members[a].mutes = true;
     w->frozen = (uint8_t)b;
     return w->left.freezes-- > 0;
@@ -461,7 +461,7 @@ static const struct event {
     {"restarts", event_restart, NULL},
     {"restarts without its commit index", event_power_cut, NULL},
     {"is elected by", NULL, event_elect},
-    {"gives the next block to", NULL, event_block},
+    {"gives the next entry to", NULL, event_entry},
     {"gives its commit index to", NULL, event_heartbeat},
     {"commits with", NULL, event_ack},
     {"loses its connection to", NULL, event_cut},

@@ -23,8 +23,8 @@ static void put_file(const struct disk *disk, const char *path, const void *byte
 
 static void put_sealed_entry(const struct disk *disk, const uint8_t *bytes, size_t count)
 {
-    static uint8_t entry[BLOCK_HEADER_BYTES + INPUT_BYTES_MAX], file[2 * sizeof entry];
-    struct block_header header = {.bytes = (uint32_t)(BLOCK_HEADER_BYTES + count / 8 * 8),
+    static uint8_t entry[ENTRY_HEADER_BYTES + INPUT_BYTES_MAX], file[2 * sizeof entry];
+    struct entry_header header = {.bytes = (uint32_t)(ENTRY_HEADER_BYTES + count / 8 * 8),
                                   .type = (uint16_t)(count % 4),
                                   .count = count % 8 / 4,
                                   .index = 2};
@@ -32,8 +32,8 @@ static void put_sealed_entry(const struct disk *disk, const uint8_t *bytes, size
     struct compress_out out = {memcpy(file, head, sizeof head), sizeof file, sizeof head};
     struct compress *stream;
     bool has_ended;
-    if (count > 0) memcpy(entry + BLOCK_HEADER_BYTES, bytes, count);
-    block_seal(entry, &header);
+    if (count > 0) memcpy(entry + ENTRY_HEADER_BYTES, bytes, count);
+    entry_seal(entry, &header);
     if (compress_open(&stream) != 0) return;
     (void)compress_work(stream, &(struct compress_in){entry, header.bytes, 0}, &out, true, &has_ended);
     compress_close(stream);
@@ -57,11 +57,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     (void)archive_load(&archive, why, sizeof why);
     for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_log, archive.logs); i++) {
         const struct archive_log *log = &ARCHIVE_ITEMS(struct archive_log, archive.logs)[i];
-        struct block_header header;
+        struct entry_header header;
         const uint8_t *entry;
         if (archive_log_read(&archive, log, NULL, why, sizeof why) != 0) continue;
         for (size_t at = 0; (entry = archive_entry_next(&archive, &at, &header)) != NULL;)
-            lk_assert(block_body_check(entry, &header) == 0 && header.index >= log->first && header.index <= log->last);
+            lk_assert(entry_body_check(entry, &header) == 0 && header.index >= log->first && header.index <= log->last);
     }
     archive_close(&archive);
     sim_disk_close(sim);

@@ -38,11 +38,11 @@ static int take_head(void *context, const struct backup_head *head)
     return 0;
 }
 
-static int take_block(void *context, const uint8_t *block, const struct block_header *header)
+static int take_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct memory *memory = context;
     lk_assert(header->index == ++memory->last);
-    lk_assert(block_body_check(block, header) == 0);
+    lk_assert(entry_body_check(entry, header) == 0);
     return 0;
 }
 
@@ -59,7 +59,7 @@ static int look(const uint8_t *bytes, size_t count)
 {
     struct memory memory = {.bytes = bytes, .count = count};
     const struct backup_source source = {.context = &memory, .read = read_memory};
-    const struct backup_sink sink = {.context = &memory, .head = take_head, .block = take_block, .file = take_file};
+    const struct backup_sink sink = {.context = &memory, .head = take_head, .entry = take_entry, .file = take_file};
     struct backup_summary summary;
     uint64_t offset;
     char why[512] = "";
@@ -114,7 +114,7 @@ static uint8_t *part(uint8_t *at, uint32_t kind, const void *bytes, uint32_t cou
     return at + PART_BYTES + count;
 }
 
-/* Builds a backup (birth, two blocks, a file, end) that is valid except for magic, numbers and checksums.
+/* Builds a backup (birth, two entries, a file, end) that is valid except for magic, numbers and checksums.
  * file_end  the last two bytes of the file, whose true content is "abcd"; NULL = leave the file out */
 static size_t whole(uint8_t *to, const char *file_end)
 {
@@ -124,9 +124,9 @@ static size_t whole(uint8_t *to, const char *file_end)
         .member_count = 1,
         .machine.active.id = version_id_of("abcd", 4),
         .members = {{.id = 7, .role = CONFIGURATION_VOTER, .name = "n", .client = "a:1", .peer = "a:2"}}};
-    struct block_base base = {.next_position = 1, .time_ns = 5};
+    struct entry_base base = {.next_position = 1, .time_ns = 5};
     const uint64_t last = 2;
-    uint8_t block[BLOCK_HEADER_BYTES];
+    uint8_t entry[ENTRY_HEADER_BYTES];
     memset(to, 0, HEAD_BYTES);
     uint32_t birth_bytes = birth_record_write(&birth, to + HEAD_BYTES), head_bytes = HEAD_BYTES + birth_bytes;
     memcpy(to + 12, &head_bytes, sizeof head_bytes);
@@ -135,16 +135,16 @@ static size_t whole(uint8_t *to, const char *file_end)
     memcpy(to + 168, &birth_bytes, sizeof birth_bytes);
     uint8_t *at = to + head_bytes;
     for (raft_index i = 1; i <= last; i++) {
-        struct block_header header = {.type = BLOCK_TERM,
-                                      .bytes = sizeof block,
+        struct entry_header header = {.type = ENTRY_TERM,
+                                      .bytes = sizeof entry,
                                       .index = i,
                                       .term = i,
                                       .time_ns = 9,
                                       .first_position = 1,
                                       .previous_crc = base.crc};
-        block_seal(block, &header);
-        base = block_base_after(&header);
-        at = part(at, 2, block, sizeof block);
+        entry_seal(entry, &header);
+        base = entry_base_after(&header);
+        at = part(at, 2, entry, sizeof entry);
     }
     if (file_end != NULL) {
         at = part(part(at, 4, "ab", 2), 4, file_end, 2);

@@ -69,7 +69,7 @@ static void node_writes(struct input *input, struct mailbox *box)
     uint8_t *place = mailbox_claim(box, count);
     if (place == NULL) return;
     check_within(inbox, place, count);
-    mailbox_publish(box, RECORD_BLOCK, count);
+    mailbox_publish(box, RECORD_ENTRY, count);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_observer.c - sends a node hellos, questions and garbage from local processes, and writes any bytes to their
  * reader pages. The node's side is real: the packet parsers, transport/local.c, observers.c and a log with compacted,
- * small and large blocks. This file provides a fake link (transport/local_link.h), called the door. Each accepted
+ * small and large entries. This file provides a fake link (transport/local_link.h), called the door. Each accepted
  * question must be answered exactly once, on the right connection, with the log's contents. */
 #include <stdlib.h>
 #include <string.h>
@@ -18,11 +18,11 @@
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
 enum {
-    BLOCKS_MAX = 512,
+    ENTRIES_MAX = 512,
     PAYLOAD_BYTES = 30000, /* three payloads exceed a packet */
     COMMANDS = 60,
     STEPS_MAX = 64,
-    SEARCH_STEPS_MAX = 32, /* control thread steps per question, for a binary search over BLOCKS_MAX */
+    SEARCH_STEPS_MAX = 32, /* control thread steps per question, for a binary search over ENTRIES_MAX */
 };
 
 /* The fake link's record of an observer. */
@@ -35,8 +35,8 @@ struct visitor {
 static struct cluster *cluster;
 static struct node *node;
 static raft_index base, stored;
-static uint8_t *blocks[BLOCKS_MAX]; /* the log's blocks base + 1 to stored, by index */
-static struct block_header headers[BLOCKS_MAX];
+static uint8_t *entries[ENTRIES_MAX]; /* the log's entries base + 1 to stored, by index */
+static struct entry_header headers[ENTRIES_MAX];
 
 static struct local_link door;
 static struct local_link_owner owner;
@@ -60,7 +60,7 @@ static unsigned observers(void)
 
 static void check_error(const struct local_ask *ask, const struct local_answer *answer)
 {
-    log_position end = block_base_after(&headers[stored]).next_position;
+    log_position end = entry_base_after(&headers[stored]).next_position;
     switch (answer->error) {
     case LOCKSTEP_ENOTFOUND:
         lk_assert(answer->index == stored);
@@ -78,7 +78,7 @@ static void check_error(const struct local_ask *ask, const struct local_answer *
     }
 }
 
-static void check_blocks(const struct local_ask *ask, const struct local_answer *answer, const uint8_t *at,
+static void check_entries(const struct local_ask *ask, const struct local_answer *answer, const uint8_t *at,
                          size_t count)
 {
     raft_index index = answer->index;
@@ -86,21 +86,21 @@ static void check_blocks(const struct local_ask *ask, const struct local_answer 
     lk_assert(answer->offset == ask->offset);
     if (ask->position != 0) {
         lk_assert(headers[index].first_position <= ask->position);
-        lk_assert(block_base_after(&headers[index]).next_position > ask->position);
+        lk_assert(entry_base_after(&headers[index]).next_position > ask->position);
     } else {
         lk_assert(index == ask->index);
     }
     uint32_t from = answer->offset;
     for (; count > 0; index++, from = 0) {
         lk_assert(index <= stored);
-        lk_assert(answer->offset == 0 || index == answer->index); /* no block follows a partial block */
+        lk_assert(answer->offset == 0 || index == answer->index); /* no entry follows a partial entry */
         lk_assert(from < headers[index].bytes);
         size_t piece = headers[index].bytes - from;
-        if (piece > count) { /* a partial block is alone in the answer */
+        if (piece > count) { /* a partial entry is alone in the answer */
             lk_assert(index == answer->index);
             piece = count;
         }
-        lk_assert(memcmp(at, blocks[index] + from, piece) == 0);
+        lk_assert(memcmp(at, entries[index] + from, piece) == 0);
         at += piece;
         count -= piece;
     }
@@ -119,7 +119,7 @@ static int door_send(struct local_link *link, unsigned connection, const void *b
     if (answer.error != 0)
         check_error(&visitor->ask, &answer);
     else
-        check_blocks(&visitor->ask, &answer, (const uint8_t *)bytes + LOCAL_ANSWER_BYTES, count - LOCAL_ANSWER_BYTES);
+        check_entries(&visitor->ask, &answer, (const uint8_t *)bytes + LOCAL_ANSWER_BYTES, count - LOCAL_ANSWER_BYTES);
     return 0;
 }
 
@@ -226,14 +226,14 @@ static void log_copy(void)
     storage_status_read(node->storage, &status);
     base = status.base;
     stored = status.stored;
-    lk_assert(base > 1 && base + 1 < stored && stored < BLOCKS_MAX);
+    lk_assert(base > 1 && base + 1 < stored && stored < ENTRIES_MAX);
     bool large = false;
     for (raft_index index = base + 1; index <= stored; index++) {
-        const uint8_t *block;
-        lk_assert(storage_read(node->control_reader, index, &block, &headers[index]) == 0);
-        blocks[index] = malloc(headers[index].bytes);
-        lk_assert(blocks[index] != NULL);
-        memcpy(blocks[index], block, headers[index].bytes);
+        const uint8_t *entry;
+        lk_assert(storage_read(node->control_reader, index, &entry, &headers[index]) == 0);
+        entries[index] = malloc(headers[index].bytes);
+        lk_assert(entries[index] != NULL);
+        memcpy(entries[index], entry, headers[index].bytes);
         large = large || headers[index].bytes > LOCAL_ANSWER_BYTES_MAX;
     }
     storage_read_end(node->control_reader);
@@ -247,12 +247,12 @@ static void start(void)
     cluster = cluster_open(&options);
     lk_assert(cluster_start(cluster, 0));
     lk_assert(cluster_run_until_writable(cluster, 10000 * CLUSTER_MS) == 0);
-    for (unsigned i = 0; i < COMMANDS; i++) { /* one to three commands per block */
+    for (unsigned i = 0; i < COMMANDS; i++) { /* one to three commands per entry */
         cluster_propose(cluster, 0, false);
         if (i % 6 != 0 && i % 6 != 1 && i % 6 != 3) cluster_run(cluster, CLUSTER_MS);
     }
     lk_assert(cluster_run_until_level(cluster, 10000 * CLUSTER_MS));
-    cluster_run(cluster, 1000 * CLUSTER_MS); /* time to store and compact the blocks */
+    cluster_run(cluster, 1000 * CLUSTER_MS); /* time to store and compact the entries */
     node = cluster_node(cluster, 0);
     log_copy();
     door.ops = &door_ops;
@@ -326,7 +326,7 @@ static void ask(struct input *input)
     uint8_t packet[LOCAL_ASK_BYTES + 8] = {0}, again[LOCAL_ASK_BYTES];
     uint8_t kind = input_byte(input);
     struct local_ask good = {.number = kind}, said;
-    log_position end = block_base_after(&headers[stored]).next_position;
+    log_position end = entry_base_after(&headers[stored]).next_position;
     if (kind % 2 == 0) {
         good.position = 1 + input_byte(input) % (end + 4);
     } else {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_raft.c - feeds one core any sequence of messages and events; no message may trigger an assertion. Blocks carry
+/* fuzz_raft.c - feeds one core any sequence of messages and events; no message may trigger an assertion. Entries carry
  * valid and invalid configurations; snapshots are offered, installed and used for compaction. The target keeps the
  * caller's contract: it checks configurations, plans changes and answers the core's requests. Numbers are small, so
  * that terms and indexes coincide. EPROTO ends a run, as it would end a process. */
@@ -11,7 +11,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-enum { SELF = 1, BLOCK_BYTES = 100, ENTRIES_MAX = 8 };
+enum { SELF = 1, ENTRY_BYTES = 100, ENTRIES_MAX = 8 };
 
 static const uint8_t *at, *end;
 static uint8_t memory[4 << 20] __attribute__((aligned(16)));
@@ -66,9 +66,9 @@ static uint64_t pack(void *context, raft_index first, raft_index last, uint64_t 
 {
     (void)context;
     if (first < ring_first) return 0;
-    raft_index to = first + (budget > 8 * BLOCK_BYTES ? 7 : budget / BLOCK_BYTES);
+    raft_index to = first + (budget > 8 * ENTRY_BYTES ? 7 : budget / ENTRY_BYTES);
     *ret_last = to < last ? to : last;
-    return (*ret_last - first + 1) * BLOCK_BYTES;
+    return (*ret_last - first + 1) * ENTRY_BYTES;
 }
 
 static void fill(struct raft_message *m)
@@ -154,7 +154,7 @@ static bool draw_change(struct raft *r, uint64_t now_ns, struct raft_event *even
     }
     event->type = RAFT_EVENT_PROPOSE;
     event->as.propose.index = raft_last_index(r) + 1;
-    event->as.propose.bytes = BLOCK_BYTES;
+    event->as.propose.bytes = ENTRY_BYTES;
     event->as.propose.configuration = &next;
     return true;
 }
@@ -210,11 +210,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         .self = SELF,
         .election_timeout_ns_min = 100,
         .heartbeat_ns = 20,
-        .append_bytes_max = 3 * BLOCK_BYTES,
-        .append_inflight_bytes_max = 9 * BLOCK_BYTES,
-        .uncommitted_bytes_max = 20 * BLOCK_BYTES,
+        .append_bytes_max = 3 * ENTRY_BYTES,
+        .append_inflight_bytes_max = 9 * ENTRY_BYTES,
+        .uncommitted_bytes_max = 20 * ENTRY_BYTES,
         .random_seed = seed,
-        .blocks_pack = pack,
+        .entries_pack = pack,
     };
     struct raft_start start = {
         .hard_state = {.term = 3, .vote = vote},
@@ -259,7 +259,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
             if (!raft_is_leader(r)) continue;
             event.type = RAFT_EVENT_PROPOSE;
             event.as.propose.index = raft_last_index(r) + 1;
-            event.as.propose.bytes = BLOCK_BYTES;
+            event.as.propose.bytes = ENTRY_BYTES;
             break;
         case 4: event.type = RAFT_EVENT_READ; break;
         case 5:
@@ -273,7 +273,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
             break;
         case 7:
             if (load.peer == 0) {
-                if (ring_first <= raft_commit_index(r)) ring_first += draw(3); /* blocks moved to the store */
+                if (ring_first <= raft_commit_index(r)) ring_first += draw(3); /* entries moved to the store */
                 if (ring_first > raft_commit_index(r) + 1) ring_first = raft_commit_index(r) + 1;
                 continue;
             }
@@ -281,7 +281,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
             event.as.loaded.peer = load.peer;
             event.as.loaded.first = load.first;
             event.as.loaded.last = draw(4) == 0 ? load.first - 1 : load.first;
-            event.as.loaded.bytes = BLOCK_BYTES;
+            event.as.loaded.bytes = ENTRY_BYTES;
             load.peer = 0;
             break;
         case 8:
@@ -311,13 +311,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
             fill(&message);
             event.as.message.message = &message;
             event.as.message.entries = entries;
-            event.as.message.space_bytes = draw(4) == 0 ? draw(4) * BLOCK_BYTES : UINT64_MAX;
+            event.as.message.space_bytes = draw(4) == 0 ? draw(4) * ENTRY_BYTES : UINT64_MAX;
             if (message.type == RAFT_APPEND_ENTRIES) {
                 raft_term term = message.as.append.prev_log_term;
                 event.as.message.entry_count = (uint32_t)draw(ENTRIES_MAX);
                 for (uint32_t i = 0; i < event.as.message.entry_count; i++) {
                     term += draw(4) == 0;
-                    entries[i] = (struct raft_entry){message.as.append.prev_log_index + 1 + i, term, BLOCK_BYTES, NULL};
+                    entries[i] = (struct raft_entry){message.as.append.prev_log_index + 1 + i, term, ENTRY_BYTES, NULL};
                     if (draw(8) != 0) continue;
                     if (draw(8) == 0)
                         draw_configuration(&configurations[i]);

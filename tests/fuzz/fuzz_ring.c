@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
-#include "proto/block.h"
+#include "proto/entry.h"
 #include "proto/ring_reader.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
@@ -120,13 +120,13 @@ static void read_all(struct numbers *n)
     for (raft_index first = 0; first <= SLOTS + 1; first += 1 + number(n) % 64) {
         size_t capacity = (size_t)(number(n) % ((uint64_t)2 * RING_BYTES));
         uint8_t *to = malloc(capacity + 1); /* a tight buffer, so that AddressSanitizer sees an overrun */
-        struct ring_blocks blocks;
+        struct ring_entries entries;
         struct ring_slot slot;
         lk_assert(to != NULL);
         int found = ring_reader_find(reader, &view, first, &slot);
-        int rc = ring_reader_copy(reader, &view, first, number(n) % 2 == 0 ? UINT64_MAX : first, to, capacity, &blocks);
+        int rc = ring_reader_copy(reader, &view, first, number(n) % 2 == 0 ? UINT64_MAX : first, to, capacity, &entries);
         lk_assert(found == 0 ? rc == 0 || slot.bytes > capacity : rc == found);
-        if (rc == 0) lk_assert(blocks.bytes <= capacity && blocks.bytes <= RING_BYTES && blocks.end <= view.tail);
+        if (rc == 0) lk_assert(entries.bytes <= capacity && entries.bytes <= RING_BYTES && entries.end <= view.tail);
         free(to);
     }
     lk_assert(!ring_reader_moved(reader, &view));

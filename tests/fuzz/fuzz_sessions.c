@@ -28,7 +28,7 @@ static void happen(struct sessions *sessions, const uint8_t *bytes, size_t count
             else
                 (void)sessions_end(sessions, session, "ann");
             break;
-        case 3: sessions_block(sessions, (seq & 1) != 0, now_ns += bytes[i + 1]); break;
+        case 3: sessions_entry(sessions, (seq & 1) != 0, now_ns += bytes[i + 1]); break;
         default:
             if (!sessions_judge(sessions, session, "ann", seq, &answer)) break;
             answer = (struct reply){

@@ -2,7 +2,7 @@
 /* fuzz_tail.c - plays a possibly hostile node against the real tail (client/tail.c), over a real socket and ring. The
  * node sends replies with and without memory, answers from a log, bells, hang-ups and garbage. The input drives the
  * tail's clock, so runs are repeatable.
- * The tail must always return commands at consecutive positions. Unless a block was forged with valid checksums, these
+ * The tail must always return commands at consecutive positions. Unless an entry was forged with valid checksums, these
  * must be committed commands of the log. */
 #include <fcntl.h>
 #include <stdlib.h>
@@ -19,17 +19,17 @@
 #include "proto/ring_reader.h"
 #include "storage/ring.h"
 #include "tests/fuzz/input.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 uint64_t __wrap_client_now_ns(void); /* the linker substitutes this for client_now_ns() */
 
 enum {
     RING_BYTES = RING_BYTES_MIN,
-    BLOCKS = 48, /* more than the ring holds */
-    BLOCK_BYTES = 4096,
+    ENTRIES = 48, /* more than the ring holds */
+    ENTRY_BYTES = 4096,
     STEPS_MAX = 200,
-    CALLS_MAX = 32, /* calls of the tail between two steps; a block has fewer commands */
+    CALLS_MAX = 32, /* calls of the tail between two steps; an entry has fewer commands */
     MEMBER = 0x3e,
 };
 #define MS UINT64_C(1000000)
@@ -37,8 +37,8 @@ enum {
 /* The node's log and socket, set up once. */
 static uint64_t cluster_id;
 static int listener = -1;
-static uint8_t blocks[BLOCKS + 1][BLOCK_BYTES]; /* by index */
-static struct block_header headers[BLOCKS + 1];
+static uint8_t entries[ENTRIES + 1][ENTRY_BYTES]; /* by index */
+static struct entry_header headers[ENTRIES + 1];
 
 /* The state of one run. */
 static uint64_t now_ns, boot;
@@ -48,7 +48,7 @@ static int connection = -1;
 static bool granted, owed, damaged;
 static struct local_ask question;
 static raft_index stored, committed, ever_committed; /* a restart resets committed, but not ever_committed */
-static bool forged;                                  /* a block was altered and given valid checksums */
+static bool forged;                                  /* an entry was altered and given valid checksums */
 static uint64_t from_position;                       /* the position at which the tail starts */
 static uint64_t last_position;                       /* the last position that the tail returned; 0 = none */
 
@@ -62,11 +62,11 @@ uint64_t __wrap_client_now_ns(void)
 static void start(void)
 {
     struct sockaddr_un address;
-    struct block_base base = {.next_position = 1};
-    for (raft_index i = 1; i <= BLOCKS; i++) {
+    struct entry_base base = {.next_position = 1};
+    for (raft_index i = 1; i <= ENTRIES; i++) {
         uint32_t commands = i % 7 == 0 ? 0 : 1 + (uint32_t)(i % 4), payload = (uint32_t)(i * 37 % 700);
-        lk_assert(blocks_bytes(commands, payload) <= BLOCK_BYTES);
-        blocks_make(blocks[i], &base, 1 + i / 20, commands, payload, i, &headers[i]);
+        lk_assert(entries_bytes(commands, payload) <= ENTRY_BYTES);
+        entries_make(entries[i], &base, 1 + i / 20, commands, payload, i, &headers[i]);
     }
     /* The whole host shares abstract socket names, so the id must not come from a seed. */
     lk_assert(getrandom(&cluster_id, sizeof cluster_id, 0) == (ssize_t)sizeof cluster_id);
@@ -79,12 +79,12 @@ static void start(void)
 static void ring_up(void)
 {
     const struct ring_options options = {.bytes = RING_BYTES,
-                                         .block_bytes_max = RING_BYTES / 4,
+                                         .entry_bytes_max = RING_BYTES / 4,
                                          .cluster_id = cluster_id,
                                          .member_id = MEMBER,
                                          .boot = ++boot};
-    const struct block_base base = stored == 0 ? (struct block_base){.next_position = 1}
-                                               : block_base_after(&headers[stored]); /* the node has restarted */
+    const struct entry_base base = stored == 0 ? (struct entry_base){.next_position = 1}
+                                               : entry_base_after(&headers[stored]); /* the node has restarted */
     ring_close(ring);
     damaged = false;
     lk_assert(ring_open(&options, &ring) == 0);
@@ -157,8 +157,8 @@ static void append(void)
 {
     uint8_t *to;
     raft_index index = ring_last(ring).index + 1;
-    if (index > BLOCKS || ring_claim(ring, headers[index].bytes, &to) != 0) return;
-    memcpy(to, blocks[index], headers[index].bytes);
+    if (index > ENTRIES || ring_claim(ring, headers[index].bytes, &to) != 0) return;
+    memcpy(to, entries[index], headers[index].bytes);
     ring_publish(ring, &headers[index]);
 }
 
@@ -176,7 +176,7 @@ static void store(void)
     ring_release(ring, stored);
 }
 
-/* A change of leader cuts uncommitted blocks. A damaged ring is not cut, because cutting reads the ring's bytes. */
+/* A change of leader cuts uncommitted entries. A damaged ring is not cut, because cutting reads the ring's bytes. */
 static void change_epoch(struct input *input)
 {
     raft_index last = ring_last(ring).index;
@@ -185,15 +185,15 @@ static void change_epoch(struct input *input)
     ring_epoch_end(ring, 1 + input_byte(input), false);
 }
 
-/* Flips a bit in a published block, so that the checksum no longer matches. */
+/* Flips a bit in a published entry, so that the checksum no longer matches. */
 static void damage(struct input *input)
 {
     struct ring_slot at;
-    raft_index index = 1 + input_byte(input) % BLOCKS;
+    raft_index index = 1 + input_byte(input) % ENTRIES;
     if (ring_find(ring, index, &at) != 0) return;
-    uint8_t *block = (uint8_t *)(uintptr_t)ring_at(ring, at.pos);
+    uint8_t *entry = (uint8_t *)(uintptr_t)ring_at(ring, at.pos);
     damaged = true;
-    block[(size_t)(input_byte(input) << 8 | input_byte(input)) % at.bytes] ^= (uint8_t)(1u << (input_byte(input) % 8));
+    entry[(size_t)(input_byte(input) << 8 | input_byte(input)) % at.bytes] ^= (uint8_t)(1u << (input_byte(input) % 8));
 }
 
 /* --- answers --------------------------------------------------------------------------------------------------------- */
@@ -202,7 +202,7 @@ static raft_index asked_index(void)
 {
     if (question.index != 0) return question.index;
     raft_index index = 1;
-    while (index <= stored && block_base_after(&headers[index]).next_position <= question.position) index++;
+    while (index <= stored && entry_base_after(&headers[index]).next_position <= question.position) index++;
     return index;
 }
 
@@ -224,28 +224,28 @@ static size_t answer_make(struct input *input, uint8_t *to)
         raft_index last = a.offset == 0 ? a.index + kind % 4 : a.index;
         for (raft_index i = a.index; i <= stored && i <= last; i++) {
             uint32_t from = i == a.index ? a.offset : 0;
-            memcpy(to + LOCAL_ANSWER_BYTES + count, blocks[i] + from, headers[i].bytes - from);
+            memcpy(to + LOCAL_ANSWER_BYTES + count, entries[i] + from, headers[i].bytes - from);
             count += headers[i].bytes - from;
         }
-        size_t part = BLOCK_HEADER_BYTES + (size_t)input_byte(input);
+        size_t part = ENTRY_HEADER_BYTES + (size_t)input_byte(input);
         if (last == a.index && kind >= 128 && part < count) count = part;
     }
     local_answer_write(&a, to);
     return LOCAL_ANSWER_BYTES + count;
 }
 
-/* Alters the block's body or header, and corrects the checksums. */
-static void forge(struct input *input, uint8_t *block, size_t count)
+/* Alters the entry's body or header, and corrects the checksums. */
+static void forge(struct input *input, uint8_t *entry, size_t count)
 {
-    struct block_header header;
-    if (block_header_read(block, count, &header) != 0 || header.bytes > count) return;
+    struct entry_header header;
+    if (entry_header_read(entry, count, &header) != 0 || header.bytes > count) return;
     for (unsigned i = 1 + input_byte(input) % 4; i > 0; i--) {
         size_t at = (size_t)(input_byte(input) << 8 | input_byte(input)) % header.bytes;
-        block[at] = input_byte(input);
+        entry[at] = input_byte(input);
     }
-    memcpy(&header, block, sizeof header);
-    if (header.bytes < BLOCK_HEADER_BYTES || header.bytes > count || header.bytes % 8 != 0) return;
-    block_seal(block, &header);
+    memcpy(&header, entry, sizeof header);
+    if (header.bytes < ENTRY_HEADER_BYTES || header.bytes > count || header.bytes % 8 != 0) return;
+    entry_seal(entry, &header);
     forged = true;
 }
 
@@ -290,18 +290,18 @@ static void listen_to_it(void)
 
 static void check(const struct lockstep_tail_record *record)
 {
-    static uint8_t copy[BLOCK_BYTES_MAX];
+    static uint8_t copy[ENTRY_BYTES_MAX];
     memcpy(copy, record->payload, record->payload_bytes); /* the whole payload must be readable */
     uint64_t next = last_position != 0 ? last_position + 1 : from_position;
     lk_assert(record->position == next || next == LOCKSTEP_TAIL_NOW);
     last_position = record->position;
     if (forged) return;
     lk_assert(record->index >= 1 && record->index <= ever_committed);
-    const struct block_header *header = &headers[record->index];
-    struct block_cursor cursor = block_cursor(blocks[record->index], header);
+    const struct entry_header *header = &headers[record->index];
+    struct entry_cursor cursor = entry_cursor(entries[record->index], header);
     struct command_view view;
     lk_assert(record->position >= header->first_position);
-    do lk_assert(block_cursor_next(&cursor, &view));
+    do lk_assert(entry_cursor_next(&cursor, &view));
     while (view.position < record->position);
     lk_assert(record->term == header->term && record->time_ns == header->time_ns);
     lk_assert(record->payload_bytes == view.header.bytes);
@@ -353,8 +353,8 @@ static void step(struct input *input)
         ring_up();
         break;
     case 14: (void)lockstep_tail_timeout_ms(tail); break;
-    default: /* many blocks at once */
-        for (unsigned i = input_byte(input) % BLOCKS; i > 0; i--) {
+    default: /* many entries at once */
+        for (unsigned i = input_byte(input) % ENTRIES; i > 0; i--) {
             append();
             commit(1);
             store();

@@ -3,7 +3,7 @@
 # files of corpus/<name>/ and mutations of them from a fixed seed, or (-Dfuzz=true, clang) with libFuzzer.
 fuzz_targets = {
   'config': [dep_base],
-  'block': [dep_proto],
+  'entry': [dep_proto],
   'peer_header': [dep_transport],
   'http': [dep_proto],
   'ring': [dep_proto],
@@ -22,7 +22,7 @@ fuzz_targets = {
   'sessions': [dep_statemachine],
   'snapshot_file': [dep_storage, dep_sim],
   'observer': [dep_cluster, dep_transport],
-  'tail': [dep_client, dep_storage, dep_blocks],
+  'tail': [dep_client, dep_storage, dep_entries],
 }
 
 # Where a target decides what something answers.

@@ -7,7 +7,7 @@
  *   cores N [learners L] [outside M]   N cores, not started. The last L are learners, or the last M are no members yet
  *   lay ID TERMS [commit C] [term T] [vote V]   the durable log of a core before its start: "1 1 2", or "1x3 2"
  *   start [ID]                      starts all cores, or one, also after a crash
- *   first-block on|off              whether new leaders propose their first block by themselves
+ *   first-entry on|off              whether new leaders propose their first entry by themselves
  *   option NAME VALUE               inflight, append, uncommitted: bytes; lease: ms. Before start
  *   timeout ID                      time moves to the core's deadline, and the core gets RAFT_EVENT_TIME
  *   pass MS                         time passes; cores get RAFT_EVENT_TIME at their deadlines
@@ -15,16 +15,16 @@
  *   drop [A>B] [TYPE] [N]           loses them instead
  *   repeat [A>B] [TYPE] [N]         delivers them, but also keeps them on the network
  *   disk ID [N]                     the oldest N persists become durable; default: all
- *   load ID                         loads the requested blocks
+ *   load ID                         loads the requested entries
  *   settle                          delivers messages and completes persists until nothing is left
  *   run MS                          time passes, and everything settles at once
  *   cut A>B | heal                  loses all messages from A to B; repairs all links
  *   elect ID                        without output: the core times out and wins, and everything settles
- *   propose ID [N] [BYTES]          N blocks in one turn
+ *   propose ID [N] [BYTES]          N entries in one turn
  *   read ID | transfer ID TARGET | crash ID [PERSISTS DONE] | space ID BYTES | ring ID FIRST | fail-disk ID
  *   contact ID LEADER TERM          the header of a large AppendEntries arrives
  *   hangup ID FROM                  the connection from FROM ends
- *   stand-back ID on|off            the core cannot apply more blocks, or can again (M5)
+ *   stand-back ID on|off            the core cannot apply more entries, or can again (M5)
  *   change ID LETTERS [forced]      changes the configuration; a letter for each core: V voter, L learner, - no member
  *   leave at-once|later | leave ID  whether leaders end joint configurations by themselves; ends one now
  *   compact ID INDEX                removes the log up to INDEX; only the snapshot has it
@@ -84,7 +84,7 @@ static void show_core_step(struct cores_core *core, const struct raft_result *re
     show_step(quiet ? NULL : out, core->id, core->raft, result, fx, &shown[core->id]);
 }
 
-static void show_terms(const struct cores_block *log, raft_index last)
+static void show_terms(const struct cores_entry *log, raft_index last)
 {
     if (last == 0) transcript_print(" empty");
     for (raft_index i = 1; i <= last;) {
@@ -120,7 +120,7 @@ static void show_state(void)
         if (s.configuration_index != 0 || s.joint) {
             transcript_print("    uses configuration ");
             if (!quiet) show_configuration(out, &in_force);
-            transcript_print(" of block %" U "\n", s.configuration_index);
+            transcript_print(" of entry %" U "\n", s.configuration_index);
         }
         for (uint32_t k = 0; k < s.peer_count; k++)
             transcript_print("    peer %" U " %s, match %" U " next %" U ", in flight %u messages, %" U " bytes\n",
@@ -262,7 +262,7 @@ static void inject_message(void)
         static raft_term terms[CORES_LOG_ENTRIES_MAX];
         next_pair('/', &m.as.append.prev_log_index, &m.as.append.prev_log_term);
         count = next_terms(terms);
-        if (count > CORES_ENTRIES_MAX) wrong("too many blocks");
+        if (count > CORES_ENTRIES_MAX) wrong("too many entries");
         m.as.append.last_index = m.as.append.prev_log_index + count;
         for (uint32_t i = 0; i < count; i++)
             entries[i] = (struct raft_entry){m.as.append.prev_log_index + 1 + i, terms[i], 100, NULL};
@@ -321,7 +321,7 @@ static void option(void)
         wrong("there is no such option");
 }
 
-static void propose_blocks(void)
+static void propose_entries(void)
 {
     struct cores_core *core = next_running_core();
     uint64_t count = number_or(1), bytes = number_or(100);
@@ -391,7 +391,7 @@ static void transcript_command(void)
         lay();
     } else if (strcmp(verb, "option") == 0) {
         option();
-    } else if (strcmp(verb, "first-block") == 0) {
+    } else if (strcmp(verb, "first-entry") == 0) {
         c->propose_at_once = is_next("on");
         if (!c->propose_at_once && !is_next("off")) wrong("on or off?");
     } else if (strcmp(verb, "start") == 0) {
@@ -427,7 +427,7 @@ static void transcript_command(void)
         quiet = true;
         cores_elect(c, next_running_core()->id);
     } else if (strcmp(verb, "propose") == 0) {
-        propose_blocks();
+        propose_entries();
     } else if (strcmp(verb, "read") == 0) {
         uint64_t ticket;
         int rc = cores_read(next_running_core(), &ticket);

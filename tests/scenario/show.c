@@ -125,7 +125,7 @@ static void show_effects(FILE *out, raft_member id, const struct raft *raft, con
     if (fx->persist_seq == 0) return;
     fprintf(out, "  %" U " persists #%" U, id, fx->persist_seq);
     if (fx->persist_hard_state) fprintf(out, ", term %" U " vote %" U, fx->hard_state.term, fx->hard_state.vote);
-    if (fx->persist_first != 0) fprintf(out, ", blocks %" U "..%" U, fx->persist_first, fx->persist_last);
+    if (fx->persist_first != 0) fprintf(out, ", entries %" U "..%" U, fx->persist_first, fx->persist_last);
     fprintf(out, "\n");
 }
 

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* checks.c - the rules that must hold after every step, under any faults. README.md words them in full.
  *   A1        one leader a term
- *   A2 to A5  logs match, and committed blocks stay committed
- *   A6, A7    votes, terms and durable blocks survive crashes
+ *   A2 to A5  logs match, and committed entries stay committed
+ *   A6, A7    votes, terms and durable entries survive crashes
  *   A8        replicas are equal
- *   A9        a majority holds each committed block
+ *   A9        a majority holds each committed entry
  *   A10, A11  shared memory shows only real messages, and observers get only committed commands
  *   A12       a cluster is founded once
  *   A18       ticks are of the right kind
@@ -23,16 +23,16 @@
 
 enum { CORE_CHECK_EVERY = 16 };
 
-/* A block that was seen somewhere: (index, term) and its checksum. */
-struct block_seen {
+/* An entry that was seen somewhere: (index, term) and its checksum. */
+struct entry_seen {
     raft_term term;
     uint32_t crc;
     uint32_t next; /* older record of the same index, + 1; 0 = none */
 };
 
-struct block_committed {
-    raft_term term;        /* the block's own term */
-    raft_term leader_term; /* the term in which the block was first seen committed */
+struct entry_committed {
+    raft_term term;        /* the entry's own term */
+    raft_term leader_term; /* the term in which the entry was first seen committed */
     uint32_t crc;
 };
 
@@ -76,12 +76,12 @@ struct map {
 };
 
 struct truth {
-    struct array heads; /* uint32_t by index: newest block_seen of the index, + 1 */
-    struct array seen;  /* struct block_seen */
+    struct array heads; /* uint32_t by index: newest entry_seen of the index, + 1 */
+    struct array seen;  /* struct entry_seen */
     uint32_t seen_count;
-    struct array committed; /* struct block_committed by index */
+    struct array committed; /* struct entry_committed by index */
     raft_index committed_last;
-    struct array observed; /* uint32_t crc by index: blocks observed before their commit was seen; 0 = none */
+    struct array observed; /* uint32_t crc by index: entries observed before their commit was seen; 0 = none */
     raft_index observed_last;
     struct array applied; /* struct command_applied by position */
     log_position applied_last;
@@ -90,7 +90,7 @@ struct truth {
     raft_term said[SIM_NODES_MAX];                  /* highest term in any message */
     struct said told[SIM_NODES_MAX][SIM_NODES_MAX]; /* acks: from, to */
     struct asked asked[SIM_NODES_MAX];
-    struct array chain[SIM_NODES_MAX];       /* uint32_t crc by index: the blocks seen on this node, in this life */
+    struct array chain[SIM_NODES_MAX];       /* uint32_t crc by index: the entries seen on this node, in this life */
     struct raft_configuration configuration; /* the newest that is committed; empty before the first birth */
     raft_index chain_last[SIM_NODES_MAX];
     struct map attempts; /* payload hash -> allowed copies in the log, minus actual copies */
@@ -161,10 +161,10 @@ raft_index checks_committed(const struct world *world)
     return world->truth->committed_last;
 }
 
-/* --- blocks --------------------------------------------------------------------------------------------------- */
+/* --- entries -------------------------------------------------------------------------------------------------- */
 
-/* Look up block `index` in node m's ring or LMDB. Returns false if the node does not hold the block. */
-static bool block_of(const struct member *m, raft_index index, raft_term *ret_term, uint32_t *ret_crc)
+/* Look up entry `index` in node m's ring or LMDB. Returns false if the node does not hold the entry. */
+static bool entry_of(const struct member *m, raft_index index, raft_term *ret_term, uint32_t *ret_crc)
 {
     struct ring_slot slot;
     if (ring_find(m->host.node->ring, index, &slot) == 0) {
@@ -173,35 +173,35 @@ static bool block_of(const struct member *m, raft_index index, raft_term *ret_te
         return true;
     }
     size_t bytes;
-    struct block_header header;
-    const uint8_t *stored = sim_kv_value(m->host.kv, TABLE_BLOCKS, index, &bytes);
-    if (stored == NULL || block_header_read(stored, bytes, &header) != 0) return false;
+    struct entry_header header;
+    const uint8_t *stored = sim_kv_value(m->host.kv, TABLE_ENTRIES, index, &bytes);
+    if (stored == NULL || entry_header_read(stored, bytes, &header) != 0) return false;
     *ret_term = header.term;
     *ret_crc = header.header_crc;
     return true;
 }
 
-/* Check A2 for one block. Returns true if lower blocks need no check: this block is gone or was seen here before. */
-static bool note_block(struct member *m, raft_index index)
+/* Check A2 for one entry. Returns true if lower entries need no check: this entry is gone or was seen here before. */
+static bool note_entry(struct member *m, raft_index index)
 {
     struct truth *truth = m->world->truth;
     raft_term term;
     uint32_t crc;
-    if (!block_of(m, index, &term, &crc)) return true;
+    if (!entry_of(m, index, &term, &crc)) return true;
     uint32_t *chain = ITEM(truth->chain[m->i], index, uint32_t);
     if (*chain == crc) return true;
     *chain = crc;
     uint32_t *head = ITEM(truth->heads, index, uint32_t);
-    for (uint32_t at = *head; at != 0; at = ITEM(truth->seen, at - 1, struct block_seen)->next) {
-        const struct block_seen *seen = ITEM(truth->seen, at - 1, struct block_seen);
+    for (uint32_t at = *head; at != 0; at = ITEM(truth->seen, at - 1, struct entry_seen)->next) {
+        const struct entry_seen *seen = ITEM(truth->seen, at - 1, struct entry_seen);
         if (seen->term != term) continue;
         if (seen->crc != crc)
-            world_violated(m->world, "A2: n%u holds block %llu of term %llu as %08x, somebody else as %08x", m->i + 1,
+            world_violated(m->world, "A2: n%u holds entry %llu of term %llu as %08x, somebody else as %08x", m->i + 1,
                            (unsigned long long)index, (unsigned long long)term, crc, seen->crc);
         return false;
     }
-    *ITEM(truth->seen, truth->seen_count, struct block_seen) =
-        (struct block_seen){.term = term, .crc = crc, .next = *head};
+    *ITEM(truth->seen, truth->seen_count, struct entry_seen) =
+        (struct entry_seen){.term = term, .crc = crc, .next = *head};
     *head = ++truth->seen_count;
     return false;
 }
@@ -209,9 +209,9 @@ static bool note_block(struct member *m, raft_index index)
 static void note_log(struct member *m)
 {
     raft_index last = raft_last_index(m->host.node->raft);
-    for (raft_index index = last; index > 0 && !note_block(m, index); index--) {
+    for (raft_index index = last; index > 0 && !note_entry(m, index); index--) {
     }
-    /* The blocks above `last` are gone. Forget them, so that new blocks at those indexes are checked again. */
+    /* The entries above `last` are gone. Forget them, so that new entries at those indexes are checked again. */
     raft_index *chain_last = &m->world->truth->chain_last[m->i];
     for (; *chain_last > last; (*chain_last)--) *ITEM(m->world->truth->chain[m->i], *chain_last, uint32_t) = 0;
     *chain_last = last;
@@ -220,7 +220,7 @@ static void note_log(struct member *m)
     m->seen.last = last;
 }
 
-/* A9: whether node m reports the committed block `index` as durable. If the node is down, its last report counts. */
+/* A9: whether node m reports the committed entry `index` as durable. If the node is down, its last report counts. */
 static bool holds_durably(const struct member *m, raft_index index, uint32_t crc)
 {
     bool lives = m->host.node != NULL && m->host.node->raft != NULL;
@@ -235,24 +235,24 @@ static raft_index base_of(const struct member *m)
     return status.base_index;
 }
 
-const uint8_t *checks_block(const struct member *m, raft_index index, struct block_header *ret)
+const uint8_t *checks_entry(const struct member *m, raft_index index, struct entry_header *ret)
 {
     struct ring_slot slot;
     size_t bytes;
-    const uint8_t *block = ring_find(m->host.node->ring, index, &slot) == 0
+    const uint8_t *entry = ring_find(m->host.node->ring, index, &slot) == 0
                                ? ring_at(m->host.node->ring, slot.pos)
-                               : sim_kv_value(m->host.kv, TABLE_BLOCKS, index, &bytes);
-    memcpy(ret, block, sizeof *ret);
-    return block;
+                               : sim_kv_value(m->host.kv, TABLE_ENTRIES, index, &bytes);
+    memcpy(ret, entry, sizeof *ret);
+    return entry;
 }
 
 static void note_decision(struct member *m, raft_index index)
 {
-    struct block_header header;
+    struct entry_header header;
     struct configuration configuration;
-    const uint8_t *block = checks_block(m, index, &header);
-    if (header.type != BLOCK_CONFIGURATION) return;
-    int rc = configuration_read(block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &configuration);
+    const uint8_t *entry = checks_entry(m, index, &header);
+    if (header.type != ENTRY_CONFIGURATION) return;
+    int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
     decided_check_level(m->world, &configuration);
     if (configuration.machine.newest.index == index) decided_commit(m, &configuration.machine);
@@ -264,20 +264,20 @@ static void note_commit(struct member *m, raft_index index)
     struct truth *truth = world->truth;
     raft_term term;
     uint32_t crc;
-    struct block_committed *committed = ITEM(truth->committed, index, struct block_committed);
+    struct entry_committed *committed = ITEM(truth->committed, index, struct entry_committed);
     uint32_t *chain = ITEM(truth->chain[m->i], index, uint32_t);
     if (index <= truth->committed_last && *chain == committed->crc) return;
-    if (!block_of(m, index, &term, &crc)) {
+    if (!entry_of(m, index, &term, &crc)) {
         if (index > truth->committed_last || index > base_of(m))
-            world_violated(world, "A3: n%u commits block %llu and does not hold it", m->i + 1,
+            world_violated(world, "A3: n%u commits entry %llu and does not hold it", m->i + 1,
                            (unsigned long long)index);
-        *chain = committed->crc; /* the installed snapshot covers the block */
+        *chain = committed->crc; /* the installed snapshot covers the entry */
         return;
     }
     if (index <= truth->committed_last) {
         if (committed->crc != crc || committed->term != term)
             world_violated(world,
-                           "A3: n%u commits block %llu of term %llu, %08x; it was committed with term %llu, %08x",
+                           "A3: n%u commits entry %llu of term %llu, %08x; it was committed with term %llu, %08x",
                            m->i + 1, (unsigned long long)index, (unsigned long long)term, crc,
                            (unsigned long long)committed->term, committed->crc);
         return;
@@ -286,10 +286,10 @@ static void note_commit(struct member *m, raft_index index)
     truth->committed_last = index;
     uint32_t observed = *ITEM(truth->observed, index, uint32_t);
     if (observed != 0 && observed != crc)
-        world_violated(world, "A11: an observer was shown another block %llu, %08x, than is committed, %08x",
+        world_violated(world, "A11: an observer was shown another entry %llu, %08x, than is committed, %08x",
                        (unsigned long long)index, observed, crc);
     *committed =
-        (struct block_committed){.term = term, .leader_term = raft_current_term(m->host.node->raft), .crc = crc};
+        (struct entry_committed){.term = term, .leader_term = raft_current_term(m->host.node->raft), .crc = crc};
     trace_event(&world->trace, world->now_ns, m->i, TRACE_COMMIT, index, term, crc);
     note_decision(m, index);
 }
@@ -311,7 +311,7 @@ static bool is_majority(const struct world *world, const struct raft_configurati
     unsigned before = 0, after = 0, before_has = 0, after_has = 0;
     for (uint32_t i = 0; i < c->count; i++) {
         const struct member *m = member_of(world, c->members[i].id);
-        /* A member that lost its directory counts as holding the block, because it may have acked before the loss. */
+        /* A member that lost its directory counts as holding the entry, because it may have acked before the loss. */
         bool gone = c->members[i].id == world->lost || (world->plan.level == DURABILITY_LEVEL_MEMORY && m == NULL);
         bool lost = has == holds_durably && gone;
         bool yes = lost || (m != NULL && has(m, index, crc));
@@ -331,12 +331,12 @@ static void check_majority(struct member *m, raft_index index)
     struct world *world = m->world;
     struct raft_configuration now, committed;
     if (!raft_is_leader(m->host.node->raft)) return; /* only a leader commits by counting acks */
-    uint32_t crc = ITEM(world->truth->committed, index, struct block_committed)->crc;
+    uint32_t crc = ITEM(world->truth->committed, index, struct entry_committed)->crc;
     raft_configuration_read(m->host.node->raft, false, &now);
     raft_configuration_read(m->host.node->raft, true, &committed); /* `now` may be newer than the commit */
     if (!is_majority(world, &now, holds_durably, index, crc) &&
         !is_majority(world, &committed, holds_durably, index, crc))
-        world_violated(world, "A9: block %llu is committed on n%u, and is not durable on a majority",
+        world_violated(world, "A9: entry %llu is committed on n%u, and is not durable on a majority",
                        (unsigned long long)index, m->i + 1);
 }
 
@@ -459,17 +459,17 @@ static void note_role(struct member *m)
                        (unsigned long long)*leader);
     *leader = m->id;
     raft_index index = truth->committed_last;
-    while (index > 0 && ITEM(truth->committed, index, struct block_committed)->leader_term >= term) index--;
+    while (index > 0 && ITEM(truth->committed, index, struct entry_committed)->leader_term >= term) index--;
     if (index == 0) return;
     raft_term held_term;
     uint32_t held;
     if (index <= base_of(m)) return;
     bool holds = raft_last_index(m->host.node->raft) >= index;
-    if (holds && !rot_hides_block(m, index))
+    if (holds && !rot_hides_entry(m, index))
         holds =
-            block_of(m, index, &held_term, &held) && held == ITEM(truth->committed, index, struct block_committed)->crc;
+            entry_of(m, index, &held_term, &held) && held == ITEM(truth->committed, index, struct entry_committed)->crc;
     if (!holds)
-        world_violated(world, "A4: n%u leads term %llu without the committed block %llu", m->i + 1,
+        world_violated(world, "A4: n%u leads term %llu without the committed entry %llu", m->i + 1,
                        (unsigned long long)term, (unsigned long long)index);
 }
 
@@ -481,7 +481,7 @@ void checks_dies(struct member *m)
     if (m->host.node->raft == NULL) return;
     struct raft_status status;
     raft_status_read(m->host.node->raft, &status);
-    note_log(m); /* record the node's last blocks in chain[] */
+    note_log(m); /* record the node's last entries in chain[] */
     m->died_term = status.term;
     m->lost_pledge |= node_pledge(m->host.node)->at.index != 0;
     m->died_durable = status.durable_index;
@@ -489,19 +489,19 @@ void checks_dies(struct member *m)
     struct raft_configuration committed;
     raft_configuration_read(m->host.node->raft, true, &committed);
     m->died_alone_on_disk = committed.count < 2 && status.configuration_index > status.durable_index;
-    /* A leader has promised all durable blocks. A follower has promised only those that the leader validated. */
+    /* A leader has promised all durable entries. A follower has promised only those that the leader validated. */
     m->died_promised = status.durable_index;
     if (status.role != RAFT_LEADER && status.validated_index < m->died_promised)
         m->died_promised = status.validated_index;
 }
 
-/* The newest block that is committed and was durable on this node when it died. */
+/* The newest entry that is committed and was durable on this node when it died. */
 static raft_index committed_here(const struct member *m)
 {
     struct truth *truth = m->world->truth;
     raft_index index = m->died_durable < truth->committed_last ? m->died_durable : truth->committed_last;
     while (index > 0 &&
-           *ITEM(truth->chain[m->i], index, uint32_t) != ITEM(truth->committed, index, struct block_committed)->crc)
+           *ITEM(truth->chain[m->i], index, uint32_t) != ITEM(truth->committed, index, struct entry_committed)->crc)
         index--;
     return index;
 }
@@ -538,12 +538,12 @@ void checks_forget_from(struct world *world, log_position position)
     truth->queries = (struct map){0};
 }
 
-/* Forget all blocks after those that the survivor keeps. Their terms, indexes and positions will be used again. */
+/* Forget all entries after those that the survivor keeps. Their terms, indexes and positions will be used again. */
 void checks_new_life(struct member *m)
 {
     struct truth *truth = m->world->truth;
     raft_index kept = committed_here(m);
-    for (raft_index i = 1; i <= kept; i++) ITEM(truth->committed, i, struct block_committed)->leader_term = 0;
+    for (raft_index i = 1; i <= kept; i++) ITEM(truth->committed, i, struct entry_committed)->leader_term = 0;
     for (raft_index i = kept + 1; i < truth->heads.capacity; i++) *ITEM(truth->heads, i, uint32_t) = 0;
     for (raft_index i = kept + 1; i <= truth->observed_last; i++) *ITEM(truth->observed, i, uint32_t) = 0;
     for (raft_index i = kept + 1; i <= truth->chain_last[m->i]; i++) *ITEM(truth->chain[m->i], i, uint32_t) = 0;
@@ -591,15 +591,15 @@ static void check_memory(struct member *m)
     if (*vote != 0 && *vote != status.vote)
         world_violated(world, "A6: n%u has forgotten its vote of term %llu", m->i + 1, (unsigned long long)status.term);
     if (status.term == m->died_term && status.last_index < m->died_promised)
-        world_violated(world, "A7: n%u starts with block %llu as its last and had promised %llu", m->i + 1,
+        world_violated(world, "A7: n%u starts with entry %llu as its last and had promised %llu", m->i + 1,
                        (unsigned long long)status.last_index, (unsigned long long)m->died_promised);
     raft_index index = committed_here(m);
     if (index <= status.base_index) index = 0; /* compacted */
     raft_term term;
     uint32_t crc;
-    if (index > 0 && (status.last_index < index || !block_of(m, index, &term, &crc) ||
-                      crc != ITEM(truth->committed, index, struct block_committed)->crc))
-        world_violated(world, "A7: n%u has lost the committed block %llu, which was durable there", m->i + 1,
+    if (index > 0 && (status.last_index < index || !entry_of(m, index, &term, &crc) ||
+                      crc != ITEM(truth->committed, index, struct entry_committed)->crc))
+        world_violated(world, "A7: n%u has lost the committed entry %llu, which was durable there", m->i + 1,
                        (unsigned long long)index);
 }
 
@@ -695,12 +695,12 @@ static void note_message(struct world *world, unsigned from, unsigned to, const 
 
 void checks_sent(struct world *world, unsigned from, unsigned to, const struct transport_send *send)
 {
-    uint64_t hash = 0, bytes = send->body_bytes + send->more_bytes + send->ring_bytes + send->blocks_bytes;
+    uint64_t hash = 0, bytes = send->body_bytes + send->more_bytes + send->ring_bytes + send->entries_bytes;
     if (send->body_bytes > 0) hash = trace_hash(hash, send->body, send->body_bytes);
     if (send->more_bytes > 0) hash = trace_hash(hash, send->more, send->more_bytes);
     if (send->ring_bytes > 0)
         hash = trace_hash(hash, ring_at(world->members[from].host.node->ring, send->ring_from), send->ring_bytes);
-    if (send->blocks_bytes > 0 && send->blocks != NULL) hash = trace_hash(hash, send->blocks, send->blocks_bytes);
+    if (send->entries_bytes > 0 && send->entries != NULL) hash = trace_hash(hash, send->entries, send->entries_bytes);
     if (send->type == MESSAGE_RAFT)
         note_message(world, from, to, send->raft, hash);
     else
@@ -742,19 +742,19 @@ void checks_said(struct member *m, const struct raft_message *message)
     raise(&said->round, message->as.ack.round);
 }
 
-/* A10: a pulled block must be whole, and must have been seen in a node's log. */
-static void check_pulled_block(struct member *m, const struct block_header *header, const uint8_t *block)
+/* A10: a pulled entry must be whole, and must have been seen in a node's log. */
+static void check_pulled_entry(struct member *m, const struct entry_header *header, const uint8_t *entry)
 {
     struct truth *truth = m->world->truth;
-    if (block_body_check(block, header) != 0)
-        world_violated(m->world, "A10: n%u pulls block %llu, and its body is damaged", m->i + 1,
+    if (entry_body_check(entry, header) != 0)
+        world_violated(m->world, "A10: n%u pulls entry %llu, and its body is damaged", m->i + 1,
                        (unsigned long long)header->index);
     for (uint32_t at = *ITEM(truth->heads, header->index, uint32_t); at != 0;) {
-        const struct block_seen *seen = ITEM(truth->seen, at - 1, struct block_seen);
+        const struct entry_seen *seen = ITEM(truth->seen, at - 1, struct entry_seen);
         if (seen->term == header->term && seen->crc == header->header_crc) return;
         at = seen->next;
     }
-    world_violated(m->world, "A10: n%u pulls block %llu of term %llu, which nobody holds", m->i + 1,
+    world_violated(m->world, "A10: n%u pulls entry %llu of term %llu, which nobody holds", m->i + 1,
                    (unsigned long long)header->index, (unsigned long long)header->term);
 }
 
@@ -764,17 +764,17 @@ static uint64_t check_pulled(struct member *m, const struct transport_message *m
     raft_index index = append->prev_log_index;
     uint64_t hash = 0;
     for (size_t at = 0; at < message->body_bytes;) {
-        struct block_header header;
-        int rc = block_header_read(message->body + at, message->body_bytes - at, &header);
+        struct entry_header header;
+        int rc = entry_header_read(message->body + at, message->body_bytes - at, &header);
         if (rc != 0 || header.bytes > message->body_bytes - at || header.index != index + 1)
-            world_violated(m->world, "A10: n%u pulls nonsense after block %llu", m->i + 1, (unsigned long long)index);
-        check_pulled_block(m, &header, message->body + at);
+            world_violated(m->world, "A10: n%u pulls nonsense after entry %llu", m->i + 1, (unsigned long long)index);
+        check_pulled_entry(m, &header, message->body + at);
         hash = header.header_crc;
         index = header.index;
         at += header.bytes;
     }
     if (index != append->last_index || index == append->prev_log_index)
-        world_violated(m->world, "A10: n%u pulls blocks up to %llu, and is told %llu", m->i + 1,
+        world_violated(m->world, "A10: n%u pulls entries up to %llu, and is told %llu", m->i + 1,
                        (unsigned long long)index, (unsigned long long)append->last_index);
     return hash;
 }
@@ -825,7 +825,7 @@ void checks_shared(struct member *m, const struct transport_message *received)
         (message->type == RAFT_APPEND_ENTRIES_RESPONSE ? message->to : message->from))
         world_violated(world, "A10: n%u follows a ring, or counts acks, in term %llu, which another one leads",
                        m->i + 1, (unsigned long long)message->term);
-    /* A client's request can seal a full block before the leader's turn, so record the leader's log now. */
+    /* A client's request can seal a full entry before the leader's turn, so record the leader's log now. */
     if (lives) note_log(&world->members[i]);
     switch (message->type) {
     case RAFT_APPEND_ENTRIES:
@@ -933,7 +933,7 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
                            (unsigned long long)position);
         if (applied->reply_hash != here.reply_hash)
             world_violated(world,
-                           "A8: n%u's machine replies otherwise at position %llu (block %llu) than others did: is it "
+                           "A8: n%u's machine replies otherwise at position %llu (entry %llu) than others did: is it "
                            "deterministic? Its reply has %zu bytes: %.*s",
                            m->i + 1, (unsigned long long)position, (unsigned long long)command->index, reply_bytes,
                            reply_bytes < 200 ? (int)reply_bytes : 200, reply != NULL ? (const char *)reply : "");
@@ -970,14 +970,14 @@ void checks_observed(const struct member *m, struct world *world, const struct l
     raft_index index = record->index;
     check_observed_command(world, record);
     if (index <= truth->committed_last) {
-        const struct block_committed *committed = ITEM(truth->committed, index, struct block_committed);
+        const struct entry_committed *committed = ITEM(truth->committed, index, struct entry_committed);
         if (committed->crc != crc || committed->term != record->term)
-            world_violated(world, "A11: an observer is shown block %llu of term %llu, %08x; committed is %08x",
+            world_violated(world, "A11: an observer is shown entry %llu of term %llu, %08x; committed is %08x",
                            (unsigned long long)index, (unsigned long long)record->term, crc, committed->crc);
         return;
     }
     if (m != NULL)
-        world_violated(world, "A11: an observer of n%u is shown block %llu, which is not committed", m->i + 1,
+        world_violated(world, "A11: an observer of n%u is shown entry %llu, which is not committed", m->i + 1,
                        (unsigned long long)index);
     *ITEM(truth->observed, index, uint32_t) = crc;
     if (index > truth->observed_last) truth->observed_last = index;
@@ -995,7 +995,7 @@ void checks_observer_gone(const struct member *m, struct world *world, log_posit
 void checks_observed_all(struct world *world)
 {
     if (world->truth->observed_last > world->truth->committed_last)
-        world_violated(world, "A11: an observer was shown block %llu, and %llu is the last one committed",
+        world_violated(world, "A11: an observer was shown entry %llu, and %llu is the last one committed",
                        (unsigned long long)world->truth->observed_last,
                        (unsigned long long)world->truth->committed_last);
 }

@@ -73,7 +73,7 @@ struct floor {
     raft_index index;
 };
 
-/* A client was told of this block. */
+/* A client was told of this entry. */
 static void told(struct world *world, raft_index index)
 {
     if (index <= world->floor_index) return;
@@ -82,7 +82,7 @@ static void told(struct world *world, raft_index index)
     world->floors[world->floor_count++] = (struct floor){.since_ns = world->now_ns, .index = index};
 }
 
-/* The newest block that any client had been told of at that time. */
+/* The newest entry that any client had been told of at that time. */
 static raft_index floor_at(const struct world *world, uint64_t at_ns)
 {
     uint32_t i = world->floor_count;
@@ -90,7 +90,7 @@ static raft_index floor_at(const struct world *world, uint64_t at_ns)
     return i > 0 ? world->floors[i - 1].index : 0;
 }
 
-/* The read must see every block that a client was told of by this time. Allows for a slow clock on the node. */
+/* The read must see every entry that a client was told of by this time. Allows for a slow clock on the node. */
 static uint64_t oldest_ns(const struct world *world, const struct call *c)
 {
     uint64_t ns = world->operations[c->operation].what.max_staleness_ns;
@@ -170,7 +170,7 @@ static void call(struct world *world, struct client *client)
     c->timeout_ns = world->now_ns + world->plan.client_timeout_ns;
     if (operation->what.has_min_index) {
         bool is_old = client->told_life != world->lives;
-        c->min_index = (is_old ? client->told_index : world->floor_index) + operation->what.blocks_ahead;
+        c->min_index = (is_old ? client->told_index : world->floor_index) + operation->what.entries_ahead;
         c->cluster_id = client->told_cluster_id;
         c->min_life = client->told_life;
     }
@@ -393,7 +393,7 @@ static void check_life(struct world *world, const struct call *c, uint64_t call,
 {
     bool is_old = c->min_index != 0 && c->cluster_id != 0 && c->min_life != world->lives;
     if ((error == 0 && is_old) || (error == LOCKSTEP_ENOTFOUND && !is_old))
-        world_violated(world, "L3: query %llu asked for block %llu of %s life, and is %s", (unsigned long long)call,
+        world_violated(world, "L3: query %llu asked for entry %llu of %s life, and is %s", (unsigned long long)call,
                        (unsigned long long)c->min_index, is_old ? "an older" : "this",
                        error == 0 ? "answered" : "refused");
 }
@@ -428,8 +428,8 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
                         outcome->body_bytes);
         if (outcome->position <= operation->floor_position || outcome->index <= operation->floor_index)
             world_violated(world,
-                           "L3: call %llu began when position %llu (block %llu) was known, and stands at position %llu "
-                           "(block %llu)",
+                           "L3: call %llu began when position %llu (entry %llu) was known, and stands at position %llu "
+                           "(entry %llu)",
                            (unsigned long long)tag, (unsigned long long)operation->floor_position,
                            (unsigned long long)operation->floor_index, (unsigned long long)outcome->position,
                            (unsigned long long)outcome->index);
@@ -467,11 +467,11 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     static const char *const levels[] = {"linearizable", "local", "follower's", "bounded-stale"};
     const char *level = levels[operation->what.consistency];
     if (answer->error == 0 && answer->index < c->floor_index)
-        world_violated(world, "L3: query %llu, a %s one, has to see block %llu, and is answered after block %llu",
+        world_violated(world, "L3: query %llu, a %s one, has to see entry %llu, and is answered after entry %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->floor_index,
                        (unsigned long long)answer->index);
     if (answer->error == 0 && answer->index < c->min_index)
-        world_violated(world, "L3: query %llu, a %s one, asked for block %llu, and is answered after block %llu",
+        world_violated(world, "L3: query %llu, a %s one, asked for entry %llu, and is answered after entry %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->min_index,
                        (unsigned long long)answer->index);
     /* X5: a pledge is not stored. So a member that restarts before it has the decision may apply the command, and show

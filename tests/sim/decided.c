@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* decided.c - the committed decisions, as read from the blocks, and the checks that depend on them (A14 to A17, A24, L7).
+/* decided.c - the committed decisions, as read from the entries, and the checks that depend on them (A14 to A17, A24, L7).
  * A decision may be about a command that a replica has applied already, as long as no client has seen a result. The
  * truth then forgets the commands from there on. A machine is outdated until its node knows that decision: the checks
  * ignore what such a machine applies, but not what its node tells clients. */
@@ -85,10 +85,10 @@ static void decided_add_copies(struct member *m, const struct machine_record *re
     struct command_view skipped = {.position = 0}, view;
     d.reaches_back = false;
     for (raft_index index = d.is.at.index; index < d.is.index; index++) {
-        struct block_header header;
-        const uint8_t *block = checks_block(m, index, &header);
-        if (header.type != BLOCK_COMMANDS) continue;
-        for (struct block_cursor cursor = block_cursor(block, &header); block_cursor_next(&cursor, &view);) {
+        struct entry_header header;
+        const uint8_t *entry = checks_entry(m, index, &header);
+        if (header.type != ENTRY_COMMANDS) continue;
+        for (struct entry_cursor cursor = entry_cursor(entry, &header); entry_cursor_next(&cursor, &view);) {
             if (view.position == d.is.at.position) skipped = view;
             if (view.position <= d.is.at.position) continue;
             if (view.position == record->active_from || skipped.header.kind != COMMAND_MACHINE) return;
@@ -121,7 +121,7 @@ void decided_commit(struct member *m, const struct machine_record *record)
                        fault_text(record->skipped[0].fault).text);
     if (d.reaches_back && (world->shown.position >= d.position || world->shown.index >= d.is.at.index))
         world_violated(world,
-                       "A15: block %" PRIu64 " changes the log from position %" PRIu64
+                       "A15: entry %" PRIu64 " changes the log from position %" PRIu64
                        " on, and a client has seen a result",
                        d.is.index, d.position);
     if (d.reaches_back) checks_forget_from(world, d.position);

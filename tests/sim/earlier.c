@@ -4,7 +4,7 @@
  * turn, and the usual checks do not see it. The copy must be refused:
  *   one file    by the start, if another start has completed since the copy. A journal with a damaged frame is
  *               exempt: that frame may be the newest, so an older journal looks the same as a damaged journal.
- *   all files   by a peer's answer to the hello, if the peer has seen a newer start or an ack of a block that
+ *   all files   by a peer's answer to the hello, if the peer has seen a newer start or an ack of an entry that
  *               the copy lacks. If the node reaches no such peer, the copy cannot be detected and need not be.
  * Then the newest files are put back, and the member goes on. */
 #include <stdio.h>

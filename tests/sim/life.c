@@ -49,7 +49,7 @@ static int recover(struct member *m)
                                                       .ring_bytes = world_growth(m->world) * plan->ring_bytes,
                                                       .journal_bytes = world_growth(m->world) * plan->journal_bytes,
                                                       .map_bytes = 1 << 30,
-                                                      .block_bytes_max = BLOCK_BYTES_MAX,
+                                                      .entry_bytes_max = ENTRY_BYTES_MAX,
                                                       .keep_bytes = UINT64_MAX,
                                                       .disk = sim_disk(m->host.disk),
                                                       .kv = sim_kv(m->host.kv)},

@@ -122,10 +122,10 @@ static void seed_run(uint64_t seed)
     alarm(0);
     if (options.one_seed || options.verbose)
         printf("seed 0x%" PRIx64 ": hash %016" PRIx64 " %" PRIu64 " s in %" PRIu64 " ms; %u nodes, %" PRIu64
-               " starts, %" PRIu64 " steps, %" PRIu64 " blocks committed, %" PRIu64 " operations, recovery %" PRIu64
-               " ms, %" PRIu64 " blocks pulled%s\n",
+               " starts, %" PRIu64 " steps, %" PRIu64 " entries committed, %" PRIu64 " operations, recovery %" PRIu64
+               " ms, %" PRIu64 " entries pulled%s\n",
                seed, result.hash, result.simulated_ns / SIM_S, cpu_us / 1000, plan.nodes, result.starts, result.steps,
-               result.committed, result.operations, result.recovery_ns / SIM_MS, result.memory.blocks,
+               result.committed, result.operations, result.recovery_ns / SIM_MS, result.memory.entries,
                result.undecided > 0 ? ", a history too hard to judge" : "");
     uint64_t pair[2] = {seed, result.hash};
     shared->hash += trace_hash(0, pair, sizeof pair);
@@ -141,7 +141,7 @@ static void seed_run(uint64_t seed)
     shared->simulated_us += result.simulated_ns / 1000;
     shared->cpu_us += cpu_us;
     shared->sharing += plan.shares_memory;
-    shared->pulled += result.memory.blocks;
+    shared->pulled += result.memory.entries;
     shared->beats += result.memory.beats;
     shared->page_acks += result.memory.acks;
     shared->lapped += result.memory.lapped;
@@ -255,7 +255,7 @@ static void summary(uint64_t real_us)
 {
     uint64_t simulated_s = shared->simulated_us / 1000000;
     printf("%" PRIu64 " seeds, %" PRIu64 " failed; %" PRIu64 " simulated s in %" PRIu64 ".%" PRIu64 " s, %" PRIu64
-           " a second and core; %" PRIu64 " starts, %" PRIu64 " blocks, %" PRIu64 " repaired, %" PRIu64
+           " a second and core; %" PRIu64 " starts, %" PRIu64 " entries, %" PRIu64 " repaired, %" PRIu64
            " healed, %" PRIu64 " earlier files refused, %" PRIu64 " new lives, %" PRIu64
            " operations; slowest recovery %" PRIu64 " ms; %" PRIu64 " histories undecided; hash %016" PRIx64 "\n",
            shared->done + shared->failed, (uint64_t)shared->failed, simulated_s, real_us / 1000000,
@@ -263,7 +263,7 @@ static void summary(uint64_t real_us)
            (uint64_t)shared->starts, (uint64_t)shared->committed, (uint64_t)shared->repaired, (uint64_t)shared->healed,
            (uint64_t)shared->put_back, (uint64_t)shared->lives, (uint64_t)shared->operations,
            shared->recovery_us_max / 1000, (uint64_t)shared->undecided, (uint64_t)shared->hash);
-    printf("shared memory: %" PRIu64 " seeds; %" PRIu64 " blocks pulled, %" PRIu64 " heartbeats, %" PRIu64
+    printf("shared memory: %" PRIu64 " seeds; %" PRIu64 " entries pulled, %" PRIu64 " heartbeats, %" PRIu64
            " acks by slot; lapped %" PRIu64 " times, fell to TCP %" PRIu64 " times\n",
            (uint64_t)shared->sharing, (uint64_t)shared->pulled, (uint64_t)shared->beats, (uint64_t)shared->page_acks,
            (uint64_t)shared->lapped, (uint64_t)shared->falls);

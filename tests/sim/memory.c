@@ -39,9 +39,9 @@ static uint64_t watch_queued_bytes(struct transport *t, unsigned peer)
     return watch_of(t)->inner->ops->queued_bytes(watch_of(t)->inner, peer);
 }
 
-static bool watch_blocks_idle(struct transport *t, unsigned peer)
+static bool watch_entries_idle(struct transport *t, unsigned peer)
 {
-    return watch_of(t)->inner->ops->blocks_idle(watch_of(t)->inner, peer);
+    return watch_of(t)->inner->ops->entries_idle(watch_of(t)->inner, peer);
 }
 
 static void from_memory(struct watch *watch, const struct transport_message *received)
@@ -52,7 +52,7 @@ static void from_memory(struct watch *watch, const struct transport_message *rec
     checks_shared(watch->m, received);
     switch (message->type) {
     case RAFT_APPEND_ENTRIES:
-        world->memory.blocks += message->as.append.last_index - message->as.append.prev_log_index;
+        world->memory.entries += message->as.append.last_index - message->as.append.prev_log_index;
         watch->pulled_in[received->peer] = message->term;
         break;
     case RAFT_HEARTBEAT: world->memory.beats++; break;
@@ -139,7 +139,7 @@ static void watch_close(struct transport *t)
 static const struct transport_ops watch_ops = {
     .send = watch_send,
     .queued_bytes = watch_queued_bytes,
-    .blocks_idle = watch_blocks_idle,
+    .entries_idle = watch_entries_idle,
     .next = watch_next,
     .consume = watch_consume,
     .flush = watch_flush,

@@ -59,7 +59,7 @@ struct sim_plan {
     unsigned nodes;  /* the total */
     unsigned listed; /* the nodes that found the cluster; the others may be added */
     uint64_t ring_bytes, journal_bytes;
-    uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and blocks (R10); 0 = none has */
+    uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and entries (R10); 0 = none has */
     uint64_t snapshot_after_bytes;           /* 0 = no snapshot is taken */
     uint64_t snapshot_work_ns;               /* 0 = the time of applying causes no snapshot */
     uint64_t command_ns;                     /* how long the machine needs for a command */
@@ -67,7 +67,7 @@ struct sim_plan {
     uint64_t snapshot_age_ns;                /* 0 = by bytes alone */
     uint64_t snapshot_look_ns;               /* between two checks of the newest snapshot */
     uint32_t piece_bytes;
-    uint32_t command_bytes_max, block_bytes_max;
+    uint32_t command_bytes_max, entry_bytes_max;
     uint64_t election_timeout_ns, heartbeat_ns;
     uint64_t delay_ns_min, delay_ns_max;
     uint32_t loss_per_1000, duplicate_per_1000;

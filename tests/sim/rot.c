@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rot.c - damages bytes of a member's files (J7, T54). Only one member at a time is damaged, so only a minority.
  * Usually the member is down. The next start finds all data, fetches missing data from peers, or refuses. If no peer
- * can help, the simulator restores the bytes from a copy. Snapshots and log blocks also rot while the member runs; the
+ * can help, the simulator restores the bytes from a copy. Snapshots and log entries also rot while the member runs; the
  * member goes on and replaces those that it finds damaged. A damaged snapshot is no reason to exit or to refuse a
  * start, unless the member is alone.
  * The journal's newest frames never rot. Damage counts as a torn tail unless a later frame records the damaged frame as
@@ -18,7 +18,7 @@
 
 enum { TRIES = 20, SECTOR_BYTES = 512 };
 
-enum { ROT_JOURNAL = 1, ROT_BLOCK, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT };
+enum { ROT_JOURNAL = 1, ROT_ENTRY, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT };
 
 static const char *const small_files[] = {"boot", "identity"};
 
@@ -27,7 +27,7 @@ static uint8_t *place(struct world *world, size_t *ret_bytes)
 {
     const struct rot *rot = &world->rot;
     struct member *m = &world->members[rot->i];
-    if (rot->where == ROT_BLOCK) return sim_kv_value(m->host.kv, TABLE_BLOCKS, rot->number, ret_bytes);
+    if (rot->where == ROT_ENTRY) return sim_kv_value(m->host.kv, TABLE_ENTRIES, rot->number, ret_bytes);
     if (rot->where == ROT_STATE) return sim_kv_value(m->host.kv, TABLE_STATE, rot->number, ret_bytes);
     char path[64];
     uint64_t bytes = 0;
@@ -96,14 +96,14 @@ static bool choose(struct world *world, struct member *m)
     raft_index stored = rot->runs ? storage_stored(m->host.node->storage) : m->died_durable,
                snapshot = newest_snapshot(m);
     uint64_t kind = random_below(&world->random, 20);
-    rot->where = kind < 10 ? ROT_JOURNAL : kind < 18 ? ROT_BLOCK : kind < 19 ? ROT_STATE : ROT_SMALL_FILE;
-    if (rot->runs) rot->where = ROT_BLOCK;
+    rot->where = kind < 10 ? ROT_JOURNAL : kind < 18 ? ROT_ENTRY : kind < 19 ? ROT_STATE : ROT_SMALL_FILE;
+    if (rot->runs) rot->where = ROT_ENTRY;
     if (snapshot != 0 && random_chance(&world->random, 2, 3)) rot->where = ROT_SNAPSHOT;
     rot->number = rot->where == ROT_STATE        ? 1
                   : rot->where == ROT_SMALL_FILE ? random_below(&world->random, 2)
                   : rot->where == ROT_SNAPSHOT   ? snapshot
                                                  : 0;
-    for (int tries = 0; rot->where == ROT_BLOCK && tries < TRIES && all == 0; tries++) {
+    for (int tries = 0; rot->where == ROT_ENTRY && tries < TRIES && all == 0; tries++) {
         rot->number = 1 + random_below(&world->random, stored + 1);
         if (place(world, &all) == NULL) all = 0;
     }
@@ -150,10 +150,10 @@ bool rot_excuses(const struct member *m, int error)
            (rot->where != ROT_SNAPSHOT || alone);
 }
 
-bool rot_hides_block(const struct member *m, raft_index index)
+bool rot_hides_entry(const struct member *m, raft_index index)
 {
     const struct rot *rot = &m->world->rot;
-    return rot->on && rot->i == m->i && rot->where == ROT_BLOCK && rot->number == index;
+    return rot->on && rot->i == m->i && rot->where == ROT_ENTRY && rot->number == index;
 }
 
 void rot_undo(struct world *world)

@@ -86,7 +86,7 @@ static bool hashes_are_level(const struct world *world, const struct runner_stat
     return true;
 }
 
-/* Whether every member that is not given up has applied all committed blocks. */
+/* Whether every member that is not given up has applied all committed entries. */
 static bool level(struct world *world)
 {
     struct runner_status machines[SIM_NODES_MAX] = {0};

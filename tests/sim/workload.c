@@ -309,7 +309,7 @@ static void read_make(struct random *r, struct workload_operation *op)
                                   : NODE_LOCAL;
     if (op->consistency == NODE_BOUNDED_STALE) op->max_staleness_ns = SIM_MS << random_below(r, 14);
     op->has_min_index = random_chance(r, 1, 2);
-    if (op->has_min_index && random_chance(r, 1, 8)) op->blocks_ahead = (uint32_t)random_below(r, 4);
+    if (op->has_min_index && random_chance(r, 1, 8)) op->entries_ahead = (uint32_t)random_below(r, 4);
 }
 
 void workload_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,

@@ -33,8 +33,8 @@ struct workload_operation {
     bool query, is_of_operator;
     enum node_consistency consistency; /* for queries only, like the next three fields */
     uint64_t max_staleness_ns;         /* BOUNDED_STALE */
-    bool has_min_index;                /* the query must see every block that is known when it is sent */
-    uint32_t blocks_ahead;             /* the query must see this many further blocks */
+    bool has_min_index;                /* the query must see every entry that is known when it is sent */
+    uint32_t entries_ahead;             /* the query must see this many further entries */
     bool has_history;
     uint64_t key;
     struct linearizable_operation seen;

@@ -132,7 +132,7 @@ static void options_of(const struct member *m, struct node_options *options)
         .heartbeat_ns = plan->heartbeat_ns,
         .bootstrap = plan->keeps_word || checks_committed(m->world) == 0,
         .command_bytes_max = plan->command_bytes_max,
-        .block_bytes_max = growth * plan->block_bytes_max,
+        .entry_bytes_max = growth * plan->entry_bytes_max,
         .ring_bytes = growth * plan->ring_bytes,
         .journal_bytes = growth * plan->journal_bytes,
         .map_bytes = 1 << 30,

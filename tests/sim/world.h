@@ -71,7 +71,7 @@ struct member {
 
     /* Time. */
     uint64_t restart_ns; /* when the node starts again, while it is down */
-    int64_t log_late_ns; /* how far the node's newest block as leader was behind the majority's clocks */
+    int64_t log_late_ns; /* how far the node's newest entry as leader was behind the majority's clocks */
     int64_t wall_offset_ns_max;
     uint64_t turn_stops_ns; /* the next turn pauses this long after its first look at the clock */
 
@@ -97,7 +97,7 @@ struct member {
     raft_index died_durable;                      /* the last durable index */
     raft_index died_promised;                     /* the last index reported durable to the leader of died_term */
     struct raft_configuration died_configuration; /* the newest in its log, committed or not */
-    bool died_alone_on_disk; /* it was the only member, and the block that adds another was not durable yet */
+    bool died_alone_on_disk; /* it was the only member, and the entry that adds another was not durable yet */
     /* The first tainted replay: where its node must notice, and the counts by which the same process is recognised. */
     struct tainted_replay {
         raft_index goal, decided, base;
@@ -123,9 +123,9 @@ struct client {
     bool has_sessions;   /* the client uses sessions, and repeats a command whose outcome is unknown */
     uint64_t session, seq;
     unsigned session_life; /* world.lives when the session was opened */
-    /* The newest block that this client was told of. */
+    /* The newest entry that this client was told of. */
     raft_index told_index;
-    uint64_t told_cluster_id; /* 0 = the client was told of no block */
+    uint64_t told_cluster_id; /* 0 = the client was told of no entry */
     unsigned told_life;
 };
 
@@ -198,7 +198,7 @@ struct survivor {
 
 /* Counts of the traffic through shared memory. */
 struct memory_counts {
-    uint64_t blocks, beats, acks;
+    uint64_t entries, beats, acks;
     uint64_t lapped, falls;                    /* falls: a reader of a ring in this term fell back to TCP */
     uint64_t observed;                         /* commands handed to observers */
     uint64_t observers_lapped, observers_told; /* told: answers out of the log */
@@ -333,7 +333,7 @@ struct world {
     struct admin admin;
     struct decided *decided;
     unsigned decided_count;
-    struct log_point shown; /* the furthest block that a read has shown, and the furthest command that was answered */
+    struct log_point shown; /* the furthest entry that a read has shown, and the furthest command that was answered */
     uint64_t counts[COUNTS];
 
     bool faults_on;
@@ -341,8 +341,8 @@ struct world {
     struct survivor survivor;
     struct earlier earlier;
     unsigned lives;    /* new lives of the cluster that have begun */
-    uint64_t repaired; /* blocks and snapshots that peers supplied */
-    uint64_t healed;   /* blocks and snapshots that a running node replaced by itself */
+    uint64_t repaired; /* entries and snapshots that peers supplied */
+    uint64_t healed;   /* entries and snapshots that a running node replaced by itself */
     uint64_t put_back; /* earlier directories and files that were refused */
     raft_member lost;  /* the voter whose directory was taken away; 0 = none */
     unsigned lost_i;
@@ -383,7 +383,7 @@ void world_pause(struct world *world, unsigned i, uint64_t ns);
 void world_wipe(struct world *world, unsigned i);
 /* The node that this member takes for the leader; SIM_NODES_MAX = none. */
 unsigned world_leader(const struct member *m);
-/* The factor on the plan's ring, journal and block sizes for a node that starts now. */
+/* The factor on the plan's ring, journal and entry sizes for a node that starts now. */
 static inline unsigned world_growth(const struct world *world)
 {
     return world->plan.grow_ns != 0 && world->now_ns >= world->plan.grow_ns ? 2 : 1;
@@ -408,8 +408,8 @@ void rot_happen(struct world *world, struct member *m,
                 uint64_t until_ns);                  /* usually the node dies first, and restarts at until_ns */
 bool rot_excuses(const struct member *m, int error); /* whether the damage explains this exit or failed start */
 void rot_undo(struct world *world);
-/* Whether this block of the member's log is damaged now and cannot be read. */
-bool rot_hides_block(const struct member *m, raft_index index);
+/* Whether this entry of the member's log is damaged now and cannot be read. */
+bool rot_hides_entry(const struct member *m, raft_index index);
 void rot_survived(struct member *m); /* the member's node is alive despite the damage */
 void rot_work(struct world *world);
 void rot_end(struct world *world);
@@ -531,7 +531,7 @@ void checks_dies(struct member *m);
 void checks_turned(struct member *m);
 void checks_sent(struct world *world, unsigned from, unsigned to, const struct transport_send *send);
 void checks_wiped(struct member *m);
-/* The cluster goes on with this node's log. Blocks that are committed and durable there stay; others may be lost. */
+/* The cluster goes on with this node's log. Entries that are committed and durable there stay; others may be lost. */
 void checks_new_life(struct member *m);
 /* checks_said() records a message that a node sends to a peer by any transport. checks_shared() checks that a message
  * from shared memory was really sent. */
@@ -549,13 +549,13 @@ bool checks_in_use(const struct world *world, raft_member id);
 bool checks_majority_left(const struct world *world);
 raft_index checks_committed(const struct world *world);
 /* The hash that identifies a command in the checks below. It includes (session, seq) if there is a session. */
-/* A committed block that this member still holds. */
-const uint8_t *checks_block(const struct member *m, raft_index index, struct block_header *ret);
+/* A committed entry that this member still holds. */
+const uint8_t *checks_entry(const struct member *m, raft_index index, struct entry_header *ret);
 /* Whether a command with this checks_command_hash() was applied at an earlier position. */
 bool checks_was_applied(const struct world *world, uint64_t payload_hash, log_position before);
 uint64_t checks_command_hash(uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes);
 struct lockstep_tail_record;
-/* An observer received a command from a block with this checksum. m is the node that the observer follows, or NULL if
+/* An observer received a command from an entry with this checksum. m is the node that the observer follows, or NULL if
  * that node's process has ended. */
 void checks_observed(const struct member *m, struct world *world, const struct lockstep_tail_record *record,
                      uint32_t crc);
@@ -595,7 +595,7 @@ void health_slow_follower(struct world *world);
 unsigned health_settle(struct world *world, bool works, uint64_t bound_ns);
 /* Kill or stop so many voters, until faults_end(). */
 void health_take_voters(struct world *world, unsigned count);
-/* Check that no new block is committed, and that every node says so. */
+/* Check that no new entry is committed, and that every node says so. */
 void health_expect_refusal(struct world *world, uint64_t bound_ns);
 
 /* run.c */

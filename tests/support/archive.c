@@ -15,7 +15,7 @@ static uint32_t archived;
 
 void archive_forget(void)
 {
-    while (archived > 0) free((void *)(uintptr_t)archive[--archived].block);
+    while (archived > 0) free((void *)(uintptr_t)archive[--archived].entry);
 }
 
 void archive_ring(const struct store *store, raft_index first)
@@ -27,7 +27,7 @@ void archive_ring(const struct store *store, raft_index first)
         memcpy(copy, ring_at(store->ring, slot.pos), slot.bytes);
         ck_assert_uint_lt(archived, ARCHIVE_MAX);
         archive[archived++] =
-            (struct storage_patch){.index = i, .crc = slot.header_crc, .bytes = slot.bytes, .block = copy};
+            (struct storage_patch){.index = i, .crc = slot.header_crc, .bytes = slot.bytes, .entry = copy};
     }
 }
 
@@ -35,7 +35,7 @@ static const struct storage_patch *find(const struct storage_missing *missing, c
 {
     uint32_t a = 0;
     while (a < archived && (archive[a].index != missing->index || archive[a].crc != missing->crc)) a++;
-    ck_assert_msg(a < archived, "nobody ever had block %" PRIu64 " %x: %s", missing->index, missing->crc, why);
+    ck_assert_msg(a < archived, "nobody ever had entry %" PRIu64 " %x: %s", missing->index, missing->crc, why);
     return &archive[a];
 }
 
@@ -57,10 +57,10 @@ int archive_open_store(struct store *store, uint32_t *ret_asked)
             struct storage_missing missing = store->recovered.missing[m];
             ck_assert(missing.first <= missing.index && missing.first > 0);
             while (missing.index >= missing.first) {
-                struct block_header header;
+                struct entry_header header;
                 ck_assert_uint_lt(count, ARCHIVE_MAX);
                 patches[count] = *find(&missing, store->why);
-                ck_assert_int_eq(block_header_read(patches[count].block, patches[count].bytes, &header), 0);
+                ck_assert_int_eq(entry_header_read(patches[count].entry, patches[count].bytes, &header), 0);
                 count++;
                 missing.index--;
                 missing.crc = header.previous_crc;

@@ -309,7 +309,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .bootstrap = cluster->bootstrap,
         .lease_reads = (cluster->options.lease_reads >> i & 1) != 0,
         .command_bytes_max = 64 << 10,
-        .block_bytes_max = 128 << 10,
+        .entry_bytes_max = 128 << 10,
         .ring_bytes = ring_bytes,
         .journal_bytes = 4 * ring_bytes,
         .map_bytes = 1 << 30,
@@ -439,7 +439,7 @@ int cluster_restore(struct cluster *cluster, unsigned i, struct backup_plan *bac
                                                       .ring_bytes = cluster->options.ring_bytes,
                                                       .journal_bytes = 4 * cluster->options.ring_bytes,
                                                       .map_bytes = 1 << 30,
-                                                      .block_bytes_max = BLOCK_BYTES_MAX,
+                                                      .entry_bytes_max = ENTRY_BYTES_MAX,
                                                       .keep_bytes = UINT64_MAX,
                                                       .disk = sim_disk(m->host.disk),
                                                       .kv = sim_kv(m->host.kv)},
@@ -510,9 +510,9 @@ struct random *cluster_random(struct cluster *cluster)
 void cluster_damage(struct cluster *cluster, unsigned i, raft_index index)
 {
     size_t bytes;
-    uint8_t *block = sim_kv_value(cluster->members[i].host.kv, TABLE_BLOCKS, index, &bytes);
-    lk_assert(block != NULL);
-    block[bytes - 1] ^= 0x10;
+    uint8_t *entry = sim_kv_value(cluster->members[i].host.kv, TABLE_ENTRIES, index, &bytes);
+    lk_assert(entry != NULL);
+    entry[bytes - 1] ^= 0x10;
 }
 
 uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uint64_t *ret_bytes)

@@ -123,7 +123,7 @@ void cluster_pause(struct cluster *cluster, unsigned i, bool paused);
 struct node *cluster_node(struct cluster *cluster, unsigned i);
 struct sim_net *cluster_net(struct cluster *cluster);
 struct random *cluster_random(struct cluster *cluster);
-/* Flip a bit in node i's stored copy of block `index`. The node notices only when it reads the block. */
+/* Flip a bit in node i's stored copy of entry `index`. The node notices only when it reads the entry. */
 void cluster_damage(struct cluster *cluster, unsigned i, raft_index index);
 /* The bytes of a file in the data directory of node i; valid until the file changes. */
 uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uint64_t *ret_bytes);

@@ -15,7 +15,7 @@ struct direct {
     const struct lockstep_machine *table;
     void *machine;
     struct lockstep_host host;
-    uint64_t position; /* of the last command; one block a command */
+    uint64_t position; /* of the last command; one entry a command */
     uint64_t time_ns;  /* of the next commands; 0 = a microsecond for each position */
     uint64_t resumed_ns;
     const char *client; /* of the next commands and queries; NULL = no name */

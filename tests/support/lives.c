@@ -39,7 +39,7 @@ static bool same_hard_state(const struct lives_view *a, const struct lives_view 
     return a->hard_state.term == b->hard_state.term && a->hard_state.vote == b->hard_state.vote;
 }
 
-/* Compare the views from the found base on, because compacted blocks are no longer visible. */
+/* Compare the views from the found base on, because compacted entries are no longer visible. */
 static bool shows(const struct lives_view *found, const struct lives_view *expected)
 {
     if (found->last != expected->last || found->base > found->last || found->base < expected->base) return false;
@@ -134,7 +134,7 @@ static void take(struct lives *l, const struct lives_note *note)
     if (l->noted != NULL) l->noted(l->context, note);
 }
 
-/* --- snapshots: their bytes follow from their block ---------------------------------------------------------------- */
+/* --- snapshots: their bytes follow from their entry ---------------------------------------------------------------- */
 
 static uint64_t content_bytes(uint32_t crc)
 {
@@ -157,13 +157,13 @@ static void check_taken(const struct store *store, struct storage_reader *reader
     int rc = storage_content_open(reader, STORAGE_SNAPSHOT_NEWEST, &from);
     do {
         if (rc == 0) rc = storage_content_read(from, bytes + at, sizeof bytes - at, &count);
-        require(rc == 0, "snapshot of block %lu, after byte %zu: %s", (unsigned long)is->base.index, at,
+        require(rc == 0, "snapshot of entry %lu, after byte %zu: %s", (unsigned long)is->base.index, at,
                 lockstep_error_text(rc));
         at += count;
     } while (count > 0);
     storage_content_close(from);
     require(at == content_bytes(is->base.crc) && memcmp(bytes, expected, at) == 0,
-            "snapshot of block %lu has other bytes", (unsigned long)is->base.index);
+            "snapshot of entry %lu has other bytes", (unsigned long)is->base.index);
 }
 
 static void check_snapshot(const struct store *store, struct storage_reader *reader)
@@ -172,7 +172,7 @@ static void check_snapshot(const struct store *store, struct storage_reader *rea
     const struct storage_snapshot *is = &store->recovered.snapshot;
     require(store->recovered.base.index <= is->base.index, "compacted beyond the snapshot");
     if (is->base.index == 0) return;
-    require(is->base.index <= store->recovered.stored, "a snapshot of a block that is not stored");
+    require(is->base.index <= store->recovered.stored, "a snapshot of an entry that is not stored");
     content(is->base.crc, expected);
     if (is->checksum !=
         crc32c(expected, content_bytes(is->base.crc))) { /* own snapshots are compressed; the leader's are not */
@@ -185,10 +185,10 @@ static void check_snapshot(const struct store *store, struct storage_reader *rea
         static uint8_t bytes[SNAPSHOT_PIECE_BYTES_MAX];
         size_t count;
         int rc = storage_piece_read(reader, STORAGE_SNAPSHOT_NEWEST, offset, &seen, bytes, &count);
-        require(rc == 0, "snapshot of block %lu, byte %lu: %s", (unsigned long)is->base.index, (unsigned long)offset,
+        require(rc == 0, "snapshot of entry %lu, byte %lu: %s", (unsigned long)is->base.index, (unsigned long)offset,
                 lockstep_error_text(rc));
         require(seen.base.crc == is->base.crc, "the piece of another snapshot");
-        require(memcmp(bytes, expected + offset, count) == 0, "snapshot of block %lu has other bytes at %lu",
+        require(memcmp(bytes, expected + offset, count) == 0, "snapshot of entry %lu has other bytes at %lu",
                 (unsigned long)is->base.index, (unsigned long)offset);
         offset += count;
     }
@@ -214,17 +214,17 @@ static void check_files(struct store *store)
 static void check_runs(const struct storage_recovered *r)
 {
     if (r->last.index == r->base.index) {
-        require(r->run_count == 0, "terms of no blocks");
+        require(r->run_count == 0, "terms of no entries");
         return;
     }
     require(r->run_count > 0 && r->runs[0].first_index == r->base.index + 1, "terms begin elsewhere than the log");
-    require(r->runs[r->run_count - 1].term == r->last.term, "the last term is not the last block's");
+    require(r->runs[r->run_count - 1].term == r->last.term, "the last term is not the last entry's");
     for (uint32_t i = 1; i < r->run_count; i++)
         require(r->runs[i].term > r->runs[i - 1].term && r->runs[i].first_index > r->runs[i - 1].first_index,
                 "terms do not ascend");
 }
 
-/* Blocks in LMDB are read through the reader, and the other blocks from the ring. */
+/* Entries in LMDB are read through the reader, and the other entries from the ring. */
 void lives_read(struct lives *l, struct lives_view *view)
 {
     struct store *store = l->store;
@@ -238,31 +238,31 @@ void lives_read(struct lives *l, struct lives_view *view)
     view->last = recovered->last.index;
     view->stored = recovered->stored;
     view->commit = recovered->commit;
-    require(view->last < LIVES_LOG_MAX, "block %lu was never written", (unsigned long)view->last);
+    require(view->last < LIVES_LOG_MAX, "entry %lu was never written", (unsigned long)view->last);
     view->crcs[view->base] = recovered->base.crc;
     l->known[view->base] = recovered->base;
     check_snapshot(store, reader);
     check_files(store);
-    struct block_base chain = recovered->base;
+    struct entry_base chain = recovered->base;
     for (raft_index i = view->base + 1; i <= view->last; i++) {
-        struct block_header header;
-        const uint8_t *block;
+        struct entry_header header;
+        const uint8_t *entry;
         if (i <= recovered->stored) {
-            rc = storage_read(reader, i, &block, &header);
+            rc = storage_read(reader, i, &entry, &header);
         } else {
             struct ring_slot slot;
             rc = ring_find(store->ring, i, &slot);
-            if (rc == 0) rc = block_header_read(block = ring_at(store->ring, slot.pos), slot.bytes, &header);
+            if (rc == 0) rc = entry_header_read(entry = ring_at(store->ring, slot.pos), slot.bytes, &header);
             if (rc == 0)
-                rc = header.header_crc == slot.header_crc ? block_body_check(block, &header) : LOCKSTEP_ECORRUPT;
+                rc = header.header_crc == slot.header_crc ? entry_body_check(entry, &header) : LOCKSTEP_ECORRUPT;
         }
-        if (rc == 0) rc = block_chain_check(&chain, &header);
-        require(rc == 0, "block %lu: %s", (unsigned long)i, lockstep_error_text(rc));
-        chain = l->known[i] = block_base_after(&header);
+        if (rc == 0) rc = entry_chain_check(&chain, &header);
+        require(rc == 0, "entry %lu: %s", (unsigned long)i, lockstep_error_text(rc));
+        chain = l->known[i] = entry_base_after(&header);
         view->crcs[i] = header.header_crc;
     }
     storage_reader_close(reader);
-    require(recovered->last.crc == view->crcs[view->last], "the last block is another one");
+    require(recovered->last.crc == view->crcs[view->last], "the last entry is another one");
     check_runs(recovered);
 }
 
@@ -288,11 +288,11 @@ void lives_persist(struct lives *l, raft_index first, bool with_hard_state)
     if (with_hard_state) take(l, &note);
     for (raft_index i = first; first != 0 && i <= ring_last(store->ring).index; i++) {
         struct ring_slot slot;
-        struct block_header header;
+        struct entry_header header;
         int rc = ring_find(store->ring, i, &slot);
         lk_assert(rc == 0);
         memcpy(&header, ring_at(store->ring, slot.pos), sizeof header);
-        l->known[i] = block_base_after(&header);
+        l->known[i] = entry_base_after(&header);
         note.step = (struct lives_step){.index = i, .crc = slot.header_crc, .seq = seq};
         take(l, &note);
     }
@@ -304,7 +304,7 @@ static bool append_some(struct lives *l)
     bool any = false;
     for (uint64_t i = 0; i < count; i++) {
         uint32_t bytes =
-            (uint32_t)random_below(l->dice, random_chance(l->dice, 1, 8) ? 12000 : l->mood.block_bytes_max);
+            (uint32_t)random_below(l->dice, random_chance(l->dice, 1, 8) ? 12000 : l->mood.entry_bytes_max);
         if (!store_append(l->store, l->store->hard_state.term, bytes, random_u64(l->dice))) break;
         any = true;
     }
@@ -331,7 +331,7 @@ static void do_vote(struct lives *l)
     lives_persist(l, 0, true);
 }
 
-/* A new leader overwrites uncommitted blocks. */
+/* A new leader overwrites uncommitted entries. */
 static void do_cut(struct lives *l)
 {
     struct store *store = l->store;
@@ -352,7 +352,7 @@ static void do_commit(struct lives *l)
     raft_index last = ring_last(l->store->ring).index;
     if (last <= l->promise->commit) return;
     raft_index commit =
-        random_between(l->dice, l->promise->commit, last); /* need not be durable here: two peers hold the block */
+        random_between(l->dice, l->promise->commit, last); /* need not be durable here: two peers hold the entry */
     take(l, &(struct lives_note){.type = LIVES_COMMIT, .commit = commit});
     storage_commit(l->store->storage, commit);
 }
@@ -366,7 +366,7 @@ static void do_republish(struct lives *l)
     ring_epoch_end(ring, l->store->hard_state.term, false);
 }
 
-/* This node takes a snapshot at some committed block, and may break it off. */
+/* This node takes a snapshot at some committed entry, and may break it off. */
 static void do_snapshot(struct lives *l)
 {
     uint8_t bytes[LIVES_CONTENT_BYTES_MAX];
@@ -396,7 +396,7 @@ static void choose_offer(struct lives *l)
 {
     uint8_t bytes[LIVES_CONTENT_BYTES_MAX];
     struct storage_incoming held;
-    struct block_base last = ring_last(l->store->ring);
+    struct entry_base last = ring_last(l->store->ring);
     raft_index commit = l->promise->commit;
     struct storage_snapshot *offered = &l->offered;
     *offered = (struct storage_snapshot){.base = last};
@@ -438,7 +438,7 @@ static void do_install(struct lives *l)
         require(rc == 0, "a piece was refused: %s", lockstep_error_text(rc));
         return;
     }
-    /* The core makes the term durable before an install. Blocks and votes need not be durable. */
+    /* The core makes the term durable before an install. Entries and votes need not be durable. */
     if (l->store->hard_state.term != l->durable_term) return;
     take(l, &(struct lives_note){.type = LIVES_INSTALL_ASKED, .install = l->offered.base});
     storage_install(storage, &none);
@@ -446,7 +446,7 @@ static void do_install(struct lives *l)
 
 static void look_for_install(struct lives *l)
 {
-    struct block_base base;
+    struct entry_base base;
     struct ring *ring = l->store->ring;
     ring_epoch_begin(ring);
     bool done = storage_install_done(l->store->storage, &base);
@@ -472,12 +472,12 @@ void lives_options(struct store *store)
 static void choose_mood(struct lives *l)
 {
     static const struct {
-        uint32_t term, cut, commit, republish, log, journal, idle, append, snapshot, install, block_bytes_max;
+        uint32_t term, cut, commit, republish, log, journal, idle, append, snapshot, install, entry_bytes_max;
     } moods[] = {
         {2, 2, 2, 1, 2, 2, 1, 4, 1, 0, 900},   /* a bit of everything */
         {1, 1, 0, 1, 1, 4, 1, 12, 0, 0, 6000}, /* nothing is committed: the ring fills */
         {8, 1, 0, 1, 2, 8, 1, 2, 0, 1, 6000},  /* terms and votes, no commits: Q cannot move, so the journal packs */
-        {1, 4, 4, 0, 4, 1, 0, 8, 2, 0, 300},   /* large frames: a cut shares a frame with the blocks that it removes */
+        {1, 4, 4, 0, 4, 1, 0, 8, 2, 0, 300},   /* large frames: a cut shares a frame with the entries that it removes */
         {1, 1, 6, 0, 6, 6, 1, 12, 2, 0, 9000}, /* heavy load, which causes laps */
         {2, 2, 1, 0, 4, 3, 1, 3, 1, 8, 900},   /* a leader brings a snapshot */
     };
@@ -503,11 +503,11 @@ bool lives_goes_on(const struct lives *l)
 
 void lives_turn(struct lives *l)
 {
-    if (l->store->hard_state.term == 0) do_term(l); /* no block before the first term */
+    if (l->store->hard_state.term == 0) do_term(l); /* no entry before the first term */
     uint64_t face =
         random_below(l->dice, l->mood.term + l->mood.cut + l->mood.commit + l->mood.republish + l->mood.log +
                                   l->mood.journal + l->mood.idle + l->mood.append + l->mood.snapshot + l->mood.install);
-    bool installing = storage_installing(l->store->storage); /* then no block is published */
+    bool installing = storage_installing(l->store->storage); /* then no entry is published */
     if (face < l->mood.term) {
         if (random_chance(l->dice, 1, 2))
             do_term(l);

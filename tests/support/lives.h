@@ -2,13 +2,13 @@
 /* lives.h - uses a storage as a node would, driven by a seed, and checks the storage after any crash. A life here is
  * the time from one opening of the storage to its crash or close.
  *
- * The promise lists the submitted steps in order; a step is a hard state or a block. After a crash, the log and the
+ * The promise lists the submitted steps in order; a step is a hard state or an entry. After a crash, the log and the
  * hard state must match a prefix of that list. The prefix must include every step that was reported durable. So no
- * acknowledged block is lost (R7), no truncated block returns (T50), no vote goes back (T1), and no half frame is seen
+ * acknowledged entry is lost (R7), no truncated entry returns (T50), no vote goes back (T1), and no half frame is seen
  * (T53). LMDB keeps everything that it held before the crash.
  *
  * A life also takes snapshots and compacts the log. The log is then compared from its base on, and the snapshot's bytes
- * must be those of its block (T43). At most once a life, a leader's snapshot replaces the whole log. Once the install
+ * must be those of its entry (T43). At most once a life, a leader's snapshot replaces the whole log. Once the install
  * is requested, the log after the snapshot may be empty. Once the install is reported, that log must be empty. Nothing
  * of the old log comes back, however much of the journal was not flushed (J4, T38, T40, T50).
  *
@@ -47,7 +47,7 @@ enum lives_note_type {
     LIVES_OPENED = 1, /* view: durable from now on */
     LIVES_STEP,
     LIVES_ACKED,         /* acked_count: so many steps of this life are durable */
-    LIVES_COMMIT,        /* commit: blocks up to this index may be in LMDB */
+    LIVES_COMMIT,        /* commit: entries up to this index may be in LMDB */
     LIVES_INSTALL_ASKED, /* install: this snapshot may replace the log */
     LIVES_INSTALL_DONE,  /* the snapshot has replaced the log, durably */
 };
@@ -58,7 +58,7 @@ struct lives_note {
         struct lives_step step;
         uint32_t acked_count;
         raft_index commit;
-        struct block_base install;
+        struct entry_base install;
         struct lives_view view;
     };
 };
@@ -69,7 +69,7 @@ struct lives_promise {
     uint32_t step_count, acked_count;
     raft_index commit;
     struct {
-        struct block_base base;
+        struct entry_base base;
         bool asked, done;
         uint32_t steps_before; /* step_count when the install was done */
     } install;
@@ -97,22 +97,22 @@ struct lives {
 
     /* private */
     struct {
-        uint32_t term, cut, commit, republish, log, journal, idle, append, snapshot, install, block_bytes_max;
+        uint32_t term, cut, commit, republish, log, journal, idle, append, snapshot, install, entry_bytes_max;
     } mood;                                      /* weights of this life's actions; they make rare states likely */
-    struct block_base known[LIVES_LOG_MAX + 64]; /* by index: the base of the block that was submitted last */
+    struct entry_base known[LIVES_LOG_MAX + 64]; /* by index: the base of the entry that was submitted last */
     struct storage_snapshot offered;             /* the leader's snapshot in this life; index 0 = none */
     raft_term durable_term;
 };
 
-/* Set small limits that little data reaches: pieces of 512 bytes, and only a few blocks kept. */
+/* Set small limits that little data reaches: pieces of 512 bytes, and only a few entries kept. */
 void lives_options(struct store *store);
-/* Read a newly opened storage into `view`. Checks the blocks, their chain, the term runs and the snapshot's bytes. */
+/* Read a newly opened storage into `view`. Checks the entries, their chain, the term runs and the snapshot's bytes. */
 void lives_read(struct lives *lives, struct lives_view *view);
 /* Note the state of a newly opened storage, and begin a life in a random mood. Aborts if the promise is broken. */
 void lives_begin(struct lives *lives);
 /* Perform one random action of a node. */
 void lives_turn(struct lives *lives);
-/* Submit blocks first..the last one (0: none), and the store's hard state if with_hard_state. */
+/* Submit entries first..the last one (0: none), and the store's hard state if with_hard_state. */
 void lives_persist(struct lives *lives, raft_index first, bool with_hard_state);
 /* Note the steps that have become durable. */
 void lives_note_acked(struct lives *lives);

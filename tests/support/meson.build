@@ -16,8 +16,8 @@ dep_unit = declare_dependency(include_directories: inc, dependencies: dep_check,
 dep_one_thread = declare_dependency(link_whole: static_library('one_thread', 'one_thread.c', dependencies: dep_threads))
 # Replaces the monotonic clock of the whole program with a clock that the test moves.
 dep_clock = declare_dependency(link_whole: static_library('clock', 'clock.c', include_directories: inc))
-dep_blocks = declare_dependency(include_directories: inc, dependencies: dep_proto,
-  link_with: static_library('blocks', 'blocks.c', dependencies: dep_proto, include_directories: inc))
+dep_entries = declare_dependency(include_directories: inc, dependencies: dep_proto,
+  link_with: static_library('entries', 'entries.c', dependencies: dep_proto, include_directories: inc))
 dep_certificates = declare_dependency(include_directories: inc, dependencies: dep_proto,
   link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc))
 # A machine without a runner around it, and kv not as a plugin but linked in: `lockstep_machine` is kv's.
@@ -25,8 +25,8 @@ dep_kv_inside = declare_dependency(include_directories: inc,
   link_with: static_library('kv_inside', machine_sources['kv'], include_directories: inc))
 dep_direct = declare_dependency(include_directories: inc, dependencies: dep_base,
   link_with: static_library('direct', 'direct.c', dependencies: dep_base, include_directories: inc))
-dep_store = declare_dependency(include_directories: inc, dependencies: [dep_storage, dep_blocks, dep_unit],
-  link_with: static_library('store', 'store.c', 'archive.c', dependencies: [dep_storage, dep_blocks, dep_check],
+dep_store = declare_dependency(include_directories: inc, dependencies: [dep_storage, dep_entries, dep_unit],
+  link_with: static_library('store', 'store.c', 'archive.c', dependencies: [dep_storage, dep_entries, dep_check],
     include_directories: inc))
 # Real threads for a storage's parts.
 dep_workers = declare_dependency(include_directories: inc, dependencies: dep_storage,

@@ -228,7 +228,7 @@ static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
 static struct packet *packet_of(const struct end *end, const struct transport_send *send, unsigned peer,
                                 uint32_t generation)
 {
-    size_t bytes = send->body_bytes + send->more_bytes + send->ring_bytes + send->blocks_bytes;
+    size_t bytes = send->body_bytes + send->more_bytes + send->ring_bytes + send->entries_bytes;
     struct packet *packet = malloc(sizeof *packet + bytes);
     lk_assert(packet != NULL);
     *packet = (struct packet){.from = end->peer,
@@ -245,8 +245,8 @@ static struct packet *packet_of(const struct end *end, const struct transport_se
     to += send->more_bytes;
     if (send->ring_bytes > 0)
         memcpy(to, ring_at(end->owner.ring(end->owner.context), send->ring_from), send->ring_bytes);
-    else if (send->blocks_bytes > 0)
-        memcpy(to, send->blocks, send->blocks_bytes);
+    else if (send->entries_bytes > 0)
+        memcpy(to, send->entries, send->entries_bytes);
     if (send->type == MESSAGE_REPORT && end->net->edit_report[end->peer] != NULL)
         end->net->edit_report[end->peer](packet->body, &packet->bytes);
     return packet;
@@ -276,7 +276,7 @@ static uint64_t net_queued_bytes(struct transport *t, unsigned peer)
     return 0;
 }
 
-static bool net_blocks_idle(struct transport *t, unsigned peer)
+static bool net_entries_idle(struct transport *t, unsigned peer)
 {
     (void)t;
     (void)peer;
@@ -368,7 +368,7 @@ static void net_close(struct transport *t)
 static const struct transport_ops net_ops = {
     .send = net_send,
     .queued_bytes = net_queued_bytes,
-    .blocks_idle = net_blocks_idle,
+    .entries_idle = net_entries_idle,
     .next = net_next,
     .consume = net_consume,
     .flush = net_flush,

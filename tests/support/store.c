@@ -3,7 +3,7 @@
 
 #include <check.h>
 
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 
 static void no_wake(void *context, enum storage_part part)
 {
@@ -17,7 +17,7 @@ void store_options(struct store *store, const char *directory, const struct disk
                                         .ring_bytes = 65536,
                                         .journal_bytes = 4 * 65536,
                                         .map_bytes = 1 << 30,
-                                        .block_bytes_max = BLOCK_BYTES_MAX,
+                                        .entry_bytes_max = ENTRY_BYTES_MAX,
                                         .member_id = 0x1234,
                                         .random_id = 0x5678,
                                         .level = DURABILITY_LEVEL_FSYNC,
@@ -50,11 +50,11 @@ void store_close(struct store *store)
 bool store_append(struct store *store, raft_term term, uint32_t payload_bytes, uint64_t fill)
 {
     uint8_t *at = NULL;
-    struct block_header header;
-    struct block_base base = ring_last(store->ring);
-    uint32_t bytes = blocks_bytes(1, payload_bytes);
+    struct entry_header header;
+    struct entry_base base = ring_last(store->ring);
+    uint32_t bytes = entries_bytes(1, payload_bytes);
     if (!storage_persist_fits(store->storage, bytes) || ring_claim(store->ring, bytes, &at) != 0) return false;
-    blocks_make(at, &base, term, 1, payload_bytes, fill, &header);
+    entries_make(at, &base, term, 1, payload_bytes, fill, &header);
     ring_publish(store->ring, &header);
     return true;
 }

@@ -25,12 +25,12 @@ static int fail(const char *what, const char *why)
     return 1;
 }
 
-static bool dump_block(FILE *file, const uint8_t *block, const struct block_header *header)
+static bool dump_entry(FILE *file, const uint8_t *entry, const struct entry_header *header)
 {
-    if (header->type != BLOCK_COMMANDS) return true;
-    struct block_cursor cursor = block_cursor(block, header);
+    if (header->type != ENTRY_COMMANDS) return true;
+    struct entry_cursor cursor = entry_cursor(entry, header);
     struct command_view command;
-    while (block_cursor_next(&cursor, &command)) {
+    while (entry_cursor_next(&cursor, &command)) {
         uint64_t head[3] = {header->index, command.position, command.header.bytes};
         if (fwrite(head, sizeof head, 1, file) != 1) return false;
         if (command.header.bytes > 0 && fwrite(command.payload, command.header.bytes, 1, file) != 1) return false;
@@ -38,26 +38,26 @@ static bool dump_block(FILE *file, const uint8_t *block, const struct block_head
     return true;
 }
 
-/* Blocks up to `stored` are read from LMDB, later blocks from the ring, where recovery has put them. */
+/* Entries up to `stored` are read from LMDB, later entries from the ring, where recovery has put them. */
 static int dump(struct storage *storage, const struct storage_recovered *recovered, FILE *file)
 {
     struct storage_reader *reader;
     int rc = storage_reader_open(storage, &reader);
     if (rc != 0) return fail("reader", lockstep_error_text(rc));
     for (raft_index index = recovered->base.index + 1; index <= recovered->last.index; index++) {
-        const uint8_t *block;
-        struct block_header header;
+        const uint8_t *entry;
+        struct entry_header header;
         struct ring_slot slot;
         char what[64];
-        snprintf(what, sizeof what, "block %" PRIu64, index);
+        snprintf(what, sizeof what, "entry %" PRIu64, index);
         if (index <= recovered->stored) {
-            rc = storage_read(reader, index, &block, &header);
+            rc = storage_read(reader, index, &entry, &header);
         } else {
             rc = ring_find(storage_ring(storage), index, &slot);
             if (rc == 0) {
-                block = ring_at(storage_ring(storage), slot.pos);
-                rc = block_header_read(block, slot.bytes, &header);
-                if (rc == 0) rc = block_body_check(block, &header);
+                entry = ring_at(storage_ring(storage), slot.pos);
+                rc = entry_header_read(entry, slot.bytes, &header);
+                if (rc == 0) rc = entry_body_check(entry, &header);
             }
         }
         if (rc == 0 && header.index != index) rc = LOCKSTEP_ECORRUPT;
@@ -65,7 +65,7 @@ static int dump(struct storage *storage, const struct storage_recovered *recover
             storage_reader_close(reader);
             return fail(what, lockstep_error_text(rc));
         }
-        if (!dump_block(file, block, &header)) {
+        if (!dump_entry(file, entry, &header)) {
             storage_reader_close(reader);
             return fail(what, "cannot be written");
         }
@@ -95,7 +95,7 @@ int main(int argc, char **argv)
         .ring_bytes = ring_bytes,
         .journal_bytes = journal_bytes,
         .map_bytes = UINT64_C(16) << 30,
-        .block_bytes_max = BLOCK_BYTES_MAX,
+        .entry_bytes_max = ENTRY_BYTES_MAX,
         .member_id = identity.member_id,
         .random_id = 1,
         .level = (enum durability_level)identity.birth.configuration.level,

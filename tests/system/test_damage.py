@@ -8,7 +8,7 @@ from harness.case import Case, main, say
 from harness.cluster import until
 
 PAGE = 4096
-BLOCK_MAGIC = b"LSLK"
+ENTRY_MAGIC = b"LSLK"
 FILES = ("journal", "data.mdb", "identity", "boot")
 
 
@@ -22,7 +22,7 @@ class Damage(Case):
             load.wait_acknowledged(commands)
         cluster.wait_equal()
         node = cluster.followers(cluster.leader())[0]
-        until(lambda: BLOCK_MAGIC in (node.data / "data.mdb").read_bytes(), settings.timeout(30), "blocks in the log")
+        until(lambda: ENTRY_MAGIC in (node.data / "data.mdb").read_bytes(), settings.timeout(30), "entries in the log")
         node.kill()
         copy = cluster.directory / "copy"
         shutil.copytree(node.data, copy)

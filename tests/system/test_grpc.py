@@ -218,7 +218,7 @@ class Conformance(SharedCase):
             self.assertGreater(s.counters.flushes, 0)
             self.assertGreaterEqual(s.durable_index, s.stored_index)
 
-        def all_match():  # a follower may apply a block before its own flush, and acknowledges only after the flush
+        def all_match():  # a follower may apply an entry before its own flush, and acknowledges only after the flush
             leader = self.leader.status_now()
             return {m.match for m in leader.members if m.name != leader.name} == {leader.last_index}
         until(all_match, settings.timeout(20), self.leader.status_now)

@@ -60,7 +60,7 @@ class Offline(Case):
         self.put(cluster, 0, PUTS // 2)
         index = cluster.wait_equal()["n1"].last_index
         until(lambda: all((t := n.status()) and t.stored_index >= index for n in cluster.nodes), settings.timeout(30),
-              "blocks in every data.mdb")
+              "entries in every data.mdb")
         self.put(cluster, PUTS // 2, PUTS - PUTS // 2)  # the journal alone holds the newest of these
         for node in cluster.nodes:
             node.kill()
@@ -74,19 +74,19 @@ class Log(Offline):
             before = fingerprint(node.data)
             code, out, errors = lockstep("log", "verify", node.data)
             self.assertEqual((code, errors), (0, ""), out)
-            self.assertRegex(out, r": whole: blocks 1\.\.\d+, ")
+            self.assertRegex(out, r": whole: entries 1\.\.\d+, ")
             code, objects, _ = as_json("log", "inspect", node.data, "--commands", "--frames")
             self.assertEqual(code, 0)
             summary = objects[0]
             self.assertEqual((summary["node"], summary["cluster"], summary["issues"]), (node.name, "system", []))
             self.assertEqual([m["name"] for m in summary["members"]], ["n1", "n2", "n3"])
-            blocks = [o for o in objects if "index" in o]
-            self.assertEqual([b["index"] for b in blocks], list(range(1, summary["last"] + 1)))
-            payloads = [c["payload"] for b in blocks for c in b.get("commands_in", []) if c["kind"] == "machine"]
+            entries = [o for o in objects if "index" in o]
+            self.assertEqual([b["index"] for b in entries], list(range(1, summary["last"] + 1)))
+            payloads = [c["payload"] for b in entries for c in b.get("commands_in", []) if c["kind"] == "machine"]
             payloads = list(dict.fromkeys(payloads))  # a resent command may be in the log twice
             self.assertEqual(payloads, [f"put key{n} value-{n}" for n in range(len(payloads))])
             complete += len(payloads) == PUTS
-            say(f"{node.name}: {summary['last']} blocks, {summary['last'] - summary['stored']} in the journal alone, "
+            say(f"{node.name}: {summary['last']} entries, {summary['last'] - summary['stored']} in the journal alone, "
                 f"{sum('frame' in o for o in objects)} frames to replay")
             self.assertEqual(fingerprint(node.data), before)
         self.assertGreaterEqual(complete, 2, "what was acknowledged stands in the logs of a majority")
@@ -112,21 +112,21 @@ class Log(Offline):
         self.assertIn("holds no file 'identity'", errors)
         self.assertEqual(os.listdir(self.directory), [])
 
-    def test_a_damaged_byte_is_named_with_file_place_and_block(self):
+    def test_a_damaged_byte_is_named_with_file_place_and_entry(self):
         cluster = self.killed_cluster()
         data = cluster["n1"].data
         _, objects, _ = as_json("log", "inspect", data, "--from", "1")
-        block = next(b for b in objects[1:] if b["file"] == "data.mdb" and b["bytes"] > 110)
-        flip(data / "data.mdb", [(block["offset"] + 100, 1)])
+        entry = next(b for b in objects[1:] if b["file"] == "data.mdb" and b["bytes"] > 110)
+        flip(data / "data.mdb", [(entry["offset"] + 100, 1)])
         code, out, errors = lockstep("log", "verify", data)
         self.assertEqual(code, 7, out)
-        self.assertIn(f"data.mdb at byte {block['offset']}: block {block['index']} is damaged", errors)
+        self.assertIn(f"data.mdb at byte {entry['offset']}: entry {entry['index']} is damaged", errors)
         self.assertIn("member replace", errors)  # the error names the remedy
         code, objects, _ = as_json("log", "verify", data)
         self.assertEqual(code, 7)
         issue = objects[0]["issues"][0]
         self.assertEqual((issue["file"], issue["offset"], issue["index"], issue["error"]),
-                         ("data.mdb", block["offset"], block["index"], "ECORRUPT"))
+                         ("data.mdb", entry["offset"], entry["index"], "ECORRUPT"))
 
     def test_flipped_bits_anywhere_end_in_an_answer(self):
         """A hostile or corrupt file must never cause a crash or hang. Only flips in unused bytes may go unreported."""
@@ -233,7 +233,7 @@ class Epochs(Offline):
         self.assertIn("is there already", errors)
         for node in (one, two):
             node.kill()
-        say(f"backup: {backup.stat().st_size} bytes, snapshot of block {objects[0]['snapshot']}, last {objects[0]['last']}")
+        say(f"backup: {backup.stat().st_size} bytes, snapshot of entry {objects[0]['snapshot']}, last {objects[0]['last']}")
 
         restore = ("backup", "restore", backup, "--config", cluster.config, "--node", "n1")
         before = fingerprint(one.data)
@@ -309,8 +309,8 @@ class Epochs(Offline):
         strict.unlink()
         self.bank("bank.so", ";")  # this version would carry out the transfer after the snapshot
 
-        blocks = as_json("log", "inspect", three.data, "--from", "1")[1]
-        self.assertEqual([b["decision"]["kind"] for b in blocks if "decision" in b], ["skip", "version"])
+        entries = as_json("log", "inspect", three.data, "--from", "1")[1]
+        self.assertEqual([b["decision"]["kind"] for b in entries if "decision" in b], ["skip", "version"])
         self.assertRegex(lockstep("log", "inspect", three.data, "--from", "1")[1], r"decision: command \d+ is skipped: apply")
         self.assertIn(version[:12], lockstep("snapshot", "list", three.data)[1])
         backup = cluster.directory / "backup"
@@ -347,7 +347,7 @@ class Epochs(Offline):
         self.assertEqual(code, 0, errors)
         plan, done = objects
         self.assertEqual((plan["step"], plan["left_behind"], done["step"]), ("plan", ["n1", "n3"], "done"))
-        self.assertEqual(done["last"], plan["last"] + 2)  # two blocks enter and leave a joint configuration
+        self.assertEqual(done["last"], plan["last"] + 2)  # two entries enter and leave a joint configuration
         self.assertGreater(done["term"], plan["last_term"])
         self.assertNotEqual(done["cluster_id"], plan["cluster_id"])
         self.assertEqual(lockstep("log", "verify", two.data)[0], 0)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node that needs compacted blocks catches up by an install, even if that node or the leader is killed repeatedly
+"""A node that needs compacted entries catches up by an install, even if that node or the leader is killed repeatedly
 during the install."""
 import random
 import shutil

@@ -130,7 +130,7 @@ class Following(TailCase):
         tail.popen.send_signal(signal.SIGSTOP)
         until(lambda: process.is_stopped(tail.popen.pid), settings.timeout(10), "it stands still")
         before = node.status_now().counters.bytes_appended
-        self.put(cluster, 60, size=300 << 10, first=10)  # blocks larger than a packet, too
+        self.put(cluster, 60, size=300 << 10, first=10)  # entries larger than a packet, too
         self.assertGreater(node.status_now().counters.bytes_appended - before, 16 << 20, "twice round the ring")
         self.put(cluster, 10, first=100)
         last = node.status_now().applied_position
@@ -143,7 +143,7 @@ class Following(TailCase):
         self.assertRegex(out, r"\nn1: 1 observer, at most 0 bytes behind, lapped [1-9]\d* times\n")
         metrics = self.metrics(node)
         self.assertEqual(metrics["lockstep_observers"], 1)
-        self.assertGreater(metrics["lockstep_observer_blocks_total"], 0)
+        self.assertGreater(metrics["lockstep_observer_entries_total"], 0)
         self.assertGreater(metrics["lockstep_observer_lapped_total"], 0)
         self.assertIn("lockstep_observer_lag_bytes", metrics)
         self.assertIn("lockstep_observer_bells_spared_total", metrics)

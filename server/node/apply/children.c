@@ -2,12 +2,12 @@
 /* children.c - see children.h.
  * Owns: the children, their processes, and the node's end of their channels, except queries and answers.
  *
- *   read the snapshot's head ─> choose the version ─> get its file ─> start the process ─> send the snapshot ─> send blocks
+ *   read the snapshot's head ─> choose the version ─> get its file ─> start the process ─> send the snapshot ─> send entries
  *
- * - The loop copies blocks from the ring into the inbox, so a machine that hangs holds no part of the ring (M4).
+ * - The loop copies entries from the ring into the inbox, so a machine that hangs holds no part of the ring (M4).
  * - Reading from the disk is a job for the thread NODE_MACHINE. During a job, that thread owns the inbox and the
  *   fields marked so. A job is short and never waits for the child.
- * - A child's view of the decisions is fixed at its start. A decision about an earlier block ends all children (X6). */
+ * - A child's view of the decisions is fixed at its start. A decision about an earlier entry ends all children (X6). */
 #include "server/node/apply/children.h"
 
 #include <inttypes.h>
@@ -26,18 +26,18 @@
 
 enum {
     CHILDREN_MAX = 8,         /* the machine, its successor, two readers of snapshots, three for a trial, a spare */
-    TURN_BYTES_MAX = 1 << 20, /* copied for a child in one turn, and in one job; a single block is always allowed */
+    TURN_BYTES_MAX = 1 << 20, /* copied for a child in one turn, and in one job; a single entry is always allowed */
     TURN_LINES_MAX = 64,
     LAST_LINES_MAX = 8192, /* of a child that has failed: all that its mailbox can hold */
     FAULTS_TO_GIVE_UP = 2, /* X8 */
 };
 
 /* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers, the
- * child is woken for new blocks only this often. A query wakes the child at once. */
+ * child is woken for new entries only this often. A query wakes the child at once. */
 #define CHILD_WAKE_NS (2 * NODE_MS)
 
-enum child_job { JOB_NONE, JOB_HEAD, JOB_STATE, JOB_BLOCKS };
-enum child_step { STEP_HEAD, STEP_FILE, STEP_STATE, STEP_BLOCKS };
+enum child_job { JOB_NONE, JOB_HEAD, JOB_STATE, JOB_ENTRIES };
+enum child_step { STEP_HEAD, STEP_FILE, STEP_STATE, STEP_ENTRIES };
 
 struct child_private {
     struct child child; /* must be first: owners get a pointer to this member */
@@ -48,8 +48,8 @@ struct child_private {
     struct machine_version writer; /* the version that wrote the snapshot */
     struct skipped_command *skips;
     size_t skip_count;
-    uint64_t woken_ns; /* when the child was last woken for new blocks */
-    bool wake_due;     /* the inbox has got blocks since */
+    uint64_t woken_ns; /* when the child was last woken for new entries */
+    bool wake_due;     /* the inbox has got entries since */
     bool has_written;  /* the child has written a whole snapshot */
 
     /* The snapshot that this child is writing. */
@@ -65,7 +65,7 @@ struct child_private {
     struct storage_content *content; /* NULL: the whole snapshot has been sent */
     uint8_t head[RUNNER_PEEK_BYTES];
     size_t head_bytes;
-    raft_index given; /* the last block in the inbox */
+    raft_index given; /* the last entry in the inbox */
 };
 
 struct node_children {
@@ -111,14 +111,14 @@ static int job_state(struct child_private *c)
     return 0;
 }
 
-static int job_blocks(struct node *node, struct child_private *c)
+static int job_entries(struct node *node, struct child_private *c)
 {
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     int rc = 0;
     for (size_t sent = 0; sent < TURN_BYTES_MAX && c->given < c->child.granted; sent += header.bytes, c->given++) {
-        rc = storage_read(node->machine_reader, c->given + 1, &block, &header);
-        if (rc != 0 || !channel_put_block(&c->child.channel, block, &header, c->skips, c->skip_count)) break;
+        rc = storage_read(node->machine_reader, c->given + 1, &entry, &header);
+        if (rc != 0 || !channel_put_entry(&c->child.channel, entry, &header, c->skips, c->skip_count)) break;
     }
     storage_read_end(node->machine_reader);
     return rc;
@@ -131,7 +131,7 @@ void node_children_work(struct node *node)
         int job = atomic_load_explicit(&node->children->jobs[i], memory_order_acquire);
         if (job == JOB_NONE) continue;
         struct child_private *c = node->children->of[i];
-        c->error = job == JOB_HEAD ? job_head(node, c) : job == JOB_STATE ? job_state(c) : job_blocks(node, c);
+        c->error = job == JOB_HEAD ? job_head(node, c) : job == JOB_STATE ? job_state(c) : job_entries(node, c);
         c->job_ran = true;
         atomic_store_explicit(&node->children->jobs[i], JOB_NONE, memory_order_release);
         node_wake(node, NODE_LOOP);
@@ -162,12 +162,12 @@ static void child_give_up(struct node *node, struct child *child, enum fault_cau
 
 static void child_job_failed(struct node *node, struct child_private *c)
 {
-    char block[32];
-    snprintf(block, sizeof block, "block %" PRIu64, c->given + 1);
+    char entry[32];
+    snprintf(entry, sizeof entry, "entry %" PRIu64, c->given + 1);
     if (c->error == LOCKSTEP_EGONE || c->error == LOCKSTEP_ENOTFOUND)
         child_give_up(node, &c->child, CAUSE_OUTDATED, 0, "");
-    else if (c->step == STEP_BLOCKS)
-        child_give_up(node, &c->child, CAUSE_LOG, c->error, block);
+    else if (c->step == STEP_ENTRIES)
+        child_give_up(node, &c->child, CAUSE_LOG, c->error, entry);
     else
         child_give_up(node, &c->child, CAUSE_STATE, c->error,
                       c->error == LOCKSTEP_ECORRUPT ? "its file is corrupt" : "");
@@ -231,7 +231,7 @@ static bool child_fails_hash(const struct node *node, const struct child *child)
            version_same(&node->children->faulty, &child->version.id);
 }
 
-/* End the runner's pause for the snapshot of this block. Returns whether the runner was paused until now. */
+/* End the runner's pause for the snapshot of this entry. Returns whether the runner was paused until now. */
 static bool child_resume(struct child *child, raft_index index)
 {
     if (!atomic_compare_exchange_strong(&child->channel.board->paused_index, &index, 0)) return false;
@@ -527,7 +527,7 @@ static void child_find_file(struct node *node, struct child_private *c)
 
 static bool child_has_space_for_job(struct child *child)
 {
-    return mailbox_claim(&child->channel.inbox, BLOCK_BYTES_MAX) != NULL;
+    return mailbox_claim(&child->channel.inbox, ENTRY_BYTES_MAX) != NULL;
 }
 
 static enum child_job child_send_state(struct child_private *c)
@@ -539,18 +539,18 @@ static enum child_job child_send_state(struct child_private *c)
     }
     if (c->content != NULL && child_has_space_for_job(child)) return JOB_STATE;
     child_state_ready(child);
-    if (c->content == NULL) c->step = STEP_BLOCKS;
+    if (c->content == NULL) c->step = STEP_ENTRIES;
     return JOB_NONE;
 }
 
-/* The last block that this child may get. No client sees the answers of a trial, so a pledge does not bind a trial. */
+/* The last entry that this child may get. No client sees the answers of a trial, so a pledge does not bind a trial. */
 static raft_index child_limit(const struct node *node, const struct child *child)
 {
     return child->plan.is_trial && !node_decision_is_open(node) ? node->effects.commit : node_machine_limit(node);
 }
 
-/* Copy committed blocks from the ring. The ring drops a block only after the log has stored it. */
-static enum child_job child_send_blocks(struct node *node, struct child_private *c)
+/* Copy committed entries from the ring. The ring drops an entry only after the log has stored it. */
+static enum child_job child_send_entries(struct node *node, struct child_private *c)
 {
     struct child *child = &c->child;
     raft_index limit = child_limit(node, child), in_ring = ring_first_index(node->ring);
@@ -558,15 +558,15 @@ static enum child_job child_send_blocks(struct node *node, struct child_private 
     if (c->given >= limit) return JOB_NONE;
     if (c->given + 1 < in_ring) {
         child->granted = limit < in_ring ? limit : in_ring - 1;
-        return child_has_space_for_job(child) ? JOB_BLOCKS : JOB_NONE;
+        return child_has_space_for_job(child) ? JOB_ENTRIES : JOB_NONE;
     }
     size_t bytes = 0;
     struct ring_slot slot;
     while (bytes < TURN_BYTES_MAX && c->given < limit && ring_find(node->ring, c->given + 1, &slot) == 0) {
-        const uint8_t *block = ring_at(node->ring, slot.pos);
-        struct block_header header;
-        memcpy(&header, block, sizeof header);
-        if (!channel_put_block(&child->channel, block, &header, c->skips, c->skip_count)) break;
+        const uint8_t *entry = ring_at(node->ring, slot.pos);
+        struct entry_header header;
+        memcpy(&header, entry, sizeof header);
+        if (!channel_put_entry(&child->channel, entry, &header, c->skips, c->skip_count)) break;
         bytes += header.bytes;
         child->granted = ++c->given;
     }
@@ -591,7 +591,7 @@ static enum child_job child_advance(struct node *node, struct child_private *c)
     if (c->step == STEP_FILE && !child_has_ended(child)) child_find_file(node, c);
     if (child_has_ended(child)) return JOB_NONE;
     enum child_job job = c->step == STEP_STATE ? child_send_state(c) : JOB_NONE;
-    return c->step == STEP_BLOCKS && child->plan.applies ? child_send_blocks(node, c) : job;
+    return c->step == STEP_ENTRIES && child->plan.applies ? child_send_entries(node, c) : job;
 }
 
 /* X6: a child must not go on with a history that a decision has changed, or is about to change. */
@@ -626,7 +626,7 @@ static void child_free(struct child_private **place)
     *place = NULL;
 }
 
-static void child_wake_for_blocks(struct node *node, struct child_private *c)
+static void child_wake_for_entries(struct node *node, struct child_private *c)
 {
     if (!c->wake_due || (c->child.plan.answer_from == UINT64_MAX && node->now_ns < c->woken_ns + CHILD_WAKE_NS)) return;
     c->wake_due = false;
@@ -666,7 +666,7 @@ static void children_turn(struct node *node)
             child_judge(node, c, had_started);
         }
         enum child_job job = is_idle ? child_advance(node, c) : JOB_NONE;
-        child_wake_for_blocks(node, c);
+        child_wake_for_entries(node, c);
         if (job == JOB_NONE) continue;
         atomic_store_explicit(&all->jobs[i], job, memory_order_release);
         node_wake(node, NODE_MACHINE);

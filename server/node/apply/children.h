@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* children.h - the node's child processes, each with one machine in it (X1). A child starts from a snapshot and then
- * gets the committed blocks (X2). The part that opened a child reads the child's answers, and closes the child.
+ * gets the committed entries (X2). The part that opened a child reads the child's answers, and closes the child.
  * Thread: loop, except node_children_work(). */
 #ifndef LOCKSTEP_SERVER_NODE_CHILDREN_H
 #define LOCKSTEP_SERVER_NODE_CHILDREN_H
@@ -17,14 +17,14 @@ enum child_source {
 struct child_plan {
     enum child_source source;
     struct child *parent; /* FROM_PARENT. Unless this is a trial, the parent must have reached its end. */
-    bool applies;         /* false: the child only starts, and gets no blocks */
+    bool applies;         /* false: the child only starts, and gets no entries */
     bool is_trial;
     bool runs_candidate; /* in a trial: run this file in place of the version that the log names */
     struct version_id candidate;
     struct log_point end;     /* in a trial: stop here; index 0 = nowhere */
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
     log_position suspects_first, suspects_last;
-    raft_index suspect_index; /* N1: a snapshot before this block spares the next start a replay; 0 = none */
+    raft_index suspect_index; /* N1: a snapshot before this entry spares the next start a replay; 0 = none */
     /* X3: the child gets a quarter more memory. A replay repeats a leak, so without that reserve the machine could never
      * take the snapshot that leaves the leak behind. */
     bool follows_fault;
@@ -42,11 +42,11 @@ enum memory_fault {
 struct child {
     struct child_plan plan;
     struct machine_version version;
-    struct block_base base;                    /* the last whole block of the snapshot */
+    struct entry_base base;                    /* the last whole entry of the snapshot */
     struct runner_configuration configuration; /* of a snapshot from the disk */
     uint64_t state_bytes;                      /* the size of a parent's snapshot */
     struct log_point start, end;               /* the part of the log that this child applies; end.index 0 = open */
-    raft_index granted;                        /* the child has got no later block */
+    raft_index granted;                        /* the child has got no later entry */
     struct node_process *process;              /* NULL: the snapshot or the version's file is not here yet */
     struct channel channel;                    /* valid with `process` */
     struct runner_status status;               /* as of this turn */
@@ -84,7 +84,7 @@ struct child *node_child_open(struct node *node, const struct child_plan *plan);
 /* Kill the child, and set *child to NULL. Does nothing if *child is NULL. */
 void node_child_close(struct node *node, struct child **child);
 
-/* Change plan.answer_from. This counts for the blocks that the child gets from now on. */
+/* Change plan.answer_from. This counts for the entries that the child gets from now on. */
 void child_answer_from(struct child *child, log_position first);
 /* The owner has finished with the answers that it passed in child->channel. */
 void child_answers_release(struct child *child);
@@ -95,7 +95,7 @@ bool node_child_writes_slowly(const struct node *node, const struct child *child
 /* X8: whether this child's version has failed twice in snapshot calls. */
 bool node_child_fails_snapshots(const struct node *node, const struct child *child);
 
-/* Read snapshots and old blocks from the disk into the children's inboxes. Thread: NODE_MACHINE. */
+/* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
 void node_children_work(struct node *node);
 
 #endif

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* decisions.c - see decisions.h.
  * Owns: the committed decisions after the newest snapshot.
- * A configuration holds only the newest decision, which names the block of the decision before. A start follows this
- * chain back to the snapshot, so the node knows every decision before the machine applies a block (X6). */
+ * A configuration holds only the newest decision, which names the entry of the decision before. A start follows this
+ * chain back to the snapshot, so the node knows every decision before the machine applies an entry (X6). */
 #include "server/node/apply/decisions.h"
 
 #include <inttypes.h>
@@ -27,7 +27,7 @@ struct known_decision {
 };
 
 struct node_decisions {
-    struct known_decision *list; /* in the order of their blocks. Decisions are rare, so the list grows by realloc(). */
+    struct known_decision *list; /* in the order of their entries. Decisions are rare, so the list grows by realloc(). */
     size_t count;
     unsigned skips_in_a_row; /* of the active version */
     uint64_t skipped_ns;     /* when the last of them was committed */
@@ -132,16 +132,16 @@ static int decisions_insert(struct node_decisions *d, size_t place, const struct
     return 0;
 }
 
-/* Read the configuration in a decision's block. The other threads do not work yet, so their readers are free. */
+/* Read the configuration in a decision's entry. The other threads do not work yet, so their readers are free. */
 static int decision_read(struct node *node, raft_index index, struct configuration *ret)
 {
-    const uint8_t *block = NULL;
-    struct block_header header;
+    const uint8_t *entry = NULL;
+    struct entry_header header;
     struct ring_slot slot;
-    if (ring_find(node->ring, index, &slot) == 0) block = ring_at(node->ring, slot.pos);
-    int rc = block != NULL ? block_header_read(block, slot.bytes, &header)
-                           : storage_read(node->machine_reader, index, &block, &header);
-    if (rc == 0) rc = configuration_read(block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, ret);
+    if (ring_find(node->ring, index, &slot) == 0) entry = ring_at(node->ring, slot.pos);
+    int rc = entry != NULL ? entry_header_read(entry, slot.bytes, &header)
+                           : storage_read(node->machine_reader, index, &entry, &header);
+    if (rc == 0) rc = configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, ret);
     storage_read_end(node->machine_reader);
     return rc == 0 && ret->machine.newest.index != index ? LOCKSTEP_ECORRUPT : rc;
 }
@@ -162,7 +162,7 @@ void node_decisions_commit(struct node *node, const struct storage_configuration
     const struct machine_record *record = &configuration->configuration.machine;
     if (!node_is_alive(node) || record->newest.index != configuration->index) return;
     if (decisions_insert(node->decisions, node->decisions->count, record) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the decision of block %" PRIu64, configuration->index);
+        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the decision of entry %" PRIu64, configuration->index);
     if (record->newest.kind != DECISION_SKIP || node->now_ns - node->decisions->skipped_ns > BAD_RELEASE_GAP_NS)
         node->decisions->skips_in_a_row = 0;
     if (record->newest.kind == DECISION_SKIP) {

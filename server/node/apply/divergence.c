@@ -54,7 +54,7 @@ void node_divergence_begin(struct node *node, raft_index index, const char *name
         snprintf(d->hashes, sizeof d->hashes, "%s", hashes);
     }
     snprintf(
-        d->why, sizeof d->why, "%s's state differs from that of %.512s at block %" PRIu64 "%s divergence-%" PRIu64 "/",
+        d->why, sizeof d->why, "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/",
         node->identity.name, names, index,
         d->stays
             ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"
@@ -137,7 +137,7 @@ static void divergence_turn(struct node *node)
     struct runner_answer answer;
     if (d->index == 0) return;
     if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays && !node_child_writes_slowly(node, child)) {
-        /* The runner takes a snapshot only at the end of a block, and needs space for its answers to get there. */
+        /* The runner takes a snapshot only at the end of an entry, and needs space for its answers to get there. */
         child->plan.applies = false;
         while (channel_peek_answer(&child->channel, &answer)) mailbox_pass(&child->channel.answers);
         child_answers_release(child);

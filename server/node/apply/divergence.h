@@ -8,11 +8,11 @@
 
 enum { DIVERGENCE_TEXT_BYTES = 4096 };
 
-/* The members `names` have other hashes at this block. `hashes` has a line for each member. */
+/* The members `names` have other hashes at this entry. `hashes` has a line for each member. */
 void node_divergence_begin(struct node *node, raft_index index, const char *names, const char *hashes);
 /* Another state has replaced this node's state. */
 void node_divergence_end(struct node *node);
-/* The block at which this replica differs; 0 = the replica does not differ. */
+/* The entry at which this replica differs; 0 = the replica does not differ. */
 raft_index node_divergence_index(const struct node *node);
 static inline bool node_state_differs(const struct node *node)
 {
@@ -21,7 +21,7 @@ static inline bool node_state_differs(const struct node *node)
 /* Whether the evidence is kept, and a member's state may replace the differing state. */
 bool node_divergence_wants_state(const struct node *node);
 
-/* Create the folder of the evidence, and the file for the state at block `index`. The caller closes *ret, and calls
+/* Create the folder of the evidence, and the file for the state at entry `index`. The caller closes *ret, and calls
  * node_evidence_done() in any case. Returns an error of the disk. Thread: snapshots. */
 int node_evidence_open(struct node *node, raft_index index, struct disk_file **ret);
 void node_evidence_done(struct node *node);

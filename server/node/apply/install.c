@@ -36,7 +36,7 @@ struct node_install {
     enum install_step step;
     bool for_log; /* the snapshot is the leader's, and is to replace the log */
     raft_member giver;
-    raft_index needed;                /* the snapshot must contain this block */
+    raft_index needed;                /* the snapshot must contain this entry */
     struct storage_snapshot snapshot; /* that the newest chunk belongs to */
     uint64_t chunk_ns;                /* when that chunk came; for D3 also when FETCH began */
     struct child *child;
@@ -55,7 +55,7 @@ static bool install_log_lags(const struct node *node)
     return node->install->announced.as.install.index > raft_commit_index(node->raft);
 }
 
-/* D3: the block that another member's snapshot must contain; 0 = this replica needs no other state, or may take none. */
+/* D3: the entry that another member's snapshot must contain; 0 = this replica needs no other state, or may take none. */
 static raft_index install_state_needed(const struct node *node)
 {
     raft_index needed = node_state_differs(node) ? node_divergence_index(node) : node_machine_stand(node)->at.index;
@@ -112,7 +112,7 @@ int node_install_chunk(struct node *node, const struct fetch_chunk *chunk)
 }
 
 /* Ask the core whether the snapshot may replace the log, and begin that. */
-static void install_replace_log(struct node *node, const struct block_base *base)
+static void install_replace_log(struct node *node, const struct entry_base *base)
 {
     const struct runner_configuration *from = &node->install->child->configuration;
     struct storage_install_configuration configuration = {.index = from->index, .count = from->count};
@@ -121,7 +121,7 @@ static void install_replace_log(struct node *node, const struct block_base *base
     const struct raft_result result = node_step(node, event);
     if (result.error == LOCKSTEP_EPROTO)
         node_fail(node, LOCKSTEP_ECORRUPT,
-                  "a snapshot of block %" PRIu64
+                  "a snapshot of entry %" PRIu64
                   " contradicts what is committed here: the group's safety is lost; keep "
                   "all data directories as they are and find the damaged one",
                   base->index);
@@ -135,7 +135,7 @@ static void install_replace_log(struct node *node, const struct block_base *base
 static void install_restore(struct node *node, const struct storage_status *status)
 {
     struct node_install *in = node->install;
-    const struct block_base *base = &in->snapshot.base;
+    const struct entry_base *base = &in->snapshot.base;
     if (!child_runs(in->child) && !child_has_ended(in->child)) return;
     if (in->for_log) memcpy(in->why, in->child->why, sizeof in->why);
     if (child_has_ended(in->child)) {
@@ -159,7 +159,7 @@ static bool install_log_replaced(struct node *node)
     raft_index configuration_index = in->child->configuration.index;
     struct configuration configuration;
     struct raft_configuration core;
-    struct block_base base;
+    struct entry_base base;
     struct raft_result result;
     node_take_and_perform(node); /* perform what refers to the old log while the log still exists */
     ring_epoch_begin(node->ring);
@@ -225,7 +225,7 @@ static void install_turn(struct node *node)
     struct node_install *in = node->install;
     struct storage_incoming held;
     struct storage_status status;
-    /* A new leader may still have the blocks, so fetching waits for its InstallSnapshot. */
+    /* A new leader may still have the entries, so fetching waits for its InstallSnapshot. */
     bool for_log =
         install_log_lags(node) && (in->announced.term == raft_current_term(node->raft) || node_install_runs(node));
     raft_index needed = for_log ? in->announced.as.install.index : install_state_needed(node);

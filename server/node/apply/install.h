@@ -5,7 +5,7 @@
 
 #include "server/node/replication/fetch.h"
 
-/* The core has accepted this InstallSnapshot message, and the log lacks its block. */
+/* The core has accepted this InstallSnapshot message, and the log lacks its entry. */
 void node_install_announced(struct node *node, const struct raft_message *message);
 fetch_take node_install_chunk;
 /* Whether the leader's whole snapshot is stored and the install has not ended. */

@@ -48,7 +48,7 @@ struct node_machine {
     unsigned faults;
     struct log_point fault_at; /* of the newest fault */
     log_position suspects_first, suspects_last;
-    raft_index suspect_index;    /* the block of the suspect command, or the first block after the suspect query */
+    raft_index suspect_index;    /* the entry of the suspect command, or the first entry after the suspect query */
     uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
     struct machine_stand stand;
     char advice[NODE_WHY_BYTES_MAX];
@@ -274,7 +274,7 @@ static void machine_stand_at(struct node *node, const struct child *child, struc
     if (child->memory_fault != MEMORY_FAULT_NONE)
         machine_advise_memory(node);
     else if (child->fault.call != CALL_APPLY)
-        snprintf(m->advice, sizeof m->advice, "%s stands before block %" PRIu64 ", and tries again: %s",
+        snprintf(m->advice, sizeof m->advice, "%s stands before entry %" PRIu64 ", and tries again: %s",
                  node->identity.name, at.index, child->why);
     else
         snprintf(m->advice, sizeof m->advice,
@@ -312,7 +312,7 @@ static void machine_child_ended(struct node *node, const struct child *child)
     if (child->fault.cause == CAUSE_LOG &&
         (child->fault.detail == LOCKSTEP_ECORRUPT || child->fault.detail == LOCKSTEP_EIO)) {
         node_fail(node, child->fault.detail,
-                  "%s: %s; start the node again: it gets the block back from the others; and look at its disk",
+                  "%s: %s; start the node again: it gets the entry back from the others; and look at its disk",
                   node->options.data_directory, child->why);
         return;
     }
@@ -444,7 +444,7 @@ static void machine_status(const struct node *node, struct node_status *ret)
                   "this node was killed three times while its machine started, so it only votes for a minute; "
                   "give it more memory, or set runner.memory");
     else if (ret->runner.parked)
-        node_warn(ret, PROBLEM_BUILD_TOO_OLD, "the machine is parked at a block it does not know; upgrade this node");
+        node_warn(ret, PROBLEM_BUILD_TOO_OLD, "the machine is parked at a log entry it does not know; upgrade this node");
 }
 
 static int machine_open(struct node *node)

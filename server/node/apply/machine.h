@@ -18,7 +18,7 @@ struct machine_stand {
     char why[CHANNEL_TEXT_BYTES_MAX];
 };
 
-/* The node is about to be alive, with blocks up to `commit` to apply. */
+/* The node is about to be alive, with entries up to `commit` to apply. */
 void node_machine_start(struct node *node, raft_index commit);
 /* The child that answers clients; NULL = none. The child may be starting, or have just ended. */
 struct child *node_machine_child(const struct node *node);
@@ -30,18 +30,18 @@ const struct machine_stand *node_machine_stand(const struct node *node);
 bool node_machine_lacks_memory(const struct node *node);
 /* Whether the machine has failed at a command that it has not passed since, or refuses requests. */
 bool node_machine_fails(const struct node *node);
-/* The furthest block and the furthest command that any machine of this process has applied. */
+/* The furthest entry and the furthest command that any machine of this process has applied. */
 struct log_point node_machine_reached(const struct node *node);
 /* How many commands were skipped. Until the machine has caught up, a decision counts as one command. */
 uint64_t node_machine_skipped(const struct node *node);
-/* Whether the machine is starting, applying old blocks again, or changing its version. */
+/* Whether the machine is starting, applying old entries again, or changing its version. */
 bool node_machine_is_starting(const struct node *node);
 /* Whether the newest version that ran here has snapshot functions. */
 bool node_machine_can_snapshot(const struct node *node);
 /* Whether a snapshot may be stored now. */
 bool node_machine_may_snapshot(const struct node *node);
 
-/* The last block that the machine may get: the commit index, unless a pledge or an open decision comes first. */
+/* The last entry that the machine may get: the commit index, unless a pledge or an open decision comes first. */
 raft_index node_machine_limit(const struct node *node);
 /* Produce answers from this position on, because this node appended those commands; UINT64_MAX = for none. */
 void node_machine_answer_from(struct node *node, log_position first);

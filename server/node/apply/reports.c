@@ -299,7 +299,7 @@ static void reports_alarm(struct node *node)
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", name);
     }
     if (node_replay_differs(node) != 0) r->named = node_leader(node) + RAFT_MEMBERS_MAX - 1; /* it gave the answers */
-    snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at block %" PRIu64 ": %s", names,
+    snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at log entry %" PRIu64 ": %s", names,
              index,
              node_replay_differs(node) != 0 ? "this node's replay differs from its first run" : advice[r->majority]);
     node_log(node, NODE_LOG_ERROR, "%s", r->why);
@@ -394,7 +394,7 @@ static void reports_status(const struct node *node, struct node_status *ret)
         if ((differing >> peer & 1) == 0) continue;
         char line[NODE_WARNING_BYTES];
         snprintf(line, sizeof line,
-                 "%s's state or replies differ at block %" PRIu64 ": a majority agrees with this node",
+                 "%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node",
                  node->options.members[peer].name, r->peers[peer].ours.index);
         node_warn_about(ret, peer, PROBLEM_STATE_DIFFERS, line);
     }

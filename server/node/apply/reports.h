@@ -58,7 +58,7 @@ void node_reports_forget(struct node *node);
 const struct report *node_report_of(const struct node *node, raft_member id);
 /* Whether a member answers this leader, but the member's present process has not reported yet. */
 bool node_report_is_awaited(const struct node *node, raft_member id);
-/* The last block of this node's log when the first report of this peer's present process came. */
+/* The last entry of this node's log when the first report of this peer's present process came. */
 raft_index node_report_known_since(const struct node *node, unsigned peer);
 /* Whether `holds` is true for the reports of most voters. In a joint configuration, old and new voters count alike. */
 bool node_reports_majority(const struct node *node,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshots.c - takes this node's snapshots, and replaces a damaged snapshot or block.
+/* snapshots.c - takes this node's snapshots, and replaces a damaged snapshot or entry.
  * Thread: loop, except functions marked control or snapshots. Owns: the log's base as the core knows it.
  *
  *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> verification.c
@@ -40,8 +40,8 @@ enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 
 /* J7: damage on this node's disk that a new snapshot can replace, because the machine still has the state. */
 struct node_heal {
-    bool is_snapshot;  /* true: the snapshot is damaged; false: a block of the log */
-    raft_index index;  /* the damaged block, or the last block of the damaged snapshot; 0 = no damage is left */
+    bool is_snapshot;  /* true: the snapshot is damaged; false: an entry of the log */
+    raft_index index;  /* the damaged entry, or the last entry of the damaged snapshot; 0 = no damage is left */
     uint64_t again_ns; /* no new snapshot is requested before then */
     /* For people, kept until the process ends; "" = there was no damage. */
     char why[TRANSPORT_REASON_BYTES_MAX];
@@ -57,7 +57,7 @@ struct node_look {
 /* X1: what the log has at a snapshot's last entry. The loop fills in what data.mdb may still lack, before it begins the
  * snapshot; then the thread "snapshots" owns this struct. An index of 0 means that data.mdb has the answer. */
 struct node_logged {
-    struct block_base base;
+    struct entry_base base;
     struct storage_configuration configuration;
 };
 
@@ -97,7 +97,7 @@ struct node_snapshots {
     raft_index snapshot_told; /* the newest snapshot that a log line has named */
 };
 
-bool node_base_same(const struct block_base *a, const struct block_base *b)
+bool node_base_same(const struct entry_base *a, const struct entry_base *b)
 {
     return a->index == b->index && a->term == b->term && a->crc == b->crc && a->next_position == b->next_position &&
            a->time_ns == b->time_ns;
@@ -143,17 +143,17 @@ bool node_snapshot_want(struct node *node)
 static void logged_read_ring(struct node *node, raft_index index, struct node_logged *ret)
 {
     raft_index stored = storage_stored(node->storage);
-    struct block_base last = ring_last(node->ring);
-    struct block_header header;
+    struct entry_base last = ring_last(node->ring);
+    struct entry_header header;
     struct ring_slot slot;
-    ret->base = last.index == index ? last : (struct block_base){0};
+    ret->base = last.index == index ? last : (struct entry_base){0};
     ret->configuration.index = 0;
     for (raft_index at = index; (at == index || at > stored) && ring_find(node->ring, at, &slot) == 0; at--) {
         const uint8_t *entry = ring_at(node->ring, slot.pos);
         memcpy(&header, entry, sizeof header);
-        if (at == index) ret->base = block_base_after(&header);
-        if (header.type != BLOCK_CONFIGURATION) continue;
-        if (configuration_read(entry + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES,
+        if (at == index) ret->base = entry_base_after(&header);
+        if (header.type != ENTRY_CONFIGURATION) continue;
+        if (configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES,
                                &ret->configuration.configuration) == 0)
             ret->configuration.index = at;
         return;
@@ -254,12 +254,12 @@ static int taking_write(struct node *node, struct node_taking *t, const struct m
 static int logged_read_storage(struct storage_reader *reader, raft_index index, struct node_logged *logged)
 {
     const uint8_t *entry;
-    struct block_header header;
+    struct entry_header header;
     int rc = logged->configuration.index == 0 ? storage_configuration_at(reader, index, &logged->configuration) : 0;
     if (rc != 0 || logged->base.index != 0) return rc;
     rc = storage_read(reader, index, &entry, &header);
     storage_read_end(reader);
-    if (rc == 0) logged->base = block_base_after(&header);
+    if (rc == 0) logged->base = entry_base_after(&header);
     return rc == LOCKSTEP_EGONE ? LOCKSTEP_ECLOSED : rc;
 }
 
@@ -267,7 +267,7 @@ static int logged_read_storage(struct storage_reader *reader, raft_index index, 
 static int taking_compare_with_log(struct node *node, struct node_taking *t)
 {
     struct node_logged *logged = &node->snapshots->logged;
-    struct block_base base;
+    struct entry_base base;
     struct runner_configuration named;
     uint8_t expected[CONFIGURATION_BYTES_MAX];
     int rc = logged_read_storage(node->snapshot_reader, t->begin.base.index, logged);
@@ -352,7 +352,7 @@ static void heal_say(struct node *node, bool is_snapshot, raft_index index)
         index = heal->index;
     }
     snprintf(heal->why, sizeof heal->why, "%s %llu%s cannot be read from the disk of %.90s: %s; look at that disk",
-             is_snapshot ? "the snapshot of block" : "block", (unsigned long long)index,
+             is_snapshot ? "the snapshot of entry" : "entry", (unsigned long long)index,
              is_snapshot ? "" : " of the log", node->options.data_directory,
              healed ? "a snapshot has taken its place" : "a snapshot of the machine's state will take its place");
     node_log(node, NODE_LOG_WARN, "%s", heal->why);
@@ -361,15 +361,15 @@ static void heal_say(struct node *node, bool is_snapshot, raft_index index)
     node->changed = true;
 }
 
-/* J7: if the disk cannot return a block or the newest snapshot, take a new snapshot: the machine still has the state. */
+/* J7: if the disk cannot return an entry or the newest snapshot, take a new snapshot: the machine still has the state. */
 static void heal_turn(struct node *node, const struct storage_status *status)
 {
     struct node_heal *heal = &node->snapshots->heal;
     bool is_snapshot = status->damaged_snapshot != 0;
-    raft_index index = is_snapshot ? status->damaged_snapshot : status->damaged_block;
+    raft_index index = is_snapshot ? status->damaged_snapshot : status->damaged_entry;
     if (index != heal->index || (index != 0 && is_snapshot != heal->is_snapshot)) heal_say(node, is_snapshot, index);
     if (!is_snapshot && index <= status->snapshot)
-        return; /* no damage, or a snapshot covers the block and the log thread erases it */
+        return; /* no damage, or a snapshot covers the entry and the log thread erases it */
     if (node->now_ns < heal->again_ns || node_snapshots_busy(node)) return;
     if (node_install_runs(node) || node_machine_status(node)->applied_index < index) return;
     heal->again_ns = node->now_ns + NODE_HEAL_RETRY_NS;
@@ -380,8 +380,8 @@ static void heal_turn(struct node *node, const struct storage_status *status)
     else
         node_fail(
             node, LOCKSTEP_ECORRUPT,
-            "%s: block %llu of the log cannot be read, and machine %s takes no snapshot that could stand for it; start "
-            "the node again: it gets the block back from the others; and look at its disk",
+            "%s: entry %llu of the log cannot be read, and machine %s takes no snapshot that could stand for it; start "
+            "the node again: it gets the entry back from the others; and look at its disk",
             node->options.data_directory, (unsigned long long)index, node->options.plugin->name);
 }
 

@@ -7,11 +7,11 @@
 
 /* The storage was opened with this content. */
 void node_snapshots_start(struct node *node, const struct storage_recovered *recovered);
-/* An install has told the core that the log begins after this block. */
+/* An install has told the core that the log begins after this entry. */
 void node_snapshots_installed(struct node *node, raft_index base);
 /* J7: the damage that a new snapshot is about to replace, as a sentence; NULL = there is none. */
 const char *node_snapshots_healing(const struct node *node);
-/* The last block of the newest snapshot; 0 = there is none. */
+/* The last entry of the newest snapshot; 0 = there is none. */
 raft_index node_snapshot_index(const struct node *node);
 /* The option keep_bytes of the storage. */
 uint64_t node_snapshots_keep_bytes(const struct node *node);
@@ -38,7 +38,7 @@ uint64_t node_snapshot_worth_ns(const struct node *node);
 /* Convert the configuration that runner_snapshot_peek() has checked; index 0 gives that of the birth record. */
 void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
                                  struct configuration *ret);
-bool node_base_same(const struct block_base *a, const struct block_base *b);
+bool node_base_same(const struct entry_base *a, const struct entry_base *b);
 uint64_t node_snapshots_work(struct node *node); /* thread: snapshots; returns the same as node_work() */
 
 #endif

@@ -3,7 +3,7 @@
  * Owns: the candidate's child, a child that restores the candidate's own snapshot, and a child with the active version.
  *   - Without a comparison, the candidate starts from a snapshot of the running machine, as it will at the upgrade. The
  *     candidate cannot compare the hash of that snapshot, so the active version restores such a snapshot first (N5).
- *   - In a comparison, both children start from the newest snapshot on the disk and get the same blocks. */
+ *   - In a comparison, both children start from the newest snapshot on the disk and get the same entries. */
 #include "server/node/apply/trial.h"
 
 #include <inttypes.h>
@@ -30,7 +30,7 @@ struct node_trial {
     bool is_own;       /* this node asks the others for the trial */
     bool is_try;       /* `machine try` runs, and is.number is its ticket */
     uint64_t asked_ns; /* when its result was last asked for */
-    raft_index try_to; /* the last block that `machine try` must compare */
+    raft_index try_to; /* the last entry that `machine try` must compare */
     bool compares;
     struct log_point end;
     struct child *candidate, *reader, *active;
@@ -219,7 +219,7 @@ static void trial_compare(struct node *node)
     }
     child_answers_release(a);
     child_answers_release(b);
-    /* Each status is older than the answers, so every command of a block that both have applied is compared now. */
+    /* Each status is older than the answers, so every command of an entry that both have applied is compared now. */
     raft_index applied =
         a->status.applied_index < b->status.applied_index ? a->status.applied_index : b->status.applied_index;
     if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;

@@ -24,7 +24,7 @@ void node_trial_begin(struct node *node, const struct version_id *id, bool compa
 void node_trial_end(struct node *node);
 /* The version on trial. Its text is known when the trial has passed. */
 struct machine_version node_trial_version(const struct node *node);
-/* The last block up to which all answers have been compared; UINT64_MAX = up to the trial's end. */
+/* The last entry up to which all answers have been compared; UINT64_MAX = up to the trial's end. */
 raft_index node_trial_compared(const struct node *node);
 
 void node_trial_request(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret);

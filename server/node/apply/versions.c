@@ -278,7 +278,7 @@ static void versions_store_done(struct node *node)
     node_machine_retry(node);
 }
 
-/* U2: a file that neither the newest snapshot nor a later block needs; NULL = there is none. */
+/* U2: a file that neither the newest snapshot nor a later entry needs; NULL = there is none. */
 static const struct version_id *versions_unused(const struct node *node)
 {
     const struct node_versions *v = node->versions;

@@ -76,7 +76,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Admit the node to the cluster.",
             .command = "lockstep member replace NODE",
             .meaning = "The cluster exists, but does not know the node's data directory. A node whose directory was "
-                       "emptied has forgotten its votes and its blocks, so it must not count as the old member.",
+                       "emptied has forgotten its votes and its log entries, so it must not count as the old member.",
             .by_itself = "The node waits. At level memory the leader replaces the old member unasked.",
             .to_do = "If the directory is only not mounted, mount it and restart the node. Otherwise run `lockstep "
                      "member replace`, or `lockstep member add` for a new name.",
@@ -89,7 +89,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "repairing",
             .sentence = "NODE found damaged data at its start.",
             .advice = "Keep the other members running, and check that disk.",
-            .meaning = "A block or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
+            .meaning = "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
                        "leads without that data.",
             .by_itself = "The node gets the data back from the other members, and then goes on. No leader is needed "
                          "for that.",
@@ -155,7 +155,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "disk damaged",
             .sentence = "NODE could not read data back from its disk.",
             .advice = "Check that disk, then restart NODE.",
-            .meaning = "The running node has found a damaged block or snapshot on its disk.",
+            .meaning = "The running node has found a damaged log entry or snapshot on its disk.",
             .by_itself = "The machine still has the state, so the node replaces the damaged data by a new snapshot. "
                          "The problem is shown until the node restarts, because the disk may fail again.",
             .to_do = "Check the disk, and replace it if it reports errors. Then restart the node.",
@@ -200,7 +200,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The machine of NODE does not return from a call.",
             .advice = "NODE starts the machine again after runner.call_timeout.",
             .meaning = "A call into the machine has lasted 5 s. The node applies no commands meanwhile, but it still "
-                       "stores blocks and votes.",
+                       "stores log entries and votes.",
             .by_itself =
                 "Leadership moves to a member that has come further. After runner.call_timeout (30 s), the node "
                 "ends the machine's process and starts it again.",
@@ -216,7 +216,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The machine of NODE cannot apply a command.",
             .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
             .meaning = "The machine has failed twice at the same place in the log. The node applies nothing after "
-                       "that place, but it still stores blocks and votes.",
+                       "that place, but it still stores log entries and votes.",
             .by_itself = "The node tries again, and takes over the state of a member that has passed the command. If "
                          "no member can apply the command, the leader skips it, unless the configuration forbids that "
                          "or a client may have seen a result.",
@@ -233,7 +233,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Give NODE more memory, or set runner.memory.",
             .meaning = "The node's process was killed three times before its machine had caught up. The usual cause "
                        "is a lack of memory.",
-            .by_itself = "The node only stores blocks and votes for a minute. Then it starts the machine again.",
+            .by_itself = "The node only stores entries and votes for a minute. Then it starts the machine again.",
             .to_do = "Give the node more memory. Or set runner.memory, so that only the machine's process ends.",
         },
     [PROBLEM_MACHINE_IMPAIRED] =
@@ -332,7 +332,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "file differs",
             .sentence = "The configuration file of NODE differs from the cluster.",
             .advice = "Bring the configuration files up to date before the next restart.",
-            .meaning = "The file lists other members or addresses than the cluster's log, or allows larger blocks "
+            .meaning = "The file lists other members or addresses than the cluster's log, or allows larger log entries "
                        "than the ring of another member.",
             .by_itself = "The log decides, so the cluster works normally.",
             .to_do = "Give all nodes the same file, with the members that `lockstep member list` shows. The problem "
@@ -455,8 +455,8 @@ const struct problem_kind problem_kinds[] = {
             .cell = "build too old",
             .sentence = "NODE runs a build that cannot read the cluster's log.",
             .advice = "Restart NODE with the newest build.",
-            .meaning = "The log has a format level or a type of block that the node's build does not know.",
-            .by_itself = "The node applies nothing from that block on, and does not lead.",
+            .meaning = "The log has a format level or a type of entry that the node's build does not know.",
+            .by_itself = "The node applies nothing from that entry on, and does not lead.",
             .to_do = "Restart the node with the build that the other members run.",
         },
     [PROBLEM_UPGRADE_WAITS] =
@@ -478,10 +478,10 @@ const struct problem_kind problem_kinds[] = {
             .cell = "needs snapshot",
             .sentence = "NODE stores no commands until it has the leader's snapshot.",
             .advice = "Wait for NODE before you stop another node.",
-            .meaning = "The node is new or was away, and the leader's log no longer has the blocks that the node "
+            .meaning = "The node is new or was away, and the leader's log no longer has the entries that the node "
                        "lacks. The node does not count for the majority that a command needs.",
             .by_itself = "The leader sends its snapshot. The node's machine starts from that snapshot, and then the "
-                         "node takes blocks again.",
+                         "node takes log entries again.",
             .to_do = "Wait. A large state takes as long as the network, the disk and the machine's restore() need.",
         },
     [PROBLEM_REPLAY_DIFFERS] =

@@ -67,7 +67,7 @@ enum problem_code {
 
 /* What a member with a problem cannot do. A member with any of these effects is not ready. */
 enum problem_effect {
-    PROBLEM_STOPS_LOG = 1,     /* store blocks and vote: the member is not present (O2) */
+    PROBLEM_STOPS_LOG = 1,     /* store entries and vote: the member is not present (O2) */
     PROBLEM_STOPS_MACHINE = 2, /* apply commands: as the leader, the member could answer no client */
 };
 

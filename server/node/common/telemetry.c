@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* telemetry.c - see telemetry.h.
- * Owns: the event log, and a ring of the sealed blocks that have not passed every stage. Blocks pass each stage in order, so a stage is a
- * cursor in that ring. A block costs three readings of the clock, and a command costs nothing. */
+ * Owns: the event log, and a ring of the sealed entries that have not passed every stage. Entries pass each stage in order, so a stage is a
+ * cursor in that ring. An entry costs three readings of the clock, and a command costs nothing. */
 #include "server/node/common/telemetry.h"
 
 #include <stdarg.h>
@@ -12,9 +12,9 @@
 #include "base/text.h"
 #include "server/node/core.h"
 
-enum { FOLLOWED_MAX = 1024 }; /* while so many blocks are under way, further blocks are not measured */
+enum { FOLLOWED_MAX = 1024 }; /* while so many entries are under way, further entries are not measured */
 
-struct followed_block {
+struct followed_entry {
     raft_index index;
     log_position last;
     uint64_t came_ns;
@@ -24,8 +24,8 @@ struct followed_block {
 struct node_telemetry {
     struct node_host host;
     struct node_durations durations;
-    struct followed_block followed[FOLLOWED_MAX];
-    uint64_t passed[NODE_STAGES];              /* how many blocks have passed each stage */
+    struct followed_entry followed[FOLLOWED_MAX];
+    uint64_t passed[NODE_STAGES];              /* how many entries have passed each stage */
     struct logged_event events[EVENT_LOG_MAX]; /* a circular buffer */
     uint64_t events_ns[EVENT_LOG_MAX];
     uint64_t event_count;
@@ -90,12 +90,12 @@ struct node_durations *node_durations_of(const struct node *node)
     return &node->telemetry->durations;
 }
 
-/* --- the stages of a block --- */
+/* --- the stages of an entry --- */
 
 static void stage_pass(struct node_telemetry *t, enum node_stage stage, uint64_t now_ns)
 {
-    const struct followed_block *block = &t->followed[t->passed[stage]++ % FOLLOWED_MAX];
-    durations_add(&t->durations.commit[stage], now_ns - MIN(now_ns, block->came_ns), block->count);
+    const struct followed_entry *entry = &t->followed[t->passed[stage]++ % FOLLOWED_MAX];
+    durations_add(&t->durations.commit[stage], now_ns - MIN(now_ns, entry->came_ns), entry->count);
 }
 
 void node_stages_begin(struct node *node, uint32_t count, uint64_t came_ns)
@@ -104,8 +104,8 @@ void node_stages_begin(struct node *node, uint32_t count, uint64_t came_ns)
     uint64_t sealed = t->passed[NODE_STAGE_SEALED];
     for (enum node_stage stage = 0; stage < NODE_STAGES; stage++)
         if (sealed - t->passed[stage] == FOLLOWED_MAX) return;
-    struct block_base base = ring_last(node->ring);
-    t->followed[sealed % FOLLOWED_MAX] = (struct followed_block){base.index, base.next_position - 1, came_ns, count};
+    struct entry_base base = ring_last(node->ring);
+    t->followed[sealed % FOLLOWED_MAX] = (struct followed_entry){base.index, base.next_position - 1, came_ns, count};
     stage_pass(t, NODE_STAGE_SEALED, node_clock_ns(node));
 }
 
@@ -114,17 +114,17 @@ void node_stages_forget(struct node *node)
     for (enum node_stage stage = 0; stage < NODE_STAGES; stage++) node->telemetry->passed[stage] = 0;
 }
 
-/* Whether the next block before a stage has reached the stage. */
+/* Whether the next entry before a stage has reached the stage. */
 static bool stage_is_reached(const struct node *node, enum node_stage stage, log_position applied,
                              log_position unanswered)
 {
     const struct node_telemetry *t = node->telemetry;
     if (t->passed[stage] == t->passed[NODE_STAGE_SEALED]) return false;
-    const struct followed_block *block = &t->followed[t->passed[stage] % FOLLOWED_MAX];
-    if (stage == NODE_STAGE_DURABLE) return block->index <= raft_durable_index(node->raft);
-    if (stage == NODE_STAGE_COMMITTED) return block->index <= raft_commit_index(node->raft);
-    if (stage == NODE_STAGE_APPLIED && block->last <= applied) return true;
-    return block->last < unanswered;
+    const struct followed_entry *entry = &t->followed[t->passed[stage] % FOLLOWED_MAX];
+    if (stage == NODE_STAGE_DURABLE) return entry->index <= raft_durable_index(node->raft);
+    if (stage == NODE_STAGE_COMMITTED) return entry->index <= raft_commit_index(node->raft);
+    if (stage == NODE_STAGE_APPLIED && entry->last <= applied) return true;
+    return entry->last < unanswered;
 }
 
 /* Answering is the work of this turn. The other stages were reached by the time that the turn read its input. */

@@ -109,7 +109,7 @@ enum node_stage {
 
 /* Since the node was opened. */
 struct node_durations {
-    struct durations commit[NODE_STAGES]; /* each command counts with the time of its block's first command */
+    struct durations commit[NODE_STAGES]; /* each command counts with the time of its entry's first command */
     struct durations flush;               /* added by the journal's thread */
     struct durations snapshot;            /* added by the thread "snapshots" */
     struct durations query;
@@ -117,9 +117,9 @@ struct node_durations {
 /* Thread: any. */
 struct node_durations *node_durations_of(const struct node *node);
 
-/* This leader has sealed the ring's last block, with `count` commands. The first of them came at came_ns. */
+/* This leader has sealed the ring's last entry, with `count` commands. The first of them came at came_ns. */
 void node_stages_begin(struct node *node, uint32_t count, uint64_t came_ns);
-/* Leadership has ended, so the sealed blocks are followed no further. */
+/* Leadership has ended, so the sealed entries are followed no further. */
 void node_stages_forget(struct node *node);
 /* Note the stages that the sealed entries have reached. unanswered: the first command that has no answer yet. */
 void node_stages_advance(struct node *node, log_position applied, log_position unanswered);

@@ -92,7 +92,7 @@ static void health_measure_lag(struct node *node)
 }
 
 /* A follower's commit index ends with its own log, so the leader's report must tell how far the cluster is. A new leader
- * knows that only when a block of its own term is committed. */
+ * knows that only when an entry of its own term is committed. */
 static void health_find_goal(struct node *node)
 {
     const struct report_body *leader = health_leader_report(node);
@@ -250,7 +250,7 @@ bool node_machine_has_caught_up(const struct node *node)
     return node->member_health->goal != 0 && node_machine_reached(node).index >= node->member_health->goal;
 }
 
-/* Whether the node lacks blocks that were committed before its start, or has fallen far behind since. */
+/* Whether the node lacks entries that were committed before its start, or has fallen far behind since. */
 static bool health_catches_up(const struct node *node, const struct node_status *status)
 {
     const struct node_member_health *h = node->member_health;

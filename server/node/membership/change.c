@@ -132,14 +132,14 @@ static const char *name_of(const struct node *node, raft_member id)
 }
 
 /* Ask the core whether `target` may come next, and append the core's plan. True: appended; waits_index is the index of
- * its block. */
+ * its entry. */
 static bool change_propose(struct node *node, const struct configuration *target)
 {
     struct node_change *c = node->change;
     struct raft_configuration wanted, plan;
     raft_member about;
     const struct configuration *now = &node_configuration(node)->configuration;
-    /* Seal the open block first: no block may come between the plan and the configuration. */
+    /* Seal the open entry first: no entry may come between the plan and the configuration. */
     int rc = node_proposals_clear(node);
     if (rc != 0) return false;
     node_configuration_core(target, &wanted);
@@ -371,7 +371,7 @@ static void catch_up_turn(struct node *node)
         return;
     }
     if (status.peers[at].recently_active)
-        change_progress(node, "%s catches up: it has block %" PRIu64 " of %" PRIu64, c->request.name,
+        change_progress(node, "%s catches up: it has log entry %" PRIu64 " of %" PRIu64, c->request.name,
                         status.peers[at].match, status.last_index);
     else
         change_progress(

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* limits.c - R10: the members agree on how much a leader may append.
  * Thread: loop.
- *   - A follower can never take a block for which its ring has no space. So the newest configuration says how many
- *     bytes may be uncommitted, which is also the size of the largest block: a quarter of the smallest ring among the
+ *   - A follower can never take an entry for which its ring has no space. So the newest configuration says how many
+ *     bytes may be uncommitted, which is also the size of the largest entry: a quarter of the smallest ring among the
  *     members.
  *   - A node whose ring is too small for this number does not start (storage/open.c) and is not admitted
  *     (change.c).
  *   - A rolling restart raises the limits. Each node says the size of its ring in its hello. When all members have
  *     space for more, the leader appends a configuration with the larger number.
- *   - The number never falls, because the log holds blocks of that size. */
+ *   - The number never falls, because the log holds entries of that size. */
 #include "server/node/membership/limits.h"
 
 #include <stdio.h>
@@ -29,15 +29,15 @@ static uint64_t agreed_bytes(const struct node *node)
     return newest != NULL ? newest->configuration.uncommitted_bytes_max : UINT64_MAX;
 }
 
-uint32_t node_block_bytes_max(const struct node *node)
+uint32_t node_entry_bytes_max(const struct node *node)
 {
     uint64_t agreed = agreed_bytes(node);
-    return agreed < node->options.block_bytes_max ? (uint32_t)agreed : node->options.block_bytes_max;
+    return agreed < node->options.entry_bytes_max ? (uint32_t)agreed : node->options.entry_bytes_max;
 }
 
 uint32_t node_command_bytes_max(const struct node *node)
 {
-    uint32_t fits = (node_block_bytes_max(node) & ~7u) - BLOCK_HEADER_BYTES - (uint32_t)command_bytes(0);
+    uint32_t fits = (node_entry_bytes_max(node) & ~7u) - ENTRY_HEADER_BYTES - (uint32_t)command_bytes(0);
     return fits < node->options.command_bytes_max ? fits : node->options.command_bytes_max;
 }
 
@@ -74,7 +74,7 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
     const struct configuration_member *smallest = smallest_ring(node, &bytes);
     if (node_ring_share(bytes) > agreed) return false; /* the leader is about to append the larger number */
     snprintf(ret, TRANSPORT_REASON_BYTES_MAX,
-             "blocks have %s at most, a quarter of the smallest limits.ring: ", text_write_bytes(agreed).text);
+             "log entries have %s at most, a quarter of the smallest limits.ring: ", text_write_bytes(agreed).text);
     if (bytes != 0)
         text_append(ret, TRANSPORT_REASON_BYTES_MAX, "%s has %s, this node %s", smallest->name,
                     text_write_bytes(bytes).text, text_write_bytes(node->options.ring_bytes).text);
@@ -95,7 +95,7 @@ static void limits_turn(struct node *node)
     if (node_ring_share(bytes) <= agreed_bytes(node) || node_configuration_prepare(node, &next) != 0) return;
     next.uncommitted_bytes_max = node_ring_share(bytes);
     if (node_propose_configuration(node, &next) != 0) return;
-    node_log(node, NODE_LOG_INFO, "all members have larger rings now, so larger blocks are accepted: block<=%s",
+    node_log(node, NODE_LOG_INFO, "all members have larger rings now, so larger log entries are accepted: entry<=%s",
              text_write_bytes(next.uncommitted_bytes_max).text);
 }
 

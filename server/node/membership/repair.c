@@ -1,21 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* repair.c - J7: gets damaged data back from other members before this node is alive: blocks of the journal or
+/* repair.c - J7: gets damaged data back from other members before this node is alive: entries of the journal or
  * the log, and the newest snapshot.
  * Thread: loop. The other members read the data in their control threads. Owns: the received data, until the storage
  * is open.
  *
  * The storage says which data is missing, and opens only when all of this data is here. Until then the node is not
- * alive: it neither votes, leads nor acknowledges blocks, and its status says why. The node fetches the data from any
+ * alive: it neither votes, leads nor acknowledges entries, and its status says why. The node fetches the data from any
  * member; no leader is needed. When all data is here, the node opens the storage again.
  *
- *   blocks    A block is requested by {index, header_crc}, kept in memory and given to the storage as a patch.
- *             Checksums alone prove that the block is right: header_crc covers the header, and the header covers the
- *             body and the previous block.
+ *   entries   An entry is requested by {index, header_crc}, kept in memory and given to the storage as a patch.
+ *             Checksums alone prove that the entry is right: header_crc covers the header, and the header covers the
+ *             body and the previous entry.
  *   snapshot  The pieces of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
  *             is checked, and then replaces the damaged snapshot (builder_heal()). The node's votes and
  *             the log after the snapshot stay.
  *
- * Blocks come first: a snapshot is requested when nothing else is missing. */
+ * Entries come first: a snapshot is requested when nothing else is missing. */
 #include "server/node/membership/repair.h"
 
 #include <inttypes.h>
@@ -33,14 +33,14 @@
 struct node_repair {
     bool opening; /* a repair runs: the storage is damaged and not open yet */
     /* Not NULL: only the newest snapshot is damaged, and the builder stores the snapshot that another member sends.
-     * NULL: blocks are missing. */
+     * NULL: entries are missing. */
     struct builder *builder;
-    raft_index needed; /* the new snapshot must contain the log up to this block at least */
+    raft_index needed; /* the new snapshot must contain the log up to this entry at least */
     struct storage_missing missing[STORAGE_MISSING_MAX];
     uint32_t missing_count;
-    struct storage_patch *patches; /* the blocks that other members gave; each is allocated by itself */
+    struct storage_patch *patches; /* the entries that other members gave; each is allocated by itself */
     uint32_t patch_count;
-    uint64_t repaired; /* blocks and snapshots repaired since the start */
+    uint64_t repaired; /* entries and snapshots repaired since the start */
     uint64_t due_ns;   /* of the next turn */
     char why[NODE_WHY_BYTES_MAX];
 };
@@ -54,14 +54,14 @@ static const struct storage_patch *repair_patch_find(const struct node_repair *r
 
 static void repair_forget(struct node_repair *repair)
 {
-    for (uint32_t i = 0; i < repair->patch_count; i++) free((void *)(uintptr_t)repair->patches[i].block);
+    for (uint32_t i = 0; i < repair->patch_count; i++) free((void *)(uintptr_t)repair->patches[i].entry);
     free(repair->patches);
     repair->patches = NULL;
     repair->patch_count = 0;
 }
 
 /* Returns 0, ENOMEM, or ECORRUPT if there is no other member to ask. */
-static int blocks_begin(struct node *node, const struct storage_recovered *recovered)
+static int entries_begin(struct node *node, const struct storage_recovered *recovered)
 {
     struct node_repair *repair = node->repair;
     int rc = node_configurations_assume(node, &recovered->members);
@@ -70,7 +70,7 @@ static int blocks_begin(struct node *node, const struct storage_recovered *recov
     memcpy(repair->missing, recovered->missing, sizeof repair->missing);
     repair->missing_count = recovered->missing_count;
     snprintf(repair->why, sizeof repair->why,
-             "block %" PRIu64
+             "entry %" PRIu64
              " in %.512s is damaged: this node neither votes nor leads until another one has given it back",
              repair->missing[0].index, node->options.data_directory);
     return 0;
@@ -101,19 +101,19 @@ static int snapshot_begin(struct node *node, const struct storage_recovered *rec
 int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_capacity)
 {
     struct node_repair *repair = node->repair;
-    bool blocks = recovered->missing_count != 0;
-    if (!blocks && !recovered->snapshot_damaged) return LOCKSTEP_ECORRUPT;
-    int rc = blocks ? blocks_begin(node, recovered) : snapshot_begin(node, recovered, why, why_capacity);
+    bool entries = recovered->missing_count != 0;
+    if (!entries && !recovered->snapshot_damaged) return LOCKSTEP_ECORRUPT;
+    int rc = entries ? entries_begin(node, recovered) : snapshot_begin(node, recovered, why, why_capacity);
     if (rc != 0) return rc;
     /* Log the damage without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);
     if (!repair->opening)
         node_log(node, NODE_LOG_WARN, "%.*s", (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
-    if (blocks)
-        node_log(node, NODE_LOG_WARN, "repair: asks the others: blocks=%u first=%llu crc=%08x", repair->missing_count,
+    if (entries)
+        node_log(node, NODE_LOG_WARN, "repair: asks the others: entries=%u first=%llu crc=%08x", repair->missing_count,
                  (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
     else
-        node_log(node, NODE_LOG_WARN, "repair: asks the others for a snapshot: of block %llu or a later one",
+        node_log(node, NODE_LOG_WARN, "repair: asks the others for a snapshot: of entry %llu or a later one",
                  (unsigned long long)repair->needed);
     repair->due_ns = node->now_ns;
     node->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
@@ -122,17 +122,17 @@ int node_repair_begin(struct node *node, const struct storage_recovered *recover
     return LOCKSTEP_EUNAVAILABLE;
 }
 
-/* Find the next block to ask for. Each received block names the block before it. Returns false if none is missing. */
+/* Find the next entry to ask for. Each received entry names the entry before it. Returns false if none is missing. */
 static bool next_name(const struct node_repair *repair, struct fetch_request *ret)
 {
     for (uint32_t i = 0; i < repair->missing_count; i++) {
         const struct storage_missing *missing = &repair->missing[i];
-        *ret = (struct fetch_request){.kind = FETCH_BLOCK, .index = missing->index, .crc = missing->crc};
+        *ret = (struct fetch_request){.kind = FETCH_ENTRY, .index = missing->index, .crc = missing->crc};
         while (ret->index >= missing->first) {
             const struct storage_patch *patch = repair_patch_find(repair, ret->index, ret->crc);
-            struct block_header header;
+            struct entry_header header;
             if (patch == NULL) return true;
-            memcpy(&header, patch->block, sizeof header);
+            memcpy(&header, patch->entry, sizeof header);
             ret->crc = header.previous_crc;
             ret->index--;
         }
@@ -152,7 +152,7 @@ static void open_again(struct node *node)
         node_fail(node, rc, "%s", why);
         return;
     }
-    node_log(node, NODE_LOG_INFO, "repair: done: blocks=%u", count);
+    node_log(node, NODE_LOG_INFO, "repair: done: entries=%u", count);
     repair->opening = false;
     repair->repaired += count;
     repair->missing_count = 0;
@@ -172,13 +172,13 @@ static struct storage_incoming repair_incoming(const struct node *node)
     return ret;
 }
 
-/* Check that the received snapshot can be expanded, and is of this machine and the block that its sender names. If the
+/* Check that the received snapshot can be expanded, and is of this machine and the entry that its sender names. If the
  * machine then fails to start from the snapshot, the node stands and takes another state (D3). */
 static int repair_snapshot_read(struct node *node, struct storage_install_configuration *ret)
 {
     struct storage_reader *reader = NULL;
     struct storage_content *content = NULL;
-    struct block_base said = repair_incoming(node).snapshot.base, base;
+    struct entry_base said = repair_incoming(node).snapshot.base, base;
     struct runner_configuration configuration;
     uint8_t bytes[RUNNER_PEEK_BYTES];
     size_t count = 0;
@@ -205,7 +205,7 @@ static void snapshot_place(struct node *node)
     raft_index index = repair_incoming(node).snapshot.base.index;
     int rc = repair_snapshot_read(node, &configuration);
     if (rc != 0) {
-        node_log(node, NODE_LOG_WARN, "repair: the snapshot of block %llu cannot be used: %s; it is asked for again",
+        node_log(node, NODE_LOG_WARN, "repair: the snapshot of entry %llu cannot be used: %s; it is asked for again",
                  (unsigned long long)index, lockstep_error_text(rc));
         rc = builder_snapshot_drop(repair->builder);
         if (rc == 0) return;
@@ -218,7 +218,7 @@ static void snapshot_place(struct node *node)
     builder_close(repair->builder);
     repair->builder = NULL;
     repair->repaired++;
-    node_log(node, NODE_LOG_INFO, "repair: the snapshot of block %llu has taken the damaged one's place",
+    node_log(node, NODE_LOG_INFO, "repair: the snapshot of entry %llu has taken the damaged one's place",
              (unsigned long long)index);
     open_again(node);
 }
@@ -240,7 +240,7 @@ int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
     if (chunk->count == 0) {
         snprintf(
             repair->why, sizeof repair->why,
-            "the snapshot in %.512s is damaged, and %s has none yet that reaches block %" PRIu64
+            "the snapshot in %.512s is damaged, and %s has none yet that reaches entry %" PRIu64
             "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
             node->options.data_directory, node->options.members[chunk->peer].name, repair->needed);
         return 0;
@@ -262,7 +262,7 @@ int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
     return 0;
 }
 
-/* --- the turn, and blocks -------------------------------------------------------------------------------------- */
+/* --- the turn, and entries ------------------------------------------------------------------------------------- */
 
 void node_repair_turn(struct node *node)
 {
@@ -278,36 +278,36 @@ void node_repair_turn(struct node *node)
         node_fetch(node, &name, 0);
 }
 
-static int add_patch(struct node_repair *repair, const uint8_t *block, const struct block_header *header)
+static int add_patch(struct node_repair *repair, const uint8_t *entry, const struct entry_header *header)
 {
     struct storage_patch *more = realloc(repair->patches, (repair->patch_count + 1) * sizeof *more);
     if (more == NULL) return LOCKSTEP_ENOMEM;
     repair->patches = more;
     uint8_t *copy = malloc(header->bytes);
     if (copy == NULL) return LOCKSTEP_ENOMEM;
-    memcpy(copy, block, header->bytes);
+    memcpy(copy, entry, header->bytes);
     repair->patches[repair->patch_count++] = (struct storage_patch){
-        .index = header->index, .crc = header->header_crc, .bytes = header->bytes, .block = copy};
+        .index = header->index, .crc = header->header_crc, .bytes = header->bytes, .entry = copy};
     return 0;
 }
 
-int node_repair_block(struct node *node, const struct fetch_chunk *chunk)
+int node_repair_entry(struct node *node, const struct fetch_chunk *chunk)
 {
     struct node_repair *repair = node->repair;
     const struct fetch_request *name = &chunk->head.request;
-    struct block_header header;
+    struct entry_header header;
     if (chunk->count == 0) {
         snprintf(repair->why, sizeof repair->why,
-                 "block %" PRIu64 " in %.512s is damaged and %s does not have it any more; if none has, give the node "
+                 "entry %" PRIu64 " in %.512s is damaged and %s does not have it any more; if none has, give the node "
                  "an empty directory and run member replace",
                  name->index, node->options.data_directory, node->options.members[chunk->peer].name);
         return 0;
     }
-    if (block_header_read(chunk->bytes, chunk->count, &header) != 0 || header.bytes != chunk->count ||
-        header.index != name->index || header.header_crc != name->crc || block_body_check(chunk->bytes, &header) != 0)
+    if (entry_header_read(chunk->bytes, chunk->count, &header) != 0 || header.bytes != chunk->count ||
+        header.index != name->index || header.header_crc != name->crc || entry_body_check(chunk->bytes, &header) != 0)
         return LOCKSTEP_EINVAL;
     if (add_patch(repair, chunk->bytes, &header) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the blocks that repair %.512s",
+        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the entries that repair %.512s",
                   node->options.data_directory);
     return 0;
 }

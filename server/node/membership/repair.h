@@ -14,10 +14,10 @@
 int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_capacity);
 bool node_repair_runs(const struct node *node);
 void node_repair_turn(struct node *node); /* during a repair */
-fetch_take node_repair_block, node_repair_chunk;
-/* The blocks that other members have given, for storage_open(). The repair owns them until the node is alive. */
+fetch_take node_repair_entry, node_repair_chunk;
+/* The entries that other members have given, for storage_open(). The repair owns them until the node is alive. */
 const struct storage_patch *node_repair_patches(const struct node *node, uint32_t *ret_count);
-/* The number of blocks and snapshots that were repaired since the start. */
+/* The number of entries and snapshots that were repaired since the start. */
 uint64_t node_repair_count(const struct node *node);
 
 #endif

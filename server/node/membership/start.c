@@ -4,7 +4,7 @@
  * Thread: loop. These functions block on the disk.
  *
  *   no complete birth record ──> birth.c ────────────────┐
- *   damaged blocks or snapshot ──> repair.c ─────────────┼──> node_come_alive() ──> alive
+ *   damaged entries or snapshot ─> repair.c ─────────────┼──> node_come_alive() ──> alive
  *   level memory, data lost ──> restarts.c ──> birth.c ──┘ */
 #include "server/node/membership/start.h"
 
@@ -59,8 +59,8 @@ static int core_open(struct node *node, const struct storage_recovered *recovere
          * promise. */
         .lease_ns = o->lease_reads ? o->election_timeout_ns - o->election_timeout_ns / 10 : 0,
         .random_seed = node->env.random(node->env.context),
-        .blocks_pack = pack_from_ring,
-        .blocks_context = node,
+        .entries_pack = pack_from_ring,
+        .entries_context = node,
     };
     struct raft_start start = {
         .hard_state = {.term = recovered->hard_state.term, .vote = recovered->hard_state.vote},
@@ -104,7 +104,7 @@ void node_storage_options(struct node *node, struct storage_options *ret)
         .ring_bytes = o->ring_bytes,
         .journal_bytes = o->journal_bytes,
         .map_bytes = o->map_bytes,
-        .block_bytes_max = BLOCK_BYTES_MAX,
+        .entry_bytes_max = ENTRY_BYTES_MAX,
         .uncommitted_bytes_max =
             (joined->index != 0 ? &joined->configuration : &birth->configuration)->uncommitted_bytes_max,
         .member_id = node->identity.member_id,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* stop.c - a graceful stop: finish the appended blocks, hand leadership over, take a snapshot, and wait for this node's disk.
+/* stop.c - a graceful stop: finish the appended entries, hand leadership over, take a snapshot, and wait for this node's disk.
  * Thread: loop. Owns: node->stopping. */
 #include <sys/param.h>
 
@@ -14,7 +14,7 @@
 struct node_stop {
     bool transfer_asked;
     uint64_t deadline_ns; /* the end of the first phase, in which work is finished */
-    raft_index index;     /* the last block when the stop began; a drained node has that block on disk */
+    raft_index index;     /* the last entry when the stop began; a drained node has that entry on disk */
     uint64_t apply_ns;    /* of the machine when the stop began */
 };
 
@@ -39,7 +39,7 @@ static bool stop_awaits_snapshot(const struct node *node)
            MIN(node->stop->apply_ns, child->status.apply_ns) >= child->saved_ns + node_snapshot_worth_ns(node);
 }
 
-/* Before a leader stops, its appended blocks are finished, and then leadership is handed over. So no client is cut
+/* Before a leader stops, its appended entries are finished, and then leadership is handed over. So no client is cut
  * off. */
 static void stop_turn(struct node *node)
 {
@@ -47,7 +47,7 @@ static void stop_turn(struct node *node)
     if (!node->stopping || node->stop->transfer_asked || !raft_is_leader(node->raft)) return;
     if (node_proposals_waiting(node) > 0 && node->now_ns < node->stop->deadline_ns) return;
     const struct raft_result result = node_step(node, (struct raft_event){.type = RAFT_EVENT_TRANSFER});
-    /* Not possible now: no other member is heard, or the first block of the term is not committed. The next turn
+    /* Not possible now: no other member is heard, or the first entry of the term is not committed. The next turn
      * tries again. */
     bool later = result.error == LOCKSTEP_EUNAVAILABLE && node->now_ns < node->stop->deadline_ns;
     node->stop->transfer_asked = !later;
@@ -70,7 +70,7 @@ bool node_drained(const struct node *node)
     if (node->now_ns >= node->stop->deadline_ns + NODE_STOP_NS) return true;
     if (node_snapshots_healing(node) != NULL || stop_awaits_snapshot(node))
         return false; /* J7, N1: the next start needs the snapshot that is being taken */
-    /* A block that other members made durable may be applied here before it is on this disk. A clean stop waits for
+    /* An entry that other members made durable may be applied here before it is on this disk. A clean stop waits for
      * this disk. */
     raft_index last = raft_last_index(node->raft);
     if (raft_durable_index(node->raft) < (last < node->stop->index ? last : node->stop->index)) return false;

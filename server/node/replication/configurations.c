@@ -71,7 +71,7 @@ bool node_configurations_name(const struct node *node, raft_member id)
 
 /* R10: the newest configuration sets how many uncommitted bytes the log may have. The leader asked every member for
  * its ring size before the change, but this node may have been restarted with a smaller ring just then. Such a ring
- * could never take the next large block, so the node ends. */
+ * could never take the next large entry, so the node ends. */
 static void limits_follow(struct node *node)
 {
     uint64_t agreed = node_configuration(node)->configuration.uncommitted_bytes_max;

@@ -25,9 +25,9 @@ int node_configurations_recover(struct node *node, const struct storage_recovere
 /* The node cannot be alive yet. Take the members that it can ask for help from `known`, or from the birth record if
  * known->index is 0. Returns 0 or ENOMEM. */
 int node_configurations_assume(struct node *node, const struct storage_configuration *known);
-/* A configuration was appended as this block. Returns 0 or ENOMEM. */
+/* A configuration was appended as this entry. Returns 0 or ENOMEM. */
 int node_configuration_push(struct node *node, raft_index index, const struct configuration *configuration);
-/* The blocks from `cut` on were removed from the log. */
+/* The entries from `cut` on were removed from the log. */
 void node_configurations_cut(struct node *node, raft_index cut);
 void node_configurations_commit(struct node *node, raft_index commit);
 /* A snapshot has replaced the log. Its configuration replaces all others. */

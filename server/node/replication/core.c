@@ -5,7 +5,7 @@
  *   peers' messages ─┐                          ┌─> sends, straight from the ring
  *   completions ─────┼─> raft_step ─ raft_take ─┼─> persist: journal ──> PERSISTED
  *   time, reads ─────┤                          └─> commit: log thread, machine ──> answers
- *   sealed blocks ───┘
+ *   sealed entries ──┘
  *
  * Space in every queue is reserved before an event is given to the core, so no effect can fail. */
 #include <stdarg.h>
@@ -88,7 +88,7 @@ void *node_alloc(struct node *node, size_t bytes)
     return node->allocations[node->allocation_count++] = calloc(1, bytes);
 }
 
-/* S2: the epoch of the ring changes before a block of the new term is written to the ring. */
+/* S2: the epoch of the ring changes before an entry of the new term is written to the ring. */
 void node_ring_follow_raft(struct node *node, raft_index cut)
 {
     raft_term term = raft_current_term(node->raft);
@@ -124,9 +124,9 @@ struct raft_result node_step(struct node *node, struct raft_event event)
     if (raft_must_take(node->raft)) node_take_and_perform(node);
     bool led = raft_is_leader(node->raft);
     raft_step(node->raft, &event, &result);
-    /* Leadership was lost: give up the open block before another leader's blocks are written to the ring. */
+    /* Leadership was lost: give up the open entry before another leader's entries are written to the ring. */
     if (led && !raft_is_leader(node->raft)) node_proposals_lose(node);
-    /* Leadership was won: from this event on, nothing is proposed before the first block of the term. */
+    /* Leadership was won: from this event on, nothing is proposed before the first entry of the term. */
     if (!led && raft_is_leader(node->raft)) node_proposals_lead(node);
     node_ring_follow_raft(node, result.cut);
     if (result.cut != 0) node_configurations_cut(node, result.cut);

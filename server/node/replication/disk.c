@@ -3,7 +3,7 @@
  * does not complete its writes (J8).
  * Thread: loop. Nothing here waits for a disk. Its state is judged by the progress of journal and log.
  *
- *   full      data.mdb cannot grow. New blocks stay in ring and journal until both are full. Then commands are
+ *   full      data.mdb cannot grow. New entries stay in ring and journal until both are full. Then commands are
  *             refused, but votes and reads go on. A leader offers leadership to the other voters, one after the
  *             other, and keeps leading if none of them takes it. The node does the same if the journal finds no
  *             space, which happens on file systems that copy on write. But then no vote becomes durable either.
@@ -46,7 +46,7 @@ struct node_disk {
     uint64_t done_seq;      /* number of the newest persist that was durable at the last turn */
     /* How long the journal, or the log, has made no progress although it had work. */
     uint64_t journal_ns, log_ns;
-    raft_index stored; /* the last block that the log had stored at the last turn */
+    raft_index stored; /* the last entry that the log had stored at the last turn */
     uint64_t turn_ns;  /* when the last turn was */
     uint64_t since_ns; /* when the present trouble began */
     bool abstains;     /* the core was told neither to vote nor to lead */
@@ -104,7 +104,7 @@ static void disk_measure(struct node *node, const struct storage_status *status)
     bool journal_idle = node->disk->persisted_seq >= d->asked_seq;
     d->journal_ns = journal_idle || node->disk->persisted_seq != d->done_seq ? 0 : d->journal_ns + passed;
     d->done_seq = node->disk->persisted_seq;
-    /* Only blocks that are durable here can be stored in the log. */
+    /* Only entries that are durable here can be stored in the log. */
     raft_index may = raft_commit_index(node->raft);
     if (raft_durable_index(node->raft) < may) may = raft_durable_index(node->raft);
     bool log_idle = status->stored >= may || storage_installing(node->storage);

@@ -5,7 +5,7 @@
 
 #include "server/node/core.h"
 
-/* Ask the journal to make the hard state and the blocks of these effects durable. The core is told when they are. */
+/* Ask the journal to make the hard state and the entries of these effects durable. The core is told when they are. */
 void node_disk_persist(struct node *node, const struct raft_effects *effects);
 /* Whether commands must be refused because the journal has no space. */
 bool node_disk_refuses(const struct node *node);

@@ -28,7 +28,7 @@ enum {
     HOLD_TIMEOUTS = 32, /* a leader keeps its snapshot for so many election timeouts without a follower's progress */
 };
 #define HOLD_NS (2000 * NODE_MS) /* the same time if the peer has another reason than its log */
-static_assert((int)SNAPSHOT_PIECE_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "the buffer holds any chunk");
+static_assert((int)SNAPSHOT_PIECE_BYTES_MAX <= (int)ENTRY_BYTES_MAX, "the buffer holds any chunk");
 
 /* This node's newest request of one kind. */
 struct fetch_asking {
@@ -53,14 +53,14 @@ struct node_fetch {
     unsigned queued;
     _Atomic int state; /* enum node_load_state. In state READING, job and buffer belong to the control thread. */
     struct fetch_job job;
-    uint8_t *buffer; /* BLOCK_BYTES_MAX, allocated at the first request */
+    uint8_t *buffer; /* ENTRY_BYTES_MAX, allocated at the first request */
     struct fetch_progress progress[RAFT_MEMBERS_MAX];
 };
 
 /* --- the kinds -------------------------------------------------------------------------------------------------- */
 
-/* header_crc covers a block's body, term and chain, so even an uncommitted block may be given. */
-static bool fetch_block_find(struct node *node, struct fetch_job *job)
+/* header_crc covers an entry's body, term and chain, so even an uncommitted entry may be given. */
+static bool fetch_entry_find(struct node *node, struct fetch_job *job)
 {
     const struct fetch_request *request = &job->reply.request;
     struct ring_slot at;
@@ -70,18 +70,18 @@ static bool fetch_block_find(struct node *node, struct fetch_job *job)
     return false;
 }
 
-static size_t fetch_block_read(struct node *node, struct fetch_reply *reply, uint8_t *to)
+static size_t fetch_entry_read(struct node *node, struct fetch_reply *reply, uint8_t *to)
 {
-    const uint8_t *block;
-    struct block_header header;
-    int rc = storage_read(node->control_reader, reply->request.index, &block, &header);
+    const uint8_t *entry;
+    struct entry_header header;
+    int rc = storage_read(node->control_reader, reply->request.index, &entry, &header);
     bool same = rc == 0 && header.header_crc == reply->request.crc;
-    if (same) memcpy(to, block, header.bytes);
+    if (same) memcpy(to, entry, header.bytes);
     storage_read_end(node->control_reader);
     return same ? header.bytes : 0;
 }
 
-/* If the newest snapshot ends before the needed block, this node takes a new one first. A replica that
+/* If the newest snapshot ends before the needed entry, this node takes a new one first. A replica that
  * differs gives nothing, except as the leader to a follower that could store no commands otherwise. */
 static bool fetch_snapshot_find(struct node *node, struct fetch_job *job)
 {
@@ -150,7 +150,7 @@ static const struct fetch_row {
     size_t (*read)(struct node *node, struct fetch_reply *reply, uint8_t *to);
     fetch_take *take;
 } kinds[] = {
-    [FETCH_BLOCK] = {fetch_block_find, fetch_block_read, node_repair_block},
+    [FETCH_ENTRY] = {fetch_entry_find, fetch_entry_read, node_repair_entry},
     [FETCH_SNAPSHOT] = {fetch_snapshot_find, fetch_snapshot_read, fetch_snapshot_take},
     [FETCH_FILE] = {NULL, fetch_file_read, node_version_chunk},
 };
@@ -248,7 +248,7 @@ static void fetch_turn(struct node *node)
     int state = atomic_load_explicit(&f->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
     if (state == NODE_LOAD_DONE) fetch_reply_send(node, &f->job);
-    if (f->queued > 0 && f->buffer == NULL) f->buffer = malloc(BLOCK_BYTES_MAX);
+    if (f->queued > 0 && f->buffer == NULL) f->buffer = malloc(ENTRY_BYTES_MAX);
     bool reads = false;
     while (!reads && f->queued > 0 && f->buffer != NULL) {
         f->job = f->queue[0];

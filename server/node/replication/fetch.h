@@ -10,8 +10,8 @@
 
 /* These numbers are sent to peers. Each kind is a row of the table in fetch.c. */
 enum fetch_kind {
-    FETCH_BLOCK,    /* J7: by index and header_crc, in one chunk */
-    FETCH_SNAPSHOT, /* the giver's newest snapshot, if it reaches block `needed`. index and crc name the part that is
+    FETCH_ENTRY,    /* J7: by index and header_crc, in one chunk */
+    FETCH_SNAPSHOT, /* the giver's newest snapshot, if it reaches entry `needed`. index and crc name the part that is
                      * held; if the giver has another snapshot, it sends the first chunk of that snapshot */
     FETCH_FILE,     /* U5: a version's file, by sha256 */
     FETCH_KINDS,

@@ -135,9 +135,9 @@ int node_self_known(void *context, unsigned peer, const struct transport_known *
     if (!node_is_alive(node)) return 0; /* this node promises nothing yet */
     bool knows_start = known->boot == 0 || storage_knows_start(node->storage, known->boot);
     raft_term term = raft_term_at(node->raft, known->index); /* 0 on either side: compacted, so committed */
-    bool has_block =
+    bool has_entry =
         known->index <= raft_last_index(node->raft) && (term == known->term || term == 0 || known->term == 0);
-    if (knows_start && has_block) return 0;
+    if (knows_start && has_entry) return 0;
     bool is_member = node_peer_at(node, peer)->kind == NODE_PEER_MEMBER;
     if (!is_member && !node_peer_may_lead(node, peer)) /* I4 */
         return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
@@ -149,7 +149,7 @@ int node_self_known(void *context, unsigned peer, const struct transport_known *
                  (unsigned long long)boot_counter(known->boot));
     else
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX,
-                 "this directory is an older copy: it lacks block %llu of term %llu, which this member held",
+                 "this directory is an older copy: it lacks log entry %llu of term %llu, which this member held",
                  (unsigned long long)known->index, (unsigned long long)known->term);
     if (node->failed == 0) node_log(node, NODE_LOG_WARN, "%s", reason);
     /* An old copy may not know a newer member. So this process also ends at the report of a guest, but the

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* loads.c - reads old blocks from the disk, for peers that lag behind the ring.
+/* loads.c - reads old entries from the disk, for peers that lag behind the ring.
  * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a buffer for each such peer.
  *
  *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the buffer] -> DONE [control] -> IDLE [the core is told] */
@@ -10,10 +10,10 @@
 
 #include "server/node/replication/peers.h"
 
-static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)BLOCK_BYTES_MAX,
-              "a load buffer holds one AppendEntries or one block");
+static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)ENTRY_BYTES_MAX,
+              "a load buffer holds one AppendEntries or one entry");
 
-/* Old blocks that the control thread reads from the disk for one peer. */
+/* Old entries that the control thread reads from the disk for one peer. */
 struct node_load {
     /* enum node_load_state. The loop sets IDLE/DONE -> WANTED -> READING, control sets READING -> DONE (release). */
     _Atomic int state;
@@ -21,7 +21,7 @@ struct node_load {
     uint8_t *buffer; /* allocated at the peer's first load */
     raft_index ret_last;
     uint64_t ret_bytes;
-    bool on_its_way; /* the transport still sends from the buffer, until its blocks_idle() returns true */
+    bool on_its_way; /* the transport still sends from the buffer, until its entries_idle() returns true */
     /* The core asked for something else during this read. When the read is done, the core is told to ask again. */
     bool dropped;
 };
@@ -54,25 +54,25 @@ void node_load_lend(struct node *node, const struct raft_send *s, struct transpo
 {
     struct node_load *load = &node->loads->of[send->peer];
     lk_assert(s->first == load->wanted.first && s->last <= load->ret_last);
-    send->blocks = load->buffer;
-    send->blocks_bytes = load->ret_bytes;
+    send->entries = load->buffer;
+    send->entries_bytes = load->ret_bytes;
     load->on_its_way = true;
 }
 
 static void load_begin(struct node *node, unsigned peer)
 {
     struct node_load *load = &node->loads->of[peer];
-    if (load->on_its_way && !node->transport->ops->blocks_idle(node->transport, peer)) return;
+    if (load->on_its_way && !node->transport->ops->entries_idle(node->transport, peer)) return;
     load->on_its_way = false;
-    if (load->buffer == NULL) load->buffer = malloc(BLOCK_BYTES_MAX);
+    if (load->buffer == NULL) load->buffer = malloc(ENTRY_BYTES_MAX);
     if (load->buffer == NULL) return; /* every turn tries again */
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
     node_wake(node, NODE_CONTROL);
 }
 
-/* Tell the core which blocks are ready for this peer. If there are none, the core asks again. */
-static void load_blocks_ready(struct node *node, unsigned peer, raft_index first, raft_index last, uint64_t bytes)
+/* Tell the core which entries are ready for this peer. If there are none, the core asks again. */
+static void load_entries_ready(struct node *node, unsigned peer, raft_index first, raft_index last, uint64_t bytes)
 {
     raft_member id = node_peer_at(node, peer)->id;
     node_step(node, (struct raft_event){.type = RAFT_EVENT_LOADED, .as.loaded = {id, first, last, bytes}});
@@ -86,8 +86,8 @@ static void loads_turn(struct node *node)
         if (state == NODE_LOAD_WANTED) load_begin(node, peer);
         if (state != NODE_LOAD_DONE) continue;
         atomic_store_explicit(&load->state, NODE_LOAD_IDLE, memory_order_relaxed);
-        load_blocks_ready(node, peer, load->wanted.first, load->ret_last, load->ret_bytes);
-        if (load->dropped) load_blocks_ready(node, peer, 1, 0, 0);
+        load_entries_ready(node, peer, load->wanted.first, load->ret_last, load->ret_bytes);
+        if (load->dropped) load_entries_ready(node, peer, 1, 0, 0);
         load->dropped = false;
     }
 }
@@ -98,14 +98,14 @@ static void load_read(struct node *node, struct node_load *load)
     load->ret_bytes = 0;
     load->ret_last = load->wanted.first - 1;
     for (raft_index index = load->wanted.first; index <= load->wanted.last; index++) {
-        const uint8_t *block;
-        struct block_header header;
-        /* A failed read is temporary, and the core asks again: the block is not stored yet, or memory was short. A
-         * damaged block will be removed, and the peer then needs a snapshot (J7). */
-        if (storage_read(node->control_reader, index, &block, &header) != 0) break;
+        const uint8_t *entry;
+        struct entry_header header;
+        /* A failed read is temporary, and the core asks again: the entry is not stored yet, or memory was short. A
+         * damaged entry will be removed, and the peer then needs a snapshot (J7). */
+        if (storage_read(node->control_reader, index, &entry, &header) != 0) break;
         if (load->ret_bytes > 0 && load->ret_bytes + header.bytes > load->wanted.bytes_max) break;
-        if (load->ret_bytes + header.bytes > BLOCK_BYTES_MAX) break;
-        memcpy(load->buffer + load->ret_bytes, block, header.bytes);
+        if (load->ret_bytes + header.bytes > ENTRY_BYTES_MAX) break;
+        memcpy(load->buffer + load->ret_bytes, entry, header.bytes);
         load->ret_bytes += header.bytes;
         load->ret_last = index;
     }
@@ -119,7 +119,7 @@ static void loads_control_work(struct node *node)
         /* acquire: pairs with load_begin()'s release */
         if (atomic_load_explicit(&load->state, memory_order_acquire) != NODE_LOAD_READING) continue;
         load_read(node, load);
-        /* release: pairs with the acquire loads on the loop; the blocks must be visible before the state. */
+        /* release: pairs with the acquire loads on the loop; the entries must be visible before the state. */
         atomic_store_explicit(&load->state, NODE_LOAD_DONE, memory_order_release);
         node_wake(node, NODE_LOOP);
     }

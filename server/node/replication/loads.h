@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* loads.h - old blocks for peers that lag. Thread: loop. */
+/* loads.h - old entries for peers that lag. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_LOADS_H
 #define LOCKSTEP_SERVER_NODE_LOADS_H
 

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* messages.c - receives the messages of peers, hands each to its part, and sends the core's messages.
  * Thread: loop.
- *   - The blocks of an AppendEntries are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
- *     accepted blocks are copied into the ring. So no claim in the ring ever waits for a socket.
- *   - A send refers to blocks by their ring position. Blocks that have left the ring come from loads.c.
- *   - A node with a full ring continues to read messages: without space the core drops the blocks and tells the leader so (R10). */
+ *   - The entries of an AppendEntries are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
+ *     accepted entries are copied into the ring. So no claim in the ring ever waits for a socket.
+ *   - A send refers to entries by their ring position. Entries that have left the ring come from loads.c.
+ *   - A node with a full ring continues to read messages: without space the core drops the entries and tells the leader so (R10). */
 #include "server/node/replication/messages.h"
 
 #include <stdlib.h>
@@ -22,14 +22,14 @@
 #include "server/node/health/health.h"
 
 enum {
-    NODE_ENTRIES_MAX = 16384, /* blocks in one AppendEntries */
+    NODE_ENTRIES_MAX = 16384, /* entries in one AppendEntries */
     NODE_MESSAGES_A_TURN_MAX = 256,
-    NODE_ENTRY_CONFIGURATIONS_MAX = TRANSPORT_APPEND_BYTES_MAX / (BLOCK_HEADER_BYTES + CONFIGURATION_BYTES_MIN) + 1,
+    NODE_ENTRY_CONFIGURATIONS_MAX = TRANSPORT_APPEND_BYTES_MAX / (ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MIN) + 1,
 };
 
-static_assert(NODE_ENTRIES_MAX >= TRANSPORT_APPEND_BYTES_MAX / BLOCK_HEADER_BYTES, "an AppendEntries of empty blocks");
+static_assert(NODE_ENTRIES_MAX >= TRANSPORT_APPEND_BYTES_MAX / ENTRY_HEADER_BYTES, "an AppendEntries of empty entries");
 
-/* The blocks of the AppendEntries that is being handled, as the core sees them. */
+/* The entries of the AppendEntries that is being handled, as the core sees them. */
 struct node_messages {
     struct raft_entry entries[NODE_ENTRIES_MAX];
     struct raft_configuration configurations[NODE_ENTRY_CONFIGURATIONS_MAX];
@@ -42,11 +42,11 @@ static void safety_lost(struct node *node, const struct transport_message *recei
     const struct raft_message *message = &received->raft;
     node_fail(node, LOCKSTEP_ECORRUPT,
               "a message from %s (type %u, term %llu) proves that the group's safety is lost: two leaders in a term "
-              "or a committed block contradicted; keep all data directories as they are and find the damaged one",
+              "or a committed entry contradicted; keep all data directories as they are and find the damaged one",
               node->options.members[received->peer].name, message->type, (unsigned long long)message->term);
 }
 
-/* Check the blocks of an AppendEntries and list them in node->messages->entries. Returns their count, or -1: a block is invalid, or this
+/* Check the entries of an AppendEntries and list them in node->messages->entries. Returns their count, or -1: an entry is invalid, or this
  * node has failed. */
 static int entries_read(struct node *node, const struct transport_message *message)
 {
@@ -54,38 +54,38 @@ static int entries_read(struct node *node, const struct transport_message *messa
     const uint8_t *at = message->body;
     size_t left = message->body_bytes;
     int count = 0;
-    struct block_base previous;
+    struct entry_base previous;
     struct ring_slot slot;
-    struct block_header header;
+    struct entry_header header;
     struct configuration configuration;
     uint32_t configurations = 0;
     bool chained = false;
     if (append->last_index < append->prev_log_index) return -1;
-    /* If this node holds the block before the first one, the first one must chain to it. */
-    struct block_base last = ring_last(node->ring);
+    /* If this node holds the entry before the first one, the first one must chain to it. */
+    struct entry_base last = ring_last(node->ring);
     if (last.index == append->prev_log_index && last.term == append->prev_log_term) {
         previous = last;
         chained = true;
     } else if (ring_find(node->ring, append->prev_log_index, &slot) == 0 && slot.term == append->prev_log_term &&
-               block_header_read(ring_at(node->ring, slot.pos), slot.bytes, &header) == 0) {
-        previous = block_base_after(&header);
+               entry_header_read(ring_at(node->ring, slot.pos), slot.bytes, &header) == 0) {
+        previous = entry_base_after(&header);
         chained = true;
     }
     while (left > 0) {
-        if (count == NODE_ENTRIES_MAX || block_header_read(at, left, &header) != 0 || header.bytes > left) return -1;
+        if (count == NODE_ENTRIES_MAX || entry_header_read(at, left, &header) != 0 || header.bytes > left) return -1;
         if (header.index != append->prev_log_index + 1 + (uint64_t)count) return -1;
-        if (chained && block_chain_check(&previous, &header) != 0) return -1;
-        if (header.term > message->raft.term || block_body_check(at, &header) != 0) return -1;
-        /* The core identifies a block by index and term, because only one leader can have made it. Two different
-         * blocks with the same index and term prove that safety is lost. */
+        if (chained && entry_chain_check(&previous, &header) != 0) return -1;
+        if (header.term > message->raft.term || entry_body_check(at, &header) != 0) return -1;
+        /* The core identifies an entry by index and term, because only one leader can have made it. Two different
+         * entries with the same index and term prove that safety is lost. */
         if (ring_find(node->ring, header.index, &slot) == 0 && slot.term == header.term &&
             slot.header_crc != header.header_crc) {
             safety_lost(node, message);
             return -1;
         }
         const struct raft_configuration *carried = NULL;
-        if (header.type == BLOCK_CONFIGURATION) {
-            if (configuration_read(at + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &configuration) != 0)
+        if (header.type == ENTRY_CONFIGURATION) {
+            if (configuration_read(at + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration) != 0)
                 return -1;
             if (configurations == NODE_ENTRY_CONFIGURATIONS_MAX) return -1;
             node_configuration_core(&configuration, &node->messages->configurations[configurations]);
@@ -93,7 +93,7 @@ static int entries_read(struct node *node, const struct transport_message *messa
         }
         node->messages->entries[count++] = (struct raft_entry){
             .index = header.index, .term = header.term, .bytes = header.bytes, .configuration = carried};
-        previous = block_base_after(&header);
+        previous = entry_base_after(&header);
         chained = true;
         at += header.bytes;
         left -= header.bytes;
@@ -102,23 +102,23 @@ static int entries_read(struct node *node, const struct transport_message *messa
 }
 
 /* R6: the configuration counts from now on, committed or not. entries_read() has checked it. */
-static void configuration_appended(struct node *node, const uint8_t *block, const struct block_header *header)
+static void configuration_appended(struct node *node, const uint8_t *entry, const struct entry_header *header)
 {
     struct configuration configuration;
-    int rc = configuration_read(block + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &configuration);
+    int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
     if (node_configuration_push(node, header->index, &configuration) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the configuration of block %llu",
+        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the configuration of entry %llu",
                   (unsigned long long)header->index);
 }
 
-/* Copy the accepted blocks first..last of the message into the ring. The core has checked that the ring has space for
+/* Copy the accepted entries first..last of the message into the ring. The core has checked that the ring has space for
  * them. */
 static void entries_copy(struct node *node, const struct transport_message *message, raft_index first, raft_index last)
 {
     const uint8_t *at = message->body;
     for (raft_index index = message->raft.as.append.prev_log_index + 1; index <= last; index++) {
-        struct block_header header;
+        struct entry_header header;
         memcpy(&header, at, sizeof header);
         if (index >= first) {
             uint8_t *to;
@@ -126,16 +126,16 @@ static void entries_copy(struct node *node, const struct transport_message *mess
             lk_assert(rc == 0);
             memcpy(to, at, header.bytes);
             ring_publish(node->ring, &header);
-            if (header.type == BLOCK_CONFIGURATION) configuration_appended(node, at, &header);
-            if (header.type == BLOCK_SILENCE &&
-                memcmp(at + BLOCK_HEADER_BYTES, &node->identity.member_id, sizeof(raft_member)) == 0)
+            if (header.type == ENTRY_CONFIGURATION) configuration_appended(node, at, &header);
+            if (header.type == ENTRY_SILENCE &&
+                memcmp(at + ENTRY_HEADER_BYTES, &node->identity.member_id, sizeof(raft_member)) == 0)
                 node_reads_end_era(node);
         }
         at += header.bytes;
     }
 }
 
-/* Space for new blocks, in bytes. If a follower's ring is full only because of dead bytes, its live blocks are
+/* Space for new entries, in bytes. If a follower's ring is full only because of dead bytes, its live entries are
  * published again after them, which frees the dead bytes (R10). */
 static uint64_t space_for(struct node *node, uint64_t bytes)
 {
@@ -154,18 +154,18 @@ static uint64_t space_for(struct node *node, uint64_t bytes)
     return capacity;
 }
 
-/* Space for an AppendEntries, in bytes. Blocks that may replace others need more space: the replaced blocks stay in the ring as
- * dead bytes, and there must still be space to publish every block again that is not stored yet. Without that much space
+/* Space for an AppendEntries, in bytes. Entries that may replace others need more space: the replaced entries stay in the ring as
+ * dead bytes, and there must still be space to publish every entry again that is not stored yet. Without that much space
  * nothing is accepted, and the leader sends again. */
 static uint64_t space_for_append(struct node *node, const struct raft_append_entries *append, uint64_t bytes)
 {
     uint64_t capacity = space_for(node, bytes);
     if (append->prev_log_index >= raft_last_index(node->raft)) return capacity;
-    if (capacity < bytes) return 0; /* a part of the blocks may replace others, too */
+    if (capacity < bytes) return 0; /* a part of the entries may replace others, too */
     struct ring_status status;
     ring_status_read(node->ring, &status);
     uint64_t need =
-        2 * bytes + status.live_bytes; /* blocks that are published again keep their places in the index map */
+        2 * bytes + status.live_bytes; /* entries that are published again keep their places in the index map */
     return ring_space_bytes(node->ring, need) >= need ? capacity : 0;
 }
 

@@ -810,7 +810,7 @@ static void peer_progress_status(const struct node *node, struct node_status *re
     if (ret->raft.peers[at].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
     snprintf(
         ret->members[number].note, sizeof ret->members[number].note,
-        "is behind the log, which begins at block %llu: it is brought the snapshot of block %llu, %llu of %llu bytes",
+        "is behind the log, which begins at entry %llu: it is brought the snapshot of entry %llu, %llu of %llu bytes",
         (unsigned long long)ret->raft.base_index + 1, (unsigned long long)given->index,
         (unsigned long long)given->offset, (unsigned long long)given->bytes);
 }

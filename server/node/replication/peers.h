@@ -18,7 +18,7 @@ struct node_peer {
     uint8_t kind;       /* enum node_peer_kind */
     raft_member id;     /* 0 = not known */
     uint64_t boot_seen; /* the member's newest start, by a hello from its own address */
-    /* The last block that the member acknowledged to this node as leader, and the term of that block. */
+    /* The last entry that the member acknowledged to this node as leader, and the term of that entry. */
     raft_index acked;
     raft_term acked_term;
     /* The cluster id in the last hello from the member's own address; 0 = the node there has no complete birth

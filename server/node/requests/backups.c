@@ -167,7 +167,7 @@ static bool backup_put_entry(struct backup_job *job, uint8_t *buffer, const uint
 static int backup_read_entries(struct node *node, struct backup_job *job, uint8_t *buffer)
 {
     const uint8_t *entry;
-    struct block_header header;
+    struct entry_header header;
     int rc = 0;
     for (raft_index index = job->request.index; rc == 0 && index <= job->request.last; index++) {
         rc = storage_read(node->control_reader, index, &entry, &header);

@@ -3,7 +3,7 @@
  * for the index that its own reads have to wait for.
  * Thread: loop. Owns: the table of forwards that wait for the leader's answer.
  *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64, entity u64,
- *             min_index u64}, the client's name as in a block, and the payload
+ *             min_index u64}, the client's name as in an entry, and the payload
  *   reply    {id u64, error i32, code i32, index u64, position u64} and the machine's reply; for FORWARD_INDEX, `position` holds
  *             the leader's term
  * The leader answers every request except a cancel, if only with a refusal, and never forwards a request again.

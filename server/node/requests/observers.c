@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* observers.c - observers are processes on this host that follow the committed blocks. This file sends them blocks that have
+/* observers.c - observers are processes on this host that follow the committed entries. This file sends them entries that have
  * left the ring.
  * Thread: loop, except observers_control_work, which reads the log. Owns: the one question that is being answered.
  *
@@ -8,7 +8,7 @@
  * - Only one question of all observers is answered at a time, in turns, with one packet of at most 64 KiB. The control thread
  *   first reads for lagging peers, and interrupts a search for a position after SEARCH_READS_MAX reads. So observers mostly delay
  *   each other, and hardly the control thread.
- * - The node keeps no state for an observer: each question says where to begin, even in the middle of a large block.
+ * - The node keeps no state for an observer: each question says where to begin, even in the middle of a large entry.
  * - The transport disconnects observers that do not read their answers. */
 #include <string.h>
 
@@ -18,12 +18,12 @@ struct node_observers {
     _Atomic int state; /* enum node_load_state */
     /* In state READING, this field and those below belong to the control thread. */
     struct transport_question question;
-    /* When the question came, the log on the disk held the blocks base + 1 to stored. */
+    /* When the question came, the log on the disk held the entries base + 1 to stored. */
     raft_index base, stored;
-    raft_index low, high; /* the block with the wanted position is one of low to high */
+    raft_index low, high; /* the entry with the wanted position is one of low to high */
     struct local_answer answer;
     uint32_t ret_bytes;
-    uint32_t ret_blocks; /* number of blocks whose last byte is in the answer */
+    uint32_t ret_entries; /* number of entries whose last byte is in the answer */
     uint8_t packet[LOCAL_ANSWER_BYTES_MAX];
 };
 
@@ -33,18 +33,18 @@ static void answer_send(struct node *node)
 {
     struct node_observers *o = node->observers;
     local_answer_write(&o->answer, o->packet);
-    node->counters.observer_blocks += o->ret_blocks;
+    node->counters.observer_entries += o->ret_entries;
     node->transport->ops->answer(node->transport, o->question.ticket, o->packet, LOCAL_ANSWER_BYTES + o->ret_bytes);
 }
 
-/* The oldest position that observers can still get while the log on disk is empty: that of the first block in the
- * ring, or of the next block to be appended. */
+/* The oldest position that observers can still get while the log on disk is empty: that of the first entry in the
+ * ring, or of the next entry to be appended. */
 static log_position oldest_of_empty(const struct node *node)
 {
     struct ring_slot at;
-    struct block_header header;
+    struct entry_header header;
     if (ring_find(node->ring, node->observers->base + 1, &at) == 0 &&
-        block_header_read(ring_at(node->ring, at.pos), at.bytes, &header) == 0)
+        entry_header_read(ring_at(node->ring, at.pos), at.bytes, &header) == 0)
         return header.first_position;
     return ring_last(node->ring).next_position;
 }
@@ -74,7 +74,7 @@ static void observer_read_begin(struct node *node)
     o->stored = status.stored;
     o->low = o->base + 1;
     o->high = o->stored;
-    o->ret_bytes = o->ret_blocks = 0;
+    o->ret_bytes = o->ret_entries = 0;
     o->answer = (struct local_answer){
         .number = o->question.ask.number, .index = o->question.ask.index, .offset = o->question.ask.offset};
     if (!needs_log(node)) {
@@ -102,36 +102,36 @@ static void observers_turn(struct node *node)
 
 /* --- control's thread ------------------------------------------------------------------------------------------- */
 
-/* Read one block of the log. False: the answer holds the error. */
-static bool observer_read_block(struct node *node, raft_index index, const uint8_t **ret_block,
-                                struct block_header *ret)
+/* Read one entry of the log. False: the answer holds the error. */
+static bool observer_read_entry(struct node *node, raft_index index, const uint8_t **ret_entry,
+                                struct entry_header *ret)
 {
     struct node_observers *o = node->observers;
-    if (storage_read(node->control_reader, index, ret_block, ret) == 0) return true;
-    /* The observer asks again. The block was compacted just now, memory was short, or the block is damaged and will be
+    if (storage_read(node->control_reader, index, ret_entry, ret) == 0) return true;
+    /* The observer asks again. The entry was compacted just now, memory was short, or the entry is damaged and will be
      * removed (J7). */
     o->answer.error = LOCKSTEP_EUNAVAILABLE;
     return false;
 }
 
-static void say_gone(struct node_observers *o, const struct block_header *oldest)
+static void say_gone(struct node_observers *o, const struct entry_header *oldest)
 {
     o->answer.error = LOCKSTEP_EGONE;
     o->answer.oldest = oldest->first_position;
 }
 
-/* Search for the block that holds the wanted position: the last block of low..high that does not begin after it. True:
+/* Search for the entry that holds the wanted position: the last entry of low..high that does not begin after it. True:
  * the search has ended, with answer.index or answer.error. False: call again to continue. */
 static bool observer_search(struct node *node)
 {
     struct node_observers *o = node->observers;
     const log_position wanted = o->question.ask.position;
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     for (unsigned reads = 0; reads < SEARCH_READS_MAX; reads++) {
         raft_index middle = o->low + (o->high - o->low + 1) / 2;
-        if (!observer_read_block(node, middle, &block, &header)) return true;
-        if (header.first_position > wanted && o->low == o->high) { /* even the oldest block begins after the position */
+        if (!observer_read_entry(node, middle, &entry, &header)) return true;
+        if (header.first_position > wanted && o->low == o->high) { /* even the oldest entry begins after the position */
             say_gone(o, &header);
             return true;
         }
@@ -141,7 +141,7 @@ static bool observer_search(struct node *node)
             o->low = middle;
         } else {
             o->answer.index = middle;
-            if (block_base_after(&header).next_position > wanted) return true;
+            if (entry_base_after(&header).next_position > wanted) return true;
             o->answer.error = LOCKSTEP_ENOTFOUND;
             o->answer.index = o->stored;
             return true;
@@ -150,20 +150,20 @@ static bool observer_search(struct node *node)
     return false;
 }
 
-/* Fill the packet with blocks from answer.index on: as many whole blocks as fit, or a part of one block. */
+/* Fill the packet with entries from answer.index on: as many whole entries as fit, or a part of one entry. */
 static void observer_answer(struct node *node)
 {
     struct node_observers *o = node->observers;
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     uint8_t *to = o->packet + LOCAL_ANSWER_BYTES;
     if (o->answer.index <= o->base) {
-        if (observer_read_block(node, o->base + 1, &block, &header)) say_gone(o, &header);
+        if (observer_read_entry(node, o->base + 1, &entry, &header)) say_gone(o, &header);
         return;
     }
     for (raft_index index = o->answer.index; index <= o->stored; index++) {
         uint32_t from = index == o->answer.index ? o->answer.offset : 0, capacity = CAPACITY - o->ret_bytes;
-        if (!observer_read_block(node, index, &block, &header)) break;
+        if (!observer_read_entry(node, index, &entry, &header)) break;
         if (from >= header.bytes) {
             o->answer.error = LOCKSTEP_EINVAL;
             break;
@@ -171,9 +171,9 @@ static void observer_answer(struct node *node)
         uint32_t bytes = header.bytes - from;
         if (bytes > capacity && o->ret_bytes > 0) break;
         if (bytes > capacity) bytes = capacity;
-        memcpy(to + o->ret_bytes, block + from, bytes);
+        memcpy(to + o->ret_bytes, entry + from, bytes);
         o->ret_bytes += bytes;
-        o->ret_blocks += from + bytes == header.bytes;
+        o->ret_entries += from + bytes == header.bytes;
         if (from + bytes < header.bytes || from > 0) break;
     }
     if (o->ret_bytes > 0) o->answer.error = 0; /* the observer asks again for what failed after these bytes */

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* pledges.c - see pledges.h.
- * Owns: this node's pledge, and the leader's knowledge of which blocks each member can have.
+ * Owns: this node's pledge, and the leader's knowledge of which entries each member can have.
  *
  *   a majority stands ──> the leader pledges ──> each member that may have the command pledges ──> decision
  *
  * - A pledge says two things: no machine of this process has passed the place, and none will. An earlier process of the
  *   member may have, so only a process that the leader knew before it appended the command can pledge.
- * - A pledge ends when a decision or a block of a later term is committed. Before that, a decision of the old leader
+ * - A pledge ends when a decision or an entry of a later term is committed. Before that, a decision of the old leader
  *   may still be committed. The leader can also take its request back, as long as it has appended no decision.
  * - Pledges are not stored. A restarted member has no queries from before, and a standing leader gives it no read index.
  * - A member that is connected but silent is not waited for at the commands after a log entry that names the member.
@@ -33,7 +33,7 @@
 struct exposure {
     raft_member id;
     bool connected;   /* at the last look */
-    raft_index index; /* this leader cannot have given the member a later block */
+    raft_index index; /* this leader cannot have given the member a later entry */
     uint64_t heard_ns;
     raft_term silent_term; /* the term in which the member counts as disconnected; 0 = none */
     uint64_t read_to;      /* the member's position in the ring when it fell silent */
@@ -71,7 +71,7 @@ static bool reach_passes(struct log_point reached, struct log_point at)
 static void pledge_set(struct node *node, struct pledge pledge)
 {
     const struct child *child = node_machine_child(node);
-    /* A machine that already has the block could apply the command at any moment. */
+    /* A machine that already has the entry could apply the command at any moment. */
     if (pledge.at.index != 0 && child != NULL && child->granted >= pledge.at.index &&
         !reach_passes(node_machine_reached(node), pledge.at))
         node_machine_end(node);

@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* proposals.c - collect commands in the open block, seal blocks, and report the outcome of every proposal.
+/* proposals.c - collect commands in the open entry, seal entries, and report the outcome of every proposal.
  * Thread: loop. Owns: the ring's open claim while this node leads, and the table of waiting proposals.
- *   - A proposed command is copied once, into the open block. Consensus begins when the block is sealed.
- *   - A full block is sealed at once. Any other block is sealed at the end of a turn if fewer than NODE_SEALED_MAX sealed blocks
+ *   - A proposed command is copied once, into the open entry. Consensus begins when the entry is sealed.
+ *   - A full entry is sealed at once. Any other entry is sealed at the end of a turn if fewer than NODE_SEALED_MAX sealed entries
  *     are neither committed nor durable here; else it stays open and grows. So at low load a command does not wait, and under
- *     load the blocks become larger.
+ *     load the entries become larger.
  *   - Positions have no gaps, so the table of waiting proposals is a ring indexed by position.
- *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty block takes log time past
+ *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty entry takes log time past
  *     the end of a session, so that the session can end. After an outage, no command is sealed until the majority's time is known.
  *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
- *     in the open block were certainly not appended. */
+ *     in the open entry were certainly not appended. */
 #include "server/node/requests/proposals.h"
 
 #include <string.h>
@@ -27,14 +27,14 @@
 #include "server/node/requests/upgrade.h"
 
 enum {
-    /* A leader has at most this many sealed blocks that are neither committed nor durable here. Until one of them
-     * is, the open block grows. */
+    /* A leader has at most this many sealed entries that are neither committed nor durable here. Until one of them
+     * is, the open entry grows. */
     NODE_SEALED_MAX = 4,
 };
 
 #define NODE_LOG_LATE_NS (1000 * NODE_MS) /* M8: log time further behind the majority's time leaps forward */
 
-/* A proposal in the log or in the open block. Its client waits for the outcome. */
+/* A proposal in the log or in the open entry. Its client waits for the outcome. */
 struct node_pending {
     uint64_t tag;
     uint8_t origin; /* the number of the peer that forwarded the proposal, or a NODE_ORIGIN_ */
@@ -44,19 +44,19 @@ struct node_proposals {
     struct node_pending *table; /* a ring of proposals_max slots, indexed by position */
     log_position answered;      /* every position below this one has had its outcome */
     log_position next;          /* position of the next command; answered to next - 1 wait for their outcome */
-    uint8_t *open;              /* the open block, claimed in the ring; NULL = none is open */
+    uint8_t *open;              /* the open entry, claimed in the ring; NULL = none is open */
     uint32_t open_bytes;
     uint32_t open_count;
-    log_position open_first; /* position of the first command in the open block */
+    log_position open_first; /* position of the first command in the open entry */
     uint64_t open_came_ns;   /* when that command came */
-    bool term_block_due;     /* this leader still has to publish the first block of its term */
+    bool term_entry_due;     /* this leader still has to publish the first entry of its term */
     bool marker_due;         /* N1 */
     uint64_t log_ns;         /* M8: log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
     bool log_was_stopped;    /* log time has missed an outage, and was not compared with the majority's time since */
     raft_index commit_index; /* as log_time_pass() last saw it, */
     uint64_t committed_ns;   /* and when it last moved or had no entry to wait for */
-    uint64_t rewind_ns;      /* M12: the open block sets log time back by so much */
+    uint64_t rewind_ns;      /* M12: the open entry sets log time back by so much */
 };
 
 uint64_t node_proposals_waiting(const struct node *node)
@@ -120,8 +120,8 @@ static bool log_time_is_in_doubt(const struct node *node)
     return was_stopped && !node_majority_time(node).is_known;
 }
 
-/* Bring log time to the time of the next block. Returns the block's flags. */
-static uint8_t log_time_stamp(struct node *node, enum block_type type)
+/* Bring log time to the time of the next entry. Returns the entry's flags. */
+static uint8_t log_time_stamp(struct node *node, enum entry_type type)
 {
     struct node_proposals *p = node->proposals;
     struct majority_time time = log_time_pass(node);
@@ -130,11 +130,11 @@ static uint8_t log_time_stamp(struct node *node, enum block_type type)
                  text_about_duration(p->rewind_ns / NODE_MS).text);
         p->log_ns -= p->rewind_ns;
         p->rewind_ns = 0;
-        return BLOCK_RESUMES | BLOCK_REWINDS;
+        return ENTRY_RESUMES | ENTRY_REWINDS;
     }
-    if (type != BLOCK_TERM && !log_time_is_late(node, time)) return 0;
+    if (type != ENTRY_TERM && !log_time_is_late(node, time)) return 0;
     if (p->log_ns < time.reached_ns) p->log_ns = time.reached_ns;
-    return BLOCK_RESUMES;
+    return ENTRY_RESUMES;
 }
 
 /* M12: how far log time is ahead of the majority's clocks; 0 = not so far that it is wrong. */
@@ -159,13 +159,13 @@ static struct node_pending *pending_at(struct node *node, log_position position)
     return &node->proposals->table[position & (node->options.proposals_max - 1)];
 }
 
-/* Publish the claimed block as the next block of this term, and tell the core. */
-static void proposals_publish(struct node *node, uint8_t *block, enum block_type type, uint32_t bytes, uint32_t count,
+/* Publish the claimed entry as the next entry of this term, and tell the core. */
+static void proposals_publish(struct node *node, uint8_t *entry, enum entry_type type, uint32_t bytes, uint32_t count,
                               const struct raft_configuration *configuration)
 {
-    struct block_base last = ring_last(node->ring);
+    struct entry_base last = ring_last(node->ring);
     uint8_t flags = log_time_stamp(node, type);
-    struct block_header header = {
+    struct entry_header header = {
         .bytes = bytes,
         .flags = flags,
         .type = (uint16_t)type,
@@ -177,9 +177,9 @@ static void proposals_publish(struct node *node, uint8_t *block, enum block_type
         .previous_crc = last.crc,
     };
     lk_assert(header.index == raft_last_index(node->raft) + 1);
-    block_seal(block, &header);
+    entry_seal(entry, &header);
     ring_publish(node->ring, &header);
-    node->counters.blocks_appended++;
+    node->counters.entries_appended++;
     node->counters.bytes_appended += bytes;
     node->counters.commands_appended += count;
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
@@ -188,15 +188,15 @@ static void proposals_publish(struct node *node, uint8_t *block, enum block_type
     lk_assert(result.error == 0); /* the callers checked raft_may_propose() and raft_persist_capacity() */
 }
 
-/* Publish the open block, which may be empty. */
+/* Publish the open entry, which may be empty. */
 static void proposals_seal(struct node *node)
 {
     struct node_proposals *p = node->proposals;
-    uint8_t *block = p->open;
-    lk_assert(block != NULL);
+    uint8_t *entry = p->open;
+    lk_assert(entry != NULL);
     lk_assert(p->open_first == ring_last(node->ring).next_position);
     p->open = NULL;
-    proposals_publish(node, block, BLOCK_COMMANDS, p->open_bytes, p->open_count, NULL);
+    proposals_publish(node, entry, ENTRY_COMMANDS, p->open_bytes, p->open_count, NULL);
     if (p->open_count > 0) node_stages_begin(node, p->open_count, p->open_came_ns);
 }
 
@@ -207,32 +207,32 @@ static bool may_seal(const struct node *node)
            raft_may_propose(node->raft, node->proposals->open_bytes) && !log_time_is_in_doubt(node);
 }
 
-/* Make space in the open block for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
- * block is sealed at once, perhaps in the middle of a turn's input. This is safe: the core has not changed since the
+/* Make space in the open entry for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
+ * entry is sealed at once, perhaps in the middle of a turn's input. This is safe: the core has not changed since the
  * last turn, so the commands count as earlier than all input that still waits. */
 static int command_capacity(struct node *node, uint32_t payload_bytes)
 {
     struct node_proposals *p = node->proposals;
     uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
-    if (p->term_block_due || raft_is_transferring(node->raft) || node_machine_refuses(node))
+    if (p->term_entry_due || raft_is_transferring(node->raft) || node_machine_refuses(node))
         return LOCKSTEP_EUNAVAILABLE;
     if (node_upgrade_holds_commands(node)) return LOCKSTEP_EFULL;
     if (p->next - p->answered >= node->options.proposals_max || node_disk_refuses(node)) return LOCKSTEP_EFULL;
-    uint32_t block_bytes_max = node_block_bytes_max(node);
-    if (BLOCK_HEADER_BYTES + bytes > block_bytes_max) return LOCKSTEP_ETOOBIG;
-    if (p->open != NULL && p->open_bytes + bytes > block_bytes_max) {
+    uint32_t entry_bytes_max = node_entry_bytes_max(node);
+    if (ENTRY_HEADER_BYTES + bytes > entry_bytes_max) return LOCKSTEP_ETOOBIG;
+    if (p->open != NULL && p->open_bytes + bytes > entry_bytes_max) {
         if (!may_seal(node)) return LOCKSTEP_EFULL;
         proposals_seal(node);
     }
     if (p->open == NULL) {
-        if (!raft_may_propose(node->raft, BLOCK_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
-        if (!storage_persist_fits(node->storage, block_bytes_max)) return LOCKSTEP_EFULL;
-        int rc = ring_claim(node->ring, block_bytes_max, &p->open);
+        if (!raft_may_propose(node->raft, ENTRY_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
+        if (!storage_persist_fits(node->storage, entry_bytes_max)) return LOCKSTEP_EFULL;
+        int rc = ring_claim(node->ring, entry_bytes_max, &p->open);
         if (rc != 0) {
             p->open = NULL;
             return rc;
         }
-        p->open_bytes = BLOCK_HEADER_BYTES;
+        p->open_bytes = ENTRY_HEADER_BYTES;
         p->open_count = 0;
         p->open_first = ring_last(node->ring).next_position;
     }
@@ -275,7 +275,7 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     }
     if (command->kind == COMMAND_SESSION_OPEN) header.session = session_id(node_cluster_id(node), p->next);
     p->open_bytes += (uint32_t)command_write_named(p->open + p->open_bytes, &header, command->payload, command->client);
-    lk_assert(p->open_bytes <= node_block_bytes_max(node));
+    lk_assert(p->open_bytes <= node_entry_bytes_max(node));
     lk_assert(p->next == p->open_first + p->open_count);
     *pending_at(node, p->next) = (struct node_pending){.tag = tag, .origin = origin};
     if (p->open_count == 0) p->open_came_ns = node_clock_ns(node);
@@ -284,12 +284,12 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     return 0;
 }
 
-/* Claim space for a block that is not filled with commands. NULL = no space now. */
+/* Claim space for an entry that is not filled with commands. NULL = no space now. */
 static uint8_t *proposals_claim(struct node *node, uint32_t bytes)
 {
-    uint8_t *block;
+    uint8_t *entry;
     if (raft_persist_capacity(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return NULL;
-    return ring_claim(node->ring, bytes, &block) == 0 ? block : NULL;
+    return ring_claim(node->ring, bytes, &entry) == 0 ? entry : NULL;
 }
 
 void node_propose_snapshot(struct node *node)
@@ -301,11 +301,11 @@ static void marker_append(struct node *node)
 {
     if (raft_is_transferring(node->raft) || node_proposals_clear(node) != 0 ||
         raft_persist_capacity(node->raft) <= NODE_PERSIST_CAPACITY_TO_SEAL ||
-        !raft_may_propose(node->raft, BLOCK_HEADER_BYTES))
+        !raft_may_propose(node->raft, ENTRY_HEADER_BYTES))
         return;
-    uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);
-    node->proposals->marker_due = block == NULL;
-    if (block != NULL) proposals_publish(node, block, BLOCK_SNAPSHOT, BLOCK_HEADER_BYTES, 0, NULL);
+    uint8_t *entry = proposals_claim(node, ENTRY_HEADER_BYTES);
+    node->proposals->marker_due = entry == NULL;
+    if (entry != NULL) proposals_publish(node, entry, ENTRY_SNAPSHOT, ENTRY_HEADER_BYTES, 0, NULL);
 }
 
 static void term_begin(struct node *node)
@@ -315,10 +315,10 @@ static void term_begin(struct node *node)
     p->log_at_ns = p->committed_ns = node_clock_ns(node);
     p->log_was_stopped = true;
     if (p->log_ns == 0 && log_time_is_in_doubt(node)) return; /* a new log has no time to continue from */
-    uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);
-    if (block == NULL) return; /* the next turn tries again */
-    p->term_block_due = false;
-    proposals_publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
+    uint8_t *entry = proposals_claim(node, ENTRY_HEADER_BYTES);
+    if (entry == NULL) return; /* the next turn tries again */
+    p->term_entry_due = false;
+    proposals_publish(node, entry, ENTRY_TERM, ENTRY_HEADER_BYTES, 0, NULL);
     p->answered = p->next = ring_last(node->ring).next_position;
     node_machine_answer_from(node, p->next);
 }
@@ -327,7 +327,7 @@ static void proposals_turn(struct node *node)
 {
     struct node_proposals *p = node->proposals;
     if (!raft_is_leader(node->raft)) return;
-    if (p->term_block_due) {
+    if (p->term_entry_due) {
         term_begin(node);
         return;
     }
@@ -350,7 +350,7 @@ static void proposals_turn(struct node *node)
 int node_proposals_clear(struct node *node)
 {
     struct node_proposals *p = node->proposals;
-    if (p->term_block_due) return LOCKSTEP_EUNAVAILABLE;
+    if (p->term_entry_due) return LOCKSTEP_EUNAVAILABLE;
     if (p->open == NULL) return 0;
     if (p->open_count > 0) {
         if (!may_seal(node)) return LOCKSTEP_EFULL;
@@ -378,31 +378,31 @@ int node_propose_configuration(struct node *node, const struct configuration *co
 {
     uint8_t body[CONFIGURATION_BYTES_MAX];
     struct raft_configuration core;
-    uint32_t body_bytes = configuration_write(configuration, body), bytes = BLOCK_HEADER_BYTES + body_bytes;
+    uint32_t body_bytes = configuration_write(configuration, body), bytes = ENTRY_HEADER_BYTES + body_bytes;
     lk_assert(node->proposals->open == NULL && raft_is_leader(node->raft));
     if (raft_is_transferring(node->raft))
         return LOCKSTEP_EUNAVAILABLE; /* the next leader appends it, or this node if the transfer fails */
-    uint8_t *block = proposals_claim(node, bytes);
-    if (block == NULL) return LOCKSTEP_EFULL;
+    uint8_t *entry = proposals_claim(node, bytes);
+    if (entry == NULL) return LOCKSTEP_EFULL;
     int rc = node_configuration_push(node, ring_last(node->ring).index + 1, configuration);
     if (rc != 0) {
         ring_abandon(node->ring);
         return rc;
     }
-    memcpy(block + BLOCK_HEADER_BYTES, body, body_bytes);
+    memcpy(entry + ENTRY_HEADER_BYTES, body, body_bytes);
     node_configuration_core(configuration, &core);
-    proposals_publish(node, block, BLOCK_CONFIGURATION, bytes, 0, &core);
+    proposals_publish(node, entry, ENTRY_CONFIGURATION, bytes, 0, &core);
     return 0;
 }
 
 bool node_propose_silence(struct node *node, raft_member id)
 {
-    uint32_t bytes = BLOCK_HEADER_BYTES + sizeof id;
+    uint32_t bytes = ENTRY_HEADER_BYTES + sizeof id;
     if (node_proposals_clear(node) != 0 || !raft_may_propose(node->raft, bytes)) return false;
-    uint8_t *block = proposals_claim(node, bytes);
-    if (block == NULL) return false;
-    memcpy(block + BLOCK_HEADER_BYTES, &id, sizeof id);
-    proposals_publish(node, block, BLOCK_SILENCE, bytes, 0, NULL);
+    uint8_t *entry = proposals_claim(node, bytes);
+    if (entry == NULL) return false;
+    memcpy(entry + ENTRY_HEADER_BYTES, &id, sizeof id);
+    proposals_publish(node, entry, ENTRY_SILENCE, bytes, 0, NULL);
     node_wake(node, NODE_LOOP);
     return true;
 }
@@ -416,7 +416,7 @@ void node_proposals_lead(struct node *node)
 {
     struct node_proposals *p = node->proposals;
     lk_assert(p->open == NULL && p->next == p->answered);
-    p->term_block_due = true;
+    p->term_entry_due = true;
 }
 
 void node_proposals_lose(struct node *node)
@@ -433,7 +433,7 @@ void node_proposals_lose(struct node *node)
     node_proposals_give_up(node, sealed_end);
     while (p->answered != p->next)
         proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
-    p->term_block_due = p->marker_due = false;
+    p->term_entry_due = p->marker_due = false;
     p->rewind_ns = 0;
 }
 
@@ -472,7 +472,7 @@ int node_propose(struct node *node, const struct node_command *command, bool may
 
 static void proposals_status(const struct node *node, struct node_status *ret)
 {
-    if (!node_is_alive(node) || !raft_is_leader(node->raft) || node->proposals->term_block_due) return;
+    if (!node_is_alive(node) || !raft_is_leader(node->raft) || node->proposals->term_entry_due) return;
     uint64_t excess_ns = log_time_excess_ns(node);
     if (excess_ns != 0)
         node_warn(ret, PROBLEM_LOG_TIME_AHEAD, "log time is %s ahead of the majority's clocks",

@@ -9,12 +9,12 @@
 struct command_header node_command_header(const struct node_command *command);
 /* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */
 int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag);
-/* Seal the open block, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is
+/* Seal the open entry, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is
  * not possible in this turn. */
 int node_proposals_clear(struct node *node);
 /* As node_proposals_clear(), and copy the newest configuration for a change that keeps the members. */
 int node_configuration_prepare(struct node *node, struct configuration *ret);
-/* Append a configuration as a block of its own. No block may be open. After an error nothing has changed: EFULL,
+/* Append a configuration as an entry of its own. No entry may be open. After an error nothing has changed: EFULL,
  * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
 int node_propose_configuration(struct node *node, const struct configuration *configuration);
 /* N1: append a marker for a snapshot, as soon as there is space. */
@@ -32,7 +32,7 @@ void node_proposals_answer(struct node *node, log_position position, const struc
 log_position node_proposals_unanswered(const struct node *node);
 /* The machine will not answer the committed proposals before this position: their outcome is unknown. */
 void node_proposals_give_up(struct node *node, log_position position);
-/* M8: a leader's log time. No later block has an earlier time, unless it rewinds (M12). */
+/* M8: a leader's log time. No later entry has an earlier time, unless it rewinds (M12). */
 uint64_t node_proposals_log_ns(const struct node *node);
 /* How many accepted proposals wait for their outcome. */
 uint64_t node_proposals_waiting(const struct node *node);

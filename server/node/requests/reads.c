@@ -33,7 +33,7 @@ enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLE
 struct node_query_slot {
     uint64_t tag;
     uint64_t era;         /* node_reads_era() when the query arrived */
-    raft_index shows_max; /* the last block that an answer may show in a later era */
+    raft_index shows_max; /* the last entry that an answer may show in a later era */
     uint8_t origin;
     uint8_t state;
     uint32_t next_free;
@@ -86,7 +86,7 @@ static uint64_t reads_capacity(const struct node *node)
 }
 
 /* X5: a leader skips a command without a pledge from a member that is not connected. That member may later get the
- * command before the decision, and apply the command while an old read is still open. So a read may show blocks after
+ * command before the decision, and apply the command while an old read is still open. So a read may show entries after
  * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era.
  * So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
 uint64_t node_reads_era(const struct node *node)
@@ -193,7 +193,7 @@ static struct node_read *read_queue_at(struct node *node, struct node_read_queue
 
 /* --- one query --- */
 
-/* The last block that the running machine will apply without waiting for anybody. U3: queries for later blocks are
+/* The last entry that the running machine will apply without waiting for anybody. U3: queries for later entries are
  * parked, so the old version still answers the others while its successor starts. */
 static raft_index reads_limit(const struct node *node)
 {

@@ -7,7 +7,7 @@
 #include "server/node/apply/machine.h"
 #include "server/node/requests/proposals.h"
 
-#define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share a block */
+#define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share an entry */
 #define TICKS_REPEAT_NS    (1000 * NODE_MS) /* for a machine whose due time has not moved past the last tick */
 #define TICKS_PAUSE_NS_MIN (1000 * NODE_MS) /* after a skipped tick, because each skip holds up all clients */
 #define TICKS_PAUSE_NS_MAX (64000 * NODE_MS)

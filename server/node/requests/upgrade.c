@@ -4,8 +4,8 @@
  *   the operator asks ──> TRIAL on every member that is heard (U2, U6)
  *       ──> DECIDE: append the decision ──> SWITCH: wait until the version runs here, or was taken back
  *
- * The decision counts from its own block on. If the machine stands, it counts from that place (X5). A machine without
- * snapshots cannot hand its state over, so there the decision counts from the first block (U6).
+ * The decision counts from its own entry on. If the machine stands, it counts from that place (X5). A machine without
+ * snapshots cannot hand its state over, so there the decision counts from the first entry (U6).
  * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
  * Until the decision is in the log nothing has changed, so an upgrade may be given up at any step. */
 #include "server/node/requests/upgrade.h"
@@ -36,7 +36,7 @@ struct node_upgrade {
     struct log_point stands;        /* where the machine is halted; index 0 = nowhere */
     struct log_point confirmed_at;  /* where it was halted when the operator confirmed */
     bool replays;                   /* the active version has no snapshots */
-    raft_index index;               /* TRIAL: compare up to this block before commands are held; SWITCH: the decision */
+    raft_index index;               /* TRIAL: compare up to this entry before commands are held; SWITCH: the decision */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the trial, as the beginning of a sentence */
 };
 
@@ -153,7 +153,7 @@ static bool upgrade_may_pass_stand(struct node *node)
     node->upgrade->result.needs_confirmation = verdict == VERDICT_DOUBT;
     if (verdict == VERDICT_DOUBT)
         upgrade_end(node, LOCKSTEP_EINVAL,
-                    "the new version would apply the log from block %" PRIu64
+                    "the new version would apply the log from entry %" PRIu64
                     " on, and a client may have seen results from there: %s",
                     node->upgrade->stands.index, why);
     if (verdict == VERDICT_NONE && !node_decision_is_open(node))

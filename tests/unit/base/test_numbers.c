@@ -269,14 +269,14 @@ END_TEST
 
 START_TEST(mistyped_word_finds_the_nearest_or_none)
 {
-    static const char *const words[] = {"heartbeat", "election_timeout", "ring", "block", "map"};
+    static const char *const words[] = {"heartbeat", "election_timeout", "ring", "entry", "map"};
     static const char *const meant[][2] = {
         {"heartbeet", "heartbeat"},
         {"hartbeat", "heartbeat"},
         {"heatrbeat", "heartbeat"},
         {"rnig", "ring"},
         {"rings", "ring"},
-        {"blokc", "block"},
+        {"entyr", "entry"},
         {"map", "map"},
         {"electiontimeout", "election_timeout"},
         {"journal", NULL},

@@ -22,7 +22,7 @@ test('client_resolve', executable('test_client_resolve', 'test_resolve.c', depen
     link_args: '-Wl,--wrap=getaddrinfo'),
   suite: 'unit', env: test_env, timeout: 60)
 
-test('client_tail', executable('test_client_tail', 'test_tail.c', dependencies: [dep_client_clock, dep_storage, dep_blocks]),
+test('client_tail', executable('test_client_tail', 'test_tail.c', dependencies: [dep_client_clock, dep_storage, dep_entries]),
   suite: 'unit', env: test_env, timeout: 120)
 
 # A sanitizer's runtime would have to be there in the user's program too.

@@ -19,10 +19,10 @@
 #include "proto/local_packet.h"
 #include "proto/ring_reader.h"
 #include "storage/ring.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/unit.h"
 
-enum { RING_BYTES = 65536, BLOCKS_MAX = 4096, COMMANDS = 3, PAYLOAD = 40 };
+enum { RING_BYTES = 65536, ENTRIES_MAX = 4096, COMMANDS = 3, PAYLOAD = 40 };
 
 /* --- the node -------------------------------------------------------------------------------------------------------- */
 
@@ -37,9 +37,9 @@ static struct {
     int page_fd;
     int fake_fd; /* handed out instead of the ring's; -1 = none */
     const struct ring_reader_page *page;
-    uint8_t *blocks[BLOCKS_MAX]; /* copies of the appended blocks, by index */
-    struct block_header headers[BLOCKS_MAX];
-    raft_index compacted, stored; /* the log holds the blocks compacted + 1 to stored */
+    uint8_t *entries[ENTRIES_MAX]; /* copies of the appended entries, by index */
+    struct entry_header headers[ENTRIES_MAX];
+    raft_index compacted, stored; /* the log holds the entries compacted + 1 to stored */
     int refuses;                  /* an error to answer hellos with */
     struct local_reply says;      /* the identity in the node's reply */
     bool answers;                 /* whether the node answers questions */
@@ -48,10 +48,10 @@ static struct {
 
 static struct lockstep_tail *tail;
 
-static void node_up(const struct block_base *base)
+static void node_up(const struct entry_base *base)
 {
     const struct ring_options options = {.bytes = RING_BYTES,
-                                         .block_bytes_max = RING_BYTES / 4,
+                                         .entry_bytes_max = RING_BYTES / 4,
                                          .cluster_id = cluster_id,
                                          .member_id = member_id,
                                          .boot = node.boot += UINT64_C(1) << 32};
@@ -93,7 +93,7 @@ static void setup(void)
 {
     memset(&node, 0, sizeof node);
     cluster_id = unit_cluster_id();
-    node_up(&(struct block_base){.next_position = 1});
+    node_up(&(struct entry_base){.next_position = 1});
 }
 
 static void teardown(void)
@@ -101,23 +101,23 @@ static void teardown(void)
     lockstep_tail_close(tail);
     tail = NULL;
     node_down();
-    for (int i = 0; i < BLOCKS_MAX; i++) free(node.blocks[i]);
+    for (int i = 0; i < ENTRIES_MAX; i++) free(node.entries[i]);
 }
 
-/* Appends a block with `commands` commands. The first payload word of each command is the command's position. */
+/* Appends an entry with `commands` commands. The first payload word of each command is the command's position. */
 static raft_index append_sized(raft_term term, uint32_t commands, uint32_t payload)
 {
-    struct block_base base = ring_last(node.ring);
+    struct entry_base base = ring_last(node.ring);
     uint8_t *to;
-    uint32_t bytes = blocks_bytes(commands, payload);
+    uint32_t bytes = entries_bytes(commands, payload);
     raft_index index = base.index + 1;
-    ck_assert_uint_lt(index, BLOCKS_MAX);
+    ck_assert_uint_lt(index, ENTRIES_MAX);
     ck_assert_int_eq(ring_claim(node.ring, bytes, &to), 0);
-    blocks_make(to, &base, term, commands, payload, base.next_position, &node.headers[index]);
-    free(node.blocks[index]);
-    node.blocks[index] = malloc(bytes);
-    ck_assert_ptr_nonnull(node.blocks[index]);
-    memcpy(node.blocks[index], to, bytes);
+    entries_make(to, &base, term, commands, payload, base.next_position, &node.headers[index]);
+    free(node.entries[index]);
+    node.entries[index] = malloc(bytes);
+    ck_assert_ptr_nonnull(node.entries[index]);
+    memcpy(node.entries[index], to, bytes);
     ring_publish(node.ring, &node.headers[index]);
     return index;
 }
@@ -138,10 +138,10 @@ static void store(raft_index index)
     node.stored = index;
 }
 
-/* Appends blocks until all earlier blocks in the ring are overwritten. */
+/* Appends entries until all earlier entries in the ring are overwritten. */
 static void lap(void)
 {
-    for (uint64_t bytes = 0; bytes <= 2 * RING_BYTES; bytes += blocks_bytes(COMMANDS, PAYLOAD)) {
+    for (uint64_t bytes = 0; bytes <= 2 * RING_BYTES; bytes += entries_bytes(COMMANDS, PAYLOAD)) {
         raft_index index = append();
         commit(index);
         store(index);
@@ -186,7 +186,7 @@ static bool ask_take(struct local_ask *ret)
     return true;
 }
 
-/* Answers like a real node, with whole blocks or with a part of one block. */
+/* Answers like a real node, with whole entries or with a part of one entry. */
 static void answer(const struct local_ask *ask)
 {
     static uint8_t bytes[LOCAL_ANSWER_BYTES_MAX];
@@ -194,7 +194,7 @@ static void answer(const struct local_ask *ask)
     struct local_answer a = {.number = ask->number, .offset = ask->offset, .index = ask->index};
     if (ask->position != 0) {
         a.index = node.compacted + 1;
-        while (a.index <= node.stored && block_base_after(&node.headers[a.index]).next_position <= ask->position)
+        while (a.index <= node.stored && entry_base_after(&node.headers[a.index]).next_position <= ask->position)
             a.index++;
     }
     if (a.index > node.stored) {
@@ -209,13 +209,13 @@ static void answer(const struct local_ask *ask)
         return;
     }
     if (node.headers[a.index].bytes - ask->offset > capacity) {
-        send_answer(a, node.blocks[a.index] + ask->offset, capacity);
+        send_answer(a, node.entries[a.index] + ask->offset, capacity);
         return;
     }
     for (raft_index i = a.index; i <= node.stored; i++) {
         size_t from = i == a.index ? ask->offset : 0, bytes_left = node.headers[i].bytes - from;
         if (bytes_left > capacity - count) break;
-        memcpy(bytes + count, node.blocks[i] + from, bytes_left);
+        memcpy(bytes + count, node.entries[i] + from, bytes_left);
         count += bytes_left;
         if (ask->offset > 0) break;
     }
@@ -266,23 +266,23 @@ static void settle(void)
     }
 }
 
-/* Checks that the tail returns exactly the commands from position `first` to the end of block `last`, in order. */
+/* Checks that the tail returns exactly the commands from position `first` to the end of entry `last`, in order. */
 static void expect(log_position first, raft_index last)
 {
     struct lockstep_tail_record record;
-    log_position end = block_base_after(&node.headers[last]).next_position;
+    log_position end = entry_base_after(&node.headers[last]).next_position;
     for (log_position position = first; position < end; position++) {
         int rc = next(&record);
         ck_assert_msg(rc == 0, "position %llu: %d %s", (unsigned long long)position, rc, lockstep_tail_text(tail));
         ck_assert_uint_eq(record.position, position);
-        const struct block_header *header = &node.headers[record.index];
+        const struct entry_header *header = &node.headers[record.index];
         ck_assert_uint_ge(position, header->first_position);
         ck_assert_uint_lt(position, header->first_position + header->count);
         ck_assert_uint_eq(record.term, header->term);
         ck_assert_uint_eq(record.time_ns, header->time_ns);
-        struct block_cursor cursor = block_cursor(node.blocks[record.index], header);
+        struct entry_cursor cursor = entry_cursor(node.entries[record.index], header);
         struct command_view view;
-        do ck_assert(block_cursor_next(&cursor, &view));
+        do ck_assert(entry_cursor_next(&cursor, &view));
         while (view.position < position);
         ck_assert_uint_eq(record.payload_bytes, view.header.bytes);
         ck_assert_mem_eq(record.payload, view.payload, view.header.bytes);
@@ -340,7 +340,7 @@ START_TEST(without_a_position_it_begins_after_what_is_committed)
 }
 END_TEST
 
-START_TEST(a_position_in_the_middle_of_a_block_is_the_first_that_comes)
+START_TEST(a_position_in_the_middle_of_an_entry_is_the_first_that_comes)
 {
     for (int i = 0; i < 10; i++) append();
     commit(10);
@@ -362,7 +362,7 @@ START_TEST(a_position_that_is_not_there_yet_is_waited_for)
 }
 END_TEST
 
-START_TEST(blocks_that_were_cut_are_never_seen_and_epochs_cost_nothing) /* S2, S3 */
+START_TEST(entries_that_were_cut_are_never_seen_and_epochs_cost_nothing) /* S2, S3 */
 {
     tail_from(1);
     log_position first = 1;
@@ -372,7 +372,7 @@ START_TEST(blocks_that_were_cut_are_never_seen_and_epochs_cost_nothing) /* S2, S
         commit(kept);
         if (term % 2 == 0) {
             expect(first, kept);
-            first = block_base_after(&node.headers[kept]).next_position;
+            first = entry_base_after(&node.headers[kept]).next_position;
         }
         ring_epoch_begin(node.ring);
         if (term % 3 == 0) settle(); /* the tail looks while the epoch is odd */
@@ -396,7 +396,7 @@ START_TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
     ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 0);
     ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), 0);
     ck_assert_uint_eq(ring_word_load(&node.page->sleeps) % 2, 0);
-    ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 0); /* there is more in the block */
+    ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 0); /* there is more in the entry */
     while (lockstep_tail_next(tail, &record, 0) == 0) {
     }
     const uint8_t bell = LOCAL_BELL;
@@ -446,12 +446,12 @@ START_TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
     unsigned asked = node.asked;
     for (int i = 0; i < 10; i++) append();
     commit(last + 10);
-    expect(block_base_after(&node.headers[last]).next_position, last + 10);
+    expect(entry_base_after(&node.headers[last]).next_position, last + 10);
     ck_assert_uint_eq(node.asked, asked);
     ck_assert_uint_eq(status().lapped, 1);
     hang_up();
     lap();
-    expect(block_base_after(&node.headers[last + 10]).next_position, ring_last(node.ring).index);
+    expect(entry_base_after(&node.headers[last + 10]).next_position, ring_last(node.ring).index);
     ck_assert_uint_gt(status().lapped, 1);
     ck_assert_uint_eq(ring_word_load(&node.page->lapped), 1); /* the new page counts only the new lap */
 }
@@ -466,14 +466,14 @@ START_TEST(it_may_begin_in_the_log)
 }
 END_TEST
 
-START_TEST(a_block_larger_than_a_packet_comes_in_parts)
+START_TEST(an_entry_larger_than_a_packet_comes_in_parts)
 {
     node_down();
-    struct block_base base = {.next_position = 1};
+    struct entry_base base = {.next_position = 1};
     for (raft_index i = 1; i <= 3; i++) {
-        node.blocks[i] = malloc(blocks_bytes(2, 200000));
-        ck_assert_ptr_nonnull(node.blocks[i]);
-        blocks_make(node.blocks[i], &base, 1, 2, i == 2 ? 200000 : 100, i, &node.headers[i]);
+        node.entries[i] = malloc(entries_bytes(2, 200000));
+        ck_assert_ptr_nonnull(node.entries[i]);
+        entries_make(node.entries[i], &base, 1, 2, i == 2 ? 200000 : 100, i, &node.headers[i]);
     }
     node_up(&base);
     commit(3);
@@ -502,7 +502,7 @@ START_TEST(a_log_that_is_empty_begins_in_the_ring) /* a snapshot replaced the lo
 {
     node_down();
     node.compacted = node.stored = 50;
-    node_up(&(struct block_base){.index = 50, .next_position = 151});
+    node_up(&(struct entry_base){.index = 50, .next_position = 151});
     tail_from(1);
     settle();
     append();
@@ -525,13 +525,13 @@ START_TEST(an_observer_that_slept_while_the_log_was_compacted_is_told_so)
 }
 END_TEST
 
-START_TEST(compacted_blocks_without_commands_that_are_wanted_lose_nothing) /* found by the simulator */
+START_TEST(compacted_entries_without_commands_that_are_wanted_lose_nothing) /* found by the simulator */
 {
     tail_from(1);
     append();
     commit(1);
     expect(1, 1);
-    append_sized(1, 0, 0); /* a term begins with such a block */
+    append_sized(1, 0, 0); /* a term begins with such an entry */
     append_sized(1, 0, 0);
     lap();
     node.compacted = 3;
@@ -547,12 +547,12 @@ START_TEST(what_is_compacted_below_the_position_that_is_waited_for_loses_nothing
     tail_from(2 + 10 * COMMANDS);
     settle();
     lap();
-    node.compacted = 10; /* the wanted position is in block 11 */
+    node.compacted = 10; /* the wanted position is in entry 11 */
     expect(2 + 10 * COMMANDS, ring_last(node.ring).index);
 }
 END_TEST
 
-START_TEST(what_is_compacted_of_blocks_that_are_passed_over_loses_nothing)
+START_TEST(what_is_compacted_of_entries_that_are_passed_over_loses_nothing)
 {
     append();
     commit(1);
@@ -560,7 +560,7 @@ START_TEST(what_is_compacted_of_blocks_that_are_passed_over_loses_nothing)
     settle();
     append();
     commit(2);
-    settle(); /* block 2 is read, and lies below the position */
+    settle(); /* entry 2 is read, and lies below the position */
     lap();
     node.compacted = 10;
     expect(2 + 10 * COMMANDS, ring_last(node.ring).index);
@@ -576,13 +576,13 @@ START_TEST(after_a_restart_it_goes_on_after_what_it_handed_out)
     for (int i = 0; i < 10; i++) append();
     commit(10);
     store(6);
-    for (log_position p = 1; p <= 4; p++) { /* in the middle of block 2 */
+    for (log_position p = 1; p <= 4; p++) { /* in the middle of entry 2 */
         ck_assert_int_eq(next(&record), 0);
         ck_assert_uint_eq(record.position, p);
     }
-    struct block_base base = block_base_after(&node.headers[6]);
+    struct entry_base base = entry_base_after(&node.headers[6]);
     node_down();
-    node_up(&base); /* the node restarts without some committed blocks and receives them again */
+    node_up(&base); /* the node restarts without some committed entries and receives them again */
     commit(6);
     expect(5, 10);
     for (int i = 7; i <= 12; i++) append();
@@ -612,7 +612,7 @@ START_TEST(another_log_under_the_same_name_is_noticed)
     commit(5);
     expect(1, 5);
     node_down();
-    node_up(&(struct block_base){.next_position = 1});
+    node_up(&(struct entry_base){.next_position = 1});
     for (int i = 0; i < 6; i++) append_sized(2, COMMANDS, PAYLOAD + 8);
     commit(6);
     expect_end(LOCKSTEP_ECORRUPT);
@@ -642,7 +642,7 @@ START_TEST(a_ring_of_somebody_else_is_not_followed)
 {
     for (int kind = 0; kind < 6; kind++) {
         struct ring_options options = {.bytes = RING_BYTES,
-                                       .block_bytes_max = RING_BYTES / 4,
+                                       .entry_bytes_max = RING_BYTES / 4,
                                        .cluster_id = cluster_id,
                                        .member_id = member_id,
                                        .boot = node.boot};
@@ -655,7 +655,7 @@ START_TEST(a_ring_of_somebody_else_is_not_followed)
         if (kind == 4) node.says.cluster_id++; /* ring and reply agree, but do not name the wanted node */
         if (kind == 5) node.says.member_id++;
         ck_assert_int_eq(ring_open(&options, &other), 0);
-        ring_start(other, &(struct block_base){.next_position = 1});
+        ring_start(other, &(struct entry_base){.next_position = 1});
         node.fake_fd = ring_fd(other);
         tail_from(1);
         expect_end(LOCKSTEP_EPROTO);
@@ -745,12 +745,12 @@ START_TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_th
 }
 END_TEST
 
-START_TEST(a_damaged_block_is_never_handed_out)
+START_TEST(a_damaged_entry_is_never_handed_out)
 {
     tail_from(1);
     append(), append();
     uint8_t *bytes = (uint8_t *)(uintptr_t)ring_at(node.ring, 0);
-    bytes[node.headers[1].bytes + BLOCK_HEADER_BYTES + COMMAND_HEADER_BYTES] ^= 1;
+    bytes[node.headers[1].bytes + ENTRY_HEADER_BYTES + COMMAND_HEADER_BYTES] ^= 1;
     commit(2);
     struct lockstep_tail_record record;
     for (int i = 0; i < COMMANDS; i++) ck_assert_int_eq(next(&record), 0);
@@ -758,14 +758,14 @@ START_TEST(a_damaged_block_is_never_handed_out)
 }
 END_TEST
 
-START_TEST(a_log_that_tells_damaged_blocks_is_not_believed)
+START_TEST(a_log_that_tells_damaged_entries_is_not_believed)
 {
     lap();
     for (unsigned at = 0; at < node.headers[1].bytes; at += 7) {
-        node.blocks[1][at] ^= 0x10;
+        node.entries[1][at] ^= 0x10;
         tail_from(1);
         expect_end(LOCKSTEP_ECORRUPT);
-        node.blocks[1][at] ^= 0x10;
+        node.entries[1][at] ^= 0x10;
         lockstep_tail_close(tail);
         tail = NULL;
         hang_up();
@@ -789,26 +789,26 @@ static struct local_ask next_question(void)
     return question;
 }
 
-START_TEST(a_block_that_ends_after_what_was_told_is_not_looked_for_there)
+START_TEST(an_entry_that_ends_after_what_was_told_is_not_looked_for_there)
 {
     enum { CAPACITY = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES };
     struct lockstep_tail_record record;
-    struct block_base base = {.next_position = 1};
-    struct block_header large;
+    struct entry_base base = {.next_position = 1};
+    struct entry_header large;
     static uint8_t bytes[2 * LOCAL_ANSWER_BYTES_MAX];
     lap();
     const uint32_t first_bytes = node.headers[1].bytes;
     tail_from(1);
-    struct local_ask question = next_question(); /* answer with a partial block that contains all of block 2 */
-    blocks_make(bytes, &base, 1, 1, CAPACITY, 0, &large);
-    memcpy(bytes + first_bytes, node.blocks[2], node.headers[2].bytes);
+    struct local_ask question = next_question(); /* answer with a partial entry that contains all of entry 2 */
+    entries_make(bytes, &base, 1, 1, CAPACITY, 0, &large);
+    memcpy(bytes + first_bytes, node.entries[2], node.headers[2].bytes);
     send_answer((struct local_answer){.number = question.number, .index = 1}, bytes, CAPACITY);
     ck_assert_uint_eq(next_question().offset, CAPACITY);
     hang_up();
-    question = next_question(); /* send only block 2's header; the tail's buffer still holds the old body */
+    question = next_question(); /* send only entry 2's header; the tail's buffer still holds the old body */
     ck_assert_uint_eq(question.offset, 0);
-    memcpy(bytes, node.blocks[1], first_bytes);
-    send_answer((struct local_answer){.number = question.number, .index = 1}, bytes, first_bytes + BLOCK_HEADER_BYTES);
+    memcpy(bytes, node.entries[1], first_bytes);
+    send_answer((struct local_answer){.number = question.number, .index = 1}, bytes, first_bytes + ENTRY_HEADER_BYTES);
     for (int i = 0; i < COMMANDS; i++) ck_assert_int_eq(next(&record), 0);
     expect_end(LOCKSTEP_ECORRUPT);
 }
@@ -822,7 +822,7 @@ START_TEST(answers_that_fit_no_question_end_it)
         tail_from(1);
         struct local_ask ask = next_question();
         struct local_answer a = {.number = ask.number, .index = 1};
-        const uint8_t *bytes = node.blocks[1];
+        const uint8_t *bytes = node.entries[1];
         size_t count = node.headers[1].bytes;
         switch (kind) {
         case 0: a.number++; break;
@@ -842,7 +842,7 @@ START_TEST(answers_that_fit_no_question_end_it)
 }
 END_TEST
 
-START_TEST(a_block_that_the_node_has_otherwise_than_it_was_begun_ends_it)
+START_TEST(an_entry_that_the_node_has_otherwise_than_it_was_begun_ends_it)
 {
     lap();
     tail_from(1);
@@ -922,7 +922,7 @@ static void garbage_drop(uint64_t *garbage, size_t words)
     node.fake_fd = -1;
 }
 
-START_TEST(the_first_block_has_to_be_the_one_that_was_looked_for) /* S5: there is no chain to check yet */
+START_TEST(the_first_entry_has_to_be_the_one_that_was_looked_for) /* S5: there is no chain to check yet */
 {
     enum { MAP = RING_SEGMENT_PAGE_BYTES / 8, MAP_SLOT = sizeof(struct ring_map_slot) / 8, POS = 2 };
     size_t words;
@@ -932,7 +932,7 @@ START_TEST(the_first_block_has_to_be_the_one_that_was_looked_for) /* S5: there i
     tail_from(LOCKSTEP_TAIL_NOW);
     settle();
     ck_assert(status().attached);
-    garbage[MAP + 8 * MAP_SLOT + POS] = garbage[MAP + 9 * MAP_SLOT + POS]; /* a valid but wrong block */
+    garbage[MAP + 8 * MAP_SLOT + POS] = garbage[MAP + 9 * MAP_SLOT + POS]; /* a valid but wrong entry */
     garbage[offsetof(struct ring_segment, commit) / 8] = 9;
     expect_end(LOCKSTEP_ECORRUPT);
     garbage_drop(garbage, words);
@@ -942,10 +942,10 @@ END_TEST
 /* The ring gets random words. The tail may return only appended commands, in order from the first. */
 START_TEST(a_ring_of_garbage_leads_nowhere)
 {
-    enum { BLOCKS = 20, WORDS_OF_HEADER = 17, WORDS_OF_MAP = 4 * (BLOCKS + 2) };
+    enum { ENTRIES = 20, WORDS_OF_HEADER = 17, WORDS_OF_MAP = 4 * (ENTRIES + 2) };
     uint64_t seed = unit_seed(0x7a11);
-    for (int i = 0; i < BLOCKS; i++) append();
-    commit(BLOCKS);
+    for (int i = 0; i < ENTRIES; i++) append();
+    commit(ENTRIES);
     for (uint64_t round = 0; round < unit_rounds(300); round++) {
         struct lockstep_tail_record record;
         size_t words;
@@ -966,9 +966,9 @@ START_TEST(a_ring_of_garbage_leads_nowhere)
             node_turn();
             if (lockstep_tail_next(tail, &record, 0) != 0) continue;
             ck_assert_uint_eq(record.position, expected++);
-            struct block_cursor cursor = block_cursor(node.blocks[record.index], &node.headers[record.index]);
+            struct entry_cursor cursor = entry_cursor(node.entries[record.index], &node.headers[record.index]);
             struct command_view view;
-            do ck_assert(block_cursor_next(&cursor, &view));
+            do ck_assert(entry_cursor_next(&cursor, &view));
             while (view.position < record.position);
             ck_assert_mem_eq(record.payload, view.payload, view.header.bytes);
         }
@@ -985,20 +985,20 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, what_is_committed_is_handed_out_once_in_order_and_nothing_above_it);
     tcase_add_test(tests, without_a_position_it_begins_after_what_is_committed);
-    tcase_add_test(tests, a_position_in_the_middle_of_a_block_is_the_first_that_comes);
+    tcase_add_test(tests, a_position_in_the_middle_of_an_entry_is_the_first_that_comes);
     tcase_add_test(tests, a_position_that_is_not_there_yet_is_waited_for);
-    tcase_add_test(tests, blocks_that_were_cut_are_never_seen_and_epochs_cost_nothing);
+    tcase_add_test(tests, entries_that_were_cut_are_never_seen_and_epochs_cost_nothing);
     tcase_add_test(tests, who_sleeps_says_so_and_looks_once_more);
     tcase_add_test(tests, it_tells_how_far_it_is);
     tcase_add_test(tests, lapped_it_goes_on_from_the_log_and_then_from_the_ring);
     tcase_add_test(tests, it_may_begin_in_the_log);
-    tcase_add_test(tests, a_block_larger_than_a_packet_comes_in_parts);
+    tcase_add_test(tests, an_entry_larger_than_a_packet_comes_in_parts);
     tcase_add_test(tests, a_position_that_is_compacted_is_refused_with_the_oldest_one);
     tcase_add_test(tests, a_log_that_is_empty_begins_in_the_ring);
     tcase_add_test(tests, an_observer_that_slept_while_the_log_was_compacted_is_told_so);
-    tcase_add_test(tests, compacted_blocks_without_commands_that_are_wanted_lose_nothing);
+    tcase_add_test(tests, compacted_entries_without_commands_that_are_wanted_lose_nothing);
     tcase_add_test(tests, what_is_compacted_below_the_position_that_is_waited_for_loses_nothing);
-    tcase_add_test(tests, what_is_compacted_of_blocks_that_are_passed_over_loses_nothing);
+    tcase_add_test(tests, what_is_compacted_of_entries_that_are_passed_over_loses_nothing);
     tcase_add_test(tests, after_a_restart_it_goes_on_after_what_it_handed_out);
     tcase_add_test(tests, a_hang_up_alone_costs_nothing);
     tcase_add_test(tests, another_log_under_the_same_name_is_noticed);
@@ -1009,14 +1009,14 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_port_where_nobody_listens_and_an_address_that_is_none_are_named);
     tcase_add_test(tests, a_position_above_the_first_needs_the_id_of_its_cluster);
     tcase_add_test(tests, descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_the_node);
-    tcase_add_test(tests, a_damaged_block_is_never_handed_out);
-    tcase_add_test(tests, a_log_that_tells_damaged_blocks_is_not_believed);
-    tcase_add_test(tests, a_block_that_ends_after_what_was_told_is_not_looked_for_there);
+    tcase_add_test(tests, a_damaged_entry_is_never_handed_out);
+    tcase_add_test(tests, a_log_that_tells_damaged_entries_is_not_believed);
+    tcase_add_test(tests, an_entry_that_ends_after_what_was_told_is_not_looked_for_there);
     tcase_add_test(tests, answers_that_fit_no_question_end_it);
-    tcase_add_test(tests, a_block_that_the_node_has_otherwise_than_it_was_begun_ends_it);
+    tcase_add_test(tests, an_entry_that_the_node_has_otherwise_than_it_was_begun_ends_it);
     tcase_add_test(tests, a_signal_ends_the_waiting_so_that_its_owner_may_end);
     tcase_add_test(tests, packets_that_nobody_asked_for_end_it_and_bells_without_end_the_connection);
-    tcase_add_test(tests, the_first_block_has_to_be_the_one_that_was_looked_for);
+    tcase_add_test(tests, the_first_entry_has_to_be_the_one_that_was_looked_for);
     tcase_add_test(tests, a_ring_of_garbage_leads_nowhere);
 }
 

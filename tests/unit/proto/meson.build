@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-test('proto_block', executable('test_proto_block', 'test_block.c', dependencies: [dep_proto, dep_blocks, dep_unit]),
+test('proto_entry', executable('test_proto_entry', 'test_entry.c', dependencies: [dep_proto, dep_entries, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 grpc_pair = static_library('grpc_pair', 'grpc_pair.c', dependencies: [dep_proto, dep_unit])
 test('proto_grpc', executable('test_grpc', 'test_grpc.c', dependencies: [dep_proto, dep_unit], link_with: grpc_pair),
@@ -15,9 +15,9 @@ test('proto_grpc_hostile', executable('test_grpc_hostile', 'test_grpc_hostile.c'
 test('proto_grpc_text', executable('test_grpc_text', 'test_grpc_text.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 30)
 test('proto_ring_reader', executable('test_proto_ring_reader', 'test_ring_reader.c',
-  dependencies: [dep_storage, dep_blocks, dep_unit]), suite: 'unit', env: test_env, timeout: 30)
+  dependencies: [dep_storage, dep_entries, dep_unit]), suite: 'unit', env: test_env, timeout: 30)
 test('proto_ring_stress', executable('test_proto_ring_stress', 'test_ring_stress.c',
-  dependencies: [dep_storage, dep_blocks, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
+  dependencies: [dep_storage, dep_entries, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 test('proto_local_dial', executable('test_proto_local_dial', 'test_local_dial.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 30)
 foreach name : ['certificate_map', 'tls', 'tls_socket']

@@ -11,10 +11,10 @@
 #include "lockstep/errors.h"
 #include "proto/ring_reader.h"
 #include "storage/ring.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/unit.h"
 
-enum { BYTES = 65536, BLOCK_MAX = 16384, SEALS = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_FUTURE_WRITE };
+enum { BYTES = 65536, ENTRY_MAX = 16384, SEALS = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_FUTURE_WRITE };
 
 static struct ring *ring;
 static struct ring_reader *reader;
@@ -23,9 +23,9 @@ static uint8_t buffer[2 * BYTES];
 static void setup(void)
 {
     const struct ring_options options = {
-        .bytes = BYTES, .block_bytes_max = BLOCK_MAX, .group = 3, .cluster_id = 0xc1, .member_id = 0x3e, .boot = 7};
+        .bytes = BYTES, .entry_bytes_max = ENTRY_MAX, .group = 3, .cluster_id = 0xc1, .member_id = 0x3e, .boot = 7};
     ck_assert_int_eq(ring_open(&options, &ring), 0);
-    ring_start(ring, &(struct block_base){.next_position = 1});
+    ring_start(ring, &(struct entry_base){.next_position = 1});
     ck_assert_int_eq(ring_reader_open(ring_fd(ring), &reader), 0);
 }
 
@@ -41,9 +41,9 @@ static void append(raft_term term, uint32_t bytes)
 {
     uint8_t *at = NULL;
     ck_assert_int_eq(ring_claim(ring, bytes, &at), 0);
-    struct block_base base = ring_last(ring);
-    struct block_header header;
-    blocks_make(at, &base, term, 1, bytes - BLOCK_HEADER_BYTES - COMMAND_HEADER_BYTES, base.index + 1, &header);
+    struct entry_base base = ring_last(ring);
+    struct entry_header header;
+    entries_make(at, &base, term, 1, bytes - ENTRY_HEADER_BYTES - COMMAND_HEADER_BYTES, base.index + 1, &header);
     ring_publish(ring, &header);
 }
 
@@ -65,23 +65,23 @@ static struct ring_view look(void)
     return view;
 }
 
-static int copy(const struct ring_view *view, raft_index first, size_t capacity, struct ring_blocks *ret)
+static int copy(const struct ring_view *view, raft_index first, size_t capacity, struct ring_entries *ret)
 {
     return ring_reader_copy(reader, view, first, view->last_index, buffer, capacity, ret);
 }
 
-/* Checks that the buffer holds complete blocks, from index `first` on. */
-static void expect_blocks(raft_index first, const struct ring_blocks *blocks)
+/* Checks that the buffer holds complete entries, from index `first` on. */
+static void expect_entries(raft_index first, const struct ring_entries *entries)
 {
     size_t at = 0;
-    for (raft_index i = first; i <= blocks->last; i++) {
-        struct block_header header;
-        ck_assert_int_eq(block_header_read(buffer + at, blocks->bytes - at, &header), 0);
+    for (raft_index i = first; i <= entries->last; i++) {
+        struct entry_header header;
+        ck_assert_int_eq(entry_header_read(buffer + at, entries->bytes - at, &header), 0);
         ck_assert_uint_eq(header.index, i);
-        ck_assert_int_eq(block_body_check(buffer + at, &header), 0);
+        ck_assert_int_eq(entry_body_check(buffer + at, &header), 0);
         at += header.bytes;
     }
-    ck_assert_uint_eq(at, blocks->bytes);
+    ck_assert_uint_eq(at, entries->bytes);
 }
 
 /* --- views and copies --------------------------------------------------------------------------------------------- */
@@ -97,7 +97,7 @@ START_TEST(reader_knows_whose_ring_it_is)
 }
 END_TEST
 
-START_TEST(published_blocks_are_seen_and_copied_whole)
+START_TEST(published_entries_are_seen_and_copied_whole)
 {
     struct ring_view view = look();
     ck_assert_uint_ne(view.epoch, 0);
@@ -115,13 +115,13 @@ START_TEST(published_blocks_are_seen_and_copied_whole)
     ck_assert_uint_eq(view.last_index, 3);
     ck_assert_uint_eq(view.commit, 2);
     ck_assert_uint_eq(view.tail, 3072);
-    struct ring_blocks blocks;
-    ck_assert_int_eq(copy(&view, 1, sizeof buffer, &blocks), 0);
-    ck_assert_uint_eq(blocks.last, 3);
-    ck_assert_uint_eq(blocks.last_term, 1);
-    ck_assert_uint_eq(blocks.end, 3072);
-    expect_blocks(1, &blocks);
-    ck_assert_int_eq(copy(&view, 4, sizeof buffer, &blocks), LOCKSTEP_ENOTFOUND);
+    struct ring_entries entries;
+    ck_assert_int_eq(copy(&view, 1, sizeof buffer, &entries), 0);
+    ck_assert_uint_eq(entries.last, 3);
+    ck_assert_uint_eq(entries.last_term, 1);
+    ck_assert_uint_eq(entries.end, 3072);
+    expect_entries(1, &entries);
+    ck_assert_int_eq(copy(&view, 4, sizeof buffer, &entries), LOCKSTEP_ENOTFOUND);
 }
 END_TEST
 
@@ -133,31 +133,31 @@ START_TEST(copy_takes_what_fits_and_ends_at_a_gap)
     ring_epoch_end(ring, 1, false);
     append_many(2, 1024);
     struct ring_view view = look();
-    struct ring_blocks blocks;
-    ck_assert_int_eq(copy(&view, 1, 2500, &blocks), 0);
-    ck_assert_uint_eq(blocks.last, 2);
-    expect_blocks(1, &blocks);
-    ck_assert_int_eq(copy(&view, 2, sizeof buffer, &blocks), 0);
-    ck_assert_uint_eq(blocks.last, 3); /* dead bytes follow block 3 */
-    ck_assert_int_eq(copy(&view, 4, sizeof buffer, &blocks), 0);
-    ck_assert_uint_eq(blocks.last, 5);
-    ck_assert_int_eq(ring_reader_copy(reader, &view, 4, 4, buffer, sizeof buffer, &blocks), 0);
-    ck_assert_uint_eq(blocks.last, 4);
-    ck_assert_int_eq(copy(&view, 1, 1023, &blocks), LOCKSTEP_ETOOBIG);
-    ck_assert_uint_eq(blocks.bytes, 1024);
+    struct ring_entries entries;
+    ck_assert_int_eq(copy(&view, 1, 2500, &entries), 0);
+    ck_assert_uint_eq(entries.last, 2);
+    expect_entries(1, &entries);
+    ck_assert_int_eq(copy(&view, 2, sizeof buffer, &entries), 0);
+    ck_assert_uint_eq(entries.last, 3); /* dead bytes follow entry 3 */
+    ck_assert_int_eq(copy(&view, 4, sizeof buffer, &entries), 0);
+    ck_assert_uint_eq(entries.last, 5);
+    ck_assert_int_eq(ring_reader_copy(reader, &view, 4, 4, buffer, sizeof buffer, &entries), 0);
+    ck_assert_uint_eq(entries.last, 4);
+    ck_assert_int_eq(copy(&view, 1, 1023, &entries), LOCKSTEP_ETOOBIG);
+    ck_assert_uint_eq(entries.bytes, 1024);
 }
 END_TEST
 
-START_TEST(block_across_the_end_of_memory_is_copied_in_one)
+START_TEST(entry_across_the_end_of_memory_is_copied_in_one)
 {
     append_many(4, 15000);
     store_all();
     append_many(1, 15000);
     struct ring_view view = look();
-    struct ring_blocks blocks;
-    ck_assert_int_eq(copy(&view, 5, sizeof buffer, &blocks), 0);
-    ck_assert_uint_gt(blocks.end, BYTES);
-    expect_blocks(5, &blocks);
+    struct ring_entries entries;
+    ck_assert_int_eq(copy(&view, 5, sizeof buffer, &entries), 0);
+    ck_assert_uint_gt(entries.end, BYTES);
+    expect_entries(5, &entries);
 }
 END_TEST
 
@@ -185,14 +185,14 @@ START_TEST(lapped_reader_is_told_so) /* S1 */
     append_many(64, 1024);
     store_all();
     struct ring_view view = look();
-    struct ring_blocks blocks;
+    struct ring_entries entries;
     struct ring_slot slot;
-    ck_assert_int_eq(copy(&view, 1, 1024, &blocks), 0);
-    append_many(2, 1024); /* overwrites blocks 1 and 2 */
-    ck_assert_int_eq(copy(&view, 2, 1024, &blocks), LOCKSTEP_ELAPPED);
+    ck_assert_int_eq(copy(&view, 1, 1024, &entries), 0);
+    append_many(2, 1024); /* overwrites entries 1 and 2 */
+    ck_assert_int_eq(copy(&view, 2, 1024, &entries), LOCKSTEP_ELAPPED);
     ck_assert_int_eq(ring_reader_find(reader, &view, 2, &slot), LOCKSTEP_ELAPPED);
-    ck_assert_int_eq(copy(&view, 3, 1024, &blocks), 0);
-    expect_blocks(3, &blocks);
+    ck_assert_int_eq(copy(&view, 3, 1024, &entries), 0);
+    expect_entries(3, &entries);
 }
 END_TEST
 
@@ -200,17 +200,17 @@ START_TEST(cut_ends_what_was_seen_before_it) /* S3 */
 {
     append_many(3, 1024);
     struct ring_view view = look();
-    struct ring_blocks blocks;
+    struct ring_entries entries;
     struct ring_slot slot;
     ring_epoch_begin(ring);
     ring_cut(ring, 3);
     ring_epoch_end(ring, 1, false);
-    ck_assert_int_eq(copy(&view, 3, 1024, &blocks), LOCKSTEP_EUNAVAILABLE);
-    ck_assert_int_eq(copy(&view, 1, 1024, &blocks), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(copy(&view, 3, 1024, &entries), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(copy(&view, 1, 1024, &entries), LOCKSTEP_EUNAVAILABLE);
     ck_assert_int_eq(ring_reader_find(reader, &view, 1, &slot), LOCKSTEP_EUNAVAILABLE);
     view = look();
     ck_assert_uint_eq(view.last_index, 2);
-    ck_assert_int_eq(copy(&view, 3, 1024, &blocks), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(copy(&view, 3, 1024, &entries), LOCKSTEP_ENOTFOUND);
 }
 END_TEST
 
@@ -220,19 +220,19 @@ START_TEST(published_again_is_found_at_its_new_place) /* R10 */
     ring_commit(ring, 1);
     struct ring_view view = look();
     struct ring_slot before, after;
-    struct ring_blocks blocks;
+    struct ring_entries entries;
     ck_assert_int_eq(ring_reader_find(reader, &view, 2, &before), 0);
     ring_epoch_begin(ring);
     ck_assert_int_eq(ring_republish(ring, 2), 0);
     ring_epoch_end(ring, 1, true);
-    ck_assert_int_eq(copy(&view, 2, 1024, &blocks), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(copy(&view, 2, 1024, &entries), LOCKSTEP_EUNAVAILABLE);
     view = look();
     ck_assert_int_eq(ring_reader_find(reader, &view, 2, &after), 0);
     ck_assert_uint_gt(after.pos, before.pos);
     ck_assert_uint_eq(after.header_crc, before.header_crc);
-    ck_assert_int_eq(copy(&view, 2, sizeof buffer, &blocks), 0);
-    ck_assert_uint_eq(blocks.last, 3);
-    expect_blocks(2, &blocks);
+    ck_assert_int_eq(copy(&view, 2, sizeof buffer, &entries), 0);
+    ck_assert_uint_eq(entries.last, 3);
+    expect_entries(2, &entries);
 }
 END_TEST
 
@@ -240,16 +240,16 @@ START_TEST(restart_after_a_snapshot_leaves_nothing_of_before)
 {
     append_many(3, 1024);
     struct ring_view view = look();
-    struct ring_blocks blocks;
-    const struct block_base base = {.index = 100, .term = 2, .crc = 1, .next_position = 50};
+    struct ring_entries entries;
+    const struct entry_base base = {.index = 100, .term = 2, .crc = 1, .next_position = 50};
     ring_epoch_begin(ring);
     ring_restart(ring, &base);
     ring_epoch_end(ring, 2, false);
-    ck_assert_int_eq(copy(&view, 1, 1024, &blocks), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(copy(&view, 1, 1024, &entries), LOCKSTEP_EUNAVAILABLE);
     view = look();
     ck_assert_uint_eq(view.last_index, 100);
     ck_assert_uint_eq(view.commit, 100);
-    ck_assert_int_eq(copy(&view, 100, 1024, &blocks), LOCKSTEP_ELAPPED);
+    ck_assert_int_eq(copy(&view, 100, 1024, &entries), LOCKSTEP_ELAPPED);
 }
 END_TEST
 
@@ -257,10 +257,10 @@ START_TEST(epoch_that_stays_odd_holds_nobody) /* S4 */
 {
     append_many(1, 1024);
     struct ring_view view = look(), other;
-    struct ring_blocks blocks;
+    struct ring_entries entries;
     ring_epoch_begin(ring); /* the writer stops here */
     ck_assert_int_eq(ring_reader_look(reader, &other), LOCKSTEP_EUNAVAILABLE);
-    ck_assert_int_eq(copy(&view, 1, 1024, &blocks), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(copy(&view, 1, 1024, &entries), LOCKSTEP_EUNAVAILABLE);
     ck_assert(ring_reader_moved(reader, &view));
     ring_epoch_end(ring, 1, false);
     ck_assert_int_eq(ring_reader_look(reader, &other), 0);
@@ -446,14 +446,14 @@ START_TEST(numbers_that_cannot_be_are_refused) /* S5 */
     ck_assert_int_eq(ring_reader_look(other, &view), 0);
 
     struct ring_map_slot *slot = &h.slots[1];
-    struct ring_blocks blocks;
+    struct ring_entries entries;
     struct ring_slot found;
     const struct {
         uint64_t pos, bytes;
     } bad[] = {{0, 0},
                {0, 63},
                {0, 65},
-               {0, BLOCK_BYTES_MAX + 8},
+               {0, ENTRY_BYTES_MAX + 8},
                {0, 0xfffffff8},
                {0, BYTES + 8},
                {4, 64},
@@ -467,7 +467,7 @@ START_TEST(numbers_that_cannot_be_are_refused) /* S5 */
         atomic_store(&slot->pos, bad[i].pos);
         atomic_store(&slot->bytes_crc, bad[i].bytes);
         ck_assert_int_eq(ring_reader_find(other, &view, 1, &found), LOCKSTEP_ECORRUPT);
-        ck_assert_int_eq(ring_reader_copy(other, &view, 1, 1, buffer, sizeof buffer, &blocks), LOCKSTEP_ECORRUPT);
+        ck_assert_int_eq(ring_reader_copy(other, &view, 1, 1, buffer, sizeof buffer, &entries), LOCKSTEP_ECORRUPT);
     }
     atomic_store(&h.segment->epoch, 4); /* in a new epoch, bad numbers may come from a half-seen change */
     ck_assert_int_eq(ring_reader_find(other, &view, 1, &found), LOCKSTEP_EUNAVAILABLE);
@@ -476,7 +476,7 @@ START_TEST(numbers_that_cannot_be_are_refused) /* S5 */
 }
 END_TEST
 
-START_TEST(last_index_that_comes_after_its_tail_is_seen) /* found by `./dev ring`: a reader missed a block */
+START_TEST(last_index_that_comes_after_its_tail_is_seen) /* found by `./dev ring`: a reader missed an entry */
 {
     const struct ring_segment header = good_header();
     struct hostile h = hostile_make(&header, header.bytes_at + header.bytes, SEALS);
@@ -499,11 +499,11 @@ START_TEST(longest_copy_stays_within_the_ring_and_the_buffer) /* S5 */
     struct hostile h = hostile_make(&header, header.bytes_at + header.bytes, SEALS);
     struct ring_reader *other = NULL;
     struct ring_view view;
-    struct ring_blocks blocks;
+    struct ring_entries entries;
     ck_assert_int_eq(ring_reader_open(h.fd, &other), 0);
     atomic_store(&h.segment->last_index, UINT64_MAX);
     atomic_store(&h.segment->tail, 100 * BYTES);
-    /* Every slot names a block, and the first block starts at the ring's last word. */
+    /* Every slot names an entry, and the first entry starts at the ring's last word. */
     const ring_pos first = BYTES - 8;
     for (uint64_t i = 0; i < header.slot_count; i++) {
         atomic_store(&h.slots[i].index, i == 0 ? header.slot_count : i);
@@ -511,12 +511,12 @@ START_TEST(longest_copy_stays_within_the_ring_and_the_buffer) /* S5 */
         atomic_store(&h.slots[i].bytes_crc, 4096);
     }
     ck_assert_int_eq(ring_reader_look(other, &view), 0);
-    ck_assert_int_eq(ring_reader_copy(other, &view, 1, UINT64_MAX, buffer, sizeof buffer, &blocks), 0);
-    ck_assert_uint_eq(blocks.bytes, BYTES);
-    ck_assert_uint_eq(blocks.last, BYTES / 4096);
+    ck_assert_int_eq(ring_reader_copy(other, &view, 1, UINT64_MAX, buffer, sizeof buffer, &entries), 0);
+    ck_assert_uint_eq(entries.bytes, BYTES);
+    ck_assert_uint_eq(entries.last, BYTES / 4096);
     memset(buffer, 0xee, sizeof buffer);
-    ck_assert_int_eq(ring_reader_copy(other, &view, 1, UINT64_MAX, buffer, 9000, &blocks), 0);
-    ck_assert_uint_eq(blocks.bytes, 8192);
+    ck_assert_int_eq(ring_reader_copy(other, &view, 1, UINT64_MAX, buffer, 9000, &entries), 0);
+    ck_assert_uint_eq(entries.bytes, 8192);
     ck_assert_uint_eq(buffer[8192], 0xee);
     ring_reader_close(other);
     hostile_end(&h);
@@ -590,9 +590,9 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, reader_knows_whose_ring_it_is);
-    tcase_add_test(tests, published_blocks_are_seen_and_copied_whole);
+    tcase_add_test(tests, published_entries_are_seen_and_copied_whole);
     tcase_add_test(tests, copy_takes_what_fits_and_ends_at_a_gap);
-    tcase_add_test(tests, block_across_the_end_of_memory_is_copied_in_one);
+    tcase_add_test(tests, entry_across_the_end_of_memory_is_copied_in_one);
     tcase_add_test(tests, heartbeats_are_seen_and_their_rounds_end_with_the_term);
     tcase_add_test(tests, lapped_reader_is_told_so);
     tcase_add_test(tests, cut_ends_what_was_seen_before_it);

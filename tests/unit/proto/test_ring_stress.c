@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_ring_stress.c - a node writes, laps, cuts and changes terms at full speed while readers follow the ring. They
  * run as threads that sleep and wake each other, or as processes that are killed at any instruction.
- * Readers check that blocks are whole, that the blocks of an epoch form one chain, and that committed blocks stay. The
- * node looks up each acknowledged block. In one test, a hostile node writes garbage during the reads.
+ * Readers check that entries are whole, that the entries of an epoch form one chain, and that committed entries stay. The
+ * node looks up each acknowledged entry. In one test, a hostile node writes garbage during the reads.
  * `./dev ring` tries all orders of a few steps; this file tries some orders of many steps.
  * ThreadSanitizer sees no races on the ring's words, because node and readers use separate mappings. */
 #include <errno.h>
@@ -23,15 +23,15 @@
 #include "lockstep/errors.h"
 #include "proto/ring_reader.h"
 #include "storage/ring.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/unit.h"
 
-enum { BYTES = RING_BYTES_MIN, BLOCK_MAX = 8192, READERS = 3, PROOFS = 256, KEPT = 1024 };
+enum { BYTES = RING_BYTES_MIN, ENTRY_MAX = 8192, READERS = 3, PROOFS = 256, KEPT = 1024 };
 
-/* A reader's page, extended for this test with the checksums of the acknowledged blocks. */
+/* A reader's page, extended for this test with the checksums of the acknowledged entries. */
 struct page {
     struct ring_reader_page slot;
-    ring_word proofs[PROOFS]; /* each block's header_crc, by index % PROOFS */
+    ring_word proofs[PROOFS]; /* each entry's header_crc, by index % PROOFS */
 };
 static_assert(sizeof(struct page) <= RING_SEGMENT_PAGE_BYTES, "in the slot's page");
 
@@ -76,29 +76,29 @@ struct follower {
     struct random random;
     uint64_t epoch, rung;
     raft_index next;
-    struct block_base after; /* the last block of this epoch; index 0 = none yet */
+    struct entry_base after; /* the last entry of this epoch; index 0 = none yet */
     struct {
         raft_index index;
         uint32_t crc;
     } committed[KEPT];
-    uint8_t bytes[2 * BLOCK_MAX];
+    uint8_t bytes[2 * ENTRY_MAX];
 };
 
 static bool follower_check(struct follower *f, const struct ring_view *view, raft_index first,
-                           const struct ring_blocks *blocks)
+                           const struct ring_entries *entries)
 {
     size_t at = 0;
-    for (raft_index i = first; i <= blocks->last; i++) {
-        struct block_header header;
-        if (block_header_read(f->bytes + at, blocks->bytes - at, &header) != 0 || header.index != i ||
-            block_body_check(f->bytes + at, &header) != 0)
-            return broken("S1: a block that is not whole, or another one");
-        if (f->after.index + 1 == i && f->after.index != 0 && block_chain_check(&f->after, &header) != 0)
-            return broken("S3: blocks of one epoch that do not chain");
-        f->after = block_base_after(&header);
+    for (raft_index i = first; i <= entries->last; i++) {
+        struct entry_header header;
+        if (entry_header_read(f->bytes + at, entries->bytes - at, &header) != 0 || header.index != i ||
+            entry_body_check(f->bytes + at, &header) != 0)
+            return broken("S1: an entry that is not whole, or another one");
+        if (f->after.index + 1 == i && f->after.index != 0 && entry_chain_check(&f->after, &header) != 0)
+            return broken("S3: entries of one epoch that do not chain");
+        f->after = entry_base_after(&header);
         if (i <= view->commit) {
             if (f->committed[i % KEPT].index == i && f->committed[i % KEPT].crc != header.header_crc)
-                return broken("a committed block became another one");
+                return broken("a committed entry became another one");
             f->committed[i % KEPT].index = i;
             f->committed[i % KEPT].crc = header.header_crc;
         }
@@ -117,7 +117,7 @@ static bool follower_ack(struct follower *f, const struct ring_view *view, raft_
     return true;
 }
 
-/* Looks at the ring once and copies new blocks. Returns false if a rule is broken. */
+/* Looks at the ring once and copies new entries. Returns false if a rule is broken. */
 static bool follower_turn(struct follower *f, struct ring_view *view, bool *ret_idle)
 {
     *ret_idle = true;
@@ -130,28 +130,28 @@ static bool follower_turn(struct follower *f, struct ring_view *view, bool *ret_
     if (view->epoch != f->epoch) {
         f->epoch = view->epoch;
         f->after.index = 0;
-        if (f->next > view->last_index) f->next = view->last_index; /* read the last block again in this epoch */
+        if (f->next > view->last_index) f->next = view->last_index; /* read the last entry again in this epoch */
         if (f->next == 0) f->next = 1;
     }
     if (f->next > view->last_index) return true;
     *ret_idle = false;
-    struct ring_blocks blocks;
-    size_t capacity = BLOCK_MAX + random_below(&f->random, BLOCK_MAX);
-    rc = ring_reader_copy(f->reader, view, f->next, view->last_index, f->bytes, capacity, &blocks);
+    struct ring_entries entries;
+    size_t capacity = ENTRY_MAX + random_below(&f->random, ENTRY_MAX);
+    rc = ring_reader_copy(f->reader, view, f->next, view->last_index, f->bytes, capacity, &entries);
     switch (rc) {
     case 0:
-        if (!follower_check(f, view, f->next, &blocks)) return false;
-        f->next = blocks.last + 1;
+        if (!follower_check(f, view, f->next, &entries)) return false;
+        f->next = entries.last + 1;
         atomic_fetch_add(&shared->read, 1);
-        return follower_ack(f, view, blocks.last);
+        return follower_ack(f, view, entries.last);
     case LOCKSTEP_ELAPPED:
         atomic_fetch_add(&shared->lapped, 1);
         f->after.index = 0;
-        *ret_idle = f->next == view->last_index; /* all later blocks have been cut */
+        *ret_idle = f->next == view->last_index; /* all later entries have been cut */
         f->next = view->last_index - random_below(&f->random, view->last_index - f->next + 1);
         return true;
     case LOCKSTEP_EUNAVAILABLE: return true;
-    default: return broken("S5: an honest node's block is called corrupt, or is not there");
+    default: return broken("S5: an honest node's entry is called corrupt, or is not there");
     }
 }
 
@@ -202,8 +202,8 @@ static void node_commit(struct node *n, raft_index index)
 static void node_publish(struct node *n, uint32_t bytes)
 {
     uint8_t *at = NULL;
-    struct block_base base = ring_last(ring);
-    struct block_header header;
+    struct entry_base base = ring_last(ring);
+    struct entry_header header;
     if (ring_claim(ring, bytes, &at) != 0) {
         node_commit(n, base.index);
         if (ring_claim(ring, bytes, &at) != 0) {
@@ -211,7 +211,7 @@ static void node_publish(struct node *n, uint32_t bytes)
             return;
         }
     }
-    blocks_make(at, &base, n->term, 1, bytes - BLOCK_HEADER_BYTES - COMMAND_HEADER_BYTES, random_u64(&n->random),
+    entries_make(at, &base, n->term, 1, bytes - ENTRY_HEADER_BYTES - COMMAND_HEADER_BYTES, random_u64(&n->random),
                 &header);
     ring_publish(ring, &header);
 }
@@ -229,7 +229,7 @@ static void node_step(struct node *n)
     raft_index last = ring_last(ring).index;
     uint64_t roll = random_below(&n->random, 100);
     if (roll < 75) {
-        uint32_t most = random_chance(&n->random, 1, 10) ? BLOCK_MAX : 512;
+        uint32_t most = random_chance(&n->random, 1, 10) ? ENTRY_MAX : 512;
         node_publish(n, (uint32_t)random_between(&n->random, 12, most / 8) * 8);
     } else if (roll < 85) {
         node_commit(n, random_between(&n->random, n->commit, last));
@@ -246,7 +246,7 @@ static void node_step(struct node *n)
     }
 }
 
-/* Whether reader i has acknowledged all blocks under this epoch. Checks the ack against the ring. */
+/* Whether reader i has acknowledged all entries under this epoch. Checks the ack against the ring. */
 static bool node_count(unsigned i)
 {
     struct ring_ack ack;
@@ -256,8 +256,8 @@ static bool node_count(unsigned i)
     if (ack.durable > last || ack.durable > ack.validated) broken("S2: an ack of what is not there");
     if (ack.durable != last || last == 0) return false;
     if (ring_find(ring, last, &slot) != 0) return false;
-    /* The reader cannot have overwritten this proof, because block last + PROOFS does not exist yet. */
-    if (ring_word_load(&pages_seen[i]->proofs[last % PROOFS]) != slot.header_crc) broken("S2: an ack of another block");
+    /* The reader cannot have overwritten this proof, because entry last + PROOFS does not exist yet. */
+    if (ring_word_load(&pages_seen[i]->proofs[last % PROOFS]) != slot.header_crc) broken("S2: an ack of another entry");
     atomic_fetch_add(&shared->acked, 1);
     return true;
 }
@@ -270,7 +270,7 @@ static bool node_all_have_it(void)
     return true;
 }
 
-/* S7: the node sleeps until all readers have acknowledged a new block. A missed wake-up makes the test hang. */
+/* S7: the node sleeps until all readers have acknowledged a new entry. A missed wake-up makes the test hang. */
 static void node_wait(struct node *n)
 {
     node_change(n, true, 0);
@@ -287,9 +287,9 @@ static void node_wait(struct node *n)
 
 static void open_all(void)
 {
-    const struct ring_options options = {.bytes = BYTES, .block_bytes_max = BLOCK_MAX};
+    const struct ring_options options = {.bytes = BYTES, .entry_bytes_max = ENTRY_MAX};
     ck_assert_int_eq(ring_open(&options, &ring), 0);
-    ring_start(ring, &(struct block_base){.next_position = 1});
+    ring_start(ring, &(struct entry_base){.next_position = 1});
     for (unsigned i = 0; i < READERS; i++) {
         const struct ring_reader_page *seen;
         struct ring_reader_page *slot;
@@ -434,14 +434,14 @@ START_TEST(numbers_that_change_under_the_check_lead_nowhere) /* S5 */
     ck_assert_int_eq(pthread_create(&thread, NULL, scribble, &scribbler), 0);
     for (uint64_t round = 0; round < rounds || copied < 100; round++) {
         struct ring_view view;
-        struct ring_blocks blocks;
+        struct ring_entries entries;
         size_t capacity = 64 + random_below(&random, 8192);
         if (ring_reader_look(reader, &view) != 0) continue;
         uint8_t *to = malloc(capacity); /* the exact size, so that AddressSanitizer sees an overrun */
         ck_assert_ptr_nonnull(to);
         raft_index first = random_below(&random, 64);
-        if (ring_reader_copy(reader, &view, first, UINT64_MAX, to, capacity, &blocks) == 0) {
-            ck_assert_uint_le(blocks.bytes, capacity);
+        if (ring_reader_copy(reader, &view, first, UINT64_MAX, to, capacity, &entries) == 0) {
+            ck_assert_uint_le(entries.bytes, capacity);
             copied++;
         }
         free(to);

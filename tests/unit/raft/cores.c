@@ -55,7 +55,7 @@ struct cores *cores_open(uint32_t count, uint32_t learners, uint64_t seed)
         .append_inflight_bytes_max = 65536,
         .uncommitted_bytes_max = 1 << 20,
         .random_seed = seed,
-        .blocks_pack = pack,
+        .entries_pack = pack,
     };
     c->committed = allocate(CORES_LOG_ENTRIES_MAX, sizeof *c->committed);
     c->committed_in = allocate(CORES_LOG_ENTRIES_MAX, sizeof *c->committed_in);
@@ -97,12 +97,12 @@ uint32_t cores_configuration_add(struct cores *c, const struct raft_configuratio
     return c->configuration_count;
 }
 
-/* Returns the configuration that the block at `index` carries, or NULL. */
-static const struct raft_configuration *carried(const struct cores *c, const struct cores_block *block,
+/* Returns the configuration that the entry at `index` carries, or NULL. */
+static const struct raft_configuration *carried(const struct cores *c, const struct cores_entry *entry,
                                                 raft_index index)
 {
-    bool carries = block->configuration != 0 && c->configurations[block->configuration].index == index;
-    return carries ? &c->configurations[block->configuration].configuration : NULL;
+    bool carries = entry->configuration != 0 && c->configurations[entry->configuration].index == index;
+    return carries ? &c->configurations[entry->configuration].configuration : NULL;
 }
 
 static bool is_of_birth(const struct cores *c, raft_member id)
@@ -114,7 +114,7 @@ static bool is_of_birth(const struct cores *c, raft_member id)
 
 static void forget_pending(struct cores_core *core)
 {
-    for (uint32_t i = 0; i < core->pending_count; i++) free(core->pending[i].blocks);
+    for (uint32_t i = 0; i < core->pending_count; i++) free(core->pending[i].entries);
     core->pending_count = 0;
 }
 
@@ -170,7 +170,7 @@ void cores_lay_log(struct cores *c, raft_member id, const raft_term *terms, uint
     core->disk_commit = commit;
     core->disk_hard = hard;
     for (uint32_t i = 1; i <= count; i++)
-        core->disk[i] = (struct cores_block){
+        core->disk[i] = (struct cores_entry){
             .term = terms[i - 1], .bytes = 100, .chain = mix(core->disk[i - 1].chain, terms[i - 1])};
 }
 
@@ -207,7 +207,7 @@ void cores_start(struct cores *c, raft_member id)
     struct raft_options options = c->options;
     options.self = id;
     options.random_seed = mix(c->options.random_seed, mix(id, core->persists));
-    options.blocks_context = core;
+    options.entries_context = core;
     struct raft_start start = {
         .hard_state = core->disk_hard,
         .base_index = core->base,
@@ -245,13 +245,13 @@ static uint64_t disk_write_oldest(struct cores_core *core)
     if (one->hard_state_due) core->disk_hard = one->hard_state;
     if (one->first != 0) {
         lk_assert(one->first <= core->disk_last + 1); /* storage has no holes */
-        memcpy(&core->disk[one->first], one->blocks, (one->last - one->first + 1) * sizeof core->disk[0]);
+        memcpy(&core->disk[one->first], one->entries, (one->last - one->first + 1) * sizeof core->disk[0]);
         core->disk_last = one->last;
     }
     raft_index commit = one->commit < core->disk_last ? one->commit : core->disk_last;
     if (core->disk_commit < commit) core->disk_commit = commit;
     uint64_t seq = one->seq;
-    free(one->blocks);
+    free(one->entries);
     memmove(one, one + 1, --core->pending_count * sizeof *one);
     return seq;
 }
@@ -270,7 +270,7 @@ void cores_crash(struct cores *c, raft_member id, uint32_t persists_done)
 
 /* ---- rules that are checked at every step ---- */
 
-static bool same_block(const struct cores_block *a, const struct cores_block *b)
+static bool same_entry(const struct cores_entry *a, const struct cores_entry *b)
 {
     return a->term == b->term && a->chain == b->chain && a->bytes == b->bytes && a->configuration == b->configuration;
 }
@@ -286,7 +286,7 @@ static void check_configuration(const struct cores_core *core)
     lk_assert(raft_configuration_is_same(&effective, cores_configuration(core->cluster, number)));
 }
 
-/* Whether a majority of the old voters (with of_new: of the new voters) has this block on disk. */
+/* Whether a majority of the old voters (with of_new: of the new voters) has this entry on disk. */
 static bool half_holds(const struct cores_core *leader, const struct raft_configuration *configuration, bool of_new,
                        raft_index index)
 {
@@ -299,7 +299,7 @@ static bool half_holds(const struct cores_core *leader, const struct raft_config
         if (!votes) continue;
         const struct cores_core *core = &c->cores[configuration->members[i].id - 1];
         voters++;
-        hold += core->disk_last >= index && same_block(&core->disk[index], &leader->log[index]);
+        hold += core->disk_last >= index && same_entry(&core->disk[index], &leader->log[index]);
     }
     return hold >= voters / 2 + 1;
 }
@@ -330,7 +330,7 @@ static void check_promise(const struct cores_core *core, const struct raft_messa
     if (m->type == RAFT_APPEND_ENTRIES_RESPONSE && m->as.ack.durable_index > 0) {
         lk_assert(core->disk_hard.term == m->term);
         lk_assert(m->as.ack.durable_index <= core->disk_last); /* R2 */
-        lk_assert(same_block(&core->disk[m->as.ack.durable_index], &core->log[m->as.ack.durable_index]));
+        lk_assert(same_entry(&core->disk[m->as.ack.durable_index], &core->log[m->as.ack.durable_index]));
     }
 }
 
@@ -342,7 +342,7 @@ static void check_commit(struct cores_core *core, raft_index commit, bool leads)
     lk_assert(commit <= core->last);
     for (raft_index i = core->commit + 1; i <= commit; i++) {
         if (i <= c->committed_last)
-            lk_assert(same_block(&core->log[i], &c->committed[i])); /* a committed block never changes */
+            lk_assert(same_entry(&core->log[i], &c->committed[i])); /* a committed entry never changes */
         else {
             c->committed[i] = core->log[i];
             c->committed_in[i] = core->log[commit].term; /* R4: this is the leader's term */
@@ -367,7 +367,7 @@ static void check_leader(const struct cores_core *core, raft_term term)
     raft_index i = c->committed_last;
     while (i > 0 && c->committed_in[i] >= term) i--;
     lk_assert(core->last >= i);
-    if (i > 0) lk_assert(same_block(&core->log[i], &c->committed[i]));
+    if (i > 0) lk_assert(same_entry(&core->log[i], &c->committed[i]));
 }
 
 /* Equal (index, term) means equal logs; checked at the last common index and at the commit. */
@@ -418,7 +418,7 @@ static void put_on_network(struct cores_core *core, const struct raft_send *send
         lk_assert(send->loaded || send->first >= core->ring_first);
         m->entry_count = (uint32_t)(send->last - send->first + 1);
         lk_assert(m->entry_count <= CORES_ENTRIES_MAX);
-        memcpy(m->blocks, &core->log[send->first], m->entry_count * sizeof m->blocks[0]);
+        memcpy(m->entries, &core->log[send->first], m->entry_count * sizeof m->entries[0]);
     }
     c->messages[c->message_count++] = m;
 }
@@ -438,8 +438,8 @@ static void put_on_disk(struct cores_core *core, const struct raft_effects *fx)
     core->persists++;
     if (one->first == 0) return;
     lk_assert(one->first <= one->last && one->last == core->last);
-    one->blocks = allocate(one->last - one->first + 1, sizeof one->blocks[0]);
-    memcpy(one->blocks, &core->log[one->first], (one->last - one->first + 1) * sizeof one->blocks[0]);
+    one->entries = allocate(one->last - one->first + 1, sizeof one->entries[0]);
+    memcpy(one->entries, &core->log[one->first], (one->last - one->first + 1) * sizeof one->entries[0]);
 }
 
 void cores_take(struct cores_core *core)
@@ -478,7 +478,7 @@ void cores_take(struct cores_core *core)
 static void fetch_begin(struct cores_core *core, const struct raft_message *m)
 {
     const struct raft_install_snapshot *in = &m->as.install;
-    lk_assert(in->index > core->commit); /* T38: committed blocks are never replaced */
+    lk_assert(in->index > core->commit); /* T38: committed entries are never replaced */
     lk_assert(in->index > core->last || core->log[in->index].term != in->term);
     if (core->incoming >= in->index) return;
     core->giver = m->from;
@@ -502,7 +502,7 @@ int cores_step(struct cores_core *core, struct raft_event *event, bool merge)
         const struct cores_message *m = (const struct cores_message *)(const void *)event->as.message.message;
         raft_index base = entries[0].index;
         core->last = result.accept_last;
-        for (raft_index i = result.accept_first; i <= result.accept_last; i++) core->log[i] = m->blocks[i - base];
+        for (raft_index i = result.accept_first; i <= result.accept_last; i++) core->log[i] = m->entries[i - base];
     }
     lk_assert(raft_last_index(core->raft) == core->last || event->type == RAFT_EVENT_PROPOSE);
     raft_check(core->raft);
@@ -530,7 +530,7 @@ int cores_propose(struct cores_core *core, uint32_t bytes, bool merge)
     bool first_of_term = raft_term_at(core->raft, core->last) != raft_current_term(core->raft);
     lk_assert(first_of_term || uncommitted == 0 || uncommitted + bytes <= c->options.uncommitted_bytes_max); /* R10 */
     raft_index index = core->last + 1;
-    core->log[index] = (struct cores_block){
+    core->log[index] = (struct cores_entry){
         .term = raft_current_term(core->raft),
         .bytes = bytes,
         .configuration = core->log[core->last].configuration,
@@ -549,7 +549,7 @@ static void propose_configuration(struct cores_core *core, const struct raft_con
     struct cores *c = core->cluster;
     raft_index index = core->last + 1;
     lk_assert(index < CORES_LOG_ENTRIES_MAX);
-    core->log[index] = (struct cores_block){
+    core->log[index] = (struct cores_entry){
         .term = raft_current_term(core->raft),
         .bytes = 64,
         .configuration = cores_configuration_add(c, configuration, index, core->log[core->last].configuration),
@@ -660,7 +660,7 @@ bool cores_fetch_done(struct cores_core *core)
     core->giver = 0;
     if (!giver->up || giver->base < core->needed || core->installing) return true;
     core->incoming = giver->base;
-    core->incoming_block = giver->log[giver->base];
+    core->incoming_entry = giver->log[giver->base];
     return true;
 }
 
@@ -670,7 +670,7 @@ bool cores_install_step(struct cores_core *core, bool merge)
     raft_index index = core->incoming;
     if (index == 0) return false;
     struct raft_event event = {.type = core->installing ? RAFT_EVENT_INSTALLED : RAFT_EVENT_INSTALL,
-                               .as.install = {.index = index, .term = core->incoming_block.term}};
+                               .as.install = {.index = index, .term = core->incoming_entry.term}};
     if (!core->installing) {
         int rc = cores_step(core, &event, merge);
         if (rc == LOCKSTEP_EUNAVAILABLE) return false;
@@ -679,7 +679,7 @@ bool cores_install_step(struct cores_core *core, bool merge)
         if (rc != 0) core->incoming = 0;
         return true;
     }
-    lk_assert(index <= c->committed_last && core->incoming_block.chain == c->committed[index].chain);
+    lk_assert(index <= c->committed_last && core->incoming_entry.chain == c->committed[index].chain);
     uint32_t number = c->committed[index].configuration;
     event.as.install.configuration = cores_configuration(c, number);
     event.as.install.configuration_index = number != 0 ? c->configurations[number].index : 0;
@@ -687,7 +687,7 @@ bool cores_install_step(struct cores_core *core, bool merge)
     memcpy(&core->disk[1], &c->committed[1], index * sizeof core->disk[0]);
     core->last = core->disk_last = core->commit = core->disk_commit = core->base = core->disk_base = index;
     core->ring_first = index + 1;
-    for (uint32_t i = 0; i < core->pending_count; i++) /* the snapshot makes pending blocks obsolete */
+    for (uint32_t i = 0; i < core->pending_count; i++) /* the snapshot makes pending entries obsolete */
         core->pending[i].first = 0;
     core->incoming = 0;
     core->installing = false;
@@ -708,9 +708,9 @@ int cores_deliver(struct cores *c, uint32_t at, bool keep, bool merge)
         for (uint32_t i = 0; i < copy.entry_count; i++)
             entries[i] = (struct raft_entry){
                 .index = copy.message.as.append.prev_log_index + 1 + i,
-                .term = copy.blocks[i].term,
-                .bytes = copy.blocks[i].bytes,
-                .configuration = carried(c, &copy.blocks[i], copy.message.as.append.prev_log_index + 1 + i),
+                .term = copy.entries[i].term,
+                .bytes = copy.entries[i].bytes,
+                .configuration = carried(c, &copy.entries[i], copy.message.as.append.prev_log_index + 1 + i),
             };
         struct raft_event event = {
             .type = RAFT_EVENT_MESSAGE,
@@ -782,7 +782,7 @@ int cores_inject(struct cores_core *core, const struct raft_message *message, co
     for (uint32_t i = 0; i < entry_count; i++) {
         if (entries[i].configuration != NULL)
             number = cores_configuration_add(core->cluster, entries[i].configuration, entries[i].index, number);
-        m.blocks[i] = (struct cores_block){.term = entries[i].term,
+        m.entries[i] = (struct cores_entry){.term = entries[i].term,
                                            .bytes = entries[i].bytes,
                                            .configuration = number,
                                            .chain = mix(entries[i].index, entries[i].term)};

@@ -2,20 +2,20 @@
 /* cores.h - several cores with modelled logs, disks and a network, for the tests of raft/.
  * Thread: the test's. Owns: all cores, their volatile and durable logs, and the messages in flight.
  *
- * A block is (term, bytes, chain). The chain identifies the block and all blocks before it, so equal chains at an index
- * mean equal logs up to that index. Each block also names the configuration in force, by its number in a table of all
+ * An entry is (term, bytes, chain). The chain identifies the entry and all entries before it, so equal chains at an index
+ * mean equal logs up to that index. Each entry also names the configuration in force, by its number in a table of all
  * proposed configurations. A disk is the durable log, the hard state and a FIFO of pending persists. A snapshot stands
  * for the log up to an index. A core fetches it in one step from the sender of an InstallSnapshot, whatever that core's term is.
- * cores_compact() drops the blocks that the snapshot covers.
+ * cores_compact() drops the entries that the snapshot covers.
  *
  * Every step of a core checks these rules:
  * - A term has at most one leader. A voter votes once a term, even across restarts.
  * - Logs with the same (index, term) are equal up to that index.
- * - A leader holds every committed block, and a committed block never changes.
+ * - A leader holds every committed entry, and a committed entry never changes.
  * - A leader's commit is durable on a majority's disks. The commit index never falls while a core runs.
- * - An installed snapshot holds only committed blocks.
+ * - An installed snapshot holds only committed entries.
  * - No message leaves before its term is on disk (R1), and no grant or ack before its promise is (R7, R2).
- * - A read's index covers all blocks that were committed when the read arrived (R5).
+ * - A read's index covers all entries that were committed when the read arrived (R5).
  * - The newest configuration in the log is in force, and commits are durable on its members' disks (R6).
  * A broken rule aborts through lk_assert. The test has printed its seed before. */
 #ifndef LOCKSTEP_TESTS_UNIT_RAFT_CORES_H
@@ -33,14 +33,14 @@ enum {
     CORES_CONFIGURATIONS_MAX = 1024,
 };
 
-struct cores_block {
+struct cores_entry {
     raft_term term;
     uint32_t bytes;
-    uint32_t configuration; /* in force at this block: an index of cores.configurations, 0 = the birth's */
+    uint32_t configuration; /* in force at this entry: an index of cores.configurations, 0 = the birth's */
     uint64_t chain;
 };
 
-/* A configuration that the block at `index` carries. It replaced configuration number `before`. */
+/* A configuration that the entry at `index` carries. It replaced configuration number `before`. */
 struct cores_configuration {
     struct raft_configuration configuration;
     raft_index index;
@@ -50,7 +50,7 @@ struct cores_configuration {
 struct cores_message {
     struct raft_message message;
     uint32_t entry_count;
-    struct cores_block blocks[CORES_ENTRIES_MAX];
+    struct cores_entry entries[CORES_ENTRIES_MAX];
     uint64_t deliver_at_ns;
 };
 
@@ -59,7 +59,7 @@ struct cores_persist {
     bool hard_state_due;
     struct raft_hard_state hard_state;
     raft_index first, last;
-    struct cores_block *blocks; /* owned */
+    struct cores_entry *entries; /* owned */
     raft_index commit;
     uint64_t done_at_ns;
 };
@@ -73,12 +73,12 @@ struct cores_core {
     struct raft_effects *effects;
     uint64_t deadline_ns;
 
-    struct cores_block *log; /* volatile; [1..last] */
+    struct cores_entry *log; /* volatile; [1..last] */
     raft_index last, commit;
-    raft_index ring_first; /* blocks before this index have to be loaded */
+    raft_index ring_first; /* entries before this index have to be loaded */
     uint64_t space_bytes;  /* free space in the ring, passed with every message */
 
-    struct cores_block *disk; /* durable; [1..disk_last] */
+    struct cores_entry *disk; /* durable; [1..disk_last] */
     raft_index disk_last, disk_commit;
     struct raft_hard_state disk_hard;
     struct cores_persist pending[RAFT_PERSISTS_MAX];
@@ -87,8 +87,8 @@ struct cores_core {
 
     raft_index base, disk_base;  /* the newest snapshot's index; the log is compacted up to here */
     raft_member giver;           /* has sent an InstallSnapshot, and its snapshot is to be fetched; 0 = none */
-    raft_index needed, incoming; /* the block of that InstallSnapshot; of a snapshot that is durable here, 0 = none */
-    struct cores_block incoming_block;
+    raft_index needed, incoming; /* the entry of that InstallSnapshot; of a snapshot that is durable here, 0 = none */
+    struct cores_entry incoming_entry;
     bool installing;
     uint64_t installs; /* the total number of installs */
 
@@ -121,15 +121,15 @@ struct cores {
     uint32_t message_count;
     bool cut[CORES_MAX][CORES_MAX]; /* [from - 1][to - 1]: messages on this link are lost */
 
-    struct cores_block *committed; /* [1..committed_last], each block as it was first committed */
-    raft_term *committed_in;       /* the term of the leader that committed each block */
+    struct cores_entry *committed; /* [1..committed_last], each entry as it was first committed */
+    raft_term *committed_in;       /* the term of the leader that committed each entry */
     raft_index committed_last;
     struct cores_term terms[CORES_TERMS_MAX]; /* a hash table by term: forged messages make large ones (R12) */
-    uint64_t contents;                        /* makes proposed blocks differ */
+    uint64_t contents;                        /* makes proposed entries differ */
     uint64_t reads_answered, reads_refused;
 
     uint64_t promise_ns;  /* of cores that start from now on */
-    bool propose_at_once; /* a new leader proposes its term's first block */
+    bool propose_at_once; /* a new leader proposes its term's first entry */
     bool leave_at_once;   /* a leader leaves a joint configuration as soon as the effects ask */
     /* Called with all results and effects; may be NULL. */
     void (*watch)(struct cores_core *core, const struct raft_result *result, const struct raft_effects *effects);
@@ -143,9 +143,9 @@ void cores_leave_out(struct cores *c, uint32_t count);
 /* Give a core that is down a durable log of these terms, and a hard state. */
 void cores_lay_log(struct cores *c, raft_member id, const raft_term *terms, uint32_t count, raft_index commit,
                    struct raft_hard_state hard);
-/* Make the core's block at `index` carry this configuration. Cores that get the same number hold the same block. */
+/* Make the core's entry at `index` carry this configuration. Cores that get the same number hold the same entry. */
 void cores_lay_configuration(struct cores *c, raft_member id, raft_index index, uint32_t configuration);
-/* Add a configuration, carried by the block at `index`, to the table. Returns the configuration's number. */
+/* Add a configuration, carried by the entry at `index`, to the table. Returns the configuration's number. */
 uint32_t cores_configuration_add(struct cores *c, const struct raft_configuration *configuration, raft_index index,
                                  uint32_t before);
 const struct raft_configuration *cores_configuration(const struct cores *c, uint32_t number);
@@ -163,7 +163,7 @@ int cores_step(struct cores_core *core, struct raft_event *event, bool merge);
 void cores_take(struct cores_core *core);
 int cores_time(struct cores_core *core);
 int cores_propose(struct cores_core *core, uint32_t bytes, bool merge);
-/* Plan the change to `target`. If the change is allowed, propose its first block. */
+/* Plan the change to `target`. If the change is allowed, propose its first entry. */
 enum raft_change cores_change(struct cores_core *core, const struct raft_configuration *target, bool forced);
 /* Give one member this role (RAFT_LEAVING = remove the member), and keep the rest of the configuration. */
 enum raft_change cores_change_role(struct cores_core *core, raft_member id, enum raft_member_role role);
@@ -173,9 +173,9 @@ int cores_read(struct cores_core *core, uint64_t *ret_ticket);
 int cores_transfer(struct cores_core *core, raft_member target);
 /* Complete the oldest pending persist. */
 void cores_disk_done(struct cores_core *core, bool merge);
-/* Complete a load of blocks for some peer; the load fails unless `readable`. Returns false if none was pending. */
+/* Complete a load of entries for some peer; the load fails unless `readable`. Returns false if none was pending. */
 bool cores_load_done(struct cores_core *core, bool readable, bool merge);
-/* Replace the blocks up to `index`, which must be committed, with a snapshot. */
+/* Replace the entries up to `index`, which must be committed, with a snapshot. */
 void cores_compact(struct cores_core *core, raft_index index);
 /* Fetch the snapshot that an InstallSnapshot has asked for. Returns false if none was pending. */
 bool cores_fetch_done(struct cores_core *core);
@@ -200,11 +200,11 @@ int cores_inject(struct cores_core *core, const struct raft_message *message, co
 
 /* Deliver messages in order and complete persists until nothing is pending. No time passes. */
 void cores_settle(struct cores *c);
-/* Let core `id` time out and win, then settle. The first block of its term is committed afterwards. */
+/* Let core `id` time out and win, then settle. The first entry of its term is committed afterwards. */
 void cores_elect(struct cores *c, raft_member id);
 /* Open a cluster of `count` voters that core 1 leads. A heartbeat has told every core the commit index. */
 struct cores *cores_open_led(uint32_t count);
-/* Start all cores with block 1 of term 1 on disk. Core 1 wins term 2, but does not propose its first block yet. */
+/* Start all cores with entry 1 of term 1 on disk. Core 1 wins term 2, but does not propose its first entry yet. */
 void cores_lead_uncommitted(struct cores *c);
 /* Move time by ns; cores whose deadline passed are stepped in order; settle after each if `settle`. */
 void cores_pass(struct cores *c, uint64_t ns, bool settle);

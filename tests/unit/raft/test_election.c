@@ -166,7 +166,7 @@ START_TEST(a_vote_outlives_stepping_down_in_the_same_term) /* T1 */
 }
 END_TEST
 
-START_TEST(blocks_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
+START_TEST(entries_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
 {
     open_started(3, 1);
     struct raft_message append = {
@@ -565,7 +565,7 @@ START_TEST(who_abstains_stops_leading_and_the_others_elect_another) /* J7, J8 */
     raft_index last = cores_status(c, cores_leader(c)).last_index;
     ck_assert_int_eq(cores_propose(cores_core(c, cores_leader(c)), 100, false), 0);
     cores_settle(c);
-    ck_assert_uint_eq(cores_status(c, 1).durable_index, last + 1); /* core 1 still accepts blocks */
+    ck_assert_uint_eq(cores_status(c, 1).durable_index, last + 1); /* core 1 still accepts entries */
     cores_crash(c, cores_leader(c), 0);
     cores_pass(c, 5000 * MS, true);
     ck_assert_uint_eq(cores_leader(c), 0); /* the remaining core needs core 1's vote */
@@ -698,7 +698,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, one_vote_a_term_and_the_same_candidate_is_answered_again);
     tcase_add_test(tests, a_vote_outlives_the_pre_vote_of_the_same_term);
     tcase_add_test(tests, a_vote_outlives_stepping_down_in_the_same_term);
-    tcase_add_test(tests, blocks_in_flight_to_the_disk_count_in_the_vote_check);
+    tcase_add_test(tests, entries_in_flight_to_the_disk_count_in_the_vote_check);
     tcase_add_test(tests, a_pre_vote_changes_nothing_where_it_is_asked);
     tcase_add_test(tests, the_frame_header_of_a_large_append_counts_as_contact);
     tcase_add_test(tests, who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_follower.c - tests a follower, core 1, with injected messages of leaders.
- * Blocks are 100 bytes. The core's own checks run after every step. */
+ * Entries are 100 bytes. The core's own checks run after every step. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 #include "tests/unit/raft/cores.h"
@@ -19,7 +19,7 @@ static void open_with(const raft_term *terms, uint32_t count, raft_index commit,
     cores_start(c, 1);
 }
 
-/* Injects an AppendEntries from leader 2 of `term`, with blocks of these terms after (previous, prev_log_term). */
+/* Injects an AppendEntries from leader 2 of `term`, with entries of these terms after (previous, prev_log_term). */
 static int append(raft_term term, raft_index previous, raft_term prev_log_term, const raft_term *terms, uint32_t count,
                   raft_index commit)
 {
@@ -67,7 +67,7 @@ static const struct raft_append_entries_response *ack(void)
 #define TERMS(...)                                                                                                     \
     (const raft_term[]){__VA_ARGS__}, (uint32_t)(sizeof((const raft_term[]){__VA_ARGS__}) / sizeof(raft_term))
 
-START_TEST(an_ack_is_held_until_the_term_and_the_block_are_durable) /* R7 */
+START_TEST(an_ack_is_held_until_the_term_and_the_entry_are_durable) /* R7 */
 {
     open_with(TERMS(1), 0, 1);
     ck_assert_int_eq(append(2, 1, 1, TERMS(2, 2), 0), 0);
@@ -84,7 +84,7 @@ START_TEST(an_ack_is_held_until_the_term_and_the_block_are_durable) /* R7 */
 }
 END_TEST
 
-START_TEST(an_ack_says_nothing_of_blocks_that_this_leader_did_not_show) /* R2; T19, T21, ra 508 */
+START_TEST(an_ack_says_nothing_of_entries_that_this_leader_did_not_show) /* R2; T19, T21, ra 508 */
 {
     open_with(TERMS(1, 1, 1, 1, 1), 0, 1);
     ck_assert_int_eq(append(2, 1, 1, TERMS(1), 0), 0);
@@ -121,7 +121,7 @@ START_TEST(a_new_term_starts_with_nothing_validated) /* R2 */
 }
 END_TEST
 
-START_TEST(a_heartbeat_with_a_match_validates_and_commits_without_blocks) /* R2, R3; T24: the commit hint is not lost */
+START_TEST(a_heartbeat_with_a_match_validates_and_commits_without_entries) /* R2, R3; T24: the commit hint is not lost */
 {
     open_with(TERMS(1, 1, 1), 0, 1);
     c->committed[1] = core->disk[1];
@@ -129,7 +129,7 @@ START_TEST(a_heartbeat_with_a_match_validates_and_commits_without_blocks) /* R2,
     c->committed_last = 2;
     ck_assert_int_eq(heartbeat(1, 2, 1, 3, 1), 0);
     ck_assert_uint_eq(cores_status(c, 1).validated_index, 2);
-    ck_assert_uint_eq(cores_status(c, 1).commit, 2); /* block 3 is in the log but not validated */
+    ck_assert_uint_eq(cores_status(c, 1).commit, 2); /* entry 3 is in the log but not validated */
     cores_close(c);
 }
 END_TEST
@@ -162,7 +162,7 @@ END_TEST
 START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.5; T27 */
 {
     open_with(TERMS(1, 1, 4, 4, 4), 0, 6);
-    ck_assert_int_eq(append(6, 5, 3, TERMS(6), 0), 0); /* the leader's block 5 has term 3, so term 4 cannot match */
+    ck_assert_int_eq(append(6, 5, 3, TERMS(6), 0), 0); /* the leader's entry 5 has term 3, so term 4 cannot match */
     ck_assert(ack()->rejected);
     ck_assert_uint_eq(ack()->hint_index, 2);
     ck_assert_uint_eq(ack()->hint_term, 1);
@@ -171,7 +171,7 @@ START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.
 }
 END_TEST
 
-START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* the refused block is still missing */
+START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* the refused entry is still missing */
 {
     open_with(TERMS(1), 0, 2);
     heartbeat(2, 0, 0, 0, 1);
@@ -193,11 +193,11 @@ START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* the refu
 }
 END_TEST
 
-START_TEST(a_late_write_of_cut_blocks_is_not_acked) /* T22: etcd raft, append race */
+START_TEST(a_late_write_of_cut_entries_is_not_acked) /* T22: etcd raft, append race */
 {
     open_with(TERMS(1), 0, 1);
-    append(1, 1, 1, TERMS(1, 1), 0); /* persist 1: blocks 2, 3 of term 1 */
-    append(2, 1, 1, TERMS(2, 2), 0); /* persist 2: cut, other blocks 2, 3, and term 2 */
+    append(1, 1, 1, TERMS(1, 1), 0); /* persist 1: entries 2, 3 of term 1 */
+    append(2, 1, 1, TERMS(2, 2), 0); /* persist 2: cut, other entries 2, 3, and term 2 */
     cores_disk_done(core, false);    /* persist 1 completes */
     ck_assert_uint_eq(cores_status(c, 1).durable_index, 1);
     const struct raft_message *m = cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE);
@@ -230,7 +230,7 @@ START_TEST(a_leader_that_contradicts_itself_is_reported) /* T14 */
 }
 END_TEST
 
-START_TEST(a_leader_that_knows_of_acked_blocks_that_are_gone_is_believed) /* T14: our disk lost acked blocks */
+START_TEST(a_leader_that_knows_of_acked_entries_that_are_gone_is_believed) /* T14: our disk lost acked entries */
 {
     open_with(TERMS(1, 1), 0, 1);
     ck_assert_int_eq(heartbeat(1, 5, 1, 0, 1), LOCKSTEP_EPROTO);
@@ -319,8 +319,8 @@ static void announce_snapshot(raft_term term, raft_index commit)
     ck_assert_int_eq(cores_step(core, &event, false), 0);
 }
 
-/* The giver may have gone on to a later term. The leader of our term must not get an ack for blocks that it lacks. */
-START_TEST(a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_block) /* R2 */
+/* The giver may have gone on to a later term. The leader of our term must not get an ack for entries that it lacks. */
+START_TEST(a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_entry) /* R2 */
 {
     open_with((raft_term[]){1}, 1, 1, 1);
     announce_snapshot(1, 8);
@@ -348,23 +348,23 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, an_ack_is_held_until_the_term_and_the_block_are_durable);
-    tcase_add_test(tests, an_ack_says_nothing_of_blocks_that_this_leader_did_not_show);
+    tcase_add_test(tests, an_ack_is_held_until_the_term_and_the_entry_are_durable);
+    tcase_add_test(tests, an_ack_says_nothing_of_entries_that_this_leader_did_not_show);
     tcase_add_test(tests, flushes_of_one_turn_are_acked_once);
     tcase_add_test(tests, a_new_term_starts_with_nothing_validated);
-    tcase_add_test(tests, a_heartbeat_with_a_match_validates_and_commits_without_blocks);
+    tcase_add_test(tests, a_heartbeat_with_a_match_validates_and_commits_without_entries);
     tcase_add_test(tests, commit_never_passes_what_this_message_showed);
     tcase_add_test(tests, a_gap_is_refused_with_our_end_as_hint);
     tcase_add_test(tests, a_mismatch_is_refused_with_the_last_term_that_may_agree);
     tcase_add_test(tests, a_refusal_stands_when_its_gap_is_filled_in_the_same_turn);
-    tcase_add_test(tests, a_late_write_of_cut_blocks_is_not_acked);
+    tcase_add_test(tests, a_late_write_of_cut_entries_is_not_acked);
     tcase_add_test(tests, a_full_ring_still_hears_its_leader);
     tcase_add_test(tests, a_leader_that_contradicts_itself_is_reported);
-    tcase_add_test(tests, a_leader_that_knows_of_acked_blocks_that_are_gone_is_believed);
+    tcase_add_test(tests, a_leader_that_knows_of_acked_entries_that_are_gone_is_believed);
     tcase_add_test(tests, malformed_appends_are_refused_whole);
     tcase_add_test(tests, appends_of_an_old_term_change_nothing);
     tcase_add_test(tests, an_append_that_begins_below_the_base_is_taken_from_where_it_counts);
-    tcase_add_test(tests, a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_block);
+    tcase_add_test(tests, a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_entry);
     tcase_add_test(tests, a_snapshot_takes_the_logs_place_only_when_its_term_is_durable);
 }
 

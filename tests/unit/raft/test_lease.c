@@ -109,7 +109,7 @@ START_TEST(a_lease_in_a_joint_configuration_needs_both_majorities) /* T17 */
 }
 END_TEST
 
-START_TEST(no_lease_before_a_block_of_the_own_term_is_committed) /* T46 */
+START_TEST(no_lease_before_an_entry_of_the_own_term_is_committed) /* T46 */
 {
     c = cores_open(3, 0, 3);
     c->options.lease_ns = 270 * MS;
@@ -254,7 +254,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, reads_that_wait_for_a_round_are_answered_by_a_lease_that_comes);
     tcase_add_test(tests, learners_give_no_lease);
     tcase_add_test(tests, a_lease_in_a_joint_configuration_needs_both_majorities);
-    tcase_add_test(tests, no_lease_before_a_block_of_the_own_term_is_committed);
+    tcase_add_test(tests, no_lease_before_an_entry_of_the_own_term_is_committed);
     tcase_add_test(tests, no_lease_read_once_a_successor_was_asked_for_in_this_term);
     tcase_add_test(tests, no_lease_read_while_the_target_catches_up);
     tcase_add_test(tests, a_hangup_makes_no_candidate_of_who_has_promised);

@@ -72,7 +72,7 @@ START_TEST(a_configuration_is_in_force_where_it_is_appended_and_not_when_committ
     ck_assert(!is_committed(1));
     ck_assert_ptr_nonnull(cores_sent(c, 1, 4, RAFT_APPEND_ENTRIES)); /* at once */
     cores_deliver_to(c, 2);
-    ck_assert_uint_eq(role(2, 4), RAFT_LEARNER); /* the block is not yet durable on core 2 */
+    ck_assert_uint_eq(role(2, 4), RAFT_LEARNER); /* the entry is not yet durable on core 2 */
     ck_assert_uint_eq(role(3, 4), 0);
     struct raft_configuration committed;
     raft_configuration_read(cores_core(c, 2)->raft, true, &committed);
@@ -122,7 +122,7 @@ START_TEST(a_cut_brings_the_configuration_before_back) /* R6; T31, T32 */
 }
 END_TEST
 
-START_TEST(a_cut_goes_back_to_a_configuration_whose_block_is_compacted) /* T32: canonical 250, 323 */
+START_TEST(a_cut_goes_back_to_a_configuration_whose_entry_is_compacted) /* T32: canonical 250, 323 */
 {
     open_led(3, 2);
     add_learner(5);
@@ -170,7 +170,7 @@ START_TEST(a_new_leader_counts_by_the_configuration_that_it_found_uncommitted) /
 }
 END_TEST
 
-START_TEST(no_change_before_a_block_of_the_own_term_is_committed) /* T30: the bug of 2015 */
+START_TEST(no_change_before_an_entry_of_the_own_term_is_committed) /* T30: the bug of 2015 */
 {
     open_started(4, 1);
     c->propose_at_once = false;
@@ -292,12 +292,12 @@ START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4
     rest();
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS); /* core 4 has never answered */
     set_up(4, true);
-    cores_core(c, 4)->space_bytes = 0; /* core 4 answers but accepts no blocks */
+    cores_core(c, 4)->space_bytes = 0; /* core 4 answers but accepts no entries */
     cores_pass(c, 200 * MS, true);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS);
     cores_core(c, 4)->space_bytes = UINT64_MAX;
     cores_pass(c, 700 * MS, true);
-    for (uint32_t i = 0; i < 20; i++) cores_propose(lead, 64, false); /* a learner may lack the newest blocks */
+    for (uint32_t i = 0; i < 20; i++) cores_propose(lead, 64, false); /* a learner may lack the newest entries */
     struct raft_configuration next, target;
     raft_member about;
     raft_configuration_read(lead->raft, false, &target);
@@ -305,7 +305,7 @@ START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_MAY);
     cores_settle(c);
     cores_pass(c, 200 * MS, true);
-    set_up(4, false); /* core 4 has all blocks but is cut off */
+    set_up(4, false); /* core 4 has all entries but is cut off */
     cores_pass(c, 400 * MS, true);
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_LAGS);
     ck_assert_uint_eq(about, 4);
@@ -374,7 +374,7 @@ START_TEST(a_smaller_quorum_commits_what_waited_for_the_larger) /* T28: NuRaft 4
     cores_leave_joint(lead); /* R6: from now on, core 1 alone is a majority */
     ck_assert_uint_eq(lead->commit, waits);
     cores_settle(c);
-    ck_assert_uint_eq(lead->commit, waits + 1); /* the configuration's block commits once durable */
+    ck_assert_uint_eq(lead->commit, waits + 1); /* the configuration's entry commits once durable */
     cores_propose(lead, 64, false);
     ck_assert_uint_eq(lead->commit, waits + 1);
     flush(1);
@@ -487,7 +487,7 @@ START_TEST(a_leader_that_becomes_a_learner_stops_too) /* T35: etcd-io/raft 1ebcc
 }
 END_TEST
 
-START_TEST(who_leaves_may_be_the_only_one_that_can_lead) /* thesis 4.2.2: only core 1 holds the block */
+START_TEST(who_leaves_may_be_the_only_one_that_can_lead) /* thesis 4.2.2: only core 1 holds the entry */
 {
     open_led(2, 0);
     rest();
@@ -574,7 +574,7 @@ START_TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 
     c->cut[0][3] = c->cut[3][0] = c->cut[0][4] = c->cut[4][0] = true;
     cores_pass(c, 4000 * MS, true);
     raft_member leader = cores_leader(c);
-    ck_assert(leader == 2 || leader == 3); /* core 4 lacks committed blocks */
+    ck_assert(leader == 2 || leader == 3); /* core 4 lacks committed entries */
     ck_assert_uint_ge(cores_core(c, leader)->commit, last);
     cores_close(c);
 }
@@ -689,7 +689,7 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* T30, T14: such a
     ck_assert_uint_eq(now.count, 3);
     ck_assert_uint_eq(now.members[0].priority, 1);
     flush(1);
-    other = (struct raft_entry){.index = 1, .term = 3, .bytes = 64}; /* a second cut must not remove block 1 */
+    other = (struct raft_entry){.index = 1, .term = 3, .bytes = 64}; /* a second cut must not remove entry 1 */
     m.term = 3;
     m.as.append = (struct raft_append_entries){.prev_log_index = 0, .last_index = 1};
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
@@ -713,9 +713,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_configuration_is_in_force_where_it_is_appended_and_not_when_committed);
     tcase_add_test(tests, the_effects_say_that_the_configuration_changed_once);
     tcase_add_test(tests, a_cut_brings_the_configuration_before_back);
-    tcase_add_test(tests, a_cut_goes_back_to_a_configuration_whose_block_is_compacted);
+    tcase_add_test(tests, a_cut_goes_back_to_a_configuration_whose_entry_is_compacted);
     tcase_add_test(tests, a_new_leader_counts_by_the_configuration_that_it_found_uncommitted);
-    tcase_add_test(tests, no_change_before_a_block_of_the_own_term_is_committed);
+    tcase_add_test(tests, no_change_before_an_entry_of_the_own_term_is_committed);
     tcase_add_test(tests, one_change_at_a_time_also_of_priorities);
     tcase_add_test(tests, removals_at_two_leaders_at_once_never_make_two_majorities);
     tcase_add_test(tests, while_joint_a_leader_that_misses_one_majority_steps_down);

@@ -137,12 +137,12 @@ START_TEST(a_completion_covers_all_persists_before_it_and_none_after) /* R2 */
 }
 END_TEST
 
-START_TEST(a_write_of_a_cut_block_that_completes_late_proves_nothing) /* R2, T22: the append race */
+START_TEST(a_write_of_a_cut_entry_that_completes_late_proves_nothing) /* R2, T22: the append race */
 {
     open_persists(0);
-    hand_out(1, 0, 5); /* seq 1: blocks 1..5 of an old term */
+    hand_out(1, 0, 5); /* seq 1: entries 1..5 of an old term */
     raft_persists_cut(&persists, 3);
-    hand_out(2, 0, 4); /* seq 2: other blocks 3, 4 */
+    hand_out(2, 0, 4); /* seq 2: other entries 3, 4 */
     raft_persists_done(&persists, 1);
     ck_assert_uint_eq(persists.durable_index, 2);
     raft_persists_done(&persists, 2);
@@ -236,7 +236,7 @@ START_TEST(learners_and_an_empty_configuration_make_no_quorum) /* T17; a node be
 }
 END_TEST
 
-/* One peer, seen by a leader of term 2 with ten blocks. */
+/* One peer, seen by a leader of term 2 with ten entries. */
 static const struct raft_options options = {
     .election_timeout_ns_min = 300,
     .heartbeat_ns = 60,
@@ -270,7 +270,7 @@ static void refuse(raft_index rejected, raft_index hint, raft_term hint_term)
     raft_progress_check(&peer, 10);
 }
 
-START_TEST(a_probe_is_one_block_and_waits_for_its_answer)
+START_TEST(a_probe_is_one_entry_and_waits_for_its_answer)
 {
     open_peer(7);
     ck_assert_uint_eq(raft_progress_budget(&peer, &options), 1);
@@ -280,7 +280,7 @@ START_TEST(a_probe_is_one_block_and_waits_for_its_answer)
     ck_assert_uint_eq(peer.next_index, 7);
     ack(0, 7, 0);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
-    ck_assert_uint_eq(peer.next_index, 8); /* the peer holds block 7, so sending continues before the flush */
+    ck_assert_uint_eq(peer.next_index, 8); /* the peer holds entry 7, so sending continues before the flush */
     ck_assert_uint_eq(peer.match_index, 0);
 }
 END_TEST
@@ -359,7 +359,7 @@ START_TEST(a_refusal_skips_the_terms_that_cannot_match) /* thesis 3.5; T27 */
 {
     open_peer(10);
     raft_progress_sent(&peer, 10, 50);
-    refuse(9, 8, 1); /* the peer's block 8 has term 1; our term 2 begins at block 7 */
+    refuse(9, 8, 1); /* the peer's entry 8 has term 1; our term 2 begins at entry 7 */
     ck_assert_uint_eq(peer.next_index, 7);
 }
 END_TEST
@@ -429,12 +429,12 @@ START_TEST(a_slow_disk_is_not_taken_for_a_loss)
 }
 END_TEST
 
-START_TEST(blocks_that_a_restart_forgot_are_sent_again)
+START_TEST(entries_that_a_restart_forgot_are_sent_again)
 {
     open_peer(1);
     ack(0, 0, 0);
     raft_progress_sent(&peer, 4, 50);
-    ack(2, 4, 1); /* the peer holds 4 blocks, 2 of them durably, and then crashes */
+    ack(2, 4, 1); /* the peer holds 4 entries, 2 of them durably, and then crashes */
     raft_progress_heartbeat(&peer, 5);
     ack(2, 2, 6);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
@@ -455,7 +455,7 @@ START_TEST(a_lost_probe_is_sent_again)
 }
 END_TEST
 
-START_TEST(a_full_peer_is_probed_with_back_off_until_it_takes_a_block) /* R10 */
+START_TEST(a_full_peer_is_probed_with_back_off_until_it_takes_an_entry) /* R10 */
 {
     open_peer(1);
     ack(0, 0, 0);
@@ -494,14 +494,14 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_best_place_to_agree_skips_whole_terms);
     tcase_add_test(tests, one_persist_carries_all_that_is_new_and_nothing_else);
     tcase_add_test(tests, a_completion_covers_all_persists_before_it_and_none_after);
-    tcase_add_test(tests, a_write_of_a_cut_block_that_completes_late_proves_nothing);
+    tcase_add_test(tests, a_write_of_a_cut_entry_that_completes_late_proves_nothing);
     tcase_add_test(tests, a_cut_lowers_the_durable_mark_too);
     tcase_add_test(tests, two_cuts_leave_the_lower_one_standing);
     tcase_add_test(tests, a_full_queue_keeps_what_is_due_and_hands_it_out_merged_later);
     tcase_add_test(tests, a_quorum_is_more_than_half_for_every_size);
     tcase_add_test(tests, a_quorum_takes_the_value_that_a_majority_has_reached);
     tcase_add_test(tests, learners_and_an_empty_configuration_make_no_quorum);
-    tcase_add_test(tests, a_probe_is_one_block_and_waits_for_its_answer);
+    tcase_add_test(tests, a_probe_is_one_entry_and_waits_for_its_answer);
     tcase_add_test(tests, bytes_in_flight_are_bounded_and_freed_by_durable_acks_only);
     tcase_add_test(tests, the_window_counts_appends_too);
     tcase_add_test(tests, an_old_or_repeated_ack_takes_nothing_back);
@@ -513,9 +513,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_silence_with_nothing_outstanding_changes_nothing);
     tcase_add_test(tests, an_answer_to_a_heartbeat_does_not_send_a_probe_twice);
     tcase_add_test(tests, a_slow_disk_is_not_taken_for_a_loss);
-    tcase_add_test(tests, blocks_that_a_restart_forgot_are_sent_again);
+    tcase_add_test(tests, entries_that_a_restart_forgot_are_sent_again);
     tcase_add_test(tests, a_lost_probe_is_sent_again);
-    tcase_add_test(tests, a_full_peer_is_probed_with_back_off_until_it_takes_a_block);
+    tcase_add_test(tests, a_full_peer_is_probed_with_back_off_until_it_takes_an_entry);
 }
 
 int main(void)

@@ -5,7 +5,7 @@
  * - Cores pause, crash after any part of their pending writes, or are cut off in one or both directions.
  * - Members join as learners and are promoted, demoted, replaced and removed, also leaders and several at once.
  * - Priorities change. Removed members keep asking for votes or come back.
- * - Rings are full or have lost old blocks. Logs are compacted, so that peers need snapshots.
+ * - Rings are full or have lost old entries. Logs are compacted, so that peers need snapshots.
  * - In every fourth seed, forged messages carry terms that are far ahead.
  * LOCKSTEP_SEED=N runs that seed alone; LOCKSTEP_SEEDS=N runs N seeds from the default first seed. */
 #include <inttypes.h>
@@ -363,8 +363,8 @@ static bool goes_on(struct world *w, struct cores_core *lead)
     return true;
 }
 
-/* Waits until the logs stop growing. No new blocks are proposed, but a member may lag by thousands of blocks. */
-static void await_blocks(struct world *w)
+/* Waits until the logs stop growing. No new entries are proposed, but a member may lag by thousands of entries. */
+static void await_entries(struct world *w)
 {
     uint64_t before, held = 0;
     do {
@@ -383,7 +383,7 @@ static void check_progress(struct world *w)
     run_until(w, c->now_ns + 6000 * MS);
     await_leader(w, w->forced ? 60000 * MS : 400 * MS);
     w->action_at_ns = UINT64_MAX / 2;
-    await_blocks(w);
+    await_entries(w);
     struct cores_core *lead = await_leader(w, 400 * MS);
     while (!goes_on(w, lead)) lead = await_leader(w, 1000 * MS);
     struct raft_configuration members;

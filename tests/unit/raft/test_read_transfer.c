@@ -15,7 +15,7 @@ static void open_led(uint32_t count)
     lead = cores_core(c, 1);
 }
 
-/* Core 1 of three leads term 2 and its first block is on its way; block 1 of term 1 is on all disks. */
+/* Core 1 of three leads term 2 and its first entry is on its way; entry 1 of term 1 is on all disks. */
 static void open_leading_uncommitted(void)
 {
     c = cores_open(3, 0, 1);
@@ -55,7 +55,7 @@ START_TEST(learners_confirm_no_read) /* T17 */
 }
 END_TEST
 
-START_TEST(no_read_before_a_block_of_the_own_term_is_committed) /* R5; T46 */
+START_TEST(no_read_before_an_entry_of_the_own_term_is_committed) /* R5; T46 */
 {
     open_leading_uncommitted();
     uint64_t ticket;
@@ -70,7 +70,7 @@ START_TEST(no_read_before_a_block_of_the_own_term_is_committed) /* R5; T46 */
 }
 END_TEST
 
-START_TEST(a_read_takes_the_commit_of_when_its_round_left) /* the read does not wait for later blocks */
+START_TEST(a_read_takes_the_commit_of_when_its_round_left) /* the read does not wait for later entries */
 {
     open_led(3);
     uint64_t ticket;
@@ -208,11 +208,11 @@ START_TEST(nothing_is_proposed_while_leadership_is_handed_over) /* T15: hashicor
 }
 END_TEST
 
-START_TEST(leadership_is_not_handed_on_before_its_first_block_is_committed)
+START_TEST(leadership_is_not_handed_on_before_its_first_entry_is_committed)
 {
     open_leading_uncommitted();
     ck_assert_int_eq(cores_transfer(lead, 2), LOCKSTEP_EUNAVAILABLE);
-    ck_assert_int_eq(cores_propose(lead, 64, false), 0); /* the term's first block is still accepted */
+    ck_assert_int_eq(cores_propose(lead, 64, false), 0); /* the term's first entry is still accepted */
     ck_assert_int_eq(cores_transfer(lead, 2), LOCKSTEP_EUNAVAILABLE);
     cores_settle(c);
     ck_assert_int_eq(cores_transfer(lead, 2), 0);
@@ -309,7 +309,7 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, a_read_needs_a_majority_and_a_repeated_answer_is_one);
     tcase_add_test(tests, learners_confirm_no_read);
-    tcase_add_test(tests, no_read_before_a_block_of_the_own_term_is_committed);
+    tcase_add_test(tests, no_read_before_an_entry_of_the_own_term_is_committed);
     tcase_add_test(tests, a_read_takes_the_commit_of_when_its_round_left);
     tcase_add_test(tests, a_lost_round_is_made_good_by_the_next_heartbeat);
     tcase_add_test(tests, a_deposed_leader_answers_no_read);
@@ -318,7 +318,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, leadership_goes_to_the_target_at_once_though_all_hear_the_old_leader);
     tcase_add_test(tests, a_transfer_says_how_it_ended);
     tcase_add_test(tests, nothing_is_proposed_while_leadership_is_handed_over);
-    tcase_add_test(tests, leadership_is_not_handed_on_before_its_first_block_is_committed);
+    tcase_add_test(tests, leadership_is_not_handed_on_before_its_first_entry_is_committed);
     tcase_add_test(tests, a_dead_target_wedges_nothing);
     tcase_add_test(tests, without_a_target_the_most_caught_up_voter_is_taken);
     tcase_add_test(tests, a_transfer_to_anybody_finds_nobody_where_no_other_one_votes);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_replication.c - a leader's blocks reach the others and commit. Core 1 leads unless said otherwise. */
+/* test_replication.c - a leader's entries reach the others and commit. Core 1 leads unless said otherwise. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 #include "tests/unit/raft/cores.h"
@@ -36,7 +36,7 @@ static void drop_to(raft_member to, enum raft_message_type type)
             i++;
 }
 
-START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_block) /* T24; one round trip saved */
+START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_entry) /* T24; one round trip saved */
 {
     c = cores_open(3, 0, 1);
     c->propose_at_once = false;
@@ -58,7 +58,7 @@ START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_block) /* T24; o
 }
 END_TEST
 
-START_TEST(a_leaders_own_block_counts_once_durable) /* T28 */
+START_TEST(a_leaders_own_entry_counts_once_durable) /* T28 */
 {
     open_led(3);
     propose(1, 100);
@@ -96,7 +96,7 @@ START_TEST(one_take_sends_a_bounded_number_of_appends)
 }
 END_TEST
 
-START_TEST(bytes_in_flight_are_bounded_per_peer_and_one_large_block_always_passes)
+START_TEST(bytes_in_flight_are_bounded_per_peer_and_one_large_entry_always_passes)
 {
     c = cores_open(3, 0, 3);
     c->options.append_inflight_bytes_max = 5000;
@@ -118,14 +118,14 @@ START_TEST(bytes_in_flight_are_bounded_per_peer_and_one_large_block_always_passe
 }
 END_TEST
 
-START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_block) /* R10 */
+START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_entry) /* R10 */
 {
     c = cores_open(3, 0, 3);
     c->options.uncommitted_bytes_max = 1000;
     cores_start_all(c);
     cores_elect(c, 1);
     lead = cores_core(c, 1);
-    ck_assert_int_eq(cores_propose(lead, 5000, false), 0); /* a single block may exceed the limit */
+    ck_assert_int_eq(cores_propose(lead, 5000, false), 0); /* a single entry may exceed the limit */
     ck_assert(!raft_may_propose(lead->raft, 1));
     struct raft_event event = {
         .type = RAFT_EVENT_PROPOSE, .now_ns = c->now_ns, .as.propose = {.index = lead->last + 1, .bytes = 1}};
@@ -135,7 +135,7 @@ START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_block)
     for (uint32_t i = 0; i < c->message_count; i++)
         if (c->messages[i]->message.to != 2) cores_drop(c, i--);
     cores_deliver_to(c, 2);
-    cores_crash(c, 2, 9); /* 2 has the block on disk, uncommitted, and will lead */
+    cores_crash(c, 2, 9); /* 2 has the entry on disk, uncommitted, and will lead */
     cores_crash(c, 1, 9);
     cores_start(c, 2);
     c->now_ns += 600 * MS;
@@ -167,7 +167,7 @@ START_TEST(a_new_leader_counts_what_it_inherited_as_uncommitted) /* R10 */
             if (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
         if (c->message_count > 0) cores_deliver(c, 0, false, false);
     }
-    ck_assert_uint_eq(cores_status(c, 1).last_index, 11); /* the term's first block was accepted */
+    ck_assert_uint_eq(cores_status(c, 1).last_index, 11); /* the term's first entry was accepted */
     ck_assert(!raft_may_propose(cores_core(c, 1)->raft, 100));
     ck_assert(raft_may_propose(cores_core(c, 1)->raft, 30));
     cores_settle(c);
@@ -236,14 +236,14 @@ START_TEST(a_load_that_outlives_the_leadership_is_dropped)
 }
 END_TEST
 
-START_TEST(a_peer_that_needs_compacted_blocks_is_told_to_fetch_a_snapshot) /* T27 */
+START_TEST(a_peer_that_needs_compacted_entries_is_told_to_fetch_a_snapshot) /* T27 */
 {
     static char memory[4 << 20] __attribute__((aligned(16)));
     static struct raft_effects fx;
     c = cores_open(3, 0, 1);
     struct raft_options options = c->options;
     options.self = 1;
-    options.blocks_context = cores_core(c, 1);
+    options.entries_context = cores_core(c, 1);
     cores_core(c, 1)->last = 12;
     for (raft_index i = 11; i <= 13; i++) cores_core(c, 1)->log[i].bytes = 64;
     struct raft_term_run run = {11, 1};
@@ -308,7 +308,7 @@ START_TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, 
                              .as.ack = {2, 2, 0, 0, 0, 0, false, false}};
     ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), 0);
     m.from = 2;
-    m.as.ack.durable_index = m.as.ack.validated_index = 3; /* block 3 was never sent */
+    m.as.ack.durable_index = m.as.ack.validated_index = 3; /* entry 3 was never sent */
     ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
     m.as.ack.validated_index = 1;
     m.as.ack.durable_index = 2;
@@ -340,17 +340,17 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, nothing_but_heartbeats_leaves_before_the_terms_first_block);
-    tcase_add_test(tests, a_leaders_own_block_counts_once_durable);
+    tcase_add_test(tests, nothing_but_heartbeats_leaves_before_the_terms_first_entry);
+    tcase_add_test(tests, a_leaders_own_entry_counts_once_durable);
     tcase_add_test(tests, appends_are_pipelined_and_carry_what_fits);
     tcase_add_test(tests, one_take_sends_a_bounded_number_of_appends);
-    tcase_add_test(tests, bytes_in_flight_are_bounded_per_peer_and_one_large_block_always_passes);
-    tcase_add_test(tests, uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_block);
+    tcase_add_test(tests, bytes_in_flight_are_bounded_per_peer_and_one_large_entry_always_passes);
+    tcase_add_test(tests, uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_entry);
     tcase_add_test(tests, a_new_leader_counts_what_it_inherited_as_uncommitted);
     tcase_add_test(tests, heartbeats_leave_on_time_whatever_is_stuck);
     tcase_add_test(tests, a_load_that_fails_is_asked_again_later);
     tcase_add_test(tests, a_load_that_outlives_the_leadership_is_dropped);
-    tcase_add_test(tests, a_peer_that_needs_compacted_blocks_is_told_to_fetch_a_snapshot);
+    tcase_add_test(tests, a_peer_that_needs_compacted_entries_is_told_to_fetch_a_snapshot);
     tcase_add_test(tests, acks_from_strangers_and_impossible_acks_commit_nothing);
     tcase_add_test(tests, replies_to_many_strangers_close_the_turn_before_they_overflow);
 }

@@ -14,7 +14,7 @@ node_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '0', 'GLIBC_TUNABLES
 test('server_node_hang', executable('test_server_node_hang', 'test_node_hang.c', dependencies: [dep_cluster, dep_unit]),
   suite: 'unit', env: node_env, timeout: 600)
 if not threads_alone
-  foreach name : ['node', 'birth', 'node_sessions', 'node_blocks', 'node_observers', 'node_leases', 'node_snapshot', 'node_disk',
+  foreach name : ['node', 'birth', 'node_sessions', 'node_entries', 'node_observers', 'node_leases', 'node_snapshot', 'node_disk',
       'node_repair', 'node_limits', 'node_reports', 'node_versions', 'node_faults', 'node_ticks', 'node_events',
       'members', 'guests', 'moves', 'copies', 'restarts', 'node_measures', 'node_problems', 'node_health', 'node_log',
       'node_backups', 'node_lag', 'node_verification', 'node_clocks']

@@ -23,7 +23,7 @@ static unsigned count_state(const struct cluster *cluster, enum cluster_proposal
     return count;
 }
 
-START_TEST(blocks_grow_while_the_disk_is_busy) /* the block is the unit: consensus and flushes are paid per block */
+START_TEST(entries_grow_while_the_disk_is_busy) /* the entry is the unit: consensus and flushes are paid per entry */
 {
     struct cluster *cluster = start(3, 5);
     unsigned leader = leader_of(cluster);
@@ -36,16 +36,16 @@ START_TEST(blocks_grow_while_the_disk_is_busy) /* the block is the unit: consens
     }
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     node_status_read(cluster_node(cluster, leader), &after);
-    uint64_t blocks = after.counters.blocks_appended - before.counters.blocks_appended;
+    uint64_t entries = after.counters.entries_appended - before.counters.entries_appended;
     uint64_t flushes = after.storage.flushes - before.storage.flushes;
     ck_assert_uint_eq(count_state(cluster, PROPOSAL_APPLIED), 2000);
-    ck_assert_uint_lt(blocks, 2000 / 4);
-    ck_assert_uint_lt(flushes, blocks);
+    ck_assert_uint_lt(entries, 2000 / 4);
+    ck_assert_uint_lt(flushes, entries);
     cluster_close(cluster);
 }
 END_TEST
 
-START_TEST(a_lone_command_waits_for_nothing) /* at low load a block holds one command */
+START_TEST(a_lone_command_waits_for_nothing) /* at low load an entry holds one command */
 {
     struct cluster *cluster = start(3, 6);
     unsigned leader = leader_of(cluster);
@@ -57,7 +57,7 @@ START_TEST(a_lone_command_waits_for_nothing) /* at low load a block holds one co
         ck_assert_int_eq(cluster_proposal(cluster, p)->state, PROPOSAL_APPLIED);
     }
     node_status_read(cluster_node(cluster, leader), &after);
-    ck_assert_uint_eq(after.counters.blocks_appended - before.counters.blocks_appended, 20);
+    ck_assert_uint_eq(after.counters.entries_appended - before.counters.entries_appended, 20);
     cluster_close(cluster);
 }
 END_TEST
@@ -231,7 +231,7 @@ START_TEST(a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log)
 }
 END_TEST
 
-/* The old leader holds as many uncommitted bytes as R10 allows, and a block of the smallest size must replace them. */
+/* The old leader holds as many uncommitted bytes as R10 allows, and an entry of the smallest size must replace them. */
 START_TEST(
     a_leader_that_was_cut_off_with_as_much_as_it_may_append_follows_again) /* R10; found by tests/sim: seed 0xf6be5 */
 {
@@ -261,7 +261,7 @@ START_TEST(
 }
 END_TEST
 
-/* A lack of memory fails the start. A running node reads old blocks for a peer without allocating more. */
+/* A lack of memory fails the start. A running node reads old entries for a peer without allocating more. */
 START_TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
 {
     struct cluster *cluster = nodes_start(
@@ -291,7 +291,7 @@ START_TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
 }
 END_TEST
 
-START_TEST(a_leader_that_cannot_read_its_log_names_the_block_and_goes) /* J7: no leading with a damaged log */
+START_TEST(a_leader_that_cannot_read_its_log_names_the_entry_and_goes) /* J7: no leading with a damaged log */
 {
     struct cluster *cluster = nodes_start(
         &(struct cluster_options){.nodes = 3, .seed = unit_seed(12), .ring_bytes = 1 << 20, .payload_bytes = 4000});
@@ -300,7 +300,7 @@ START_TEST(a_leader_that_cannot_read_its_log_names_the_block_and_goes) /* J7: no
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     struct node_status status;
     node_status_read(cluster_node(cluster, lagging), &status);
-    raft_index damaged = status.raft.last_index + 2; /* the second block that the lagging node will miss */
+    raft_index damaged = status.raft.last_index + 2; /* the second entry that the lagging node will miss */
     cluster_crash(cluster, lagging);
     for (unsigned k = 0; k < 1500; k++) {
         cluster_propose(cluster, leader, false);
@@ -312,9 +312,9 @@ START_TEST(a_leader_that_cannot_read_its_log_names_the_block_and_goes) /* J7: no
     cluster_run(cluster, 5 * SECOND);
     ck_assert(!cluster_runs(cluster, leader));
     char name[32];
-    snprintf(name, sizeof name, "block %llu of the log", (unsigned long long)damaged);
+    snprintf(name, sizeof name, "entry %llu of the log", (unsigned long long)damaged);
     ck_assert_msg(strstr(cluster_why(cluster), name) != NULL, "%s", cluster_why(cluster));
-    ck_assert(cluster_run_until_level(cluster, 20 * SECOND)); /* the third node has the block */
+    ck_assert(cluster_run_until_level(cluster, 20 * SECOND)); /* the third node has the entry */
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), 1504);
     cluster_close(cluster);
 }
@@ -809,7 +809,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, blocks_grow_while_the_disk_is_busy);
+    tcase_add_test(tests, entries_grow_while_the_disk_is_busy);
     tcase_add_test(tests, a_lone_command_waits_for_nothing);
     tcase_add_test(tests, more_than_one_append_is_in_flight_over_a_slow_link);
     tcase_add_test(tests, a_follower_forwards_a_command_once_and_gets_its_reply);
@@ -822,7 +822,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log);
     tcase_add_test(tests, a_leader_that_was_cut_off_with_as_much_as_it_may_append_follows_again);
     tcase_add_test(tests, a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags);
-    tcase_add_test(tests, a_leader_that_cannot_read_its_log_names_the_block_and_goes);
+    tcase_add_test(tests, a_leader_that_cannot_read_its_log_names_the_entry_and_goes);
     tcase_add_test(tests, a_leader_that_is_cut_off_says_unknown_and_acknowledges_nothing);
     tcase_add_test(tests, a_linearizable_query_sees_what_was_acknowledged_before_it);
     tcase_add_test(tests, a_leader_without_a_quorum_answers_no_linearizable_query);

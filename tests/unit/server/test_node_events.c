@@ -88,7 +88,7 @@ START_TEST(skipped_command_has_no_events) /* W2, W4 */
 }
 END_TEST
 
-/* Many blocks lie between the command and its decision, so the returning member applies the command (X6). */
+/* Many entries lie between the command and its decision, so the returning member applies the command (X6). */
 START_TEST(member_that_missed_a_skip_shows_no_event_of_that_command) /* W3 */
 {
     begin_watching((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
@@ -141,7 +141,7 @@ START_TEST(upgrade_leaves_no_gap) /* W4 */
 }
 END_TEST
 
-START_TEST(version_that_takes_over_within_a_block_leaves_no_gap) /* W4 */
+START_TEST(version_that_takes_over_within_an_entry_leaves_no_gap) /* W4 */
 {
     begin_watching((struct cluster_options){.stops_on_fault = true});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
@@ -184,7 +184,7 @@ START_TEST(replica_that_differed_forgets_its_events) /* W4 */
 }
 END_TEST
 
-START_TEST(block_with_more_events_than_the_mailbox_holds_loses_none)
+START_TEST(entry_with_more_events_than_the_mailbox_holds_loses_none)
 {
     begin_watching((struct cluster_options){.nodes = 1, .event_padding_bytes = 128 << 10});
     propose_many(cluster, 0, 200, 200);
@@ -202,10 +202,10 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, member_that_missed_a_skip_shows_no_event_of_that_command, 0, 2);
     tcase_add_test(tests, history_outlives_the_process_of_the_machine);
     tcase_add_test(tests, upgrade_leaves_no_gap);
-    tcase_add_test(tests, version_that_takes_over_within_a_block_leaves_no_gap);
+    tcase_add_test(tests, version_that_takes_over_within_an_entry_leaves_no_gap);
     tcase_add_test(tests, installed_snapshot_is_a_gap_that_another_member_fills);
     tcase_add_test(tests, replica_that_differed_forgets_its_events);
-    tcase_add_test(tests, block_with_more_events_than_the_mailbox_holds_loses_none);
+    tcase_add_test(tests, entry_with_more_events_than_the_mailbox_holds_loses_none);
 }
 
 int main(void)

@@ -319,7 +319,7 @@ END_TEST
 /* A member that is not waited for may get a skipped command before the decision, and has not pledged.
  * _i: 0 = messages are lost, but the connections stay; 1 = the connections end; 2 = the term ends; 3 = like 0,
  * until the member counts as silent */
-START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_block) /* X5 */
+START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_entry) /* X5 */
 {
     begin();
     struct node_query query = {.consistency = NODE_FOLLOWER,
@@ -532,14 +532,14 @@ START_TEST(operator_may_skip_when_the_other_voters_never_reach_the_command) /* X
 }
 END_TEST
 
-START_TEST(machine_that_starts_again_and_meets_a_damaged_block_gets_it_back_at_the_next_start) /* J7 */
+START_TEST(machine_that_starts_again_and_meets_a_damaged_entry_gets_it_back_at_the_next_start) /* J7 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     fill_log();
     cluster_damage(cluster, follower, 2);
     cluster_machine_kill(cluster, follower);
     run_until(!cluster_runs(cluster, follower), SECOND);
-    expect_words(cluster_why(cluster), "block 2; start the node again");
+    expect_words(cluster_why(cluster), "entry 2; start the node again");
     start_node(follower);
     expect_healthy(CLUSTER_V1);
 }
@@ -560,7 +560,7 @@ START_TEST(standing_leader_gives_no_read_index) /* X4 */
 }
 END_TEST
 
-START_TEST(repaired_version_takes_over_within_the_block) /* X5 */
+START_TEST(repaired_version_takes_over_within_the_entry) /* X5 */
 {
     begin_with((struct cluster_options){.stops_on_fault = true, .snapshot_after_bytes = _i ? KEEPS_LOG : 0});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
@@ -849,7 +849,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 4);
     tcase_add_loop_test(tests, operator_can_pass_a_command_for_which_no_memory_suffices, 0, 2);
     tcase_add_loop_test(tests, member_that_is_down_since_before_the_command_is_not_waited_for, 0, 2);
-    tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_block, 0, 4);
+    tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_entry, 0, 4);
     tcase_add_loop_test(tests, frozen_member_is_waited_for_only_if_it_may_have_the_command, 0, 2);
     tcase_add_test(tests, member_that_hears_the_leader_but_is_not_heard_gets_no_command);
     tcase_add_test(tests, survivor_whose_log_ends_before_the_decision_waits_for_the_operator);
@@ -861,9 +861,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_until_the_skip);
     tcase_add_test(tests, leader_whose_machine_does_not_start_gives_way_to_a_voter_that_stands_at_the_command);
     tcase_add_test(tests, operator_may_skip_when_the_other_voters_never_reach_the_command);
-    tcase_add_test(tests, machine_that_starts_again_and_meets_a_damaged_block_gets_it_back_at_the_next_start);
+    tcase_add_test(tests, machine_that_starts_again_and_meets_a_damaged_entry_gets_it_back_at_the_next_start);
     tcase_add_test(tests, standing_leader_gives_no_read_index);
-    tcase_add_loop_test(tests, repaired_version_takes_over_within_the_block, 0, 2);
+    tcase_add_loop_test(tests, repaired_version_takes_over_within_the_entry, 0, 2);
     tcase_add_loop_test(tests, bad_release_is_replaced_under_load_without_a_further_skip, 0, 4);
     tcase_add_test(tests, trial_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command);
     tcase_add_test(tests, comparison_begins_again_if_the_active_version_fails_there_first);

@@ -37,7 +37,7 @@ START_TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_st
         ck_assert_int_eq(cluster_run_until_writable(cluster, 0), (int)leader);
         ck_assert_uint_eq(cluster_applied_count(cluster, victim), applied); /* the machine really hangs */
         ck_assert_uint_eq(cluster_applied_count(cluster, (victim + 1) % 3), 1500);
-        cluster_run(cluster, SECOND / 2); /* M8: between two of the empty blocks that keep the sessions alive */
+        cluster_run(cluster, SECOND / 2); /* M8: between two of the empty entries that keep the sessions alive */
         ck_assert_uint_eq(commit_of(cluster, victim), commit_of(cluster, (victim + 1) % 3));
         cluster_machine_hang(cluster, victim, false);
         ck_assert(cluster_run_until_level(cluster, 20 * SECOND));

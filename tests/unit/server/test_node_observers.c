@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_observers.c - how whole nodes answer requests for old blocks. The test injects each request at the point
+/* test_node_observers.c - how whole nodes answer requests for old entries. The test injects each request at the point
  * where the transport would deliver an observer's request. */
 #include <stdlib.h>
 #include <string.h>
@@ -83,14 +83,14 @@ static int ask_index(struct cluster *cluster, raft_index index, uint32_t offset)
     return ask(cluster, &(struct local_ask){.index = index, .offset = offset});
 }
 
-/* Check that the answer's first block is intact, and return its header. */
-static struct block_header first_block(void)
+/* Check that the answer's first entry is intact, and return its header. */
+static struct entry_header first_entry(void)
 {
-    struct block_header header;
-    const uint8_t *block = observer.packet + LOCAL_ANSWER_BYTES;
-    ck_assert_int_eq(block_header_read(block, observer.bytes, &header), 0);
+    struct entry_header header;
+    const uint8_t *entry = observer.packet + LOCAL_ANSWER_BYTES;
+    ck_assert_int_eq(entry_header_read(entry, observer.bytes, &header), 0);
     ck_assert_uint_le(header.bytes, observer.bytes);
-    ck_assert_int_eq(block_body_check(block, &header), 0);
+    ck_assert_int_eq(entry_body_check(entry, &header), 0);
     ck_assert_uint_eq(header.index, observer.answer.index);
     return header;
 }
@@ -108,20 +108,20 @@ START_TEST(the_log_is_told_from_any_position_to_its_end)
     struct storage_status status = storage_of(cluster);
     uint64_t told = 0;
     for (log_position position = 1; position <= 900; position += 1 + position / 6) {
-        struct block_base base = {0};
+        struct entry_base base = {0};
         ck_assert_int_eq(ask_position(cluster, position), 0);
-        struct block_header header = first_block();
+        struct entry_header header = first_entry();
         raft_index first = header.index - 1;
         ck_assert_uint_le(header.first_position, position);
-        ck_assert_uint_gt(block_base_after(&header).next_position, position);
-        while (base.index < status.stored) { /* packet after packet, each of whole blocks that chain */
+        ck_assert_uint_gt(entry_base_after(&header).next_position, position);
+        while (base.index < status.stored) { /* packet after packet, each of whole entries that chain */
             size_t at = 0;
             while (at < observer.bytes) {
-                const uint8_t *block = observer.packet + LOCAL_ANSWER_BYTES + at;
-                ck_assert_int_eq(block_header_read(block, observer.bytes - at, &header), 0);
-                ck_assert_int_eq(block_body_check(block, &header), 0);
-                if (base.index != 0) ck_assert_int_eq(block_chain_check(&base, &header), 0);
-                base = block_base_after(&header);
+                const uint8_t *entry = observer.packet + LOCAL_ANSWER_BYTES + at;
+                ck_assert_int_eq(entry_header_read(entry, observer.bytes - at, &header), 0);
+                ck_assert_int_eq(entry_body_check(entry, &header), 0);
+                if (base.index != 0) ck_assert_int_eq(entry_chain_check(&base, &header), 0);
+                base = entry_base_after(&header);
                 at += header.bytes;
             }
             ck_assert_uint_eq(at, observer.bytes);
@@ -130,7 +130,7 @@ START_TEST(the_log_is_told_from_any_position_to_its_end)
         ck_assert_uint_eq(base.index, status.stored);
         told += status.stored - first;
     }
-    ck_assert_uint_eq(status_of(cluster, 0).counters.observer_blocks, told);
+    ck_assert_uint_eq(status_of(cluster, 0).counters.observer_entries, told);
     cluster_close(cluster);
 }
 END_TEST
@@ -162,7 +162,7 @@ START_TEST(what_is_compacted_is_refused_with_the_oldest_position)
     ck_assert_uint_gt(status.base, 1);
     ck_assert_uint_lt(status.base, status.stored);
     ck_assert_int_eq(ask_index(cluster, status.base + 1, 0), 0);
-    log_position oldest = first_block().first_position;
+    log_position oldest = first_entry().first_position;
     ck_assert_uint_gt(oldest, 1);
     const raft_index indexes[] = {1, status.base - 1, status.base};
     for (unsigned i = 0; i < 3; i++) {
@@ -175,31 +175,31 @@ START_TEST(what_is_compacted_is_refused_with_the_oldest_position)
         ck_assert_uint_eq(observer.answer.oldest, oldest);
     }
     ck_assert_int_eq(ask_position(cluster, oldest), 0);
-    ck_assert_uint_eq(first_block().first_position, oldest);
+    ck_assert_uint_eq(first_entry().first_position, oldest);
     cluster_close(cluster);
 }
 END_TEST
 
-START_TEST(a_block_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end)
+START_TEST(an_entry_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end)
 {
     struct cluster *cluster = with_log(4, 9, 60000, 0);
     struct storage_status status = storage_of(cluster);
-    uint8_t *block = malloc(BLOCK_BYTES_MAX);
-    ck_assert_ptr_nonnull(block);
-    struct block_header header;
+    uint8_t *entry = malloc(ENTRY_BYTES_MAX);
+    ck_assert_ptr_nonnull(entry);
+    struct entry_header header;
     bool larger = false;
     for (raft_index index = 1; index <= status.stored; index++) {
-        uint64_t told = status_of(cluster, 0).counters.observer_blocks;
+        uint64_t told = status_of(cluster, 0).counters.observer_entries;
         size_t have = 0;
         do {
             ck_assert_int_eq(ask_index(cluster, index, (uint32_t)have), 0);
             ck_assert_uint_eq(observer.answer.offset, have);
-            memcpy(block + have, observer.packet + LOCAL_ANSWER_BYTES, observer.bytes);
+            memcpy(entry + have, observer.packet + LOCAL_ANSWER_BYTES, observer.bytes);
             have += observer.bytes;
-            ck_assert_int_eq(block_header_read(block, have, &header), 0);
-            ck_assert_uint_eq(status_of(cluster, 0).counters.observer_blocks > told, have >= header.bytes);
+            ck_assert_int_eq(entry_header_read(entry, have, &header), 0);
+            ck_assert_uint_eq(status_of(cluster, 0).counters.observer_entries > told, have >= header.bytes);
         } while (have < header.bytes);
-        ck_assert_int_eq(block_body_check(block, &header), 0);
+        ck_assert_int_eq(entry_body_check(entry, &header), 0);
         larger = larger || header.bytes > LOCAL_ANSWER_BYTES_MAX;
         ck_assert_int_eq(ask_index(cluster, index, header.bytes), LOCKSTEP_EINVAL);
         ck_assert_int_eq(ask_index(cluster, index, UINT32_MAX), LOCKSTEP_EINVAL);
@@ -207,7 +207,7 @@ START_TEST(a_block_larger_than_a_packet_comes_in_parts_and_never_from_after_its_
         ck_assert_uint_eq(observer.bytes, 1);
     }
     ck_assert(larger);
-    free(block);
+    free(entry);
     cluster_close(cluster);
 }
 END_TEST
@@ -217,7 +217,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_log_is_told_from_any_position_to_its_end);
     tcase_add_test(tests, what_is_above_the_log_is_in_the_ring);
     tcase_add_test(tests, what_is_compacted_is_refused_with_the_oldest_position);
-    tcase_add_test(tests, a_block_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end);
+    tcase_add_test(tests, an_entry_larger_than_a_packet_comes_in_parts_and_never_from_after_its_end);
 }
 
 int main(void)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_repair.c - whole nodes whose journal or log is damaged: blocks come back from the others (J7, T53, T54). */
+/* test_node_repair.c - whole nodes whose journal or log is damaged: entries come back from the others (J7, T53, T54). */
 #include <stdio.h>
 #include <string.h>
 
@@ -23,7 +23,7 @@ static void propose(struct cluster *cluster, unsigned count)
     cluster_run(cluster, 100 * CLUSTER_MS);
 }
 
-START_TEST(damaged_block_of_the_log_comes_back_from_another_node) /* J7 */
+START_TEST(damaged_entry_of_the_log_comes_back_from_another_node) /* J7 */
 {
     struct cluster *cluster = start(unit_seed(41));
     propose(cluster, 200);
@@ -32,7 +32,7 @@ START_TEST(damaged_block_of_the_log_comes_back_from_another_node) /* J7 */
     raft_index stored = status_of(cluster, hurt).storage.stored;
     cluster_crash(cluster, hurt);
     for (raft_index index = 3; index < stored; index += 5) cluster_damage(cluster, hurt, index);
-    cluster_damage(cluster, hurt, stored); /* the state record identifies the last block */
+    cluster_damage(cluster, hurt, stored); /* the state record identifies the last entry */
     propose(cluster, 20);
     ck_assert_msg(cluster_start(cluster, hurt), "%s", cluster_why(cluster));
     ck_assert(!status_of(cluster, hurt).ready);
@@ -48,7 +48,7 @@ START_TEST(damaged_block_of_the_log_comes_back_from_another_node) /* J7 */
 END_TEST
 
 START_TEST(
-    damaged_block_comes_back_in_a_later_life_of_the_cluster) /* the cluster id is in the log, which is unreadable */
+    damaged_entry_comes_back_in_a_later_life_of_the_cluster) /* the cluster id is in the log, which is unreadable */
 {
     struct cluster *cluster = start(unit_seed(43));
     propose(cluster, 50);
@@ -72,7 +72,7 @@ START_TEST(
 }
 END_TEST
 
-START_TEST(who_waits_for_a_block_neither_votes_nor_leads) /* J7 */
+START_TEST(who_waits_for_an_entry_neither_votes_nor_leads) /* J7 */
 {
     struct cluster *cluster = start(unit_seed(42));
     propose(cluster, 50);
@@ -132,7 +132,7 @@ START_TEST(damaged_snapshot_comes_back_from_another_node) /* J7: the peers have 
 }
 END_TEST
 
-/* The damaged nodes hold the newest block. Their logs begin after the third node's snapshot, so that node must take
+/* The damaged nodes hold the newest entry. Their logs begin after the third node's snapshot, so that node must take
  * a new snapshot. */
 START_TEST(a_majority_with_damaged_snapshots_keeps_what_it_acknowledged) /* J7 */
 {
@@ -281,9 +281,9 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, damaged_block_of_the_log_comes_back_from_another_node);
-    tcase_add_test(tests, damaged_block_comes_back_in_a_later_life_of_the_cluster);
-    tcase_add_test(tests, who_waits_for_a_block_neither_votes_nor_leads);
+    tcase_add_test(tests, damaged_entry_of_the_log_comes_back_from_another_node);
+    tcase_add_test(tests, damaged_entry_comes_back_in_a_later_life_of_the_cluster);
+    tcase_add_test(tests, who_waits_for_an_entry_neither_votes_nor_leads);
     tcase_add_test(tests, damaged_snapshot_comes_back_from_another_node);
     tcase_add_test(tests, a_majority_with_damaged_snapshots_keeps_what_it_acknowledged);
     tcase_add_test(tests, who_has_a_damaged_snapshot_and_is_alone_is_told_what_to_do);

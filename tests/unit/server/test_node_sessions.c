@@ -226,7 +226,7 @@ START_TEST(what_became_of_a_command_can_be_asked_of_any_node)
 }
 END_TEST
 
-START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: a block must advance log time */
+START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: an entry must advance log time */
 {
     struct cluster *cluster = start(3, 4, 5 * SECOND);
     uint64_t kept = open_session(cluster), idle = open_session(cluster);
@@ -246,7 +246,7 @@ START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: a block 
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(runner_of(cluster, i).sessions, 0);
     node_status_read(cluster_node(cluster, leader_of(cluster)), &after);
-    ck_assert_uint_eq(after.raft.last_index, before.raft.last_index + 1); /* the expiry takes exactly one block */
+    ck_assert_uint_eq(after.raft.last_index, before.raft.last_index + 1); /* the expiry takes exactly one entry */
     cluster_close(cluster);
 }
 END_TEST

@@ -282,13 +282,13 @@ static void run_until_healed(struct cluster *cluster, unsigned i, const char *wh
         status = status_of(cluster, i);
     }
     ck_assert_uint_eq(status.storage.snapshots, before + 1);
-    cluster_run(cluster, 10 * CLUSTER_MS); /* damaged blocks are deleted in a separate transaction */
+    cluster_run(cluster, 10 * CLUSTER_MS); /* damaged entries are deleted in a separate transaction */
     status = status_of(cluster, i);
     ck_assert_uint_ge(status.warning_count, 1);
     ck_assert_msg(strstr(status.warnings[0], what) != NULL, "%s", status.warnings[0]);
     ck_assert_ptr_nonnull(strstr(status.warnings[0], "has taken its place"));
     ck_assert_uint_eq(status.storage.damaged_snapshot, 0);
-    ck_assert_uint_eq(status.storage.damaged_block, 0);
+    ck_assert_uint_eq(status.storage.damaged_entry, 0);
 }
 
 START_TEST(a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on) /* J7 */
@@ -301,7 +301,7 @@ START_TEST(a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on) /* J
     cluster_run(cluster, SECOND);
     raft_index damaged = damage_snapshot(cluster, leader);
     ck_assert(cluster_start(cluster, away));
-    run_until_healed(cluster, leader, "the snapshot of block");
+    run_until_healed(cluster, leader, "the snapshot of entry");
     ck_assert_uint_ge(status_of(cluster, leader).storage.snapshot, damaged);
     ck_assert(run_until_installed(cluster, away, 10 * SECOND)); /* the new snapshot */
     ck_assert_uint_eq(leader_of(cluster), leader);
@@ -325,7 +325,7 @@ START_TEST(a_damaged_snapshot_is_found_before_anybody_needs_it) /* also if the n
     cluster_run(cluster, 2 * SECOND);
     for (unsigned round = 0; round < 2; round++) {
         damage_snapshot(cluster, leader);
-        run_until_healed(cluster, leader, "the snapshot of block");
+        run_until_healed(cluster, leader, "the snapshot of entry");
         ck_assert_uint_eq(status_of(cluster, leader).storage.snapshot, status_of(cluster, leader).raft.last_index);
     }
     cluster_crash(cluster, leader);
@@ -356,7 +356,7 @@ START_TEST(a_node_that_stops_leaves_a_snapshot_that_is_whole) /* J7 */
 }
 END_TEST
 
-START_TEST(a_damaged_block_of_the_log_goes_after_a_new_snapshot) /* J7: the leader has its state, and leads on */
+START_TEST(a_damaged_entry_of_the_log_goes_after_a_new_snapshot) /* J7: the leader has its state, and leads on */
 {
     struct cluster *cluster = start(3, 0x73);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -376,7 +376,7 @@ START_TEST(a_damaged_block_of_the_log_goes_after_a_new_snapshot) /* J7: the lead
     cluster_damage(cluster, leader, damaged);
     ck_assert(cluster_start(cluster, away));
     char what[64];
-    snprintf(what, sizeof what, "block %" PRIu64 " of the log", damaged);
+    snprintf(what, sizeof what, "entry %" PRIu64 " of the log", damaged);
     run_until_healed(cluster, leader, what);
     ck_assert_uint_ge(status_of(cluster, leader).storage.base, damaged);
     ck_assert_uint_eq(leader_of(cluster), leader);
@@ -391,7 +391,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on);
     tcase_add_test(tests, a_damaged_snapshot_is_found_before_anybody_needs_it);
     tcase_add_test(tests, a_node_that_stops_leaves_a_snapshot_that_is_whole);
-    tcase_add_test(tests, a_damaged_block_of_the_log_goes_after_a_new_snapshot);
+    tcase_add_test(tests, a_damaged_entry_of_the_log_goes_after_a_new_snapshot);
     tcase_add_test(tests, logs_are_compacted_after_snapshots_and_restarts_start_from_them);
     tcase_add_test(tests, a_follower_behind_a_dropped_log_comes_back_by_an_install_while_commands_go_on);
     tcase_add_test(tests, a_snapshots_writer_rests_as_long_as_it_works);

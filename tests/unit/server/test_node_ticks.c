@@ -27,7 +27,7 @@ static uint32_t turns_of(unsigned i)
     return cluster_query_result(cluster, query)->turn;
 }
 
-START_TEST(one_tick_comes_at_the_due_time_and_no_block_before_or_after)
+START_TEST(one_tick_comes_at_the_due_time_and_no_entry_before_or_after)
 {
     begin();
     uint64_t due_ns = timer_set(3017 * CLUSTER_MS);
@@ -196,7 +196,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
-    tcase_add_test(tests, one_tick_comes_at_the_due_time_and_no_block_before_or_after);
+    tcase_add_test(tests, one_tick_comes_at_the_due_time_and_no_entry_before_or_after);
     tcase_add_test(tests, due_time_that_does_not_move_gets_a_tick_a_second);
     tcase_add_test(tests, endless_work_gets_a_tick_a_millisecond_and_lets_the_node_stop);
     tcase_add_test(tests, no_second_tick_comes_while_the_first_is_on_its_way);

@@ -291,7 +291,7 @@ START_TEST(replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the
     }
     while (snapshot_of(follower) == 0 && cluster_wall_ns(cluster) < end_ns) cluster_run(cluster, CLUSTER_MS);
     ck_assert_uint_ne(snapshot_of(follower), 0);
-    ck_assert_uint_le(snapshot_of(follower), first + 12); /* a block is half a second of work */
+    ck_assert_uint_le(snapshot_of(follower), first + 12); /* an entry is half a second of work */
 }
 END_TEST
 

@@ -129,7 +129,7 @@ START_TEST(replica_that_cannot_start_the_new_version_stands_until_it_can) /* U4 
     ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
     isolate(follower, false);
     cluster_run(cluster, 5 * SECOND);
-    expect_words(warnings_of(follower), "stands before block");
+    expect_words(warnings_of(follower), "stands before entry");
     ck_assert_uint_le(cluster_applied_count(cluster, follower), 1);
     ck_assert_uint_eq(status_of(cluster, follower).raft.commit, status_of(cluster, leader).raft.commit);
 

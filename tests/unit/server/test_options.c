@@ -62,7 +62,7 @@ START_TEST(defaults_are_as_documented)
     ck_assert_uint_eq(options.node.bootstrap_wait_ns, 2000000000);
     ck_assert_uint_eq(options.node.heartbeat_ns, 60000000);
     ck_assert_uint_eq(options.node.command_bytes_max, 1 << 20);
-    ck_assert_uint_eq(options.node.block_bytes_max, 2 << 20);
+    ck_assert_uint_eq(options.node.entry_bytes_max, 2 << 20);
     ck_assert_uint_eq(options.grpc_message_bytes_max, 4 << 20);
     ck_assert_uint_eq(options.node.ring_bytes, 64 << 20);
     ck_assert_uint_eq(options.node.journal_bytes, 256 << 20);
@@ -108,7 +108,7 @@ START_TEST(all_keys_are_read)
             HEAD
             "durability = \"fsync\"\n" NODES
             "[raft]\nelection_timeout = \"1s\"\nheartbeat = \"200ms\"\nlease_reads = true\n"
-            "[limits]\ncommand = \"64KiB\"\nblock = \"128KiB\"\ngrpc_message = \"256KiB\"\n"
+            "[limits]\ncommand = \"64KiB\"\nentry = \"128KiB\"\ngrpc_message = \"256KiB\"\n"
             "ring = \"8MiB\"\nappend_inflight = \"1MiB\"\nconnections = 50\nsessions = 7\nsession_expiry = \"5s\"\n"
             "[storage]\nmap = \"16GiB\"\njournal = \"32MiB\"\njournal_dir = \"fast\"\nsnapshot_after = \"8KiB\"\n"
             "snapshot_age = \"1h\"\n"
@@ -119,7 +119,7 @@ START_TEST(all_keys_are_read)
     ck_assert_uint_eq(options.node.heartbeat_ns, 200000000);
     ck_assert(options.node.lease_reads);
     ck_assert_uint_eq(options.node.command_bytes_max, 64 << 10);
-    ck_assert_uint_eq(options.node.block_bytes_max, 128 << 10);
+    ck_assert_uint_eq(options.node.entry_bytes_max, 128 << 10);
     ck_assert_uint_eq(options.grpc_message_bytes_max, 256 << 10);
     ck_assert_uint_eq(options.node.ring_bytes, 8 << 20);
     ck_assert_uint_eq(options.node.append_inflight_bytes_max, 1 << 20);
@@ -310,12 +310,12 @@ START_TEST(values_that_do_not_go_together_are_named)
         {HEAD NODES "[raft]\nelection_timeout = \"50ms\"\n", ":14:20",
          "raft.heartbeat 60ms is not below raft.election_timeout 50ms; a fifth of it is typical"},
         {HEAD NODES "[limits]\ncommand = \"2MiB\"\n", ":14:11",
-         "limits.command 2MiB does not fit into limits.block 2MiB with its headers; command < block"},
-        {HEAD NODES "[limits]\nblock = \"4MiB\"\n", ":14:9",
-         "limits.block 4MiB is not below limits.grpc_message 4MiB; command < block < grpc_message"},
+         "limits.command 2MiB does not fit into limits.entry 2MiB with its headers; command < entry"},
+        {HEAD NODES "[limits]\nentry = \"4MiB\"\n", ":14:9",
+         "limits.entry 4MiB is not below limits.grpc_message 4MiB; command < entry < grpc_message"},
         {HEAD NODES "[limits]\nring = \"48MiB\"\n", ":14:8", "limits.ring 48MiB is no power of two; take 32MiB"},
-        {HEAD NODES "[limits]\nring = \"8MiB\"\nblock = \"3MiB\"\n", ":14:8",
-         "limits.block 3MiB is more than a quarter of limits.ring 8MiB; make the ring larger"},
+        {HEAD NODES "[limits]\nring = \"8MiB\"\nentry = \"3MiB\"\n", ":14:8",
+         "limits.entry 3MiB is more than a quarter of limits.ring 8MiB; make the ring larger"},
         {HEAD NODES "[limits]\nring = \"128MiB\"\n", ":14:8",
          "storage.journal 256MiB is less than four times limits.ring 128MiB; make it at least 512MiB"},
         {HEAD NODES "[node.n3]\nclient = \"127.0.0.1:7403\"\npeer = \"127.0.0.1:7501\"\ndata = \"n3\"\n", ":15:8",

@@ -111,7 +111,7 @@ START_TEST(restarted_node_takes_its_own_place_as_a_new_member)
     raft_member before = id_of(cluster, victim);
     restart_host(cluster, victim);
     ck_assert_uint_ne(id_of(cluster, victim), before);
-    ck_assert(!status_of(cluster, victim).born); /* the new member has no vote and no block */
+    ck_assert(!status_of(cluster, victim).born); /* the new member has no vote and no entry */
     check_whole(cluster, 3);
     ck_assert_uint_eq(cluster_applied_count(cluster, victim), 100);
     cluster_close(cluster);

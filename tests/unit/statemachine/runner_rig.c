@@ -189,7 +189,7 @@ static void rig_wait(void *context, enum runner_thread thread)
 void rig_open(struct runner_rig *rig)
 {
     memset(rig, 0, sizeof *rig);
-    rig->last = (struct block_base){.next_position = 1};
+    rig->last = (struct entry_base){.next_position = 1};
     sem_init(&probe_hangs, 0, 0);
     sem_init(&probe_goes_on, 0, 0);
     sem_init(&rig->node_bell, 0, 0);
@@ -252,20 +252,20 @@ void rig_start(struct runner_rig *rig)
 void rig_close(struct runner_rig *rig)
 {
     rig_stop(rig);
-    for (raft_index i = 1; i <= rig->last.index; i++) free(rig->blocks[i]);
+    for (raft_index i = 1; i <= rig->last.index; i++) free(rig->entries[i]);
     sem_destroy(&rig->node_bell);
     for (unsigned i = 0; i < RUNNER_THREADS; i++) sem_destroy(&rig->bells[i]);
 }
 
 /* --- the log --- */
 
-static uint8_t open_block[BLOCK_BYTES_MAX];
+static uint8_t open_entry[ENTRY_BYTES_MAX];
 
-void block_begin(struct runner_rig *rig)
+void entry_begin(struct runner_rig *rig)
 {
-    rig->open = (struct block_header){
-        .bytes = BLOCK_HEADER_BYTES,
-        .type = BLOCK_COMMANDS,
+    rig->open = (struct entry_header){
+        .bytes = ENTRY_HEADER_BYTES,
+        .type = ENTRY_COMMANDS,
         .index = rig->last.index + 1,
         .term = 3,
         .time_ns = 1000 * (rig->last.index + 1),
@@ -274,46 +274,46 @@ void block_begin(struct runner_rig *rig)
     };
 }
 
-void block_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes)
+void entry_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes)
 {
     struct command_header command = {
         .bytes = bytes, .kind = rig->kind, .session = rig->session, .seq = rig->seq, .entity = rig->entity};
-    lk_assert(rig->open.bytes + command_bytes(bytes) <= sizeof open_block);
-    rig->open.bytes += (uint32_t)command_write(open_block + rig->open.bytes, &command, payload);
+    lk_assert(rig->open.bytes + command_bytes(bytes) <= sizeof open_entry);
+    rig->open.bytes += (uint32_t)command_write(open_entry + rig->open.bytes, &command, payload);
     rig->open.count++;
 }
 
-void block_add(struct runner_rig *rig, const char *text)
+void entry_add(struct runner_rig *rig, const char *text)
 {
-    block_add_bytes(rig, text, (uint32_t)strlen(text));
+    entry_add_bytes(rig, text, (uint32_t)strlen(text));
 }
 
-raft_index block_end(struct runner_rig *rig, uint16_t type)
+raft_index entry_end(struct runner_rig *rig, uint16_t type)
 {
     rig->open.type = type;
-    block_seal(open_block, &rig->open);
+    entry_seal(open_entry, &rig->open);
     uint8_t *copy = malloc(rig->open.bytes);
     lk_assert(copy != NULL);
-    lk_assert(rig->open.index < RIG_BLOCKS_MAX);
-    rig->blocks[rig->open.index] = memcpy(copy, open_block, rig->open.bytes);
-    rig->last = block_base_after(&rig->open);
+    lk_assert(rig->open.index < RIG_ENTRIES_MAX);
+    rig->entries[rig->open.index] = memcpy(copy, open_entry, rig->open.bytes);
+    rig->last = entry_base_after(&rig->open);
     return rig->open.index;
 }
 
-raft_index block_of(struct runner_rig *rig, const char *const *commands)
+raft_index entry_of(struct runner_rig *rig, const char *const *commands)
 {
-    block_begin(rig);
-    for (; *commands != NULL; commands++) block_add(rig, *commands);
-    return block_end(rig, BLOCK_COMMANDS);
+    entry_begin(rig);
+    for (; *commands != NULL; commands++) entry_add(rig, *commands);
+    return entry_end(rig, ENTRY_COMMANDS);
 }
 
-raft_index block_empty(struct runner_rig *rig, uint16_t type)
+raft_index entry_empty(struct runner_rig *rig, uint16_t type)
 {
-    block_begin(rig);
-    return block_end(rig, type);
+    entry_begin(rig);
+    return entry_end(rig, type);
 }
 
-raft_index block_configuration(struct runner_rig *rig, uint64_t cluster_id)
+raft_index entry_configuration(struct runner_rig *rig, uint64_t cluster_id)
 {
     struct configuration c = {.level = DURABILITY_LEVEL_FSYNC, .cluster_id = cluster_id, .member_count = 1};
     c.life = cluster_id != 0;
@@ -322,10 +322,10 @@ raft_index block_configuration(struct runner_rig *rig, uint64_t cluster_id)
         .id = 1, .role = CONFIGURATION_VOTER, .name = "n1", .client = "h:1", .peer = "h:2"};
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
     uint32_t count = configuration_write(&c, bytes);
-    block_begin(rig);
-    memcpy(open_block + rig->open.bytes, bytes, count);
+    entry_begin(rig);
+    memcpy(open_entry + rig->open.bytes, bytes, count);
     rig->open.bytes += count;
-    return block_end(rig, BLOCK_CONFIGURATION);
+    return entry_end(rig, ENTRY_CONFIGURATION);
 }
 
 /* --- the node's end of the channel --- */
@@ -341,10 +341,10 @@ void rig_skip(struct runner_rig *rig, log_position position, uint64_t session, u
 bool rig_give(struct runner_rig *rig, raft_index index)
 {
     for (; rig->given < index; rig->given++) {
-        const uint8_t *block = rig->blocks[rig->given + 1];
-        struct block_header header;
-        memcpy(&header, block, sizeof header);
-        if (!channel_put_block(&rig->channel, block, &header, rig->record.skipped, rig->record.skipped_count)) break;
+        const uint8_t *entry = rig->entries[rig->given + 1];
+        struct entry_header header;
+        memcpy(&header, entry, sizeof header);
+        if (!channel_put_entry(&rig->channel, entry, &header, rig->record.skipped, rig->record.skipped_count)) break;
     }
     rig_wake(rig, RUNNER_MACHINE);
     return rig->given >= index;

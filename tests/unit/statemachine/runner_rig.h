@@ -21,7 +21,7 @@
 
 #include "statemachine/runner.h"
 
-enum { RIG_BLOCKS_MAX = 65536, PROBE_SEEN_MAX = 8192 };
+enum { RIG_ENTRIES_MAX = 65536, PROBE_SEEN_MAX = 8192 };
 
 struct probe_seen {
     raft_index index;
@@ -46,11 +46,11 @@ struct runner_rig {
     struct runner *runner;
     struct channel channel; /* the node's end */
 
-    uint8_t *blocks[RIG_BLOCKS_MAX]; /* by index */
-    struct block_base last;
-    raft_index given;              /* the last block in the inbox */
+    uint8_t *entries[RIG_ENTRIES_MAX]; /* by index */
+    struct entry_base last;
+    raft_index given;              /* the last entry in the inbox */
     struct machine_record record;  /* the commands to skip */
-    struct block_header open;      /* the block being written */
+    struct entry_header open;      /* the entry being written */
     uint64_t session, seq, entity; /* of the next command */
     uint16_t kind;
 
@@ -75,24 +75,24 @@ struct probe *rig_probe(void);
 void probe_release(void);       /* Let one hanging h command continue. */
 void probe_await_hanging(void); /* Wait until an h command hangs. */
 
-void block_begin(struct runner_rig *rig);
-void block_add(struct runner_rig *rig, const char *text);
-void block_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes);
-raft_index block_end(struct runner_rig *rig, uint16_t type);
-/* One block with these commands. */
-#define block(rig, ...) block_of(rig, (const char *const[]){__VA_ARGS__, NULL})
-raft_index block_of(struct runner_rig *rig, const char *const *commands);
-raft_index block_empty(struct runner_rig *rig, uint16_t type);
-/* Write a configuration block. With cluster_id 0 the configuration names no cluster. If commands are
+void entry_begin(struct runner_rig *rig);
+void entry_add(struct runner_rig *rig, const char *text);
+void entry_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes);
+raft_index entry_end(struct runner_rig *rig, uint16_t type);
+/* One entry with these commands. */
+#define entry(rig, ...) entry_of(rig, (const char *const[]){__VA_ARGS__, NULL})
+raft_index entry_of(struct runner_rig *rig, const char *const *commands);
+raft_index entry_empty(struct runner_rig *rig, uint16_t type);
+/* Write a configuration entry. With cluster_id 0 the configuration names no cluster. If commands are
  * skipped, the configuration contains rig->record. */
-raft_index block_configuration(struct runner_rig *rig, uint64_t cluster_id);
+raft_index entry_configuration(struct runner_rig *rig, uint64_t cluster_id);
 
-/* Give the runner the blocks up to `index`. false = the inbox is full. */
+/* Give the runner the entries up to `index`. false = the inbox is full. */
 bool rig_give(struct runner_rig *rig, raft_index index);
-void rig_commit(struct runner_rig *rig);  /* Give the runner all blocks. */
+void rig_commit(struct runner_rig *rig);  /* Give the runner all entries. */
 unsigned rig_run(struct runner_rig *rig); /* Call runner_work() until idle. Returns the number of calls. */
 struct runner_status rig_status(struct runner_rig *rig);
-/* Skip the command at `position` because of `rig_fault`. Call this before the command's block is given. */
+/* Skip the command at `position` because of `rig_fault`. Call this before the command's entry is given. */
 void rig_skip(struct runner_rig *rig, log_position position, uint64_t session, uint64_t seq);
 extern const struct machine_fault rig_fault;
 /* Send a query. false = the mailbox is full. */

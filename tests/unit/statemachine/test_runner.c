@@ -72,10 +72,10 @@ START_TEST(committed_commands_are_applied_in_order_each_with_its_place)
     start_world();
     rig.seq = 22; /* without a session, seq is only passed through */
     rig.entity = 33;
-    block(&rig, "ea", "ebc");
-    block(&rig, "e");
-    block(&rig, "edef");
-    rig_give(&rig, 2); /* two of the three blocks */
+    entry(&rig, "ea", "ebc");
+    entry(&rig, "e");
+    entry(&rig, "edef");
+    rig_give(&rig, 2); /* two of the three entries */
     ck_assert_uint_eq(rig_run(&rig), 1);
     ck_assert_uint_eq(rig_status(&rig).applied_index, 2);
     ck_assert_uint_eq(rig_probe()->applied, 3);
@@ -107,7 +107,7 @@ END_TEST
 START_TEST(payloads_are_read_where_they_lie)
 {
     start_world();
-    block(&rig, "ea", "eb");
+    entry(&rig, "ea", "eb");
     run();
     for (unsigned i = 0; i < 2; i++) {
         const uint8_t *payload = rig_probe()->seen[i].payload;
@@ -118,17 +118,17 @@ START_TEST(payloads_are_read_where_they_lie)
 }
 END_TEST
 
-START_TEST(blocks_without_commands_pass_and_nothing_is_applied)
+START_TEST(entries_without_commands_pass_and_nothing_is_applied)
 {
     start_world();
-    block_empty(&rig, BLOCK_TERM);
-    block_configuration(&rig, 0);
-    block_empty(&rig, BLOCK_COMMANDS);
-    block_empty(&rig, BLOCK_TYPE_IGNORABLE | 77);
+    entry_empty(&rig, ENTRY_TERM);
+    entry_configuration(&rig, 0);
+    entry_empty(&rig, ENTRY_COMMANDS);
+    entry_empty(&rig, ENTRY_TYPE_IGNORABLE | 77);
     run();
     ck_assert_uint_eq(rig_status(&rig).applied_index, 4);
     ck_assert_uint_eq(rig_probe()->batches, 0);
-    block(&rig, "ex");
+    entry(&rig, "ex");
     run();
     ck_assert_uint_eq(rig_probe()->applied, 1);
     ck_assert_uint_eq(rig_probe()->seen[0].position, 1);
@@ -136,14 +136,14 @@ START_TEST(blocks_without_commands_pass_and_nothing_is_applied)
 }
 END_TEST
 
-START_TEST(commands_inside_an_ignored_block_take_their_positions_and_are_not_applied)
+START_TEST(commands_inside_an_ignored_entry_take_their_positions_and_are_not_applied)
 {
     start_world();
-    block_begin(&rig);
-    block_add(&rig, "ex");
-    block_add(&rig, "ey");
-    block_end(&rig, BLOCK_TYPE_IGNORABLE | 1);
-    block(&rig, "ez");
+    entry_begin(&rig);
+    entry_add(&rig, "ex");
+    entry_add(&rig, "ey");
+    entry_end(&rig, ENTRY_TYPE_IGNORABLE | 1);
+    entry(&rig, "ez");
     run();
     ck_assert_uint_eq(rig_probe()->applied, 1);
     ck_assert_uint_eq(rig_probe()->seen[0].position, 3);
@@ -151,12 +151,12 @@ START_TEST(commands_inside_an_ignored_block_take_their_positions_and_are_not_app
 }
 END_TEST
 
-START_TEST(an_unknown_block_parks_and_nothing_after_it_is_applied) /* T61 */
+START_TEST(an_unknown_entry_parks_and_nothing_after_it_is_applied) /* T61 */
 {
     start_world();
-    block(&rig, "ea");
-    block_empty(&rig, 9);
-    block(&rig, "eb");
+    entry(&rig, "ea");
+    entry_empty(&rig, 9);
+    entry(&rig, "eb");
     rig_give(&rig, 1);
     rig_run(&rig);
     ck_assert(!rig_status(&rig).parked);
@@ -171,9 +171,9 @@ START_TEST(an_unknown_block_parks_and_nothing_after_it_is_applied) /* T61 */
     ck_assert_uint_gt(rig.node_wakes, wakes);
     ck_assert_uint_eq(rig_status(&rig).applied_index, 1);
     ck_assert_uint_eq(rig_probe()->applied, 1);
-    ck_assert_ptr_nonnull(strstr(rig_line(&rig), "block 2 is of type 9"));
+    ck_assert_ptr_nonnull(strstr(rig_line(&rig), "entry 2 is of type 9"));
     expect_query(0, 0, 1, "1");
-    expect_query(LOCKSTEP_EUNAVAILABLE, 0, 1, ""); /* block 2 will never be applied */
+    expect_query(LOCKSTEP_EUNAVAILABLE, 0, 1, ""); /* entry 2 will never be applied */
     expect_query(0, 0, 1, "1");
     expect_no_answer();
     rig_run(&rig);
@@ -182,11 +182,11 @@ START_TEST(an_unknown_block_parks_and_nothing_after_it_is_applied) /* T61 */
 }
 END_TEST
 
-START_TEST(an_unknown_block_inside_a_run_ends_it)
+START_TEST(an_unknown_entry_inside_a_run_ends_it)
 {
     start_world();
-    block(&rig, "ea");
-    block_empty(&rig, 9);
+    entry(&rig, "ea");
+    entry_empty(&rig, 9);
     run();
     ck_assert(rig_status(&rig).parked);
     ck_assert_uint_eq(rig_status(&rig).applied_index, 1);
@@ -194,14 +194,14 @@ START_TEST(an_unknown_block_inside_a_run_ends_it)
 }
 END_TEST
 
-START_TEST(a_run_takes_no_further_block_after_a_mebibyte)
+START_TEST(a_run_takes_no_further_entry_after_a_mebibyte)
 {
     static char payload[600000] = "n";
     start_world();
     for (unsigned i = 0; i < 6; i++) {
-        block_begin(&rig);
-        block_add_bytes(&rig, payload, sizeof payload);
-        block_end(&rig, BLOCK_COMMANDS);
+        entry_begin(&rig);
+        entry_add_bytes(&rig, payload, sizeof payload);
+        entry_end(&rig, ENTRY_COMMANDS);
     }
     rig_commit(&rig);
     ck_assert(runner_work(rig.runner));
@@ -213,20 +213,20 @@ START_TEST(a_run_takes_no_further_block_after_a_mebibyte)
 }
 END_TEST
 
-START_TEST(a_missing_repeated_or_overwritten_block_stops_the_machine) /* T62 */
+START_TEST(a_missing_repeated_or_overwritten_entry_stops_the_machine) /* T62 */
 {
-    enum { MISSING, REPEATED, BLOCK_OVERWRITTEN, RECORD_OVERWRITTEN, CASES };
+    enum { MISSING, REPEATED, ENTRY_OVERWRITTEN, RECORD_OVERWRITTEN, CASES };
     for (unsigned i = 0; i < CASES; i++) {
         start_world();
-        block(&rig, "ea");
+        entry(&rig, "ea");
         run();
-        block(&rig, "eb");
-        block(&rig, "ec");
+        entry(&rig, "eb");
+        entry(&rig, "ec");
         uint8_t *record = rig.channel.inbox.bytes + rig.channel.inbox.position;
         if (i == MISSING) rig.given++;
         if (i == REPEATED) rig.given--;
         rig_commit(&rig);
-        if (i == BLOCK_OVERWRITTEN) record[MAILBOX_RECORD_HEADER_BYTES + offsetof(struct block_header, term)]++;
+        if (i == ENTRY_OVERWRITTEN) record[MAILBOX_RECORD_HEADER_BYTES + offsetof(struct entry_header, term)]++;
         if (i == RECORD_OVERWRITTEN) memset(record, 0x7f, MAILBOX_RECORD_HEADER_BYTES);
         rig_run(&rig);
         expect_fault(&rig, CAUSE_GARBAGE, 0);
@@ -241,8 +241,8 @@ END_TEST
 START_TEST(commands_of_this_node_are_answered_in_order_and_others_are_not)
 {
     start_world();
-    block(&rig, "ea", "eb");
-    block(&rig, "ec", "rno", "n");
+    entry(&rig, "ea", "eb");
+    entry(&rig, "ec", "rno", "n");
     rig.channel.board->answer_from = 2;
     run();
     ck_assert_uint_eq(rig.node_wakes, 1);
@@ -252,7 +252,7 @@ START_TEST(commands_of_this_node_are_answered_in_order_and_others_are_not)
     expect_applied(5, 0, ""); /* not answered by the machine: OK and empty */
     expect_no_answer();
     rig.channel.board->answer_from = UINT64_MAX;
-    block(&rig, "ed");
+    entry(&rig, "ed");
     run();
     expect_no_answer();
     ck_assert_uint_eq(rig.node_wakes, 1);
@@ -266,8 +266,8 @@ START_TEST(an_answer_carries_index_position_and_up_to_a_mebibyte)
     char text[32];
     snprintf(text, sizeof text, "b%d", LOCKSTEP_REPLY_BYTES_MAX);
     rig.channel.board->answer_from = 1;
-    block(&rig, "ea");
-    block(&rig, text);
+    entry(&rig, "ea");
+    entry(&rig, text);
     run();
     struct runner_answer answer;
     expect_applied(1, 0, "a");
@@ -288,7 +288,7 @@ START_TEST(in_a_trial_an_answer_carries_the_beginning_of_its_command)
     rig.setup.is_trial = true;
     rig_start(&rig);
     rig.channel.board->answer_from = 1;
-    block(&rig, "b3", text);
+    entry(&rig, "b3", text);
     run();
     ck_assert(rig_answer(&rig, &answer));
     ck_assert_uint_eq(answer.reply.body_bytes, 3);
@@ -321,22 +321,22 @@ START_TEST(an_answer_is_published_only_when_the_machine_asks_for_the_next_comman
     rig.machine.apply = apply_and_look;
     rig_start(&rig);
     rig.channel.board->answer_from = 1;
-    block(&rig, "a", "b");
+    entry(&rig, "a", "b");
     run();
     ck_assert_uint_eq(rig_status(&rig).applied_position, 2);
     rig_close(&rig);
 }
 END_TEST
 
-START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_node_wakes_it)
+START_TEST(a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wakes_it)
 {
     start_world();
     rig.channel.board->answer_from = 1;
     /* Each answer is large. The runner pauses when the queue has no space for a reply of the maximum size. */
-    block_begin(&rig);
-    for (unsigned i = 0; i < 9; i++) block_add(&rig, "b1000000");
-    block_end(&rig, BLOCK_COMMANDS);
-    block(&rig, "eend");
+    entry_begin(&rig);
+    for (unsigned i = 0; i < 9; i++) entry_add(&rig, "b1000000");
+    entry_end(&rig, ENTRY_COMMANDS);
+    entry(&rig, "eend");
     rig_commit(&rig);
     ask(1, "count");
     ask(0, "count");
@@ -344,7 +344,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_node_wak
     uint64_t before = rig_probe()->applied;
     ck_assert_uint_gt(before, 0);
     ck_assert_uint_lt(before, 9);
-    ck_assert_uint_eq(rig_status(&rig).applied_index, 0); /* H1: a partly applied block does not count */
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 0); /* H1: a partly applied entry does not count */
     ck_assert(!runner_work(rig.runner));
     ck_assert_uint_eq(rig_probe()->applied, before);
     ck_assert_uint_eq(rig.node_wakes, 1);
@@ -354,7 +354,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_node_wak
     unsigned rounds = 0;
     while (position <= 9) {
         while (rig_answer(&rig, &answer)) {
-            ck_assert_uint_ne(answer.position, 0); /* no query ran inside the block */
+            ck_assert_uint_ne(answer.position, 0); /* no query ran inside the entry */
             ck_assert_uint_eq(answer.position, position);
             ck_assert_uint_eq(answer.reply.body_bytes, 1000000);
             position++;
@@ -384,13 +384,13 @@ static void take_all_answers(void)
     while (rig_answer(&rig, &answer)) ck_assert_uint_ne(answer.position, 0);
 }
 
-START_TEST(no_query_runs_inside_a_block_though_there_is_space_for_its_answer) /* H1 */
+START_TEST(no_query_runs_inside_an_entry_though_there_is_space_for_its_answer) /* H1 */
 {
     start_world();
     rig.channel.board->answer_from = 1;
-    block_begin(&rig);
-    for (unsigned i = 0; i < 6; i++) block_add(&rig, "b1000000");
-    block_end(&rig, BLOCK_COMMANDS);
+    entry_begin(&rig);
+    for (unsigned i = 0; i < 6; i++) entry_add(&rig, "b1000000");
+    entry_end(&rig, ENTRY_COMMANDS);
     rig_commit(&rig);
     ask(0, "count");
     rig_probe()->at_end = take_all_answers; /* as the loop might, at the worst moment */
@@ -413,7 +413,7 @@ END_TEST
 START_TEST(a_follower_applies_though_nobody_takes_answers)
 {
     start_world();
-    for (unsigned i = 0; i < 50; i++) block(&rig, "b1000000");
+    for (unsigned i = 0; i < 50; i++) entry(&rig, "b1000000");
     run();
     ck_assert_uint_eq(rig_status(&rig).applied_index, 50);
     ck_assert_uint_eq(rig.node_wakes, 0);
@@ -424,7 +424,7 @@ END_TEST
 START_TEST(nothing_is_allocated_after_open) /* H5 */
 {
     rig_open(&rig);
-    for (unsigned i = 0; i < 600; i++) block(&rig, "ea", "rb");
+    for (unsigned i = 0; i < 600; i++) entry(&rig, "ea", "rb");
     rig_start(&rig);
     rig.channel.board->answer_from = 1;
     ck_assert(true); /* Check allocates the last assertion's file name; make that equal in both measurements */
@@ -447,7 +447,7 @@ START_TEST(a_long_run_wakes_the_loop_before_its_end)
 {
     start_world();
     rig.channel.board->answer_from = 1;
-    for (unsigned i = 0; i < 100; i++) block(&rig, "ea", "eb", "ec", "ed", "ee", "ef");
+    for (unsigned i = 0; i < 100; i++) entry(&rig, "ea", "eb", "ec", "ed", "ee", "ef");
     rig_commit(&rig);
     ck_assert_uint_eq(rig_run(&rig), 1);
     ck_assert_uint_eq(rig.node_wakes, 600 / 256 + 1);
@@ -460,8 +460,8 @@ END_TEST
 START_TEST(a_query_waits_for_its_index_and_the_others_wait_behind_it) /* T48 */
 {
     start_world();
-    block(&rig, "ea");
-    block(&rig, "eb");
+    entry(&rig, "ea");
+    entry(&rig, "eb");
     ask(0, "count");
     ask(2, "count");
     ask(0, "echo:third");
@@ -484,7 +484,7 @@ END_TEST
 START_TEST(a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it)
 {
     start_world();
-    block(&rig, "ea");
+    entry(&rig, "ea");
     rig_commit(&rig);
     ask(1, "count");
     ck_assert(!runner_work(rig.runner));
@@ -505,7 +505,7 @@ START_TEST(a_query_that_fails_fails_alone)
     expect_query(0, 7, 0, "entity 5");
     expect_query(0, 0, 0, "");
     ck_assert(!rig_status(&rig).failed);
-    block(&rig, "ea");
+    entry(&rig, "ea");
     run();
     ck_assert_uint_eq(rig_status(&rig).applied_index, 1);
     rig_close(&rig);
@@ -564,7 +564,7 @@ START_TEST(queries_do_not_keep_commands_waiting)
     rig.setup.queries_bytes = 1 << 20;
     rig_start(&rig);
     for (uint64_t i = 0; i < 2000; i++) ask(0, "count");
-    block(&rig, "ea");
+    entry(&rig, "ea");
     rig_commit(&rig);
     ck_assert(runner_work(rig.runner)); /* a step runs a bounded number of queries */
     ck_assert_uint_eq(rig_status(&rig).applied_index, 1);
@@ -604,10 +604,10 @@ START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
     for (size_t i = 0; i < sizeof breaches / sizeof breaches[0]; i++) {
         start_world();
         rig.channel.board->answer_from = 1;
-        block(&rig, "ea");
+        entry(&rig, "ea");
         run();
-        block(&rig, "eb", breaches[i].command, "ec");
-        block(&rig, "ed");
+        entry(&rig, "eb", breaches[i].command, "ec");
+        entry(&rig, "ed");
         rig_commit(&rig);
         ask(0, "count");
         ck_assert(!runner_work(rig.runner));
@@ -622,7 +622,7 @@ START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
         expect_applied(1, 0, "a"); /* earlier commands keep their answers */
         expect_applied(2, 0, "b");
 
-        block(&rig, "ee");
+        entry(&rig, "ee");
         run();
         expect_no_answer(); /* neither for the faulty command (H7) nor for the query (H4) */
         ck_assert_uint_eq(rig_probe()->applied, 3);
@@ -635,7 +635,7 @@ END_TEST
 START_TEST(an_answer_without_a_command_stops_the_machine)
 {
     start_world();
-    block(&rig, "ea", "a");
+    entry(&rig, "ea", "a");
     run();
     expect_fault(&rig, CAUSE_BAD_ANSWER, 0);
     ck_assert_str_eq(rig.channel.board->why, "it answered no command");
@@ -646,9 +646,9 @@ END_TEST
 START_TEST(an_apply_that_fails_before_it_takes_a_command_names_the_first)
 {
     start_world();
-    block(&rig, "ea");
+    entry(&rig, "ea");
     run();
-    block(&rig, "eb");
+    entry(&rig, "eb");
     rig_probe()->fails_at_once = true;
     run();
     expect_fault(&rig, CAUSE_RETURNED, -1);
@@ -661,12 +661,12 @@ END_TEST
 START_TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspected) /* X3 */
 {
     start_world();
-    block(&rig, "ea");
+    entry(&rig, "ea");
     run();
     rig.seq = 22;
     rig.entity = 33;
-    block(&rig, "eb", "late", "ec");
-    block(&rig, "ed");
+    entry(&rig, "eb", "late", "ec");
+    entry(&rig, "ed");
     run();
     expect_fault(&rig, CAUSE_RETURNED, -1);
     struct runner_call call = rig_status(&rig).call;
@@ -698,8 +698,8 @@ START_TEST(each_suspect_has_a_batch_of_its_own) /* X3 */
     rig.setup.suspects_first = 3;
     rig.setup.suspects_last = 5;
     rig_start(&rig);
-    block(&rig, "e", "e", "e", "e");
-    block(&rig, "e", "e", "e");
+    entry(&rig, "e", "e", "e", "e");
+    entry(&rig, "e", "e", "e");
     rig_commit(&rig);
     for (unsigned i = 0; i < 5; i++) {
         ck_assert_int_eq(runner_work(rig.runner), i < 4);
@@ -791,15 +791,15 @@ static struct runner_status apply_history(uint64_t seed, struct random *way, boo
     if (answered) rig.channel.board->answer_from = random_between(way, 1, 100);
     for (unsigned i = 0; i < 1500; i++) {
         uint64_t commands = random_below(&history, 4);
-        block_begin(&rig);
+        entry_begin(&rig);
         for (uint64_t j = 0; j < commands; j++) {
             char text[32];
             static const char kinds[] = "ern";
             snprintf(text, sizeof text, "%c%llu", kinds[random_below(&history, 3)],
                      (unsigned long long)random_below(&history, 1000));
-            block_add(&rig, text);
+            entry_add(&rig, text);
         }
-        block_end(&rig, BLOCK_COMMANDS);
+        entry_end(&rig, ENTRY_COMMANDS);
         if (random_below(way, 10) == 0) rig_commit(&rig);
         if (random_below(way, 10) == 0) (void)runner_work(rig.runner);
         struct runner_answer answer;
@@ -836,7 +836,7 @@ END_TEST
 static struct lockstep_hash reply_hash_of(const char *first, const char *second)
 {
     start_world();
-    block(&rig, first, second);
+    entry(&rig, first, second);
     run();
     struct lockstep_hash hash = rig_status(&rig).reply_hash;
     rig_close(&rig);
@@ -859,9 +859,9 @@ START_TEST(at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached)
 {
     for (unsigned way = 0; way < 3; way++) {
         start_world();
-        ck_assert_uint_eq(rig_status(&rig).hash_index, 0); /* before the first block, too */
+        ck_assert_uint_eq(rig_status(&rig).hash_index, 0); /* before the first entry, too */
         for (unsigned i = 1; i <= 2100; i++) {
-            block_empty(&rig, BLOCK_TERM);
+            entry_empty(&rig, ENTRY_TERM);
             if (way == 0) rig_give(&rig, i);
             if (way == 0 || (way == 1 && i % 100 == 0)) rig_run(&rig);
             if (way == 0) ck_assert_uint_eq(rig_status(&rig).hash_index, i);
@@ -877,7 +877,7 @@ END_TEST
 START_TEST(a_replica_that_never_rests_shows_multiples_of_1024)
 {
     start_world();
-    for (unsigned i = 1; i <= 4000; i++) block_empty(&rig, BLOCK_TERM);
+    for (unsigned i = 1; i <= 4000; i++) entry_empty(&rig, ENTRY_TERM);
     rig_commit(&rig);
     for (raft_index expected = 1024; expected <= 3072; expected += 1024) {
         ck_assert(runner_work(rig.runner));
@@ -890,14 +890,14 @@ START_TEST(a_replica_that_never_rests_shows_multiples_of_1024)
 }
 END_TEST
 
-START_TEST(the_first_block_of_a_second_is_a_checkpoint_also_within_a_backlog) /* H3 */
+START_TEST(the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog) /* H3 */
 {
     start_world();
     for (uint64_t i = 1; i <= 6; i++) {
-        block_begin(&rig);
+        entry_begin(&rig);
         rig.open.time_ns = i * 300000000;
-        block_add(&rig, "e");
-        block_end(&rig, BLOCK_COMMANDS);
+        entry_add(&rig, "e");
+        entry_end(&rig, ENTRY_COMMANDS);
     }
     run();
     ck_assert_uint_eq(rig_status(&rig).checkpoint.index, 4);
@@ -913,7 +913,7 @@ START_TEST(a_machine_whose_hash_is_missing_or_switched_off_has_none) /* X8 */
         if (missing) rig.machine.hash = NULL;
         rig.setup.without_hash = !missing;
         rig_start(&rig);
-        block(&rig, "ea");
+        entry(&rig, "ea");
         run();
         ck_assert(!rig_status(&rig).has_state_hash);
         ck_assert_uint_eq(rig_status(&rig).state_hash.high, 0);
@@ -939,7 +939,7 @@ START_TEST(only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published) 
         ck_assert_uint_eq(rig_status(&rig).tick_due_ns, has_timers ? 100 : UINT64_MAX);
         rig.channel.board->answer_from = 1;
         rig.kind = COMMAND_TICK;
-        block(&rig, "");
+        entry(&rig, "");
         run();
         expect_applied(1, 0, "");
         ck_assert_uint_eq(rig_probe()->applied, has_timers);
@@ -965,15 +965,15 @@ static int apply_and_peek(void *machine, struct lockstep_batch *batch, struct lo
     return (int)batch->peek(batch, ahead, 2);
 }
 
-START_TEST(peek_shows_the_rest_of_a_block_without_suspects_and_no_skipped_command)
+START_TEST(peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_command)
 {
     rig_open(&rig);
     rig.machine.apply = apply_and_peek;
     rig.setup.suspects_first = rig.setup.suspects_last = 1;
     rig_start(&rig);
-    block(&rig, "a", "b", "c");
-    block(&rig, "d", "skipped", "e", "f", "g");
-    block(&rig, "h");
+    entry(&rig, "a", "b", "c");
+    entry(&rig, "d", "skipped", "e", "f", "g");
+    entry(&rig, "h");
     rig_skip(&rig, 5, 0, 0);
     run();
     ck_assert_str_eq(peeked, " a: b: c: d:ef e:fg f:g g: h:");
@@ -1053,18 +1053,18 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, committed_commands_are_applied_in_order_each_with_its_place);
     tcase_add_test(tests, payloads_are_read_where_they_lie);
-    tcase_add_test(tests, blocks_without_commands_pass_and_nothing_is_applied);
-    tcase_add_test(tests, commands_inside_an_ignored_block_take_their_positions_and_are_not_applied);
-    tcase_add_test(tests, an_unknown_block_parks_and_nothing_after_it_is_applied);
-    tcase_add_test(tests, an_unknown_block_inside_a_run_ends_it);
-    tcase_add_test(tests, a_run_takes_no_further_block_after_a_mebibyte);
-    tcase_add_test(tests, a_missing_repeated_or_overwritten_block_stops_the_machine);
+    tcase_add_test(tests, entries_without_commands_pass_and_nothing_is_applied);
+    tcase_add_test(tests, commands_inside_an_ignored_entry_take_their_positions_and_are_not_applied);
+    tcase_add_test(tests, an_unknown_entry_parks_and_nothing_after_it_is_applied);
+    tcase_add_test(tests, an_unknown_entry_inside_a_run_ends_it);
+    tcase_add_test(tests, a_run_takes_no_further_entry_after_a_mebibyte);
+    tcase_add_test(tests, a_missing_repeated_or_overwritten_entry_stops_the_machine);
     tcase_add_test(tests, commands_of_this_node_are_answered_in_order_and_others_are_not);
     tcase_add_test(tests, an_answer_carries_index_position_and_up_to_a_mebibyte);
     tcase_add_test(tests, in_a_trial_an_answer_carries_the_beginning_of_its_command);
     tcase_add_test(tests, an_answer_is_published_only_when_the_machine_asks_for_the_next_command);
-    tcase_add_test(tests, a_full_answer_queue_stops_the_machine_inside_a_block_and_the_node_wakes_it);
-    tcase_add_test(tests, no_query_runs_inside_a_block_though_there_is_space_for_its_answer);
+    tcase_add_test(tests, a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wakes_it);
+    tcase_add_test(tests, no_query_runs_inside_an_entry_though_there_is_space_for_its_answer);
     tcase_add_test(tests, a_follower_applies_though_nobody_takes_answers);
     tcase_add_test(tests, nothing_is_allocated_after_open);
     tcase_add_test(tests, a_long_run_wakes_the_loop_before_its_end);
@@ -1089,10 +1089,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_reply_hash_sees_bytes_codes_and_order);
     tcase_add_test(tests, at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached);
     tcase_add_test(tests, a_replica_that_never_rests_shows_multiples_of_1024);
-    tcase_add_test(tests, the_first_block_of_a_second_is_a_checkpoint_also_within_a_backlog);
+    tcase_add_test(tests, the_first_entry_of_a_second_is_a_checkpoint_also_within_a_backlog);
     tcase_add_test(tests, a_machine_whose_hash_is_missing_or_switched_off_has_none);
     tcase_add_test(tests, only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published);
-    tcase_add_test(tests, peek_shows_the_rest_of_a_block_without_suspects_and_no_skipped_command);
+    tcase_add_test(tests, peek_shows_the_rest_of_an_entry_without_suspects_and_no_skipped_command);
     tcase_add_test(tests, metrics_are_sorted_and_a_wrong_name_is_logged_once);
     tcase_add_test(tests, a_full_table_of_metrics_takes_only_new_values);
     tcase_add_test(tests, an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key);

@@ -21,14 +21,14 @@ static void run(void)
     rig_run(&rig);
 }
 
-/* A block with one command. Returns its position, which is also the default id of a new session. */
+/* An entry with one command. Returns its position, which is also the default id of a new session. */
 static log_position put(uint16_t kind, uint64_t session, uint64_t seq, const char *text)
 {
     rig.kind = kind;
     log_position position = rig.last.next_position;
     rig.session = kind == COMMAND_SESSION_OPEN && session == 0 ? position : session;
     rig.seq = seq;
-    block(&rig, text);
+    entry(&rig, text);
     rig.kind = 0;
     rig.session = rig.seq = 0;
     return position;
@@ -47,7 +47,7 @@ static void expect(log_position position, int error, log_position first, const c
     ck_assert_uint_eq(answer.position, position);
     ck_assert_int_eq(answer.reply.error, error);
     if (error == 0) ck_assert_uint_eq(answer.reply.position, first);
-    if (error == 0) ck_assert_uint_eq(answer.reply.index, first); /* one command a block here */
+    if (error == 0) ck_assert_uint_eq(answer.reply.index, first); /* one command an entry here */
     ck_assert_uint_eq(answer.reply.body_bytes, strlen(reply));
     ck_assert_mem_eq(answer.reply.body, reply, answer.reply.body_bytes);
 }
@@ -149,7 +149,7 @@ START_TEST(refusals_of_sessions_are_told_and_are_no_ones_end)
 }
 END_TEST
 
-START_TEST(a_session_ends_at_the_first_block_that_is_late_also_an_empty_one) /* R9, T64 */
+START_TEST(a_session_ends_at_the_first_entry_that_is_late_also_an_empty_one) /* R9, T64 */
 {
     start();
     rig.channel.board->answer_from = 1;
@@ -157,25 +157,25 @@ START_TEST(a_session_ends_at_the_first_block_that_is_late_also_an_empty_one) /* 
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, ""); /* at 1000 ns; sessions last 100000 ns */
     run();
     ck_assert_uint_eq(rig_status(&rig).session_due_ns, 101000);
-    block_begin(&rig);
+    entry_begin(&rig);
     rig.open.time_ns = 500000;
-    rig.open.flags = BLOCK_RESUMES;
-    block_end(&rig, BLOCK_TERM);
+    rig.open.flags = ENTRY_RESUMES;
+    entry_end(&rig, ENTRY_TERM);
     run();
     ck_assert_uint_eq(rig_status(&rig).sessions, 1);
     ck_assert_uint_eq(rig_status(&rig).session_due_ns, 600000);
-    block_begin(&rig);
+    entry_begin(&rig);
     rig.open.time_ns = 600000;
-    block_end(&rig, BLOCK_COMMANDS);
+    entry_end(&rig, ENTRY_COMMANDS);
     run();
     ck_assert_uint_eq(rig_status(&rig).sessions, 0);
     ck_assert_uint_eq(rig_status(&rig).session_due_ns, UINT64_MAX);
-    block_begin(&rig);
+    entry_begin(&rig);
     rig.session = session;
     rig.seq = 1;
-    block_add(&rig, "e");
+    entry_add(&rig, "e");
     rig.open.time_ns = 600000;
-    block_end(&rig, BLOCK_COMMANDS);
+    entry_end(&rig, ENTRY_COMMANDS);
     run();
     expect_open(1, session);
     expect(2, LOCKSTEP_ENOTFOUND, 0, "");
@@ -212,11 +212,11 @@ START_TEST(all_sessions_end_where_the_cluster_begins_another_life) /* E7 */
     rig.channel.board->answer_from = 1;
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 1, "eone");
-    block_configuration(&rig, 7); /* a change of members */
+    entry_configuration(&rig, 7); /* a change of members */
     put(0, session, 2, "etwo");
     run();
     ck_assert_uint_eq(rig_status(&rig).sessions, 1);
-    block_configuration(&rig, 8);
+    entry_configuration(&rig, 8);
     run();
     ck_assert_uint_eq(rig_status(&rig).sessions, 0);
     put(0, session, 3, "ethree");
@@ -241,7 +241,7 @@ END_TEST
 START_TEST(a_configuration_that_cannot_be_read_stops_the_machine)
 {
     start();
-    block_empty(&rig, BLOCK_CONFIGURATION);
+    entry_empty(&rig, ENTRY_CONFIGURATION);
     run();
     expect_fault(&rig, CAUSE_LOG, LOCKSTEP_ECORRUPT);
     ck_assert_uint_eq(rig_status(&rig).applied_index, 0);
@@ -256,7 +256,7 @@ START_TEST(what_became_of_a_command_can_be_asked)
     put(0, session, 1, "rone");
     run();
     ask_outcome(session, 1, 2);
-    ask_outcome(session, 2, 3); /* waits for block 3 */
+    ask_outcome(session, 2, 3); /* waits for entry 3 */
     ask_outcome(session + 1, 1, 2);
     rig_run(&rig);
     ck_assert(rig_answer(&rig, &answer));
@@ -317,15 +317,15 @@ START_TEST(the_reply_hash_covers_the_table) /* M6 */
 }
 END_TEST
 
-START_TEST(a_run_that_ends_inside_a_block_judges_no_command_twice)
+START_TEST(a_run_that_ends_inside_an_entry_judges_no_command_twice)
 {
     start();
     rig.channel.board->answer_from = 1;
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
-    block_begin(&rig);
+    entry_begin(&rig);
     rig.session = session;
-    for (rig.seq = 1; rig.seq <= 8; rig.seq++) block_add(&rig, "b1000000"); /* fills the queue of answers */
-    block_end(&rig, BLOCK_COMMANDS);
+    for (rig.seq = 1; rig.seq <= 8; rig.seq++) entry_add(&rig, "b1000000"); /* fills the queue of answers */
+    entry_end(&rig, ENTRY_COMMANDS);
     rig_commit(&rig);
     unsigned answers = 0;
     while (answers < 9) {
@@ -359,7 +359,7 @@ START_TEST(a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_a
 {
     start();
     rig.channel.board->answer_from = 1;
-    block(&rig, "ea", "F", "F", "eb");
+    entry(&rig, "ea", "F", "F", "eb");
     rig_skip(&rig, 2, 0, 0);
     rig_skip(&rig, 3, 0, 0);
     run();
@@ -465,14 +465,14 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_repeated_command_reaches_the_machine_once_and_is_answered_alike);
     tcase_add_test(tests, a_machine_is_not_called_for_what_is_not_its);
     tcase_add_test(tests, refusals_of_sessions_are_told_and_are_no_ones_end);
-    tcase_add_test(tests, a_session_ends_at_the_first_block_that_is_late_also_an_empty_one);
+    tcase_add_test(tests, a_session_ends_at_the_first_entry_that_is_late_also_an_empty_one);
     tcase_add_test(tests, a_session_has_the_id_that_its_command_names);
     tcase_add_test(tests, all_sessions_end_where_the_cluster_begins_another_life);
     tcase_add_test(tests, a_configuration_that_cannot_be_read_stops_the_machine);
     tcase_add_test(tests, what_became_of_a_command_can_be_asked);
     tcase_add_test(tests, a_command_of_an_unknown_kind_is_never_passed_over);
     tcase_add_test(tests, the_reply_hash_covers_the_table);
-    tcase_add_test(tests, a_run_that_ends_inside_a_block_judges_no_command_twice);
+    tcase_add_test(tests, a_run_that_ends_inside_an_entry_judges_no_command_twice);
     tcase_add_test(tests, a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_applied);
     tcase_add_test(tests, a_skipped_command_counts_as_seen_in_its_session);
     tcase_add_test(tests, sessions_without_a_name_count_for_the_address_in_the_opening_command);

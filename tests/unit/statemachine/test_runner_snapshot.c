@@ -99,7 +99,7 @@ static void want(enum state_purpose purpose)
     rig_run(&rig);
 }
 
-/* Apply all blocks, and take the snapshot `first` after them. */
+/* Apply all entries, and take the snapshot `first` after them. */
 static void take_now(void)
 {
     run();
@@ -107,13 +107,13 @@ static void take_now(void)
     ck_assert_uint_eq(take(&first), rig.last.index);
 }
 
-/* Write and apply blocks of two commands each, up to the index `last`. */
+/* Write and apply entries of two commands each, up to the index `last`. */
 static void fill(unsigned last)
 {
     char text[64];
     for (unsigned i = (unsigned)rig.last.index; i < last; i++) {
         snprintf(text, sizeof text, "put key%u value%u", i, i * i);
-        block(&rig, text, "append log .");
+        entry(&rig, text, "append log .");
     }
     run();
 }
@@ -123,7 +123,7 @@ static void session_begin(void)
 {
     rig.kind = COMMAND_SESSION_OPEN;
     rig.session = rig.last.next_position;
-    block(&rig, "");
+    entry(&rig, "");
     rig.kind = 0;
 }
 
@@ -148,7 +148,7 @@ static struct reply expect_reply(const char *text)
 
 /* --- taking --- */
 
-START_TEST(a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_blocks_end)
+START_TEST(a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_entries_end)
 {
     start(1500);
     fill(5);
@@ -196,14 +196,14 @@ START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for)
 }
 END_TEST
 
-START_TEST(a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_after_the_last_one) /* R9: log time */
+START_TEST(a_snapshot_is_due_at_the_first_entry_that_is_so_much_log_time_after_the_last_one) /* R9: log time */
 {
-    rig.setup.snapshot_age_ns = 5000; /* each block adds 1,000 ns */
+    rig.setup.snapshot_age_ns = 5000; /* each entry adds 1,000 ns */
     start(1 << 20);
     fill(5);
     ck_assert(!collect(&first));
     fill(9);
-    ck_assert_uint_eq(take(&first), 6); /* the first block's time counts as that of a snapshot */
+    ck_assert_uint_eq(take(&first), 6); /* the first entry's time counts as that of a snapshot */
     fill(10);
     ck_assert(!collect(&first));
     fill(20);
@@ -211,10 +211,10 @@ START_TEST(a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_after_t
 }
 END_TEST
 
-START_TEST(replicas_take_the_same_snapshots_at_the_same_blocks) /* T44 */
+START_TEST(replicas_take_the_same_snapshots_at_the_same_entries) /* T44 */
 {
     start(3000);
-    for (unsigned i = 1; i <= 30; i++) fill(i); /* block by block */
+    for (unsigned i = 1; i <= 30; i++) fill(i); /* entry by entry */
     raft_index index = take(&first);
     start(3000);
     run(); /* all at once */
@@ -248,21 +248,21 @@ START_TEST(a_wanted_snapshot_waits_until_the_frozen_state_is_written) /* T41 */
 }
 END_TEST
 
-START_TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_block)
+START_TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry)
 {
     static char put[8000] = "put key ";
     memset(put + strlen(put), 'x', sizeof put - 1 - strlen(put));
     rig.setup.sessions.replies_bytes = 4 << 20;
     rig.look_ns = 20000000;
     start(0);
-    block(&rig, put);
+    entry(&rig, put);
     for (unsigned i = 0; i < rig.setup.sessions.sessions_max; i++) {
         session_begin();
-        for (rig.seq = 1; rig.seq <= rig.setup.sessions.window; rig.seq++) block(&rig, "get key");
+        for (rig.seq = 1; rig.seq <= rig.setup.sessions.window; rig.seq++) entry(&rig, "get key");
         run();
     }
     raft_index applied = rig.last.index;
-    for (unsigned i = 0; i < 3; i++) block(&rig, "get key");
+    for (unsigned i = 0; i < 3; i++) entry(&rig, "get key");
     rig_commit(&rig);
     rig.channel.board->snapshot_wanted = STATE_FOR_STORAGE;
     (void)runner_work(rig.runner);
@@ -351,13 +351,13 @@ START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
     start(0);
     session_begin();
     rig.seq = 5;
-    block(&rig, "incr n 3");
+    entry(&rig, "incr n 3");
     take_now();
     ck_assert(restore(&first));
     rig.channel.board->answer_from = 1;
-    block(&rig, "incr n 3");
+    entry(&rig, "incr n 3");
     rig.seq = 6;
-    block(&rig, "get n");
+    entry(&rig, "get n");
     run();
     ck_assert_uint_eq(expect_reply("3").position, 2);
     expect_reply("3"); /* and not 6 */
@@ -370,14 +370,14 @@ START_TEST(a_skipped_command_is_known_after_a_restore_with_or_without_its_reply)
     memset(large + 10, 'x', 5000);
     rig.setup.sessions.replies_bytes = 1 << 14;
     start(0);
-    block(&rig, large);
+    entry(&rig, large);
     session_begin();
     rig_skip(&rig, 3, rig.session, 1);
     rig_skip(&rig, 9, rig.session, 7);
-    for (rig.seq = 1; rig.seq <= 7; rig.seq++) block(&rig, "get large"); /* the reply to seq 1 is dropped */
-    block_configuration(&rig, 0);
+    for (rig.seq = 1; rig.seq <= 7; rig.seq++) entry(&rig, "get large"); /* the reply to seq 1 is dropped */
+    entry_configuration(&rig, 0);
     take_now();
-    for (rig.seq = 1; rig.seq <= 7; rig.seq += 6) block(&rig, "get large");
+    for (rig.seq = 1; rig.seq <= 7; rig.seq += 6) entry(&rig, "get large");
     run();
     struct runner_status expected = rig_status(&rig);
 
@@ -399,12 +399,12 @@ END_TEST
 
 START_TEST(the_newest_configuration_goes_along) /* R6 */
 {
-    struct block_base base;
+    struct entry_base base;
     struct runner_configuration configuration;
     struct configuration members;
     start(0);
     fill(1);
-    block_configuration(&rig, 7);
+    entry_configuration(&rig, 7);
     fill(3);
     take_now();
     ck_assert_int_eq(runner_snapshot_peek(first.at, first.count, "kv", &base, &configuration), 0);
@@ -420,10 +420,10 @@ END_TEST
 START_TEST(a_snapshot_says_in_which_life_it_was_taken) /* E7 */
 {
     start(0);
-    block_configuration(&rig, 7);
+    entry_configuration(&rig, 7);
     session_begin();
     take_now();
-    block_configuration(&rig, 7); /* a change of members */
+    entry_configuration(&rig, 7); /* a change of members */
     run();
     struct runner_status expected = rig_status(&rig);
     ck_assert(restore(&first));
@@ -463,17 +463,17 @@ END_TEST
 
 /* --- from one version to the next (U3) --- */
 
-/* Block 1 opens a session. Blocks 2 to 4 count to 9 in that session, at the positions 2 to 10. */
+/* Entry 1 opens a session. Entries 2 to 4 count to 9 in that session, at the positions 2 to 10. */
 static void count_to_nine(void)
 {
     session_begin();
     for (unsigned i = 0; i < 3; i++) {
-        block_begin(&rig);
+        entry_begin(&rig);
         for (unsigned j = 0; j < 3; j++) {
             rig.seq++;
-            block_add(&rig, "incr n 1");
+            entry_add(&rig, "incr n 1");
         }
-        block_end(&rig, BLOCK_COMMANDS);
+        entry_end(&rig, ENTRY_COMMANDS);
     }
 }
 
@@ -515,7 +515,7 @@ START_TEST(a_successor_continues_exactly_at_the_end_of_its_predecessor)
         expect_same(expected);
     }
     start(0);
-    for (log_position end = 5; end <= 7; end++) { /* several versions within one block */
+    for (log_position end = 5; end <= 7; end++) { /* several versions within one entry */
         run_to((struct log_point){3, end});
         hand_over(end);
     }
@@ -524,7 +524,7 @@ START_TEST(a_successor_continues_exactly_at_the_end_of_its_predecessor)
 }
 END_TEST
 
-START_TEST(a_runner_that_ends_before_a_block_still_answers_queries)
+START_TEST(a_runner_that_ends_before_an_entry_still_answers_queries)
 {
     start(0);
     count_to_nine();
@@ -545,7 +545,7 @@ static void expect_state_is_hidden(void)
     ck_assert_uint_eq(rig_status(&rig).hash_index, 0);
 }
 
-START_TEST(a_state_within_a_block_is_not_queried_hashed_or_stored) /* H1 */
+START_TEST(a_state_within_an_entry_is_not_queried_hashed_or_stored) /* H1 */
 {
     start(0);
     count_to_nine();
@@ -605,14 +605,14 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_blocks_end);
+    tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_entries_end);
     tcase_add_test(tests, the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size);
     tcase_add_test(tests, the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for);
-    tcase_add_test(tests, a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_after_the_last_one);
-    tcase_add_test(tests, replicas_take_the_same_snapshots_at_the_same_blocks);
+    tcase_add_test(tests, a_snapshot_is_due_at_the_first_entry_that_is_so_much_log_time_after_the_last_one);
+    tcase_add_test(tests, replicas_take_the_same_snapshots_at_the_same_entries);
     tcase_add_test(tests, nothing_is_taken_unless_it_is_allowed);
     tcase_add_test(tests, a_wanted_snapshot_waits_until_the_frozen_state_is_written);
-    tcase_add_test(tests, slow_commands_hold_a_snapshot_of_many_replies_back_for_one_block);
+    tcase_add_test(tests, slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry);
     tcase_add_test(tests, a_machine_without_snapshots_takes_none_and_says_so);
     tcase_add_test(tests, an_error_of_a_snapshot_call_ends_only_that_snapshot);
     tcase_add_test(tests, a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all);
@@ -623,8 +623,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_snapshot_says_in_which_life_it_was_taken);
     tcase_add_test(tests, damaged_foreign_and_newer_snapshots_are_refused);
     tcase_add_test(tests, a_successor_continues_exactly_at_the_end_of_its_predecessor);
-    tcase_add_test(tests, a_runner_that_ends_before_a_block_still_answers_queries);
-    tcase_add_test(tests, a_state_within_a_block_is_not_queried_hashed_or_stored);
+    tcase_add_test(tests, a_runner_that_ends_before_an_entry_still_answers_queries);
+    tcase_add_test(tests, a_state_within_an_entry_is_not_queried_hashed_or_stored);
     tcase_add_test(tests, restore_learns_which_version_wrote_the_state_and_may_refuse);
     tcase_add_test(tests, the_restored_state_may_have_another_hash_only_if_another_version_wrote_it);
 }

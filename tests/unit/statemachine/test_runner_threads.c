@@ -80,10 +80,10 @@ static void *run_observer(void *argument)
     return NULL;
 }
 
-/* One block of the history: small replies, and now and then one so large that the answers' queue fills. */
-static void write_block(struct random *history)
+/* One entry of the history: small replies, and now and then one so large that the answers' queue fills. */
+static void write_entry(struct random *history)
 {
-    block_begin(&rig);
+    entry_begin(&rig);
     uint64_t commands = 1 + random_below(history, 8);
     for (uint64_t i = 0; i < commands; i++) {
         char text[64];
@@ -92,12 +92,12 @@ static void write_block(struct random *history)
         else
             snprintf(text, sizeof text, "%c%llu", random_below(history, 2) == 0 ? 'e' : 'r',
                      (unsigned long long)random_below(history, 1000));
-        block_add(&rig, text);
+        entry_add(&rig, text);
     }
-    block_end(&rig, BLOCK_COMMANDS);
+    entry_end(&rig, ENTRY_COMMANDS);
 }
 
-static uint64_t blocks_of_history;
+static uint64_t entries_of_history;
 
 static struct runner_status apply_inline(uint64_t seed)
 {
@@ -105,8 +105,8 @@ static struct runner_status apply_inline(uint64_t seed)
     random_seed(&history, seed);
     rig_open(&rig);
     rig_start(&rig);
-    for (uint64_t i = 0; i < blocks_of_history; i++) {
-        write_block(&history);
+    for (uint64_t i = 0; i < entries_of_history; i++) {
+        write_entry(&history);
         rig_commit(&rig);
         rig_run(&rig);
     }
@@ -118,7 +118,7 @@ static struct runner_status apply_inline(uint64_t seed)
 START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one)
 {
     uint64_t seed = unit_seed(0x7477327468);
-    blocks_of_history = unit_rounds(4000);
+    entries_of_history = unit_rounds(4000);
     struct runner_status expected = apply_inline(seed);
 
     struct random history, way;
@@ -135,9 +135,9 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
     while (atomic_load(&looks) == 0) sched_yield(); /* it may be long until a new thread runs */
     log_position answered = 0, appended = 0;
     for (uint64_t written = 0;
-         answered < appended || written < blocks_of_history || queries_answered < queries_asked;) {
-        if (written < blocks_of_history) {
-            write_block(&history);
+         answered < appended || written < entries_of_history || queries_answered < queries_asked;) {
+        if (written < entries_of_history) {
+            write_entry(&history);
             written++;
             appended = rig.last.next_position - 1;
             if (random_below(&way, 3) == 0) (void)rig_give(&rig, rig.last.index); /* the inbox may be full */
@@ -166,11 +166,11 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
         }
     }
     while (!rig_give(&rig, rig.last.index)) sem_wait(&rig.node_bell);
-    while (rig_status(&rig).hash_index < blocks_of_history) sched_yield(); /* the hashes follow the answers */
+    while (rig_status(&rig).hash_index < entries_of_history) sched_yield(); /* the hashes follow the answers */
     end_machine(machine);
     pthread_join(observer, NULL);
     struct runner_status status = rig_status(&rig);
-    ck_assert_uint_eq(status.applied_index, blocks_of_history);
+    ck_assert_uint_eq(status.applied_index, entries_of_history);
     ck_assert_uint_eq(status.hash_index, expected.hash_index);
     ck_assert_uint_eq(status.state_hash.low, expected.state_hash.low);
     ck_assert_uint_eq(status.state_hash.high, expected.state_hash.high);
@@ -181,15 +181,15 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
 }
 END_TEST
 
-/* Write a block that puts a value of nearly 1 MiB. prefix: "put" for kv, "n" for the probe. */
-static raft_index write_large_block(const char *prefix)
+/* Write an entry that puts a value of nearly 1 MiB. prefix: "put" for kv, "n" for the probe. */
+static raft_index write_large_entry(const char *prefix)
 {
     static char text[1000000];
     int count = snprintf(text, sizeof text, "%s key%u ", prefix, (unsigned)rig.last.index);
     memset(text + count, 'a' + (int)(rig.last.index % 26), sizeof text - (size_t)count);
-    block_begin(&rig);
-    block_add_bytes(&rig, text, sizeof text);
-    return block_end(&rig, BLOCK_COMMANDS);
+    entry_begin(&rig);
+    entry_add_bytes(&rig, text, sizeof text);
+    return entry_end(&rig, ENTRY_COMMANDS);
 }
 
 START_TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox) /* M4, X9, T60 */
@@ -197,13 +197,13 @@ START_TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_i
     rig_open(&rig);
     rig_start(&rig);
     struct threads machine = start_machine(&rig);
-    block(&rig, "ebefore");
-    block(&rig, "h");
+    entry(&rig, "ebefore");
+    entry(&rig, "h");
     rig_commit(&rig);
     probe_await_hanging();
 
     ck_assert(rig_ask(&rig, (struct query_record){.min_index = 2}, "count"));
-    while (rig_give(&rig, write_large_block("n"))) continue;
+    while (rig_give(&rig, write_large_entry("n"))) continue;
     struct runner_status status = rig_status(&rig);
     ck_assert_int_eq(status.call.kind, CALL_APPLY);
     ck_assert_uint_eq(status.call.at.position, 2);
@@ -242,7 +242,7 @@ START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_ano
     rig_start(&rig);
     rig_start(&successor);
     for (uint64_t bytes = 0; bytes < rig.channel.inbox.capacity + rig.channel.state.capacity; bytes += rig.open.bytes) {
-        rig_give(&rig, write_large_block("put"));
+        rig_give(&rig, write_large_entry("put"));
         rig_run(&rig);
     }
     struct runner_status frozen = rig_status(&rig);
@@ -252,7 +252,7 @@ START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_ano
     /* While the writer waits for the node, the machine is not blamed (X9) and applies further commands. */
     while (rig.waits[RUNNER_WRITER] == 0) sched_yield();
     ck_assert_uint_eq(rig_status(&rig).writer_steps % 2, 0);
-    rig_give(&rig, block(&rig, "del key1", "put key18 changed"));
+    rig_give(&rig, entry(&rig, "del key1", "put key18 changed"));
     while (rig_status(&rig).applied_index < rig.last.index) sched_yield();
 
     struct mailbox_record record;

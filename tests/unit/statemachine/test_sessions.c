@@ -23,7 +23,7 @@ static void set_up_with(struct session_limits limits)
 {
     sessions_close(table);
     ck_assert_int_eq(sessions_open(&limits, 1, &table), 0);
-    sessions_block(table, true, SECOND);
+    sessions_entry(table, true, SECOND);
 }
 
 static void set_up(void)
@@ -154,43 +154,43 @@ START_TEST(sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first)
 {
     ck_assert_uint_eq(sessions_due_ns(table), UINT64_MAX);
     for (uint64_t id = 1; id <= 3; id++) {
-        sessions_block(table, false, id * 10 * SECOND);
+        sessions_entry(table, false, id * 10 * SECOND);
         ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
     }
     ck_assert_uint_eq(sessions_due_ns(table), 70 * SECOND);
-    sessions_block(table, false, 50 * SECOND);
+    sessions_entry(table, false, 50 * SECOND);
     ck_assert(apply(1, 1, 20, "a command touches"));
-    sessions_block(table, false, 55 * SECOND);
+    sessions_entry(table, false, 55 * SECOND);
     ck_assert_int_eq(sessions_keep(table, 2, "ann"), 0);
     ck_assert_uint_eq(sessions_due_ns(table), 90 * SECOND); /* session 3 expires first */
-    sessions_block(table, false, 90 * SECOND - 1);
+    sessions_entry(table, false, 90 * SECOND - 1);
     ck_assert_uint_eq(sessions_count(table), 3);
-    sessions_block(table, false, 90 * SECOND);
+    sessions_entry(table, false, 90 * SECOND);
     ck_assert_uint_eq(sessions_count(table), 2);
     ck_assert_int_eq(refusal(3, 1), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(refusal(1, 1), 0); /* a repeat also touches the session */
-    sessions_block(table, false, 115 * SECOND);
+    sessions_entry(table, false, 115 * SECOND);
     ck_assert_int_eq(sessions_keep(table, 2, "ann"), LOCKSTEP_ENOTFOUND);
-    sessions_block(table, false, 150 * SECOND);
+    sessions_entry(table, false, 150 * SECOND);
     ck_assert_uint_eq(sessions_count(table), 0);
     ck_assert_uint_eq(sessions_due_ns(table), UINT64_MAX);
 }
 END_TEST
 
-START_TEST(a_terms_first_block_touches_every_session_however_late_it_comes) /* T64 */
+START_TEST(a_terms_first_entry_touches_every_session_however_late_it_comes) /* T64 */
 {
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
-    sessions_block(table, false, 30 * SECOND);
+    sessions_entry(table, false, 30 * SECOND);
     ck_assert_int_eq(sessions_begin(table, 2, "ann", ""), 0);
-    sessions_block(table, true, 1000 * SECOND); /* nobody led for a quarter of an hour */
+    sessions_entry(table, true, 1000 * SECOND); /* nobody led for a quarter of an hour */
     ck_assert_uint_eq(sessions_count(table), 2);
     ck_assert_uint_eq(sessions_due_ns(table), 1060 * SECOND);
-    sessions_block(table, false, 1060 * SECOND - 1);
+    sessions_entry(table, false, 1060 * SECOND - 1);
     ck_assert_int_eq(sessions_keep(table, 2, "ann"), 0);
-    sessions_block(table, false, 1060 * SECOND);
+    sessions_entry(table, false, 1060 * SECOND);
     ck_assert_uint_eq(sessions_count(table), 1);
     ck_assert_int_eq(refusal(1, 1), LOCKSTEP_ENOTFOUND);
-    sessions_block(table, false, 1060 * SECOND); /* the same block, entered again */
+    sessions_entry(table, false, 1060 * SECOND); /* the same entry, entered again */
     ck_assert_uint_eq(sessions_count(table), 1);
 }
 END_TEST
@@ -269,7 +269,7 @@ START_TEST(looking_changes_nothing)
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     ck_assert(apply(1, 10, 20, "ten"));
     struct lockstep_hash before = sessions_hash(table);
-    sessions_block(table, false, 2 * SECOND);
+    sessions_entry(table, false, 2 * SECOND);
     ck_assert(!sessions_find(table, 1, "ann", 9, &answer));
     ck_assert(!sessions_find(table, 1, "ann", 5000, &answer));
     ck_assert(sessions_find(table, 1, "ann", 10, &answer));
@@ -294,7 +294,7 @@ START_TEST(the_hash_tells_states_apart)
     seen[count++] = sessions_hash(table);
     ck_assert(apply(1, 1, 21, ""));
     seen[count++] = sessions_hash(table);
-    sessions_block(table, false, 2 * SECOND);
+    sessions_entry(table, false, 2 * SECOND);
     ck_assert_int_eq(sessions_keep(table, 1, "ann"), 0);
     seen[count++] = sessions_hash(table);
     ck_assert_int_eq(sessions_begin(table, 3, "ann", ""), 0);
@@ -370,7 +370,7 @@ START_TEST(a_session_does_not_exist_for_another_client) /* E8 */
     ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     ck_assert_int_eq(sessions_begin(table, 8, "", "10.0.0.1"), 0);
     ck_assert(apply(7, 1, 20, "secret"));
-    sessions_block(table, false, 2 * SECOND);
+    sessions_entry(table, false, 2 * SECOND);
     struct sessions *copy = copy_of(table, &small);
     for (size_t i = 0; i < 2 * sizeof others / sizeof *others; i++) {
         struct sessions *sessions = i % 2 == 0 ? table : copy;
@@ -427,7 +427,7 @@ static void happen(struct random *random, log_position position)
     static const uint8_t reply[1024];
     uint64_t id = random_below(random, position), seq = random_below(random, 60);
     switch (random_below(random, 16)) {
-    case 0: sessions_block(table, random_below(random, 8) == 0, SECOND + position); break;
+    case 0: sessions_entry(table, random_below(random, 8) == 0, SECOND + position); break;
     case 1:
         if (random_below(random, 100) == 0) sessions_end_all(table);
         (void)sessions_end(table, id, "ann");
@@ -577,7 +577,7 @@ static uint64_t model_touched(const struct model *m, const struct model_session 
     return s->touched_ns > m->floor_ns ? s->touched_ns : m->floor_ns;
 }
 
-static void model_block(struct model *m, bool term, uint64_t now_ns, uint64_t ids)
+static void model_entry(struct model *m, bool term, uint64_t now_ns, uint64_t ids)
 {
     m->now_ns = now_ns;
     if (term) m->floor_ns = now_ns;
@@ -646,8 +646,8 @@ START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothin
             case 0: {
                 bool term = random_below(&random, 8) == 0;
                 uint64_t now_ns = model.now_ns + random_below(&random, 60);
-                sessions_block(table, term, now_ns);
-                model_block(&model, term, now_ns, ids);
+                sessions_entry(table, term, now_ns);
+                model_entry(&model, term, now_ns, ids);
                 break;
             }
             case 1: {
@@ -718,7 +718,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_largest_window_remembers_exactly_itself);
     tcase_add_test(tests, a_session_that_never_was_or_is_no_more_is_told_so);
     tcase_add_test(tests, sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first);
-    tcase_add_test(tests, a_terms_first_block_touches_every_session_however_late_it_comes);
+    tcase_add_test(tests, a_terms_first_entry_touches_every_session_however_late_it_comes);
     tcase_add_test(tests, a_full_table_opens_no_session_and_ends_none_for_it);
     tcase_add_test(tests, a_session_has_an_id_that_no_other_cluster_gives);
     tcase_add_test(tests, all_sessions_end_at_once_and_others_take_their_places);

@@ -72,7 +72,7 @@ START_TEST(configuration_comes_back_from_its_bytes)
     member_set(&c, 3, 40, CONFIGURATION_INCOMING); /* replaces member 3 */
     member_set(&c, 4, 50, CONFIGURATION_LEARNER);
     uint32_t count = configuration_write(&c, bytes);
-    ck_assert_uint_eq(count % 8, 0); /* aligned as a block's body must be */
+    ck_assert_uint_eq(count % 8, 0); /* aligned as an entry's body must be */
     ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
     ck_assert(configuration_is_joint(&back));
     ck_assert_uint_eq(back.member_count, 5);
@@ -266,18 +266,18 @@ static void append_configuration(raft_term term, const struct configuration *c)
 {
     uint8_t body[CONFIGURATION_BYTES_MAX], *at = NULL;
     uint32_t count = configuration_write(c, body);
-    struct block_base base = ring_last(store.ring);
-    ck_assert(storage_persist_fits(store.storage, BLOCK_HEADER_BYTES + count));
-    ck_assert_int_eq(ring_claim(store.ring, BLOCK_HEADER_BYTES + count, &at), 0);
-    memcpy(at + BLOCK_HEADER_BYTES, body, count);
-    struct block_header header = {.bytes = BLOCK_HEADER_BYTES + count,
-                                  .type = BLOCK_CONFIGURATION,
+    struct entry_base base = ring_last(store.ring);
+    ck_assert(storage_persist_fits(store.storage, ENTRY_HEADER_BYTES + count));
+    ck_assert_int_eq(ring_claim(store.ring, ENTRY_HEADER_BYTES + count, &at), 0);
+    memcpy(at + ENTRY_HEADER_BYTES, body, count);
+    struct entry_header header = {.bytes = ENTRY_HEADER_BYTES + count,
+                                  .type = ENTRY_CONFIGURATION,
                                   .index = base.index + 1,
                                   .term = term,
                                   .time_ns = base.time_ns + 1,
                                   .first_position = base.next_position,
                                   .previous_crc = base.crc};
-    block_seal(at, &header);
+    entry_seal(at, &header);
     ring_publish(store.ring, &header);
 }
 
@@ -365,7 +365,7 @@ START_TEST(damaged_row_is_found_and_named) /* the map does not detect damage */
     size_t bytes;
     sim_kv_value(kv, TABLE_CONFIGURATIONS, 1, &bytes)[50] ^= 1;
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
-    ck_assert_ptr_nonnull(strstr(store.why, "configuration of block 1"));
+    ck_assert_ptr_nonnull(strstr(store.why, "configuration of entry 1"));
 }
 END_TEST
 

@@ -11,7 +11,7 @@
 #include "storage/state.h"
 #include "storage/table.h"
 #include "tests/support/archive.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/sim_kv.h"
 #include "tests/support/store.h"
@@ -98,7 +98,7 @@ START_TEST(last_frame_that_nobody_saw_flushed_is_a_torn_tail) /* J2 */
     append_durable(2, 1, 100);
     append_durable(1, 1, 100);
     store_close(&store);
-    flip(frame_at(2, &header) + 300, 1); /* in a block; no marker follows the frame */
+    flip(frame_at(2, &header) + 300, 1); /* in an entry; no marker follows the frame */
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 2);
 }
@@ -113,7 +113,7 @@ START_TEST(same_frame_is_damage_once_a_marker_says_it_was_flushed) /* J2 */
     store_run_journal(&store, 5000000);
     store_close(&store);
     flip(frame_at(2, &header) + 300, 1);
-    expect_refused(LOCKSTEP_ECORRUPT, "block 3 ");
+    expect_refused(LOCKSTEP_ECORRUPT, "entry 3 ");
     flip(frame_at(2, &header) + 300, 1);
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 3);
@@ -129,8 +129,8 @@ START_TEST(same_frame_is_damage_once_the_next_one_was_written) /* J2 */
     append_durable(1, 1, 100);
     store_close(&store);
     uint64_t at = frame_at(2, &header);
-    flip(at + header.header_bytes + 200 + BLOCK_HEADER_BYTES, 1); /* in the second block of 3, 4, 5 */
-    expect_refused(LOCKSTEP_ECORRUPT, "block 4 (of those up to 5)");
+    flip(at + header.header_bytes + 200 + ENTRY_HEADER_BYTES, 1); /* in the second entry of 3, 4, 5 */
+    expect_refused(LOCKSTEP_ECORRUPT, "entry 4 (of those up to 5)");
 }
 END_TEST
 
@@ -143,7 +143,7 @@ START_TEST(frames_of_a_start_are_damage_since_the_log_knows_they_were_flushed) /
     store_close(&store);
     struct frame_header header;
     flip(frame_at(2, &header) + 300, 1);
-    expect_refused(LOCKSTEP_ECORRUPT, "block 1 ");
+    expect_refused(LOCKSTEP_ECORRUPT, "entry 1 ");
 }
 END_TEST
 
@@ -156,7 +156,7 @@ START_TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: the next fr
     append_durable(1, 1, 100);
     store_close(&store);
     flip(frame_at(2, &header) + 20, 0);
-    expect_refused(LOCKSTEP_ECORRUPT, "block 3 (of those up to 5)");
+    expect_refused(LOCKSTEP_ECORRUPT, "entry 3 (of those up to 5)");
 }
 END_TEST
 
@@ -194,26 +194,26 @@ START_TEST(two_damaged_frames_in_a_row_are_refused) /* J1: I3 */
 }
 END_TEST
 
-START_TEST(damage_in_a_block_that_the_log_holds_is_passed) /* J2: except for blocks that LMDB holds */
+START_TEST(damage_in_an_entry_that_the_log_holds_is_passed) /* J2: except for entries that LMDB holds */
 {
     struct frame_header header;
     open_store();
-    append_durable(4, 1, 100); /* blocks 1 to 4 in one frame; Q passes the frame only when all are stored */
+    append_durable(4, 1, 100); /* entries 1 to 4 in one frame; Q passes the frame only when all are stored */
     storage_commit(store.storage, 3);
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(storage_stored(store.storage), 3);
     store_run_journal(&store, 5000000);
     store_close(&store);
     uint64_t at = frame_at(1, &header) + header.header_bytes;
-    flip(at + 200 + 70, 1); /* block 2's body */
-    flip(at + 400 + 5, 1);  /* block 3's header */
+    flip(at + 200 + 70, 1); /* entry 2's body */
+    flip(at + 400 + 5, 1);  /* entry 3's header */
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 4);
     ck_assert_uint_eq(store.recovered.stored, 3);
 }
 END_TEST
 
-START_TEST(damage_in_a_live_block_beside_stored_ones_is_named)
+START_TEST(damage_in_a_live_entry_beside_stored_ones_is_named)
 {
     struct frame_header header;
     open_store();
@@ -223,7 +223,7 @@ START_TEST(damage_in_a_live_block_beside_stored_ones_is_named)
     store_run_journal(&store, 5000000);
     store_close(&store);
     flip(frame_at(1, &header) + header.header_bytes + 600 + 70, 1);
-    expect_refused(LOCKSTEP_ECORRUPT, "block 4 ");
+    expect_refused(LOCKSTEP_ECORRUPT, "entry 4 ");
 }
 END_TEST
 
@@ -288,7 +288,7 @@ START_TEST(damaged_state_record_is_refused) /* I3: damaged hard state = wiped */
 }
 END_TEST
 
-START_TEST(damaged_last_block_of_the_log_is_named)
+START_TEST(damaged_last_entry_of_the_log_is_named)
 {
     open_store();
     append_durable(3, 1, 100);
@@ -296,15 +296,15 @@ START_TEST(damaged_last_block_of_the_log_is_named)
     store_run_log(&store, 1000000000);
     store_close(&store);
     for (size_t at = 0; at < 200; at++) {
-        flip_value(TABLE_BLOCKS, 3, at);
-        expect_refused(LOCKSTEP_ECORRUPT, "block 3 ");
-        flip_value(TABLE_BLOCKS, 3, at);
+        flip_value(TABLE_ENTRIES, 3, at);
+        expect_refused(LOCKSTEP_ECORRUPT, "entry 3 ");
+        flip_value(TABLE_ENTRIES, 3, at);
     }
     open_store();
 }
 END_TEST
 
-START_TEST(block_that_the_log_should_not_have_is_refused)
+START_TEST(entry_that_the_log_should_not_have_is_refused)
 {
     struct kv_map *map = NULL;
     struct kv_txn *txn = NULL;
@@ -316,10 +316,10 @@ START_TEST(block_that_the_log_should_not_have_is_refused)
     const struct kv *door = sim_kv(kv);
     ck_assert_int_eq(door->open(door->context, "d", false, 1 << 20, TABLES, &map, store.why, sizeof store.why), 0);
     ck_assert_int_eq(door->begin_write(map, &txn), 0);
-    ck_assert_int_eq(door->put(txn, TABLE_BLOCKS, 5, "x", 1), 0);
+    ck_assert_int_eq(door->put(txn, TABLE_ENTRIES, 5, "x", 1), 0);
     ck_assert_int_eq(door->commit(txn), 0);
     door->close(map);
-    expect_refused(LOCKSTEP_ECORRUPT, "block 3 ");
+    expect_refused(LOCKSTEP_ECORRUPT, "entry 3 ");
 }
 END_TEST
 
@@ -351,11 +351,11 @@ START_TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it)
             term_durable(4, 9);
             append_durable(1, 4, 40);
             store_run_journal(&store, 5000000);
-            struct block_base last = ring_last(store.ring);
+            struct entry_base last = ring_last(store.ring);
             archive_ring(&store, 1);
             store_close(&store);
             uint64_t at = frame_at(n, &header);
-            if (bit >= ((uint64_t)header.header_bytes + header.blocks_bytes) * 8) break;
+            if (bit >= ((uint64_t)header.header_bytes + header.entries_bytes) * 8) break;
             flip(at + bit / 8, bit % 8);
             uint32_t asked;
             int rc = archive_open_store(&store, &asked);
@@ -377,13 +377,13 @@ START_TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it)
         setup();
     }
     printf("refused %" PRIu64 ", repaired %" PRIu64 ", harmless %" PRIu64 "\n", refused, repaired, harmless);
-    ck_assert_uint_eq(refused, 0); /* one damaged frame loses no vote, and the lost blocks can be named */
+    ck_assert_uint_eq(refused, 0); /* one damaged frame loses no vote, and the lost entries can be named */
     ck_assert_uint_gt(repaired, 0);
     ck_assert_uint_gt(harmless, 0); /* a marker, and the frame without content */
 }
 END_TEST
 
-START_TEST(a_start_that_misses_blocks_names_the_one_before_it) /* I1: else the directory would look like a copy */
+START_TEST(a_start_that_misses_entries_names_the_one_before_it) /* I1: else the directory would look like a copy */
 {
     struct frame_header header;
     open_store();
@@ -394,7 +394,7 @@ START_TEST(a_start_that_misses_blocks_names_the_one_before_it) /* I1: else the d
     store_run_journal(&store, 5000000);
     store_close(&store);
     uint64_t at = frame_at(1, &header);
-    flip(at + header.header_bytes + BLOCK_HEADER_BYTES, 0);
+    flip(at + header.header_bytes + ENTRY_HEADER_BYTES, 0);
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
     ck_assert_uint_gt(store.recovered.missing_count, 0);
     ck_assert_uint_eq(store.recovered.boot, boot);
@@ -402,7 +402,7 @@ START_TEST(a_start_that_misses_blocks_names_the_one_before_it) /* I1: else the d
 END_TEST
 
 /* Append, vote, cut, commit and pack at random; then flush everything and write a marker. Returns false if the journal
- * is full, or if a cut found no space for new blocks: no node makes such a cut. */
+ * is full, or if a cut found no space for new entries: no node makes such a cut. */
 static bool random_history(struct random *dice)
 {
     raft_index commit = 0;
@@ -435,14 +435,14 @@ static bool random_history(struct random *dice)
     return storage_persisted(store.storage) == store.seq; /* the journal may be full */
 }
 
-/* Damage one place in the journal, or one block of the log. */
+/* Damage one place in the journal, or one entry of the log. */
 static void random_damage(struct random *dice, uint64_t journal_end)
 {
     size_t count = 0;
     raft_index stored = store.recovered.stored;
     if (stored > 0 && random_chance(dice, 1, 3)) {
         raft_index index = 1 + random_below(dice, stored);
-        uint8_t *value = sim_kv_value(kv, TABLE_BLOCKS, index, &count);
+        uint8_t *value = sim_kv_value(kv, TABLE_ENTRIES, index, &count);
         if (value != NULL) value[random_below(dice, count)] ^= (uint8_t)(1u << random_below(dice, 8));
         return;
     }
@@ -467,7 +467,7 @@ START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
         }
         struct storage_status status;
         storage_status_read(store.storage, &status);
-        struct block_base last = ring_last(store.ring);
+        struct entry_base last = ring_last(store.ring);
         struct storage_hard_state hard_state = store.hard_state;
         store.recovered.stored = status.stored;
         uint64_t journal_end = store.storage->journal.last.offset;
@@ -480,7 +480,7 @@ START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
             refused++;
         } else {
             ck_assert_msg(store.recovered.last.index == last.index && store.recovered.last.crc == last.crc,
-                          "round %lu: block %lu, not %lu", (unsigned long)round,
+                          "round %lu: entry %lu, not %lu", (unsigned long)round,
                           (unsigned long)store.recovered.last.index, (unsigned long)last.index);
             ck_assert_uint_eq(store.recovered.hard_state.term, hard_state.term);
             ck_assert_uint_eq(store.recovered.hard_state.vote, hard_state.vote);
@@ -499,7 +499,7 @@ START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
 }
 END_TEST
 
-/* Write hard states after the live blocks until the log thread asks for a pack. */
+/* Write hard states after the live entries until the log thread asks for a pack. */
 static void fill_until_pack_is_wanted(void)
 {
     struct storage_status status;
@@ -515,7 +515,7 @@ static void fill_until_pack_is_wanted(void)
     } /* Q first advances as far as possible */
 }
 
-START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a copy of a held or stored block cuts nothing */
+START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a copy of a held or stored entry cuts nothing */
 {
     for (uint64_t operations = 0; operations < 10; operations++) { /* covers the pack and earlier queued frames */
         open_store();
@@ -717,7 +717,7 @@ START_TEST(frame_that_cuts_what_it_holds_may_be_the_first_one_read) /* J4 */
     store_run_journal(&store, 5000000); /* one frame: 7, then 4 to 6 of another term */
     storage_commit(store.storage, 4);
     store_run_log(&store, 1000000000); /* Q passes the frame that 7 followed */
-    struct block_base last = ring_last(store.ring);
+    struct entry_base last = ring_last(store.ring);
     store_close(&store);
     open_store();
     ck_assert_uint_eq(store.recovered.last.crc, last.crc);
@@ -734,7 +734,7 @@ START_TEST(what_a_shorter_log_cut_does_not_come_back) /* J4, T50 */
     store.hard_state.term = 2;
     store_persist(&store, 4, true);
     store_run_journal(&store, 0);
-    struct block_base last = ring_last(store.ring);
+    struct entry_base last = ring_last(store.ring);
     store_close(&store);
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 4);
@@ -754,16 +754,16 @@ static void add(TCase *tests)
     tcase_add_test(tests, frame_with_a_lost_header_is_named_by_the_next_one);
     tcase_add_test(tests, one_damaged_frame_loses_no_vote);
     tcase_add_test(tests, two_damaged_frames_in_a_row_are_refused);
-    tcase_add_test(tests, damage_in_a_block_that_the_log_holds_is_passed);
-    tcase_add_test(tests, damage_in_a_live_block_beside_stored_ones_is_named);
+    tcase_add_test(tests, damage_in_an_entry_that_the_log_holds_is_passed);
+    tcase_add_test(tests, damage_in_a_live_entry_beside_stored_ones_is_named);
     tcase_add_test(tests, first_page_of_the_journal_is_checked);
     tcase_add_test(tests, journal_of_another_directory_is_refused);
     tcase_add_test(tests, damaged_state_record_is_refused);
-    tcase_add_test(tests, damaged_last_block_of_the_log_is_named);
-    tcase_add_test(tests, block_that_the_log_should_not_have_is_refused);
+    tcase_add_test(tests, damaged_last_entry_of_the_log_is_named);
+    tcase_add_test(tests, entry_that_the_log_should_not_have_is_refused);
     tcase_add_test(tests, damaged_term_run_is_refused);
     tcase_add_test(tests, no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it);
-    tcase_add_test(tests, a_start_that_misses_blocks_names_the_one_before_it);
+    tcase_add_test(tests, a_start_that_misses_entries_names_the_one_before_it);
     tcase_add_test(tests, damage_anywhere_is_harmless_repaired_or_refused);
     tcase_add_test(tests, half_a_pack_takes_nothing_away);
     tcase_add_test(tests, pack_makes_durable_what_was_published_again);

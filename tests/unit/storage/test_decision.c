@@ -7,7 +7,7 @@
 #include "storage/decision.h"
 #include "tests/support/unit.h"
 
-START_TEST(the_front_of_a_block_comes_before_its_commands)
+START_TEST(the_front_of_an_entry_comes_before_its_commands)
 {
     static const struct log_point rising[] = {{0, 0}, {4, 0}, {4, 7}, {4, 8}, {5, 0}, {5, UINT64_MAX}};
     for (int a = 0; a < 6; a++)
@@ -15,7 +15,7 @@ START_TEST(the_front_of_a_block_comes_before_its_commands)
 }
 END_TEST
 
-START_TEST(a_place_is_passed_with_its_command_or_with_its_whole_block)
+START_TEST(a_place_is_passed_with_its_command_or_with_its_whole_entry)
 {
     ck_assert(!log_point_is_passed((struct log_point){4, 7}, 3, 6));
     ck_assert(log_point_is_passed((struct log_point){4, 7}, 3, 7));
@@ -60,7 +60,7 @@ START_TEST(an_impossible_record_is_refused)
         {"an upgrade", {DECISION_VERSION, 9, 0, {9, 0}}, 0, true},
         {"a return", {DECISION_RETURN, 9, 8, {8, 0}}, 0, true},
         {"a skip", {DECISION_SKIP, 9, 0, {7, 3}}, 1, true},
-        {"a block without a kind", {DECISION_NONE, 9, 0, {9, 0}}, 0, false},
+        {"an entry without a kind", {DECISION_NONE, 9, 0, {9, 0}}, 0, false},
         {"an unknown kind", {DECISION_SKIP + 1, 9, 0, {9, 0}}, 0, false},
         {"a chain without an end", {DECISION_VERSION, 9, 9, {9, 0}}, 0, false},
         {"no place", {DECISION_VERSION, 9, 0, {0, 0}}, 0, false},
@@ -82,8 +82,8 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, the_front_of_a_block_comes_before_its_commands);
-    tcase_add_test(tests, a_place_is_passed_with_its_command_or_with_its_whole_block);
+    tcase_add_test(tests, the_front_of_an_entry_comes_before_its_commands);
+    tcase_add_test(tests, a_place_is_passed_with_its_command_or_with_its_whole_entry);
     tcase_add_test(tests, every_fault_has_a_text_even_with_unknown_numbers);
     tcase_add_test(tests, an_impossible_record_is_refused);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_epoch.c - backup, restore and recover on the real disk and LMDB. Committed blocks survive, legal steps lead from
+/* test_epoch.c - backup, restore and recover on the real disk and LMDB. Committed entries survive, legal steps lead from
  * the old members to a single member, a damaged backup creates nothing, and a directory in use stays unchanged. */
 #include <fcntl.h>
 #include <stdio.h>
@@ -14,11 +14,11 @@
 #include "storage/boot.h"
 #include "storage/builder.h"
 #include "storage/epoch.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/unit.h"
 
-enum { SELF = 0x1111, SECOND = 0x2222, THIRD = 0x3333, SNAPSHOT_AT = 5, BLOCKS = 24, CONFIGURATION_AT = 12 };
+enum { SELF = 0x1111, SECOND = 0x2222, THIRD = 0x3333, SNAPSHOT_AT = 5, ENTRIES = 24, CONFIGURATION_AT = 12 };
 
 static char folder[64], path[384], why[1024];
 static struct birth_record birth;
@@ -65,7 +65,7 @@ static struct storage_options sizes(const char *directory)
                                     .ring_bytes = 65536,
                                     .journal_bytes = 4 * 65536,
                                     .map_bytes = 1 << 30,
-                                    .block_bytes_max = BLOCK_BYTES_MAX,
+                                    .entry_bytes_max = ENTRY_BYTES_MAX,
                                     .keep_bytes = UINT64_MAX,
                                     .disk = disk_posix(),
                                     .kv = kv_lmdb()};
@@ -82,16 +82,16 @@ static void state_make(uint8_t *to, size_t count)
     for (size_t i = 0; i < count; i++) to[i] = (uint8_t)(i * 7 + i / 256);
 }
 
-/* Make the directory of n1 with blocks up to BLOCKS; block `changed_at` is a configuration. With `snapshot`, the log
+/* Make the directory of n1 with entries up to ENTRIES; entry `changed_at` is a configuration. With `snapshot`, the log
  * begins after a snapshot, which may cover that configuration. */
 static void old_directory_at(const char *directory, bool snapshot, const struct configuration *configuration,
                              raft_index changed_at)
 {
-    static uint8_t block[65536], state[3000];
+    static uint8_t entry[65536], state[3000];
     struct identity_directory *own;
     struct builder *builder;
     struct storage_options options = sizes(directory);
-    struct block_base base = {.next_position = 1, .time_ns = birth.time_ns};
+    struct entry_base base = {.next_position = 1, .time_ns = birth.time_ns};
     options.member_id = SELF;
     options.random_id = 77;
     options.level = DURABILITY_LEVEL_FSYNC;
@@ -113,26 +113,26 @@ static void old_directory_at(const char *directory, bool snapshot, const struct 
         check(builder, builder_install(builder, &is, &counts));
         base = is.base;
     }
-    while (base.index < BLOCKS) {
-        struct block_header header;
+    while (base.index < ENTRIES) {
+        struct entry_header header;
         if (base.index + 1 == changed_at) {
-            uint32_t bytes = configuration_write(configuration, block + BLOCK_HEADER_BYTES);
-            header = (struct block_header){.type = BLOCK_CONFIGURATION,
-                                           .bytes = BLOCK_HEADER_BYTES + bytes,
+            uint32_t bytes = configuration_write(configuration, entry + ENTRY_HEADER_BYTES);
+            header = (struct entry_header){.type = ENTRY_CONFIGURATION,
+                                           .bytes = ENTRY_HEADER_BYTES + bytes,
                                            .index = base.index + 1,
                                            .term = 1,
                                            .time_ns = base.time_ns,
                                            .first_position = base.next_position,
                                            .previous_crc = base.crc};
-            block_seal(block, &header);
-            base = block_base_after(&header);
+            entry_seal(entry, &header);
+            base = entry_base_after(&header);
         } else {
-            blocks_make(block, &base, base.index < 15 ? 1 : 4, 2, 100, base.index, &header);
+            entries_make(entry, &base, base.index < 15 ? 1 : 4, 2, 100, base.index, &header);
         }
-        check(builder, builder_block(builder, block, &header));
+        check(builder, builder_entry(builder, entry, &header));
     }
     check(builder, builder_finish(builder, &base));
-    ck_assert_uint_eq(base.index, BLOCKS);
+    ck_assert_uint_eq(base.index, ENTRIES);
     builder_close(builder);
     struct identity identity = {.member_id = SELF, .name = "n1", .state = IDENTITY_COMPLETE, .birth = birth};
     ck_assert_int_eq(identity_store(own, &identity), 0);
@@ -176,7 +176,7 @@ static void backup_make(const char *directory, const char *file)
     int rc =
         backup_create(inspection, &(struct backup_target){disk_posix(), file, NULL}, 5000, &summary, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
-    ck_assert_uint_eq(summary.head.last, BLOCKS);
+    ck_assert_uint_eq(summary.head.last, ENTRIES);
     inspect_close(inspection);
 }
 
@@ -193,21 +193,21 @@ static struct epoch_options epoch_of(const char *directory)
 
 static void check_same(struct inspection *one, struct inspection *other, raft_index index)
 {
-    struct block_header h, o;
-    const uint8_t *block;
-    ck_assert_int_eq(inspect_block(one, index, &block, &h, NULL, NULL), 0);
-    ck_assert_int_eq(inspect_block(other, index, &block, &o, NULL, NULL), 0);
-    ck_assert_uint_eq(h.header_crc, o.header_crc); /* the crc identifies this block and all earlier blocks */
+    struct entry_header h, o;
+    const uint8_t *entry;
+    ck_assert_int_eq(inspect_entry(one, index, &entry, &h, NULL, NULL), 0);
+    ck_assert_int_eq(inspect_entry(other, index, &entry, &o, NULL, NULL), 0);
+    ck_assert_uint_eq(h.header_crc, o.header_crc); /* the crc identifies this entry and all earlier entries */
 }
 
 static struct configuration configuration_in(struct inspection *inspection, raft_index index)
 {
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     struct configuration configuration;
-    ck_assert_int_eq(inspect_block(inspection, index, &block, &header, NULL, NULL), 0);
-    ck_assert_uint_eq(header.type, BLOCK_CONFIGURATION);
-    ck_assert_int_eq(configuration_read(block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &configuration),
+    ck_assert_int_eq(inspect_entry(inspection, index, &entry, &header, NULL, NULL), 0);
+    ck_assert_uint_eq(header.type, ENTRY_CONFIGURATION);
+    ck_assert_int_eq(configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration),
                      0);
     return configuration;
 }
@@ -239,18 +239,18 @@ START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_clus
         ck_assert_msg(rc == 0, "%s", why);
         struct inspection *before = look(old), *after = look(again);
         const struct inspect_view *v = inspect_view(after);
-        for (raft_index i = snapshot != 0 ? SNAPSHOT_AT + 1 : 1; i <= BLOCKS; i++) check_same(before, after, i);
+        for (raft_index i = snapshot != 0 ? SNAPSHOT_AT + 1 : 1; i <= ENTRIES; i++) check_same(before, after, i);
         ck_assert_uint_eq(v->table.snapshot.base.index, snapshot != 0 ? SNAPSHOT_AT : 0);
-        ck_assert_uint_eq(v->last, BLOCKS + 2);
-        ck_assert_uint_eq(v->commit, BLOCKS + 2);
+        ck_assert_uint_eq(v->last, ENTRIES + 2);
+        ck_assert_uint_eq(v->commit, ENTRIES + 2);
         ck_assert_uint_eq(v->identity.birth.cluster_id, 42); /* the birth record keeps the old id */
         ck_assert_str_eq(v->identity.birth.cluster, "again");
         ck_assert_uint_eq(v->identity.member_id, 0xabc);
         ck_assert_int_eq(v->identity.state, IDENTITY_COMPLETE);
-        ck_assert_uint_eq(v->identity.joined.index, BLOCKS + 2);
-        ck_assert_uint_eq(v->hard_state.term, 5); /* higher than the last block's term */
+        ck_assert_uint_eq(v->identity.joined.index, ENTRIES + 2);
+        ck_assert_uint_eq(v->hard_state.term, 5); /* higher than the last entry's term */
         /* R6: first a joint configuration with the old voters, then the new voter alone. */
-        struct configuration joint = configuration_in(after, BLOCKS + 1), alone = configuration_in(after, BLOCKS + 2);
+        struct configuration joint = configuration_in(after, ENTRIES + 1), alone = configuration_in(after, ENTRIES + 2);
         ck_assert_uint_eq(joint.member_count, 4);
         ck_assert_int_eq(configuration_find(&joint, 0xabc)->role, CONFIGURATION_INCOMING);
         ck_assert_int_eq(configuration_find(&joint, SECOND)->role, CONFIGURATION_LEAVING);
@@ -304,7 +304,7 @@ START_TEST(the_members_that_a_backups_snapshot_stands_for_are_those_who_leave) /
     int rc = restore_file(&options, file, &summary, &result);
     ck_assert_msg(rc == 0, "%s", why);
     struct inspection *after = look(again);
-    struct configuration joint = configuration_in(after, BLOCKS + 1), alone = configuration_in(after, BLOCKS + 2);
+    struct configuration joint = configuration_in(after, ENTRIES + 1), alone = configuration_in(after, ENTRIES + 2);
     ck_assert_ptr_null(configuration_find(&joint, THIRD));
     ck_assert_ptr_nonnull(configuration_find(&joint, 0x4444));
     ck_assert_int_eq(configuration_find(&joint, 0x4444)->role, CONFIGURATION_LEAVING);
@@ -330,7 +330,7 @@ START_TEST(a_directory_that_holds_a_node_is_not_restored_into)
     ck_assert_ptr_nonnull(strstr(why, "nothing was changed"));
     struct inspection *inspection = look(old);
     ck_assert_uint_eq(inspect_view(inspection)->identity.birth.cluster_id, 42);
-    ck_assert_uint_eq(inspect_view(inspection)->last, BLOCKS);
+    ck_assert_uint_eq(inspect_view(inspection)->last, ENTRIES);
     inspect_close(inspection);
 }
 END_TEST
@@ -361,15 +361,15 @@ START_TEST(a_survivor_goes_on_alone_with_all_that_it_has)
     const struct epoch_options options = epoch_of(old);
     int rc = epoch_recover(&options, &result, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
-    ck_assert_uint_eq(result.last.index, BLOCKS + 2);
+    ck_assert_uint_eq(result.last.index, ENTRIES + 2);
     struct inspection *inspection = look(old);
     const struct inspect_view *v = inspect_view(inspection);
     ck_assert_uint_eq(v->identity.birth.cluster_id, 42); /* the birth record keeps the old id */
     ck_assert_uint_eq(v->configuration.configuration.cluster_id, 4711);
     ck_assert_uint_eq(v->identity.member_id, SELF);
-    ck_assert_uint_eq(v->commit, BLOCKS + 2);
-    struct configuration joint = configuration_in(inspection, BLOCKS + 1),
-                         alone = configuration_in(inspection, BLOCKS + 2);
+    ck_assert_uint_eq(v->commit, ENTRIES + 2);
+    struct configuration joint = configuration_in(inspection, ENTRIES + 1),
+                         alone = configuration_in(inspection, ENTRIES + 2);
     ck_assert_int_eq(configuration_find(&joint, SELF)->role, CONFIGURATION_VOTER);
     ck_assert_int_eq(configuration_find(&joint, THIRD)->role, CONFIGURATION_LEAVING);
     check_alone(&alone, SELF);
@@ -413,11 +413,11 @@ START_TEST(a_change_of_members_that_was_under_way_is_ended_first) /* R6 */
     old_directory(old, false, &joint);
     const struct epoch_options options = epoch_of(old);
     ck_assert_int_eq(epoch_recover(&options, &result, why, sizeof why), 0);
-    ck_assert_uint_eq(result.last.index, BLOCKS + 3);
+    ck_assert_uint_eq(result.last.index, ENTRIES + 3);
     struct inspection *inspection = look(old);
-    struct configuration ended = configuration_in(inspection, BLOCKS + 1),
-                         next = configuration_in(inspection, BLOCKS + 2),
-                         alone = configuration_in(inspection, BLOCKS + 3);
+    struct configuration ended = configuration_in(inspection, ENTRIES + 1),
+                         next = configuration_in(inspection, ENTRIES + 2),
+                         alone = configuration_in(inspection, ENTRIES + 3);
     ck_assert(!configuration_is_joint(&ended));
     ck_assert_ptr_null(configuration_find(&ended, SECOND));
     ck_assert_int_eq(configuration_find(&ended, 0x4444)->role, CONFIGURATION_VOTER);
@@ -601,7 +601,7 @@ END_TEST
 
 /* --- the machine's versions --------------------------------------------------------------------------------------------- */
 
-/* Make a directory whose log changes the version at block `at`. The configuration is as large as a
+/* Make a directory whose log changes the version at entry `at`. The configuration is as large as a
  * new life allows, and the second file needs several parts of a backup. Returns the newest record. */
 static struct machine_record upgraded_directory(const char *directory, raft_index at)
 {
@@ -642,7 +642,7 @@ START_TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
         (void)inspect_issues(inspection, &issues);
         ck_assert_uint_eq(issues, 0);
         ck_assert_uint_eq(inspect_view(inspection)->versions.count, 2);
-        for (raft_index index = BLOCKS + 1; index <= BLOCKS + LIFE_STEPS_MAX; index++) {
+        for (raft_index index = ENTRIES + 1; index <= ENTRIES + LIFE_STEPS_MAX; index++) {
             struct configuration step = configuration_in(inspection, index);
             ck_assert_mem_eq(&step.machine, &record, sizeof record);
         }

@@ -67,7 +67,7 @@ static void run(void)
     store_run_log(&store, 200000000);
 }
 
-/* Append and commit one block. Returns false if the ring or the journal is full. */
+/* Append and commit one entry. Returns false if the ring or the journal is full. */
 static bool append(uint32_t payload_bytes)
 {
     if (!store_append(&store, 1, payload_bytes, 7)) return false;
@@ -84,7 +84,7 @@ static uint32_t some_bytes(void)
 
 static void snapshot(void)
 {
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     ck_assert_int_eq(storage_snapshot_begin(store.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(store.storage, "state", 5), 0);
     storage_snapshot_end(store.storage, true);
@@ -143,7 +143,7 @@ START_TEST(what_compaction_gives_back_is_used_before_the_file_grows) /* J8: a di
     for (uint32_t bytes = some_bytes(); !log_stalled() && append(bytes); bytes = some_bytes()) again += bytes;
     while (append(some_bytes())) continue; /* until an append is refused */
     ck_assert(log_stalled());
-    printf("24 MiB compacted, a file of %lu MiB that may not grow: %lu MiB more in %lu blocks\n",
+    printf("24 MiB compacted, a file of %lu MiB that may not grow: %lu MiB more in %lu entries\n",
            (unsigned long)(size >> 20), (unsigned long)(again >> 20),
            (unsigned long)(storage_stored(store.storage) - before));
     ck_assert_uint_gt(again, 8 << 20);
@@ -156,12 +156,12 @@ START_TEST(what_compaction_gives_back_is_used_before_the_file_grows) /* J8: a di
 END_TEST
 
 START_TEST(
-    snapshot_of_a_block_that_the_log_has_no_space_for_takes_its_place) /* J8: else no space would ever be freed */
+    snapshot_of_an_entry_that_the_log_has_no_space_for_takes_its_place) /* J8: else no space would ever be freed */
 {
     disk_limit(24 << 20);
     while (append(some_bytes())) continue;
     ck_assert(log_stalled());
-    struct block_base last = ring_last(store.ring);
+    struct entry_base last = ring_last(store.ring);
     ck_assert_uint_lt(storage_stored(store.storage), last.index);
     snapshot();
     struct storage_status status;
@@ -206,7 +206,7 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, promises_go_on_while_the_log_has_no_space);
-    tcase_add_test(tests, snapshot_of_a_block_that_the_log_has_no_space_for_takes_its_place);
+    tcase_add_test(tests, snapshot_of_an_entry_that_the_log_has_no_space_for_takes_its_place);
     tcase_add_test(tests, small_transactions_go_on_at_once_where_a_large_one_has_no_space);
     tcase_add_test(tests, what_compaction_gives_back_is_used_before_the_file_grows);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_inspect.c - inspects a directory on the real disk and LMDB. An inspection shows the valid state, names damage by
- * file, offset and block, reports a newer format with both version numbers, and never writes. */
+ * file, offset and entry, reports a newer format with both version numbers, and never writes. */
 #include <dirent.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -14,11 +14,11 @@
 #include "lockstep/errors.h"
 #include "storage/inspect.h"
 #include "storage/record_file.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 
-enum { BLOCKS = 40, STORED = 30, PAYLOAD_BYTES = 200, RECORD_CAPACITY = 4096 };
+enum { ENTRIES = 40, STORED = 30, PAYLOAD_BYTES = 200, RECORD_CAPACITY = 4096 };
 
 static char directory[64], path[384], why[1024];
 static struct inspection *inspection;
@@ -58,7 +58,7 @@ static void born(void)
     identity_close(own);
 }
 
-/* Make a directory without a clean stop: BLOCKS blocks, STORED of them in data.mdb; block 20 is a configuration. */
+/* Make a directory without a clean stop: ENTRIES entries, STORED of them in data.mdb; entry 20 is a configuration. */
 static void setup(void)
 {
     struct store store;
@@ -70,21 +70,21 @@ static void setup(void)
     store.options.member_id = identity.member_id;
     ck_assert_int_eq(store_open(&store), 0);
     store.hard_state = (struct storage_hard_state){.term = 3, .vote = identity.member_id};
-    for (uint64_t i = 1; i <= BLOCKS; i++) {
+    for (uint64_t i = 1; i <= ENTRIES; i++) {
         if (i == 20) {
             uint8_t *at, bytes[CONFIGURATION_BYTES_MAX];
             uint32_t count = configuration_write(&identity.birth.configuration, bytes);
-            struct block_base base = ring_last(store.ring);
-            struct block_header header = {.type = BLOCK_CONFIGURATION,
-                                          .bytes = BLOCK_HEADER_BYTES + count,
+            struct entry_base base = ring_last(store.ring);
+            struct entry_header header = {.type = ENTRY_CONFIGURATION,
+                                          .bytes = ENTRY_HEADER_BYTES + count,
                                           .index = i,
                                           .term = 2,
                                           .time_ns = base.time_ns,
                                           .first_position = base.next_position,
                                           .previous_crc = base.crc};
             ck_assert_int_eq(ring_claim(store.ring, header.bytes, &at), 0);
-            memcpy(at + BLOCK_HEADER_BYTES, bytes, count);
-            block_seal(at, &header);
+            memcpy(at + ENTRY_HEADER_BYTES, bytes, count);
+            entry_seal(at, &header);
             ring_publish(store.ring, &header);
         } else {
             ck_assert(store_append(&store, i < 10 ? 1 : i < 35 ? 2 : 3, PAYLOAD_BYTES, i));
@@ -206,21 +206,21 @@ START_TEST(a_whole_directory_is_shown_as_the_next_start_finds_it)
     ck_assert_uint_eq(v->hard_state.vote, identity.member_id);
     ck_assert_uint_eq(v->first, 1);
     ck_assert_uint_eq(v->stored, STORED);
-    ck_assert_uint_eq(v->last, BLOCKS);
+    ck_assert_uint_eq(v->last, ENTRIES);
     ck_assert_uint_eq(v->configuration.index, 20);
-    for (raft_index i = 1; i <= BLOCKS; i++) {
-        const uint8_t *block;
+    for (raft_index i = 1; i <= ENTRIES; i++) {
+        const uint8_t *entry;
         const char *file;
         uint64_t offset;
-        uint8_t there[BLOCK_HEADER_BYTES];
-        struct block_header header;
-        ck_assert_int_eq(inspect_block(inspection, i, &block, &header, &file, &offset), 0);
+        uint8_t there[ENTRY_HEADER_BYTES];
+        struct entry_header header;
+        ck_assert_int_eq(inspect_entry(inspection, i, &entry, &header, &file, &offset), 0);
         ck_assert_uint_eq(header.index, i);
         ck_assert_str_eq(file, i <= STORED ? "data.mdb" : "journal");
         int fd = open(path_of(file), O_RDONLY);
         ck_assert_int_eq(pread(fd, there, sizeof there, (off_t)offset), sizeof there);
         close(fd);
-        ck_assert_mem_eq(there, block, sizeof there); /* the reported offset is correct */
+        ck_assert_mem_eq(there, entry, sizeof there); /* the reported offset is correct */
     }
     inspect_close(inspection);
     inspection = NULL;
@@ -230,16 +230,16 @@ END_TEST
 
 static void count_frame(void *context, const struct inspect_frame *frame)
 {
-    uint64_t *blocks = context;
-    *blocks += frame->header.block_count;
+    uint64_t *entries = context;
+    *entries += frame->header.entry_count;
 }
 
 START_TEST(frames_are_those_that_the_next_start_replays)
 {
-    uint64_t blocks = 0;
+    uint64_t entries = 0;
     look();
-    ck_assert_int_eq(inspect_frames(inspection, count_frame, &blocks), 0);
-    ck_assert_uint_eq(blocks, BLOCKS - STORED);
+    ck_assert_int_eq(inspect_frames(inspection, count_frame, &entries), 0);
+    ck_assert_uint_eq(entries, ENTRIES - STORED);
 }
 END_TEST
 
@@ -269,35 +269,35 @@ START_TEST(a_folder_that_is_no_data_directory_stays_empty)
 }
 END_TEST
 
-START_TEST(a_damaged_block_in_the_log_is_named_with_its_place_and_others_are_read) /* T53 */
+START_TEST(a_damaged_entry_in_the_log_is_named_with_its_place_and_others_are_read) /* T53 */
 {
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     uint64_t offset;
     look();
-    ck_assert_int_eq(inspect_block(inspection, 7, &block, &header, NULL, &offset), 0);
+    ck_assert_int_eq(inspect_entry(inspection, 7, &entry, &header, NULL, &offset), 0);
     inspect_close(inspection);
-    flip("data.mdb", offset + BLOCK_HEADER_BYTES + 50);
+    flip("data.mdb", offset + ENTRY_HEADER_BYTES + 50);
     look();
-    const struct inspect_issue *issue = found("data.mdb", "block 7 is damaged");
+    const struct inspect_issue *issue = found("data.mdb", "entry 7 is damaged");
     ck_assert_uint_eq(issue->index, 7);
     ck_assert_uint_eq(issue->offset, offset);
     ck_assert_int_eq(issue->error, LOCKSTEP_ECORRUPT);
-    ck_assert_int_eq(inspect_block(inspection, 7, &block, &header, NULL, NULL), LOCKSTEP_ECORRUPT);
-    ck_assert_int_eq(inspect_block(inspection, 8, &block, &header, NULL, NULL), 0);
+    ck_assert_int_eq(inspect_entry(inspection, 7, &entry, &header, NULL, NULL), LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(inspect_entry(inspection, 8, &entry, &header, NULL, NULL), 0);
 }
 END_TEST
 
-START_TEST(every_damaged_block_is_named_not_the_first_alone)
+START_TEST(every_damaged_entry_is_named_not_the_first_alone)
 {
     uint64_t offset[3];
     static const raft_index damaged[] = {3, 4, STORED};
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     size_t count;
     look();
     for (int i = 0; i < 3; i++)
-        ck_assert_int_eq(inspect_block(inspection, damaged[i], &block, &header, NULL, &offset[i]), 0);
+        ck_assert_int_eq(inspect_entry(inspection, damaged[i], &entry, &header, NULL, &offset[i]), 0);
     inspect_close(inspection);
     for (int i = 0; i < 3; i++) flip("data.mdb", offset[i] + 20);
     look();
@@ -312,17 +312,17 @@ END_TEST
 
 START_TEST(a_damaged_frame_that_was_flushed_is_named_with_its_place) /* J2 */
 {
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     uint64_t offset;
     look();
-    ck_assert_int_eq(inspect_block(inspection, STORED + 7, &block, &header, NULL, &offset), 0);
+    ck_assert_int_eq(inspect_entry(inspection, STORED + 7, &entry, &header, NULL, &offset), 0);
     inspect_close(inspection);
     flip("journal", offset + 70);
     look();
     const struct inspect_issue *issue = found("journal", "damaged");
     ck_assert(issue->offset <= offset && offset < issue->offset + 4096);
-    ck_assert_ptr_nonnull(strstr(issue->text, "block 37"));
+    ck_assert_ptr_nonnull(strstr(issue->text, "entry 37"));
 }
 END_TEST
 
@@ -361,7 +361,7 @@ START_TEST(damage_to_both_copies_of_small_files_is_named_and_the_log_is_still_re
     ck_assert_int_eq(found("identity", "damaged")->error, LOCKSTEP_ECORRUPT);
     ck_assert_int_eq(found("boot", "damaged")->error, LOCKSTEP_ECORRUPT);
     ck_assert(v->has_tail);
-    ck_assert_uint_eq(v->last, BLOCKS);
+    ck_assert_uint_eq(v->last, ENTRIES);
 }
 END_TEST
 
@@ -445,16 +445,16 @@ START_TEST(a_newer_frame_is_refused_with_both_numbers)
 }
 END_TEST
 
-START_TEST(a_newer_block_in_the_journal_is_refused_with_both_numbers)
+START_TEST(a_newer_entry_in_the_journal_is_refused_with_both_numbers)
 {
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     uint64_t offset;
     look();
-    ck_assert_int_eq(inspect_block(inspection, STORED + 4, &block, &header, NULL, &offset), 0);
+    ck_assert_int_eq(inspect_entry(inspection, STORED + 4, &entry, &header, NULL, &offset), 0);
     inspect_close(inspection);
-    patch_file("journal", offset, BLOCK_HEADER_BYTES, 16, 3, 2);
-    check_refused("journal", 3, BLOCK_VERSION);
+    patch_file("journal", offset, ENTRY_HEADER_BYTES, 16, 3, 2);
+    check_refused("journal", 3, ENTRY_VERSION);
 }
 END_TEST
 
@@ -472,10 +472,10 @@ START_TEST(an_older_state_record_is_refused_with_both_numbers) /* another layout
 }
 END_TEST
 
-START_TEST(a_newer_block_in_the_log_is_refused_with_both_numbers)
+START_TEST(a_newer_entry_in_the_log_is_refused_with_both_numbers)
 {
-    patch_value(TABLE_BLOCKS, STORED, 16, 2, 2, BLOCK_HEADER_BYTES);
-    check_refused("data.mdb", 2, BLOCK_VERSION);
+    patch_value(TABLE_ENTRIES, STORED, 16, 2, 2, ENTRY_HEADER_BYTES);
+    check_refused("data.mdb", 2, ENTRY_VERSION);
 }
 END_TEST
 
@@ -493,8 +493,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, frames_are_those_that_the_next_start_replays);
     tcase_add_test(tests, a_directory_in_use_is_refused_by_its_lock);
     tcase_add_test(tests, a_folder_that_is_no_data_directory_stays_empty);
-    tcase_add_test(tests, a_damaged_block_in_the_log_is_named_with_its_place_and_others_are_read);
-    tcase_add_test(tests, every_damaged_block_is_named_not_the_first_alone);
+    tcase_add_test(tests, a_damaged_entry_in_the_log_is_named_with_its_place_and_others_are_read);
+    tcase_add_test(tests, every_damaged_entry_is_named_not_the_first_alone);
     tcase_add_test(tests, a_damaged_frame_that_was_flushed_is_named_with_its_place);
     tcase_add_test(tests, files_that_are_missing_are_named);
     tcase_add_test(tests, damage_to_both_copies_of_small_files_is_named_and_the_log_is_still_read);
@@ -504,10 +504,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_newer_boot_counter_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_journal_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_frame_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_block_in_the_journal_is_refused_with_both_numbers);
+    tcase_add_test(tests, a_newer_entry_in_the_journal_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_state_record_is_refused_with_both_numbers);
     tcase_add_test(tests, an_older_state_record_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_block_in_the_log_is_refused_with_both_numbers);
+    tcase_add_test(tests, a_newer_entry_in_the_log_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_configuration_in_the_log_is_refused_with_both_numbers);
 }
 

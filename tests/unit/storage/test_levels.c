@@ -44,7 +44,7 @@ static void teardown(void)
     sim_disk_close(disk);
 }
 
-/* Append ten blocks and check that they are reported as persisted. */
+/* Append ten entries and check that they are reported as persisted. */
 static void append_ten(void)
 {
     raft_index first = ring_last(store.ring).index + 1;

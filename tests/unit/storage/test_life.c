@@ -166,7 +166,7 @@ START_TEST(a_new_life_finds_space_after_a_full_ring)
     store.options.new_life = &life;
     open_or_fail();
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
-    store_close(&store); /* the next start has space for all blocks */
+    store_close(&store); /* the next start has space for all entries */
     store.options.new_life = NULL;
     open_or_fail();
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
@@ -277,7 +277,7 @@ START_TEST(after_a_power_cut_at_level_os_a_life_begins_with_what_is_left)
         store.options.new_life = &life;
         look(&after);
         ck_assert_uint_ge(after.last, stored + 2);                      /* data.mdb is flushed at every level */
-        for (raft_index i = after.base + 1; i + 2 <= after.last; i++) { /* each block was really submitted */
+        for (raft_index i = after.base + 1; i + 2 <= after.last; i++) { /* each entry was really submitted */
             uint32_t k = 0;
             while (k < promise.step_count && (promise.steps[k].index != i || promise.steps[k].crc != after.crcs[i]))
                 k++;

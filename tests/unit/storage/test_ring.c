@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ring.c - the ring: claim, publish, cut, release, pins; and that readers on other threads see whole blocks. */
+/* test_ring.c - the ring: claim, publish, cut, release, pins; and that readers on other threads see whole entries. */
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
@@ -12,18 +12,18 @@
 #include "base/random.h"
 #include "lockstep/errors.h"
 #include "storage/ring.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/unit.h"
 
-enum { RING_BYTES = 65536, BLOCK_MAX = 16384 };
+enum { RING_BYTES = 65536, ENTRY_MAX = 16384 };
 
 static struct ring *ring;
 
 static void setup(void)
 {
-    const struct ring_options options = {.bytes = RING_BYTES, .block_bytes_max = BLOCK_MAX};
+    const struct ring_options options = {.bytes = RING_BYTES, .entry_bytes_max = ENTRY_MAX};
     ck_assert_int_eq(ring_open(&options, &ring), 0);
-    ring_start(ring, &(struct block_base){.next_position = 1});
+    ring_start(ring, &(struct entry_base){.next_position = 1});
 }
 
 static void teardown(void)
@@ -32,15 +32,15 @@ static void teardown(void)
     ring = NULL;
 }
 
-/* Append a block with one command and a total size of `bytes`. Returns 0 or EFULL. */
+/* Append an entry with one command and a total size of `bytes`. Returns 0 or EFULL. */
 static int append(raft_term term, uint32_t bytes)
 {
     uint8_t *at = NULL;
     int rc = ring_claim(ring, bytes, &at);
     if (rc != 0) return rc;
-    struct block_base base = ring_last(ring);
-    struct block_header header;
-    blocks_make(at, &base, term, 1, bytes - BLOCK_HEADER_BYTES - COMMAND_HEADER_BYTES, base.index + 1, &header);
+    struct entry_base base = ring_last(ring);
+    struct entry_header header;
+    entries_make(at, &base, term, 1, bytes - ENTRY_HEADER_BYTES - COMMAND_HEADER_BYTES, base.index + 1, &header);
     ck_assert_uint_eq(header.bytes, bytes);
     ring_publish(ring, &header);
     return 0;
@@ -64,22 +64,22 @@ static void store_up_to(raft_index index)
     ring_release(ring, index);
 }
 
-static bool block_is_whole(const struct ring_slot *slot)
+static bool entry_is_whole(const struct ring_slot *slot)
 {
-    struct block_header header;
-    const uint8_t *block = ring_at(ring, slot->pos);
-    return block_header_read(block, slot->bytes, &header) == 0 && header.index == slot->index &&
+    struct entry_header header;
+    const uint8_t *entry = ring_at(ring, slot->pos);
+    return entry_header_read(entry, slot->bytes, &header) == 0 && header.index == slot->index &&
            header.term == slot->term && header.bytes == slot->bytes && header.header_crc == slot->header_crc &&
-           block_body_check(block, &header) == 0;
+           entry_body_check(entry, &header) == 0;
 }
 
-START_TEST(published_block_is_found_whole)
+START_TEST(published_entry_is_found_whole)
 {
     append_many(3, 1024);
     struct ring_slot slot;
     for (raft_index i = 1; i <= 3; i++) {
         ck_assert_int_eq(ring_find(ring, i, &slot), 0);
-        ck_assert(block_is_whole(&slot));
+        ck_assert(entry_is_whole(&slot));
     }
     ck_assert_int_eq(ring_find(ring, 4, &slot), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(ring_find(ring, 0, &slot), LOCKSTEP_ENOTFOUND);
@@ -106,11 +106,11 @@ END_TEST
 START_TEST(publish_takes_less_than_was_claimed)
 {
     uint8_t *at;
-    struct block_base base = ring_last(ring);
-    struct block_header header;
-    ck_assert_int_eq(ring_claim(ring, BLOCK_MAX, &at), 0);
+    struct entry_base base = ring_last(ring);
+    struct entry_header header;
+    ck_assert_int_eq(ring_claim(ring, ENTRY_MAX, &at), 0);
     ck_assert_uint_eq((uintptr_t)at % 8, 0);
-    blocks_make(at, &base, 1, 1, 8, 1, &header);
+    entries_make(at, &base, 1, 1, 8, 1, &header);
     ring_publish(ring, &header);
     struct ring_status status;
     ring_status_read(ring, &status);
@@ -118,7 +118,7 @@ START_TEST(publish_takes_less_than_was_claimed)
 }
 END_TEST
 
-START_TEST(full_ring_refuses_until_blocks_are_released)
+START_TEST(full_ring_refuses_until_entries_are_released)
 {
     append_many(64, 1024);
     ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL);
@@ -130,7 +130,7 @@ START_TEST(full_ring_refuses_until_blocks_are_released)
 }
 END_TEST
 
-START_TEST(released_blocks_stay_readable_until_the_space_is_needed)
+START_TEST(released_entries_stay_readable_until_the_space_is_needed)
 {
     append_many(32, 1024);
     store_up_to(32);
@@ -145,7 +145,7 @@ START_TEST(released_blocks_stay_readable_until_the_space_is_needed)
 }
 END_TEST
 
-START_TEST(block_across_the_end_of_memory_is_contiguous)
+START_TEST(entry_across_the_end_of_memory_is_contiguous)
 {
     append_many(4, 15000);
     store_up_to(4);
@@ -154,17 +154,17 @@ START_TEST(block_across_the_end_of_memory_is_contiguous)
     ck_assert_int_eq(ring_find(ring, 5, &slot), 0);
     ck_assert_uint_lt(slot.pos, RING_BYTES);
     ck_assert_uint_gt(slot.pos + slot.bytes, RING_BYTES);
-    ck_assert(block_is_whole(&slot));
+    ck_assert(entry_is_whole(&slot));
 }
 END_TEST
 
-START_TEST(range_of_blocks_is_packed_within_the_budget)
+START_TEST(range_of_entries_is_packed_within_the_budget)
 {
     append_many(8, 1024);
     raft_index last = 0;
     ck_assert_uint_eq(ring_pack(ring, 2, 8, 3000, &last), 2048);
     ck_assert_uint_eq(last, 3);
-    ck_assert_uint_eq(ring_pack(ring, 2, 8, 1, &last), 1024); /* always at least one block */
+    ck_assert_uint_eq(ring_pack(ring, 2, 8, 1, &last), 1024); /* always at least one entry */
     ck_assert_uint_eq(last, 2);
     ck_assert_uint_eq(ring_pack(ring, 2, 100, UINT64_MAX, &last), 7 * 1024);
     ck_assert_uint_eq(last, 8);
@@ -185,12 +185,12 @@ START_TEST(range_stops_at_the_gap_that_a_cut_left)
 }
 END_TEST
 
-START_TEST(cut_blocks_are_gone_and_their_place_is_not_used_twice)
+START_TEST(cut_entries_are_gone_and_their_place_is_not_used_twice)
 {
     append_many(5, 1024);
     struct ring_slot before, after;
     ck_assert_int_eq(ring_find(ring, 3, &before), 0);
-    struct block_header header;
+    struct entry_header header;
     memcpy(&header, ring_at(ring, before.pos), sizeof header);
     cut(3);
     ck_assert_uint_eq(ring_last(ring).index, 2);
@@ -204,7 +204,7 @@ START_TEST(cut_blocks_are_gone_and_their_place_is_not_used_twice)
 }
 END_TEST
 
-START_TEST(everything_uncommitted_may_be_cut_even_if_older_blocks_left_the_ring)
+START_TEST(everything_uncommitted_may_be_cut_even_if_older_entries_left_the_ring)
 {
     append_many(4, 1024);
     store_up_to(4);
@@ -213,15 +213,15 @@ START_TEST(everything_uncommitted_may_be_cut_even_if_older_blocks_left_the_ring)
     ck_assert_uint_eq(ring_first_index(ring), 5);
     cut(5);
     ck_assert_uint_eq(ring_last(ring).index, 4);
-    ck_assert_int_eq(append(2, 1024), 0); /* chains to block 4, which is no longer here */
+    ck_assert_int_eq(append(2, 1024), 0); /* chains to entry 4, which is no longer here */
     struct ring_status status;
     ring_status_read(ring, &status);
     ck_assert_uint_eq(status.live_bytes, 1024);
-    ck_assert_uint_eq(status.dead_bytes, 0); /* no live block precedes the cut bytes, so the head passed them */
+    ck_assert_uint_eq(status.dead_bytes, 0); /* no live entry precedes the cut bytes, so the head passed them */
 }
 END_TEST
 
-START_TEST(space_that_was_promised_is_there_for_blocks_of_any_size)
+START_TEST(space_that_was_promised_is_there_for_entries_of_any_size)
 {
     struct random random;
     random_seed(&random, unit_seed(0x40a3));
@@ -229,7 +229,7 @@ START_TEST(space_that_was_promised_is_there_for_blocks_of_any_size)
         uint64_t asked = random_below(&random, 2 * RING_BYTES), capacity = ring_space(ring, asked);
         ck_assert_uint_ge(capacity, asked < RING_BYTES / 8 ? asked : RING_BYTES / 8);
         while (capacity >= 96) {
-            uint64_t bytes = random_between(&random, 12, capacity < BLOCK_MAX ? capacity / 8 : BLOCK_MAX / 8) * 8;
+            uint64_t bytes = random_between(&random, 12, capacity < ENTRY_MAX ? capacity / 8 : ENTRY_MAX / 8) * 8;
             if (append(1, (uint32_t)bytes) != 0) ck_abort_msg("round %d: %d bytes", (int)round, (int)bytes);
             capacity -= bytes;
         }
@@ -245,9 +245,9 @@ START_TEST(pinned_bytes_are_not_reused)
     struct ring_slot slot;
     ck_assert_int_eq(ring_find(ring, 2, &slot), 0);
     ck_assert_int_eq(ring_pin(ring, RING_PIN_LOG, slot.pos), 0);
-    ck_assert_int_eq(append(1, 1024), 0);              /* in the place of block 1 */
-    ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL); /* would overwrite block 2 */
-    ck_assert(block_is_whole(&slot));
+    ck_assert_int_eq(append(1, 1024), 0);              /* in the place of entry 1 */
+    ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL); /* would overwrite entry 2 */
+    ck_assert(entry_is_whole(&slot));
     ring_unpin(ring, RING_PIN_LOG);
     ck_assert_int_eq(append(1, 1024), 0);
 }
@@ -280,21 +280,21 @@ START_TEST(space_that_was_promised_survives_a_later_pin)
 }
 END_TEST
 
-START_TEST(index_map_bounds_the_blocks_that_are_not_released)
+START_TEST(index_map_bounds_the_entries_that_are_not_released)
 {
     int count = 0;
     while (append(1, 96) == 0) count++;
     ck_assert_int_eq(count, RING_BYTES / 256);
     ck_assert_uint_eq(ring_space(ring, 96), 0);
     store_up_to(1);
-    ck_assert_uint_eq(ring_space(ring, 4096), 64); /* one slot: space for one block of the smallest size */
+    ck_assert_uint_eq(ring_space(ring, 4096), 64); /* one slot: space for one entry of the smallest size */
     ck_assert_int_eq(append(1, 96), 0);
 }
 END_TEST
 
-START_TEST(live_blocks_move_after_dead_bytes) /* R10 */
+START_TEST(live_entries_move_after_dead_bytes) /* R10 */
 {
-    append_many(8, 1024); /* blocks 1..8 are never committed, so the head cannot advance */
+    append_many(8, 1024); /* entries 1..8 are never committed, so the head cannot advance */
     for (int i = 0; i < 100; i++) {
         int rc = append(1, 4096);
         if (rc == LOCKSTEP_EFULL) {
@@ -312,7 +312,7 @@ START_TEST(live_blocks_move_after_dead_bytes) /* R10 */
     struct ring_slot slot;
     for (raft_index i = 1; i <= 8; i++) {
         ck_assert_int_eq(ring_find(ring, i, &slot), 0);
-        ck_assert(block_is_whole(&slot));
+        ck_assert(entry_is_whole(&slot));
     }
     ck_assert_uint_eq(ring_last(ring).index, 8);
 }
@@ -320,7 +320,7 @@ END_TEST
 
 START_TEST(ring_goes_on_after_any_base)
 {
-    const struct block_base base = {.index = 1000, .term = 7, .crc = 99, .next_position = 5001, .time_ns = 12};
+    const struct entry_base base = {.index = 1000, .term = 7, .crc = 99, .next_position = 5001, .time_ns = 12};
     ring_start(ring, &base);
     ck_assert_uint_eq(ring_first_index(ring), 1001);
     ck_assert_int_eq(append(7, 1024), 0);
@@ -333,11 +333,11 @@ END_TEST
 START_TEST(bad_sizes_are_refused)
 {
     struct ring *bad = NULL;
-    ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 65535, .block_bytes_max = 4096}, &bad), LOCKSTEP_EINVAL);
-    ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 4096, .block_bytes_max = 64}, &bad), LOCKSTEP_EINVAL);
-    ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 65536, .block_bytes_max = 65536}, &bad),
+    ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 65535, .entry_bytes_max = 4096}, &bad), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 4096, .entry_bytes_max = 64}, &bad), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 65536, .entry_bytes_max = 65536}, &bad),
                      LOCKSTEP_EINVAL);
-    ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 65536, .block_bytes_max = 8}, &bad), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(ring_open(&(struct ring_options){.bytes = 65536, .entry_bytes_max = 8}, &bad), LOCKSTEP_EINVAL);
 }
 END_TEST
 
@@ -368,7 +368,7 @@ static void *reader_main(void *argument)
             reader->lapped++;
             continue;
         }
-        if (block_is_whole(&slot))
+        if (entry_is_whole(&slot))
             atomic_fetch_add_explicit(&reader->read, 1, memory_order_relaxed);
         else
             atomic_fetch_add_explicit(&reader->torn, 1, memory_order_relaxed);
@@ -384,7 +384,7 @@ static void on_signal(int number)
 
 START_TEST(memory_is_reserved_though_signals_come) /* older kernels undo an interrupted reservation */
 {
-    const struct ring_options large = {.bytes = 64 << 20, .block_bytes_max = 4 << 20};
+    const struct ring_options large = {.bytes = 64 << 20, .entry_bytes_max = 4 << 20};
     const struct sigaction handled = {.sa_handler = on_signal};
     const struct itimerval each_ms = {.it_interval = {.tv_usec = 1000}, .it_value = {.tv_usec = 1000}}, never = {0};
     struct sigaction before;
@@ -400,7 +400,7 @@ START_TEST(memory_is_reserved_though_signals_come) /* older kernels undo an inte
 }
 END_TEST
 
-START_TEST(readers_on_other_threads_see_whole_blocks_or_none)
+START_TEST(readers_on_other_threads_see_whole_entries_or_none)
 {
     enum { READERS = 3 };
     struct reader readers[READERS] = {0};
@@ -439,26 +439,26 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, published_block_is_found_whole);
+    tcase_add_test(tests, published_entry_is_found_whole);
     tcase_add_test(tests, claim_is_invisible_until_published);
     tcase_add_test(tests, publish_takes_less_than_was_claimed);
-    tcase_add_test(tests, full_ring_refuses_until_blocks_are_released);
-    tcase_add_test(tests, released_blocks_stay_readable_until_the_space_is_needed);
-    tcase_add_test(tests, block_across_the_end_of_memory_is_contiguous);
-    tcase_add_test(tests, range_of_blocks_is_packed_within_the_budget);
+    tcase_add_test(tests, full_ring_refuses_until_entries_are_released);
+    tcase_add_test(tests, released_entries_stay_readable_until_the_space_is_needed);
+    tcase_add_test(tests, entry_across_the_end_of_memory_is_contiguous);
+    tcase_add_test(tests, range_of_entries_is_packed_within_the_budget);
     tcase_add_test(tests, range_stops_at_the_gap_that_a_cut_left);
-    tcase_add_test(tests, cut_blocks_are_gone_and_their_place_is_not_used_twice);
-    tcase_add_test(tests, everything_uncommitted_may_be_cut_even_if_older_blocks_left_the_ring);
-    tcase_add_test(tests, space_that_was_promised_is_there_for_blocks_of_any_size);
+    tcase_add_test(tests, cut_entries_are_gone_and_their_place_is_not_used_twice);
+    tcase_add_test(tests, everything_uncommitted_may_be_cut_even_if_older_entries_left_the_ring);
+    tcase_add_test(tests, space_that_was_promised_is_there_for_entries_of_any_size);
     tcase_add_test(tests, pinned_bytes_are_not_reused);
     tcase_add_test(tests, pin_below_the_head_is_refused_and_the_old_one_stays);
     tcase_add_test(tests, space_that_was_promised_survives_a_later_pin);
-    tcase_add_test(tests, index_map_bounds_the_blocks_that_are_not_released);
-    tcase_add_test(tests, live_blocks_move_after_dead_bytes);
+    tcase_add_test(tests, index_map_bounds_the_entries_that_are_not_released);
+    tcase_add_test(tests, live_entries_move_after_dead_bytes);
     tcase_add_test(tests, ring_goes_on_after_any_base);
     tcase_add_test(tests, bad_sizes_are_refused);
     tcase_add_test(tests, memory_is_reserved_though_signals_come);
-    tcase_add_test(tests, readers_on_other_threads_see_whole_blocks_or_none);
+    tcase_add_test(tests, readers_on_other_threads_see_whole_entries_or_none);
 }
 
 int main(void)

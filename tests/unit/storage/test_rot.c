@@ -18,7 +18,7 @@ enum { STORED = 12, LAST = 17, FILE_BYTES_MAX = 16 << 20, CHANGED_BYTES_MAX = 25
 
 static char directory[64];
 static struct store store;
-static uint32_t crcs[LAST + 1]; /* of the blocks, by index */
+static uint32_t crcs[LAST + 1]; /* of the entries, by index */
 
 static void setup(void)
 {
@@ -46,7 +46,7 @@ static void append(int count, raft_term term, uint32_t payload_bytes)
     store_run_journal(&store, 5000000);
 }
 
-/* Make two starts, two terms and a cut tail. The log has large and small blocks; some are only in the journal. */
+/* Make two starts, two terms and a cut tail. The log has large and small entries; some are only in the journal. */
 static void make(void)
 {
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);
@@ -122,14 +122,14 @@ static void check_content(void)
     ck_assert_uint_eq(store.recovered.hard_state.vote, 9);
     ck_assert_int_eq(storage_reader_open(store.storage, &reader), 0);
     for (raft_index i = 1; i <= LAST; i++) {
-        const uint8_t *block;
-        struct block_header header;
+        const uint8_t *entry;
+        struct entry_header header;
         struct ring_slot slot;
         if (ring_find(store.ring, i, &slot) == 0) {
             ck_assert_uint_eq(slot.header_crc, crcs[i]);
             continue;
         }
-        ck_assert_int_eq(storage_read(reader, i, &block, &header), 0);
+        ck_assert_int_eq(storage_read(reader, i, &entry, &header), 0);
         ck_assert_uint_eq(header.header_crc, crcs[i]);
         storage_read_end(reader);
     }
@@ -177,10 +177,10 @@ START_TEST(no_flipped_bit_of_any_file_is_served_as_good) /* T54, J7 */
     ck_assert_int_eq(storage_reader_open(store.storage, &reader), 0);
     for (raft_index i = 1; i <= LAST; i++) {
         struct ring_slot slot;
-        const uint8_t *block;
-        struct block_header header = {0};
+        const uint8_t *entry;
+        struct entry_header header = {0};
         if (ring_find(store.ring, i, &slot) != 0) {
-            ck_assert_int_eq(storage_read(reader, i, &block, &header), 0);
+            ck_assert_int_eq(storage_read(reader, i, &entry, &header), 0);
             storage_read_end(reader);
         }
         crcs[i] = header.index == i ? header.header_crc : slot.header_crc;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_snapshot.c - snapshots on the real disk and LMDB: when a snapshot is in force, which older blocks stay, and how
+/* test_snapshot.c - snapshots on the real disk and LMDB: when a snapshot is in force, which older entries stay, and how
  * a leader's snapshot is installed. test_crash.c tests crashes at every operation. */
 #include <stdio.h>
 #include <stdlib.h>
@@ -59,7 +59,7 @@ static void teardown(void)
     unit_folder_remove(directory);
 }
 
-/* Append, commit and store `count` blocks of about 400 bytes. */
+/* Append, commit and store `count` entries of about 400 bytes. */
 static void log_grow(int count, raft_term term)
 {
     if (store.hard_state.term < term) {
@@ -76,7 +76,7 @@ static void log_grow(int count, raft_term term)
     }
 }
 
-static void take(const struct block_base *base, size_t bytes)
+static void take(const struct entry_base *base, size_t bytes)
 {
     ck_assert_int_eq(storage_snapshot_begin(store.storage, base), 0);
     ck_assert_int_eq(storage_snapshot_write(store.storage, content, bytes), 0);
@@ -164,25 +164,25 @@ static void check_taken(size_t bytes)
     storage_content_close(from);
 }
 
-static int read_block(raft_index index)
+static int read_entry(raft_index index)
 {
-    const uint8_t *block;
-    struct block_header header;
-    return storage_read(reader, index, &block, &header);
+    const uint8_t *entry;
+    struct entry_header header;
+    return storage_read(reader, index, &entry, &header);
 }
 
 START_TEST(the_log_after_a_snapshot_goes_but_for_a_tail) /* J5 */
 {
     log_grow(30, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     take(&base, 10000);
     struct storage_status s = status();
     ck_assert_uint_eq(s.snapshot, 30);
     ck_assert_uint_ge(s.base, 20);
     ck_assert_uint_lt(s.base, 30);
     ck_assert_uint_le(s.log_bytes, 2000 + 400);
-    ck_assert_int_eq(read_block(s.base), LOCKSTEP_EGONE);
-    ck_assert_int_eq(read_block(s.base + 1), 0);
+    ck_assert_int_eq(read_entry(s.base), LOCKSTEP_EGONE);
+    ck_assert_int_eq(read_entry(s.base + 1), 0);
     check_taken(10000);
     reopen();
     ck_assert_uint_eq(store.recovered.base.index, s.base);
@@ -191,23 +191,23 @@ START_TEST(the_log_after_a_snapshot_goes_but_for_a_tail) /* J5 */
     ck_assert_uint_eq(store.recovered.stored, 30);
     check_taken(10000);
     log_grow(3, 1);
-    ck_assert_int_eq(read_block(33), 0);
+    ck_assert_int_eq(read_entry(33), 0);
 }
 END_TEST
 
-START_TEST(blocks_older_than_the_snapshot_by_so_much_go_however_few_they_are) /* J5 */
+START_TEST(entries_older_than_the_snapshot_by_so_much_go_however_few_they_are) /* J5 */
 {
     close_store();
     store.options.keep_bytes = 1 << 20;
-    store.options.keep_ns = 10; /* each block adds 1 ns */
+    store.options.keep_ns = 10; /* each entry adds 1 ns */
     open_store();
     log_grow(30, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     log_grow(5, 1);
     take(&base, 10000);
     ck_assert_uint_eq(status().base, 20);
-    ck_assert_int_eq(read_block(20), LOCKSTEP_EGONE);
-    ck_assert_int_eq(read_block(21), 0);
+    ck_assert_int_eq(read_entry(20), LOCKSTEP_EGONE);
+    ck_assert_int_eq(read_entry(21), 0);
     reopen();
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(status().base, 20);
@@ -224,13 +224,13 @@ START_TEST(blocks_older_than_the_snapshot_by_so_much_go_however_few_they_are) /*
 }
 END_TEST
 
-START_TEST(a_snapshot_counts_only_when_the_log_holds_its_block) /* T41, T43 */
+START_TEST(a_snapshot_counts_only_when_the_log_holds_its_entry) /* T41, T43 */
 {
     log_grow(5, 1);
     ck_assert(store_append(&store, 1, 300, 7));
     store_persist(&store, 6, false);
     store_run_journal(&store, 0);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     take(&base, 100);
     ck_assert_uint_eq(status().snapshot, 0);
     ck_assert(storage_snapshot_busy(store.storage));
@@ -245,7 +245,7 @@ END_TEST
 START_TEST(a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes)
 {
     log_grow(10, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     take(&base, 50000);
     ck_assert_str_eq(files(), "snapshot-10 ");
     log_grow(10, 2);
@@ -265,7 +265,7 @@ END_TEST
 START_TEST(a_snapshot_that_is_broken_off_leaves_nothing)
 {
     log_grow(10, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     ck_assert_int_eq(storage_snapshot_begin(store.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(store.storage, content, 20000), 0);
     ck_assert_str_eq(files(), "snapshot.taken ");
@@ -319,7 +319,7 @@ START_TEST(pieces_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
     ck_assert(held().complete);
     check_content(STORAGE_SNAPSHOT_INCOMING, 10000);
     ck_assert_uint_eq(status().snapshot, 0); /* the log is unchanged */
-    ck_assert_int_eq(read_block(3), 0);
+    ck_assert_int_eq(read_entry(3), 0);
 }
 END_TEST
 
@@ -361,7 +361,7 @@ static void write_file(const char *name, const void *bytes, size_t count)
 START_TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: only the state record's snapshot counts */
 {
     log_grow(30, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     take(&base, 10000);
     close_store();
     write_file(SNAPSHOT_NAME_TAKEN, content, 5000);
@@ -378,7 +378,7 @@ END_TEST
 START_TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the file stays unchanged */
 {
     log_grow(30, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     take(&base, 10000);
     char path[512], name[32];
     uint8_t head[SNAPSHOT_FILE_HEAD_BYTES];
@@ -415,11 +415,11 @@ START_TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the fil
 }
 END_TEST
 
-START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the older blocks are gone, too */
+START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the older entries are gone, too */
 {
     char path[512];
     log_grow(30, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     take(&base, 10000);
     snprintf(path, sizeof path, "%s/snapshot-30", directory);
     ck_assert_int_eq(unlink(path), 0);
@@ -442,7 +442,7 @@ START_TEST(a_damaged_snapshot_stands_for_nothing_until_another_one_does) /* J7 *
     random_seed(&random, 1);
     random_fill(&random, content, sizeof content); /* many pieces */
     log_grow(30, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     take(&base, 50000);
     raft_index compacted = status().base;
     log_grow(30, 1);
@@ -465,7 +465,7 @@ START_TEST(a_damaged_snapshot_stands_for_nothing_until_another_one_does) /* J7 *
     store.storage->compact_bytes_due = 100000;
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(status().base, compacted);
-    take(&base, 50000); /* of the same block */
+    take(&base, 50000); /* of the same entry */
     ck_assert_uint_eq(status().damaged_snapshot, 0);
     ck_assert_uint_eq(status().snapshot, 30);
     ck_assert_str_eq(files(), "snapshot-30 ");
@@ -507,7 +507,7 @@ END_TEST
 static void install_all(const struct storage_snapshot *is)
 {
     static struct storage_install_configuration none;
-    struct block_base base;
+    struct entry_base base;
     for (uint64_t at = 0; at < is->bytes; at += 4096) {
         ck_assert_int_eq(offer(is, at, is->bytes - at < 4096 ? is->bytes - at : 4096), 0);
         store_run_log(&store, 0);
@@ -533,11 +533,11 @@ START_TEST(an_install_leaves_an_empty_log_that_goes_on_after_it) /* J4, T38, T45
     struct storage_snapshot is = offered(10000, 40);
     install_all(&is);
     ck_assert_uint_eq(ring_last(store.ring).index, 40);
-    ck_assert_int_eq(read_block(20), LOCKSTEP_EGONE);
-    ck_assert_int_eq(read_block(40), LOCKSTEP_EGONE);
-    ck_assert_int_eq(read_block(41), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(read_entry(20), LOCKSTEP_EGONE);
+    ck_assert_int_eq(read_entry(40), LOCKSTEP_EGONE);
+    ck_assert_int_eq(read_entry(41), LOCKSTEP_ENOTFOUND);
     log_grow(3, 2);
-    ck_assert_int_eq(read_block(43), 0);
+    ck_assert_int_eq(read_entry(43), 0);
     for (int i = 0; i < 2; i++) {
         reopen();
         ck_assert_uint_eq(store.recovered.base.index, 40);
@@ -551,16 +551,16 @@ START_TEST(an_install_leaves_an_empty_log_that_goes_on_after_it) /* J4, T38, T45
     struct kv_txn *txn;
     uint64_t key;
     ck_assert_int_eq(store.storage->kv->begin_read(store.storage->map, &txn), 0);
-    ck_assert_int_eq(store.storage->kv->first(txn, TABLE_BLOCKS, &key), 0);
+    ck_assert_int_eq(store.storage->kv->first(txn, TABLE_ENTRIES, &key), 0);
     store.storage->kv->abort(txn);
-    ck_assert_uint_eq(key, 41); /* the older blocks are erased */
+    ck_assert_uint_eq(key, 41); /* the older entries are erased */
 }
 END_TEST
 
 START_TEST(a_snapshot_being_taken_while_another_is_installed_is_forgotten) /* T41 */
 {
     log_grow(10, 1);
-    struct block_base base = ring_last(store.ring);
+    struct entry_base base = ring_last(store.ring);
     ck_assert_int_eq(storage_snapshot_begin(store.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(store.storage, content, 20000), 0);
     struct storage_snapshot is = offered(10000, 40);
@@ -583,7 +583,7 @@ START_TEST(the_configuration_of_an_install_is_the_newest_one) /* R6, T33 */
         .id = 9, .role = CONFIGURATION_VOTER, .name = "n9", .client = "c:1", .peer = "p:1"};
     with.count = configuration_write(&configuration, with.bytes);
     struct storage_snapshot is = offered(4000, 40);
-    struct block_base base;
+    struct entry_base base;
     ck_assert_int_eq(offer(&is, 0, 4000), 0);
     ck_assert(held().complete);
     storage_install(store.storage, &with);
@@ -607,7 +607,7 @@ START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
     store.options.piece_bytes = SNAPSHOT_PIECE_BYTES;
     open_store();
     log_grow(3, 1);
-    struct block_base base = ring_last(store.ring), done;
+    struct entry_base base = ring_last(store.ring), done;
     clock_gettime(CLOCK_MONOTONIC, &from);
     ck_assert_int_eq(storage_snapshot_begin(store.storage, &base), 0);
     for (uint64_t i = 0; i < rounds; i++) {
@@ -641,8 +641,8 @@ START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
 }
 END_TEST
 
-/* Open a separate storage on a simulated disk, with one block in the journal. */
-static void open_with_a_block(struct store *small, struct sim_disk *disk, struct sim_kv *kv, uint32_t piece_bytes)
+/* Open a separate storage on a simulated disk, with one entry in the journal. */
+static void open_with_an_entry(struct store *small, struct sim_disk *disk, struct sim_kv *kv, uint32_t piece_bytes)
 {
     store_options(small, "d", sim_disk(disk), sim_kv(kv));
     small->options.piece_bytes = piece_bytes;
@@ -678,8 +678,8 @@ START_TEST(no_more_than_a_piece_is_written_between_two_flushes)
     static uint8_t noise[4 * SNAPSHOT_PIECE_BYTES];
     random_seed(&random, 1);
     random_fill(&random, noise, sizeof noise);
-    open_with_a_block(&small, disk, kv, 0);
-    struct block_base base = ring_last(small.ring);
+    open_with_an_entry(&small, disk, kv, 0);
+    struct entry_base base = ring_last(small.ring);
     sim_disk_watch_set(disk, &(struct sim_disk_watch){.context = &between, .operation = note_unflushed});
     ck_assert_int_eq(storage_snapshot_begin(small.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(small.storage, noise, sizeof noise), 0);
@@ -711,10 +711,10 @@ START_TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
     struct sim_kv *kv = sim_kv_open(disk);
     struct store small;
     struct storage_status s;
-    open_with_a_block(&small, disk, kv, 4096);
+    open_with_an_entry(&small, disk, kv, 4096);
     storage_commit(small.storage, 1);
     store_run_log(&small, 1000000000);
-    struct block_base base = ring_last(small.ring);
+    struct entry_base base = ring_last(small.ring);
     sim_disk_capacity(disk, 0);
     ck_assert_int_eq(storage_snapshot_begin(small.storage, &base), 0);
     (void)storage_snapshot_write(small.storage, content, 20000); /* the compressor may still buffer all bytes */
@@ -751,7 +751,7 @@ START_TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
 }
 END_TEST
 
-/* A separate storage on a simulated disk, with one stored block. */
+/* A separate storage on a simulated disk, with one stored entry. */
 struct simulated {
     struct sim_disk *disk;
     struct sim_kv *kv;
@@ -827,9 +827,9 @@ START_TEST(no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second f
 }
 END_TEST
 
-/* Make a directory with a damaged snapshot of block 30, a log from about 25, and durable blocks up to 40 that are not
+/* Make a directory with a damaged snapshot of entry 30, a log from about 25, and durable entries up to 40 that are not
  * known to be committed. Open the directory so that another snapshot can replace the damaged snapshot. */
-static struct builder *open_damaged(struct simulated *on, struct block_base bases[41])
+static struct builder *open_damaged(struct simulated *on, struct entry_base bases[41])
 {
     struct storage_status s;
     struct builder *builder;
@@ -873,22 +873,22 @@ START_TEST(another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost) /
         const char *what;
         raft_index index; /* of the replacement snapshot */
         raft_term term;
-        bool other; /* the snapshot's block differs from the log's block */
+        bool other; /* the snapshot's entry differs from the log's entry */
         int rc;
         raft_index last;
     } cases[] = {
         {"newer than all that is here", 50, 4, false, 0, 50},
-        {"of a block whose commit was not known here", 35, 1, false, 0, 40},
-        {"of another block: ours can never be committed", 35, 2, true, 0, 35},
+        {"of an entry whose commit was not known here", 35, 1, false, 0, 40},
+        {"of another entry: ours can never be committed", 35, 2, true, 0, 35},
         {"older than the damaged one", 28, 1, false, 0, 40},
-        {"of the same block", 30, 1, false, 0, 40},
+        {"of the same entry", 30, 1, false, 0, 40},
         {"older than the log", 20, 1, false, LOCKSTEP_ECORRUPT, 40},
-        {"of another block than the committed one", 29, 2, true, LOCKSTEP_ECORRUPT, 40},
+        {"of another entry than the committed one", 29, 2, true, LOCKSTEP_ECORRUPT, 40},
     };
     static struct storage_install_configuration none;
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct simulated on;
-        struct block_base bases[41], base = {.index = cases[i].index, .crc = 5, .next_position = 500, .time_ns = 99999};
+        struct entry_base bases[41], base = {.index = cases[i].index, .crc = 5, .next_position = 500, .time_ns = 99999};
         struct builder *builder = open_damaged(&on, bases);
         if (cases[i].index <= 40 && !cases[i].other) base = bases[cases[i].index];
         base.term = cases[i].term;
@@ -936,7 +936,7 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 cover
     on.store.options.disk = &disk;
     ck_assert_int_eq(store_open(&on.store), 0);
     ck_assert_int_eq(storage_reader_open(on.store.storage, &its), 0);
-    struct block_base base = ring_last(on.store.ring);
+    struct entry_base base = ring_last(on.store.ring);
     for (int round = 0; round < 2; round++) {
         ck_assert_int_eq(storage_snapshot_begin(on.store.storage, &base), 0);
         ck_assert_int_eq(storage_snapshot_write(on.store.storage, content, 9000), 0);
@@ -963,12 +963,12 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 cover
 }
 END_TEST
 
-START_TEST(damaged_blocks_go_once_a_snapshot_stands_for_them) /* J7: even blocks that the log would keep */
+START_TEST(damaged_entries_go_once_a_snapshot_stands_for_them) /* J7: even entries that the log would keep */
 {
     struct simulated on;
     struct storage_reader *its;
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     struct storage_status s;
     simulated_open(&on);
     store_close(&on.store);
@@ -983,16 +983,16 @@ START_TEST(damaged_blocks_go_once_a_snapshot_stands_for_them) /* J7: even blocks
     static const struct {
         raft_index index;
         size_t offset;
-    } damages[] = {{5, 20}, {6, 20}, {9, 100}, {16, 20}}; /* three headers and a body; block 16 is read later */
+    } damages[] = {{5, 20}, {6, 20}, {9, 100}, {16, 20}}; /* three headers and a body; entry 16 is read later */
     for (unsigned i = 0; i < 4; i++) {
         size_t bytes;
-        uint8_t *at = sim_kv_value(on.kv, TABLE_BLOCKS, damages[i].index, &bytes);
+        uint8_t *at = sim_kv_value(on.kv, TABLE_ENTRIES, damages[i].index, &bytes);
         at[damages[i].offset] ^= 1;
-        if (i < 3) ck_assert_int_eq(storage_read(its, damages[i].index, &block, &header), LOCKSTEP_ECORRUPT);
+        if (i < 3) ck_assert_int_eq(storage_read(its, damages[i].index, &entry, &header), LOCKSTEP_ECORRUPT);
     }
     storage_status_read(on.store.storage, &s);
-    ck_assert_uint_eq(s.damaged_block, 9);
-    struct block_base base = ring_last(on.store.ring);
+    ck_assert_uint_eq(s.damaged_entry, 9);
+    struct entry_base base = ring_last(on.store.ring);
     ck_assert_int_eq(storage_snapshot_begin(on.store.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(on.store.storage, content, 9000), 0);
     ck_assert_int_eq(storage_snapshot_end(on.store.storage, true), 0);
@@ -1000,16 +1000,16 @@ START_TEST(damaged_blocks_go_once_a_snapshot_stands_for_them) /* J7: even blocks
     ck_assert_int_eq(storage_failed(on.store.storage, NULL), 0);
     storage_status_read(on.store.storage, &s);
     ck_assert_uint_eq(s.base, 9);
-    ck_assert_uint_eq(s.damaged_block, 0);
-    ck_assert_int_eq(storage_read(its, 9, &block, &header), LOCKSTEP_EGONE);
-    ck_assert_int_eq(storage_read(its, 10, &block, &header), 0);
-    ck_assert_int_eq(storage_read(its, 16, &block, &header), LOCKSTEP_ECORRUPT);
+    ck_assert_uint_eq(s.damaged_entry, 0);
+    ck_assert_int_eq(storage_read(its, 9, &entry, &header), LOCKSTEP_EGONE);
+    ck_assert_int_eq(storage_read(its, 10, &entry, &header), 0);
+    ck_assert_int_eq(storage_read(its, 16, &entry, &header), LOCKSTEP_ECORRUPT);
     store_run_log(&on.store, 1000000000);
     storage_status_read(on.store.storage, &s);
-    ck_assert_uint_eq(s.base, 17); /* the header of block 17 says where block 16 ended */
+    ck_assert_uint_eq(s.base, 17); /* the header of entry 17 says where entry 16 ended */
     uint64_t left = 0;
     for (raft_index index = 18; index <= 20; index++) {
-        ck_assert_int_eq(storage_read(its, index, &block, &header), 0);
+        ck_assert_int_eq(storage_read(its, index, &entry, &header), 0);
         left += header.bytes;
     }
     ck_assert_uint_eq(s.log_bytes, left);
@@ -1029,7 +1029,7 @@ START_TEST(an_install_that_finds_no_space_for_a_name_is_tried_again) /* J8, T43 
         struct simulated on;
         struct storage_snapshot is = offered(10000, 40);
         struct storage_status s;
-        struct block_base base;
+        struct entry_base base;
         simulated_open(&on);
         for (uint64_t at = 0; at < is.bytes; at += 4096) (void)simulated_piece(&on, &is, at);
         sim_disk_full_at(on.disk, full[i]);
@@ -1066,7 +1066,7 @@ START_TEST(a_snapshot_that_finds_no_space_for_its_name_is_told) /* J8 */
         struct simulated on;
         struct storage_status s;
         simulated_open(&on);
-        struct block_base base = ring_last(on.store.ring);
+        struct entry_base base = ring_last(on.store.ring);
         for (int again = 0; again < 2; again++) {
             ck_assert_int_eq(storage_snapshot_begin(on.store.storage, &base), 0);
             ck_assert_int_eq(storage_snapshot_write(on.store.storage, content, 20000), 0);
@@ -1140,8 +1140,8 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, the_log_after_a_snapshot_goes_but_for_a_tail);
-    tcase_add_test(tests, blocks_older_than_the_snapshot_by_so_much_go_however_few_they_are);
-    tcase_add_test(tests, a_snapshot_counts_only_when_the_log_holds_its_block);
+    tcase_add_test(tests, entries_older_than_the_snapshot_by_so_much_go_however_few_they_are);
+    tcase_add_test(tests, a_snapshot_counts_only_when_the_log_holds_its_entry);
     tcase_add_test(tests, a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes);
     tcase_add_test(tests, a_snapshot_that_is_broken_off_leaves_nothing);
     tcase_add_test(tests, pieces_of_a_leaders_snapshot_outlive_a_restart);
@@ -1152,7 +1152,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_damaged_snapshot_stands_for_nothing_until_another_one_does);
     tcase_add_test(tests, another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost);
     tcase_add_test(tests, a_snapshot_that_the_disk_does_not_give_counts_as_damaged);
-    tcase_add_test(tests, damaged_blocks_go_once_a_snapshot_stands_for_them);
+    tcase_add_test(tests, damaged_entries_go_once_a_snapshot_stands_for_them);
     tcase_add_test(tests, a_snapshot_with_another_checksum_is_thrown_away);
     tcase_add_test(tests, another_snapshot_starts_from_its_beginning);
     tcase_add_test(tests, an_install_leaves_an_empty_log_that_goes_on_after_it);

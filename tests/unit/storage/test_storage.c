@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_storage.c - ring, journal and LMDB together on the real disk. Persisted blocks survive a restart, committed
- * blocks move to LMDB, and a foreign directory is refused and named. */
+/* test_storage.c - ring, journal and LMDB together on the real disk. Persisted entries survive a restart, committed
+ * entries move to LMDB, and a foreign directory is refused and named. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 
@@ -80,12 +80,12 @@ START_TEST(nothing_is_durable_before_the_flush)
 }
 END_TEST
 
-START_TEST(blocks_and_hard_state_come_back)
+START_TEST(entries_and_hard_state_come_back)
 {
     open_store();
     store.hard_state = (struct storage_hard_state){.term = 3, .vote = 77};
     append(5, 3, 500);
-    struct block_base last = ring_last(store.ring);
+    struct entry_base last = ring_last(store.ring);
     store_persist(&store, 1, true);
     store_run_journal(&store, 0);
     reopen();
@@ -116,12 +116,12 @@ START_TEST(everything_queued_becomes_one_frame) /* J1: group commit */
     store_run_journal(&store, 0);
     storage_status_read(store.storage, &after);
     ck_assert_uint_eq(after.flushes - before.flushes, 1);
-    ck_assert_uint_eq(after.blocks - before.blocks, 10);
+    ck_assert_uint_eq(after.entries - before.entries, 10);
     ck_assert_uint_eq(storage_persisted(store.storage), store.seq);
 }
 END_TEST
 
-START_TEST(committed_blocks_move_to_the_log_and_stay_readable)
+START_TEST(committed_entries_move_to_the_log_and_stay_readable)
 {
     open_store();
     append_durable(6, 1, 700);
@@ -131,29 +131,29 @@ START_TEST(committed_blocks_move_to_the_log_and_stay_readable)
     ck_assert_uint_eq(storage_stored(store.storage), 4);
     struct storage_reader *reader = NULL;
     ck_assert_int_eq(storage_reader_open(store.storage, &reader), 0);
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     for (raft_index i = 1; i <= 4; i++) {
-        ck_assert_int_eq(storage_read(reader, i, &block, &header), 0);
+        ck_assert_int_eq(storage_read(reader, i, &entry, &header), 0);
         ck_assert_uint_eq(header.index, i);
     }
-    ck_assert_int_eq(storage_read(reader, 5, &block, &header), LOCKSTEP_ENOTFOUND);
-    ck_assert_int_eq(storage_read(reader, 0, &block, &header), LOCKSTEP_EGONE);
+    ck_assert_int_eq(storage_read(reader, 5, &entry, &header), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(storage_read(reader, 0, &entry, &header), LOCKSTEP_EGONE);
     storage_reader_close(reader);
     reopen();
     ck_assert_uint_eq(store.recovered.stored, 4);
     ck_assert_uint_ge(store.recovered.commit, 4);
     ck_assert_uint_eq(store.recovered.last.index, 6);
-    ck_assert_uint_eq(ring_first_index(store.ring), 5); /* only the blocks that LMDB lacks */
+    ck_assert_uint_eq(ring_first_index(store.ring), 5); /* only the entries that LMDB lacks */
 }
 END_TEST
 
-START_TEST(block_that_is_not_durable_here_does_not_move)
+START_TEST(entry_that_is_not_durable_here_does_not_move)
 {
     open_store();
     append(3, 1, 700);
     store_persist(&store, 1, false);
-    storage_commit(store.storage, 3); /* two other nodes have the blocks */
+    storage_commit(store.storage, 3); /* two other nodes have the entries */
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(storage_stored(store.storage), 0);
     store_run_journal(&store, 0);
@@ -162,7 +162,7 @@ START_TEST(block_that_is_not_durable_here_does_not_move)
 }
 END_TEST
 
-START_TEST(truncated_blocks_do_not_come_back) /* T50 */
+START_TEST(truncated_entries_do_not_come_back) /* T50 */
 {
     open_store();
     append_durable(7, 1, 300);
@@ -175,7 +175,7 @@ START_TEST(truncated_blocks_do_not_come_back) /* T50 */
 END_TEST
 
 START_TEST(
-    truncated_blocks_do_not_come_back_when_the_log_has_the_new_ones) /* T50: the cut is at or below LMDB's last */
+    truncated_entries_do_not_come_back_when_the_log_has_the_new_ones) /* T50: the cut is at or below LMDB's last */
 {
     open_store();
     append_durable(7, 1, 300);
@@ -194,7 +194,7 @@ START_TEST(
 }
 END_TEST
 
-START_TEST(truncated_blocks_do_not_come_back_from_the_frame_that_cut_them) /* T50: old and new in one frame */
+START_TEST(truncated_entries_do_not_come_back_from_the_frame_that_cut_them) /* T50: old and new in one frame */
 {
     open_store();
     append_durable(4, 1, 300);
@@ -214,7 +214,7 @@ START_TEST(truncated_blocks_do_not_come_back_from_the_frame_that_cut_them) /* T5
 }
 END_TEST
 
-START_TEST(cut_frames_are_reclaimed) /* J4: every block is stored or dead */
+START_TEST(cut_frames_are_reclaimed) /* J4: every entry is stored or dead */
 {
     open_store();
     append_durable(7, 1, 300);
@@ -228,7 +228,7 @@ START_TEST(cut_frames_are_reclaimed) /* J4: every block is stored or dead */
 }
 END_TEST
 
-START_TEST(full_journal_refuses_blocks_and_keeps_space_for_what_it_took) /* J5: each small block takes a frame */
+START_TEST(full_journal_refuses_entries_and_keeps_space_for_what_it_took) /* J5: each small entry takes a frame */
 {
     open_store();
     raft_index count = 0;
@@ -242,7 +242,7 @@ START_TEST(full_journal_refuses_blocks_and_keeps_space_for_what_it_took) /* J5: 
     ck_assert_uint_lt(ring.live_bytes, ring.bytes / 4); /* the journal refused, not the ring */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count);
-    append_durable(4, 1, 100); /* the start packed the blocks, so there is space again */
+    append_durable(4, 1, 100); /* the start packed the entries, so there is space again */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count + 4);
 }
@@ -326,7 +326,7 @@ START_TEST(journal_goes_round_many_times)
         storage_commit(store.storage, ring_last(store.ring).index);
         store_run_log(&store, 1000000000);
         if (round % 37 == 0) {
-            struct block_base last = ring_last(store.ring);
+            struct entry_base last = ring_last(store.ring);
             reopen();
             ck_assert_uint_eq(store.recovered.last.crc, last.crc);
         }
@@ -352,10 +352,10 @@ START_TEST(full_storage_refuses_and_goes_on_when_the_log_moves)
 }
 END_TEST
 
-START_TEST(live_blocks_are_written_again_when_they_hold_the_journal) /* J5 */
+START_TEST(live_entries_are_written_again_when_they_hold_the_journal) /* J5 */
 {
     open_store();
-    append_durable(2, 1, 3000); /* never committed: Q cannot pass these blocks without a pack */
+    append_durable(2, 1, 3000); /* never committed: Q cannot pass these entries without a pack */
     for (uint64_t term = 2; term < 500; term++) {
         store.hard_state.term = term;
         store_persist(&store, 0, true);
@@ -377,8 +377,8 @@ static void note_wake(void *context, enum storage_part part)
     if (part == STORAGE_LOG) log_woken = true;
 }
 
-/* Nothing is committed, nothing else is written: a new leader waits for space for its first block. */
-START_TEST(refused_block_wakes_the_log_thread_until_there_is_space) /* J5; found by tests/sim: seed 0x30e9b */
+/* Nothing is committed, nothing else is written: a new leader waits for space for its first entry. */
+START_TEST(refused_entry_wakes_the_log_thread_until_there_is_space) /* J5; found by tests/sim: seed 0x30e9b */
 {
     store.options.wake = note_wake;
     open_store();
@@ -627,7 +627,7 @@ START_TEST(truncated_map_is_named_not_a_signal)
 }
 END_TEST
 
-START_TEST(damaged_block_in_the_map_is_found_and_named) /* LMDB finds no damage, so each read checks the block */
+START_TEST(damaged_entry_in_the_map_is_found_and_named) /* LMDB finds no damage, so each read checks the entry */
 {
     open_store();
     append_durable(3, 1, 3000);
@@ -639,9 +639,9 @@ START_TEST(damaged_block_in_the_map_is_found_and_named) /* LMDB finds no damage,
     static uint8_t bytes[1 << 22];
     ssize_t count = pread(fd, bytes, sizeof bytes, 0);
     int flipped = 0;
-    for (ssize_t at = 0; at + 64 < count; at++) { /* search for the body of block 2 */
-        struct block_header header;
-        if (block_header_read(bytes + at, (size_t)(count - at), &header) != 0 || header.index != 2) continue;
+    for (ssize_t at = 0; at + 64 < count; at++) { /* search for the body of entry 2 */
+        struct entry_header header;
+        if (entry_header_read(bytes + at, (size_t)(count - at), &header) != 0 || header.index != 2) continue;
         uint8_t flip = bytes[at + 1000] ^ 4;
         ck_assert_int_eq(pwrite(fd, &flip, 1, at + 1000), 1);
         flipped++;
@@ -649,12 +649,12 @@ START_TEST(damaged_block_in_the_map_is_found_and_named) /* LMDB finds no damage,
     close(fd);
     ck_assert_int_gt(flipped, 0);
     struct storage_reader *reader = NULL;
-    const uint8_t *block;
-    struct block_header header;
+    const uint8_t *entry;
+    struct entry_header header;
     ck_assert_int_eq(storage_reader_open(store.storage, &reader), 0);
-    ck_assert_int_eq(storage_read(reader, 1, &block, &header), 0);
-    ck_assert_int_eq(storage_read(reader, 2, &block, &header), LOCKSTEP_ECORRUPT);
-    ck_assert_int_eq(storage_read(reader, 3, &block, &header), 0);
+    ck_assert_int_eq(storage_read(reader, 1, &entry, &header), 0);
+    ck_assert_int_eq(storage_read(reader, 2, &entry, &header), LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(storage_read(reader, 3, &entry, &header), 0);
     storage_reader_close(reader);
 }
 END_TEST
@@ -702,21 +702,21 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, new_directory_is_born_empty);
     tcase_add_test(tests, nothing_is_durable_before_the_flush);
-    tcase_add_test(tests, blocks_and_hard_state_come_back);
+    tcase_add_test(tests, entries_and_hard_state_come_back);
     tcase_add_test(tests, everything_queued_becomes_one_frame);
-    tcase_add_test(tests, committed_blocks_move_to_the_log_and_stay_readable);
-    tcase_add_test(tests, block_that_is_not_durable_here_does_not_move);
-    tcase_add_test(tests, truncated_blocks_do_not_come_back);
-    tcase_add_test(tests, truncated_blocks_do_not_come_back_when_the_log_has_the_new_ones);
-    tcase_add_test(tests, truncated_blocks_do_not_come_back_from_the_frame_that_cut_them);
+    tcase_add_test(tests, committed_entries_move_to_the_log_and_stay_readable);
+    tcase_add_test(tests, entry_that_is_not_durable_here_does_not_move);
+    tcase_add_test(tests, truncated_entries_do_not_come_back);
+    tcase_add_test(tests, truncated_entries_do_not_come_back_when_the_log_has_the_new_ones);
+    tcase_add_test(tests, truncated_entries_do_not_come_back_from_the_frame_that_cut_them);
     tcase_add_test(tests, cut_frames_are_reclaimed);
-    tcase_add_test(tests, full_journal_refuses_blocks_and_keeps_space_for_what_it_took);
+    tcase_add_test(tests, full_journal_refuses_entries_and_keeps_space_for_what_it_took);
     tcase_add_test(tests, hard_states_wait_rather_than_overwrite);
     tcase_add_test(tests, nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache);
     tcase_add_test(tests, journal_goes_round_many_times);
     tcase_add_test(tests, full_storage_refuses_and_goes_on_when_the_log_moves);
-    tcase_add_test(tests, live_blocks_are_written_again_when_they_hold_the_journal);
-    tcase_add_test(tests, refused_block_wakes_the_log_thread_until_there_is_space);
+    tcase_add_test(tests, live_entries_are_written_again_when_they_hold_the_journal);
+    tcase_add_test(tests, refused_entry_wakes_the_log_thread_until_there_is_space);
     tcase_add_test(tests, live_tail_that_fills_the_journal_is_not_packed_for_ever);
     tcase_add_test(tests, marker_follows_after_an_idle_moment);
     tcase_add_test(tests, ring_made_smaller_than_the_live_tail_holds_it_all_the_same);
@@ -728,7 +728,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, name_of_a_journals_own_folder_is_durable_before_anything_is_promised);
     tcase_add_test(tests, old_copy_of_one_file_beside_newer_ones_is_refused);
     tcase_add_test(tests, truncated_map_is_named_not_a_signal);
-    tcase_add_test(tests, damaged_block_in_the_map_is_found_and_named);
+    tcase_add_test(tests, damaged_entry_in_the_map_is_found_and_named);
     tcase_add_test(tests, flipped_bit_in_the_age_of_the_map_takes_nothing_back);
 }
 

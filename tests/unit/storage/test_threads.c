@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_threads.c - runs loop, journal thread, log thread and a reader on the real disk, mainly for ThreadSanitizer. In
- * other builds the test shows that nothing hangs and that every committed block is always readable. */
+ * other builds the test shows that nothing hangs and that every committed entry is always readable. */
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -10,7 +10,7 @@
 #include "base/assert.h"
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "tests/support/blocks.h"
+#include "tests/support/entries.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 #include "tests/support/workers.h"
@@ -19,7 +19,7 @@ static struct store store;
 static _Atomic bool done; /* tells the reader's thread to end */
 static _Atomic uint64_t commit;
 
-/* Read every committed block in order: from the ring, or from LMDB if the block has left the ring.
+/* Read every committed entry in order: from the ring, or from LMDB if the entry has left the ring.
  * Only the main thread may use check's assertions. */
 static void *reader_main(void *argument)
 {
@@ -30,15 +30,15 @@ static void *reader_main(void *argument)
     while (!atomic_load(&done)) {
         if (next > atomic_load_explicit(&commit, memory_order_acquire)) continue;
         struct ring_slot slot;
-        struct block_header header;
-        const uint8_t *block;
+        struct entry_header header;
+        const uint8_t *entry;
         if (ring_find(store.ring, next, &slot) == 0 && ring_pin(store.ring, RING_PIN_PEER, slot.pos) == 0) {
-            block = ring_at(store.ring, slot.pos);
-            lk_assert(block_header_read(block, slot.bytes, &header) == 0);
-            lk_assert(block_body_check(block, &header) == 0);
+            entry = ring_at(store.ring, slot.pos);
+            lk_assert(entry_header_read(entry, slot.bytes, &header) == 0);
+            lk_assert(entry_body_check(entry, &header) == 0);
             ring_unpin(store.ring, RING_PIN_PEER);
         } else {
-            lk_assert(storage_read(reader, next, &block, &header) == 0);
+            lk_assert(storage_read(reader, next, &entry, &header) == 0);
             storage_read_end(reader);
             (*from_log)++;
             usleep(50); /* falls behind */
@@ -100,7 +100,7 @@ START_TEST(all_threads_work_together)
         ck_assert_uint_le(status.journal_used_bytes, status.journal_bytes);
     }
     while (storage_persisted(store.storage) != store.seq) workers_sleep(1000000);
-    struct block_base last = ring_last(store.ring);
+    struct entry_base last = ring_last(store.ring);
     storage_commit(store.storage, last.index);
     while (storage_stored(store.storage) != last.index) {
         ck_assert_int_eq(storage_failed(store.storage, NULL), 0);

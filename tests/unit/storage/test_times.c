@@ -99,7 +99,7 @@ static void open_store(void)
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);
 }
 
-/* Append durable blocks. With `commit`, also store them in data.mdb. */
+/* Append durable entries. With `commit`, also store them in data.mdb. */
 static void append(int count, bool commit)
 {
     raft_index first = ring_last(store.ring).index + 1;
@@ -192,7 +192,7 @@ START_TEST(a_journal_from_earlier_in_the_same_start_is_refused)
     store_close(&store);
     keep(&moments[1]);
     put(&moments[1], &moments[1], &moments[0]);
-    check_refused("the journal as it was before the last blocks");
+    check_refused("the journal as it was before the last entries");
     forget(moments, 2);
 }
 END_TEST
@@ -211,7 +211,7 @@ START_TEST(a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused
     keep(&moments[2]);
     put(&moments[2], &moments[0], &moments[2]);
     check_refused("data.mdb as it was a lap of the journal ago");
-    put(&moments[1], &moments[0], &moments[1]); /* the journal has the blocks that data.mdb lacks */
+    put(&moments[1], &moments[0], &moments[1]); /* the journal has the entries that data.mdb lacks */
     ck_assert(looks_whole());
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 6);

@@ -147,9 +147,9 @@ START_TEST(removed_files_are_not_listed)
 }
 END_TEST
 
-START_TEST(a_log_needs_the_versions_that_apply_some_of_its_blocks)
+START_TEST(a_log_needs_the_versions_that_apply_some_of_its_entries)
 {
-    /* Versions are letters. The decisions are in the blocks 10 and 20. */
+    /* Versions are letters. The decisions are in the entries 10 and 20. */
     static const struct {
         const char *what;
         raft_index snapshot;
@@ -162,7 +162,7 @@ START_TEST(a_log_needs_the_versions_that_apply_some_of_its_blocks)
         {"two upgrades", 0, "abc", {{10, 0}, {20, 0}}, "abc"},
         {"a rollback", 5, "aba", {{10, 0}, {20, 0}}, "ab"},
         {"a version that never started", 5, "aba", {{10, 0}, {10, 0}}, "a"},
-        {"a repair in the middle of a block", 5, "ab", {{6, 33}}, "ab"},
+        {"a repair in the middle of an entry", 5, "ab", {{6, 33}}, "ab"},
         {"a machine without snapshots", 0, "abc", {{1, 0}, {1, 0}}, "c"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
@@ -191,7 +191,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_damaged_file_is_noticed_and_replaced);
     tcase_add_test(tests, a_piece_ends_with_the_file);
     tcase_add_test(tests, removed_files_are_not_listed);
-    tcase_add_test(tests, a_log_needs_the_versions_that_apply_some_of_its_blocks);
+    tcase_add_test(tests, a_log_needs_the_versions_that_apply_some_of_its_entries);
 }
 
 int main(void)

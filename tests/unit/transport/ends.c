@@ -55,9 +55,9 @@ void ends_open(struct ends *ends, unsigned count)
         end->peer = i;
         end->port = unit_free_port();
         end->next_position = 1;
-        const struct ring_options options = {.bytes = 1 << 20, .block_bytes_max = ENDS_BLOCK_BYTES_MAX};
+        const struct ring_options options = {.bytes = 1 << 20, .entry_bytes_max = ENDS_ENTRY_BYTES_MAX};
         ck_assert_int_eq(ring_open(&options, &end->ring), 0);
-        ring_start(end->ring, &(struct block_base){.next_position = 1});
+        ring_start(end->ring, &(struct entry_base){.next_position = 1});
     }
 }
 
@@ -245,17 +245,17 @@ unsigned end_whole_messages(const struct end *end)
 int end_publish(struct end *end, uint32_t payload_bytes)
 {
     uint8_t *at;
-    uint32_t bytes = (uint32_t)(BLOCK_HEADER_BYTES + command_bytes(payload_bytes));
+    uint32_t bytes = (uint32_t)(ENTRY_HEADER_BYTES + command_bytes(payload_bytes));
     int rc = ring_claim(end->ring, bytes, &at);
     if (rc != 0) return rc;
     uint8_t *payload = malloc(payload_bytes);
     for (uint32_t i = 0; i < payload_bytes; i++) payload[i] = (uint8_t)(end->last_index * 31 + i);
     const struct command_header command = {.bytes = payload_bytes};
-    command_write(at + BLOCK_HEADER_BYTES, &command, payload);
+    command_write(at + ENTRY_HEADER_BYTES, &command, payload);
     free(payload);
-    struct block_header header = {
+    struct entry_header header = {
         .bytes = bytes,
-        .type = BLOCK_COMMANDS,
+        .type = ENTRY_COMMANDS,
         .count = 1,
         .index = end->last_index + 1,
         .term = 1,
@@ -263,7 +263,7 @@ int end_publish(struct end *end, uint32_t payload_bytes)
         .first_position = end->next_position,
         .previous_crc = end->last_crc,
     };
-    block_seal(at, &header);
+    entry_seal(at, &header);
     ring_publish(end->ring, &header);
     end->last_index++;
     end->next_position++;

@@ -8,7 +8,7 @@
 #include "tests/support/clock.h"
 #include "transport/tcp.h"
 
-enum { ENDS_MAX = 3, ENDS_FRAMES_MAX = 4096, ENDS_BLOCK_BYTES_MAX = 256 << 10 };
+enum { ENDS_MAX = 3, ENDS_FRAMES_MAX = 4096, ENDS_ENTRY_BYTES_MAX = 256 << 10 };
 
 struct ends_message {
     unsigned peer;
@@ -78,9 +78,9 @@ struct transport_peer_status end_status(struct end *end, unsigned peer);
 unsigned end_whole_messages(const struct end *end); /* not partial */
 void end_forget(struct end *end);                   /* drop the messages received so far */
 
-/* Publish one block in the end's ring. Returns EFULL like ring_claim(). */
+/* Publish one entry in the end's ring. Returns EFULL like ring_claim(). */
 int end_publish(struct end *end, uint32_t payload_bytes);
-/* Send blocks first..last of the end's ring as one AppendEntries. */
+/* Send entries first..last of the end's ring as one AppendEntries. */
 int end_append(struct end *end, unsigned to, raft_index first, raft_index last);
 int end_send(struct end *end, unsigned to, const struct raft_message *message);
 int end_send_body(struct end *end, unsigned to, uint8_t type, const void *body, size_t bytes);

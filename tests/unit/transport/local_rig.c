@@ -34,7 +34,7 @@ static int inner_send(struct transport *t, const struct transport_send *send)
     ck_assert_uint_lt(node->sent_count, RIG_FRAMES_MAX);
     struct rig_message *message = &node->sent[node->sent_count++];
     *message = (struct rig_message){
-        .peer = send->peer, .type = send->type, .ring_bytes = send->ring_bytes, .blocks_bytes = send->blocks_bytes};
+        .peer = send->peer, .type = send->type, .ring_bytes = send->ring_bytes, .entries_bytes = send->entries_bytes};
     if (send->raft != NULL) message->message = *send->raft;
     return 0;
 }
@@ -45,7 +45,7 @@ static uint64_t inner_queued_bytes(struct transport *t, unsigned peer)
     return 100 + peer;
 }
 
-static bool inner_blocks_idle(struct transport *t, unsigned peer)
+static bool inner_entries_idle(struct transport *t, unsigned peer)
 {
     (void)t;
     return peer == 2;
@@ -106,7 +106,7 @@ static void inner_close(struct transport *t)
 static const struct transport_ops inner_ops = {
     .send = inner_send,
     .queued_bytes = inner_queued_bytes,
-    .blocks_idle = inner_blocks_idle,
+    .entries_idle = inner_entries_idle,
     .next = inner_next,
     .consume = inner_consume,
     .flush = inner_flush,
@@ -311,12 +311,12 @@ void rig_open(void)
         node->peer = i;
         node->next_position = 1;
         const struct ring_options options = {.bytes = 1 << 20,
-                                             .block_bytes_max = RIG_BLOCK_BYTES_MAX,
+                                             .entry_bytes_max = RIG_ENTRY_BYTES_MAX,
                                              .cluster_id = RIG_CLUSTER,
                                              .member_id = rig_member(i),
                                              .boot = 10 + i};
         ck_assert_int_eq(ring_open(&options, &node->ring), 0);
-        ring_start(node->ring, &(struct block_base){.next_position = 1});
+        ring_start(node->ring, &(struct entry_base){.next_position = 1});
         node->ring_shown = node->ring;
         for (unsigned j = 0; j < RIG_NODES; j++)
             node->status[j] = (struct transport_peer_status){
@@ -412,16 +412,16 @@ void rig_publish(unsigned number, raft_term term, uint32_t payload_bytes)
 {
     struct rig_node *node = &rig[number];
     uint8_t *at;
-    uint32_t bytes = (uint32_t)(BLOCK_HEADER_BYTES + command_bytes(payload_bytes));
+    uint32_t bytes = (uint32_t)(ENTRY_HEADER_BYTES + command_bytes(payload_bytes));
     ck_assert_int_eq(ring_claim(node->ring, bytes, &at), 0);
     uint8_t *payload = malloc(payload_bytes + 1);
     for (uint32_t i = 0; i < payload_bytes; i++) payload[i] = (uint8_t)(node->last_index * 31 + i);
     const struct command_header command = {.bytes = payload_bytes};
-    command_write(at + BLOCK_HEADER_BYTES, &command, payload);
+    command_write(at + ENTRY_HEADER_BYTES, &command, payload);
     free(payload);
-    struct block_header header = {
+    struct entry_header header = {
         .bytes = bytes,
-        .type = BLOCK_COMMANDS,
+        .type = ENTRY_COMMANDS,
         .count = 1,
         .index = node->last_index + 1,
         .term = term,
@@ -429,22 +429,22 @@ void rig_publish(unsigned number, raft_term term, uint32_t payload_bytes)
         .first_position = node->next_position,
         .previous_crc = node->last_crc,
     };
-    block_seal(at, &header);
+    entry_seal(at, &header);
     ring_publish(node->ring, &header);
     node->last_index++;
     node->next_position++;
     node->last_crc = header.header_crc;
 }
 
-int rig_send(unsigned node, unsigned to, const struct raft_message *message, uint64_t ring_bytes, uint64_t blocks_bytes)
+int rig_send(unsigned node, unsigned to, const struct raft_message *message, uint64_t ring_bytes, uint64_t entries_bytes)
 {
-    static const uint8_t blocks[64];
+    static const uint8_t entries[64];
     const struct transport_send send = {.peer = to,
                                         .type = MESSAGE_RAFT,
                                         .raft = message,
                                         .ring_bytes = ring_bytes,
-                                        .blocks = blocks_bytes > 0 ? blocks : NULL,
-                                        .blocks_bytes = blocks_bytes};
+                                        .entries = entries_bytes > 0 ? entries : NULL,
+                                        .entries_bytes = entries_bytes};
     return rig[node].transport->ops->send(rig[node].transport, &send);
 }
 
@@ -497,16 +497,16 @@ const struct rig_message *rig_last(const struct rig_message *messages, unsigned 
     return NULL;
 }
 
-void rig_follow(unsigned blocks)
+void rig_follow(unsigned entries)
 {
     rig_settle();
     rig_role(0, 1, true);
-    for (unsigned i = 0; i < blocks; i++) rig_publish(0, 1, 8);
+    for (unsigned i = 0; i < entries; i++) rig_publish(0, 1, 8);
     for (unsigned i = 1; i < RIG_NODES; i++) {
         ck_assert_uint_ne(rig_dialled(i, 0), LOCAL_CONNECTIONS_MAX);
         rig_ack(i, 0, 1, 1, 0, 0);
         rig_turn(i);
-        rig_ack(i, 0, 1, blocks, 0, 0);
+        rig_ack(i, 0, 1, entries, 0, 0);
         rig_turn(i);
     }
     rig_turn(0);

@@ -8,15 +8,15 @@
 #include "proto/ring_reader.h"
 #include "transport/local.h"
 
-enum { RIG_NODES = 3, RIG_FRAMES_MAX = 512, RIG_CLUSTER = 7, RIG_BLOCK_BYTES_MAX = 128 << 10 };
+enum { RIG_NODES = 3, RIG_FRAMES_MAX = 512, RIG_CLUSTER = 7, RIG_ENTRY_BYTES_MAX = 128 << 10 };
 
 struct rig_message {
     unsigned peer; /* the sender or the receiver */
     uint8_t type;
     struct raft_message message;
-    uint8_t *body; /* received blocks */
+    uint8_t *body; /* received entries */
     size_t body_bytes;
-    uint64_t ring_bytes, blocks_bytes; /* of a sent message */
+    uint64_t ring_bytes, entries_bytes; /* of a sent message */
 };
 
 struct rig_connection {
@@ -80,12 +80,12 @@ unsigned rig_dialled(unsigned node, unsigned to);
 
 /* Make the node leader or follower of this term. */
 void rig_role(unsigned node, raft_term term, bool leads);
-/* Append one block to the node's ring. `term` should be the ring's term. */
+/* Append one entry to the node's ring. `term` should be the ring's term. */
 void rig_publish(unsigned node, raft_term term, uint32_t payload_bytes);
 /* Send messages as the node's core would. */
 void rig_ack(unsigned node, unsigned to, raft_term term, raft_index validated, raft_index durable, uint64_t round);
 int rig_send(unsigned node, unsigned to, const struct raft_message *message, uint64_t ring_bytes,
-             uint64_t blocks_bytes);
+             uint64_t entries_bytes);
 int rig_append(unsigned node, unsigned to, raft_term term, raft_index first);
 int rig_heartbeat(unsigned node, unsigned to, raft_term term, uint64_t round);
 
@@ -94,7 +94,7 @@ void rig_forget(void); /* forget all messages and bells so far */
 unsigned rig_count(const struct rig_message *messages, unsigned count, uint8_t raft_type);
 const struct rig_message *rig_last(const struct rig_message *messages, unsigned count, uint8_t raft_type); /* or NULL */
 
-/* Make node 0 lead term 1 with `blocks` blocks. Nodes 1 and 2 pull from node 0 and have read all blocks. */
-void rig_follow(unsigned blocks);
+/* Make node 0 lead term 1 with `entries` entries. Nodes 1 and 2 pull from node 0 and have read all entries. */
+void rig_follow(unsigned entries);
 
 #endif

@@ -129,7 +129,7 @@ START_TEST(delay_in_holds_what_comes)
 }
 END_TEST
 
-START_TEST(delayed_blocks_are_the_bytes_of_when_they_were_sent)
+START_TEST(delayed_entries_are_the_bytes_of_when_they_were_sent)
 {
     connect_with("delay=30ms");
     ck_assert_int_eq(end_publish(&ends.end[0], 20000), 0);
@@ -139,7 +139,7 @@ START_TEST(delayed_blocks_are_the_bytes_of_when_they_were_sent)
     ck_assert_int_eq(end_append(&ends.end[0], 1, 1, 1), 0);
     ring_commit(ring, 1);
     ring_release(ring, 1);
-    for (unsigned i = 0; i < 12; i++) { /* overwrite block 1 in the ring */
+    for (unsigned i = 0; i < 12; i++) { /* overwrite entry 1 in the ring */
         ck_assert_int_eq(end_publish(&ends.end[0], 100000), 0);
         ring_commit(ring, ends.end[0].last_index);
         ring_release(ring, ends.end[0].last_index);
@@ -328,7 +328,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, without_rules_messages_pass_both_ways);
     tcase_add_test(tests, delay_out_holds_messages_in_order_for_its_time);
     tcase_add_test(tests, delay_in_holds_what_comes);
-    tcase_add_test(tests, delayed_blocks_are_the_bytes_of_when_they_were_sent);
+    tcase_add_test(tests, delayed_entries_are_the_bytes_of_when_they_were_sent);
     tcase_add_test(tests, cut_loses_everything_and_is_not_noticed_by_the_sender);
     tcase_add_test(tests, cut_in_one_direction_is_one_direction);
     tcase_add_test(tests, cut_hides_a_hang_up);

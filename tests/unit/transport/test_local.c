@@ -224,7 +224,7 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
     ck_assert_uint_eq(f->body_bytes, 2 * third.bytes);
     ck_assert_mem_eq(f->body, ring_at(rig[0].ring, third.pos), f->body_bytes);
     rig_turn(1);
-    ck_assert_uint_eq(rig[1].got_count, 1); /* the blocks are delivered only once */
+    ck_assert_uint_eq(rig[1].got_count, 1); /* the entries are delivered only once */
 
     rig_turn(0);
     const struct rig_message *ack = rig_last(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE);
@@ -247,7 +247,7 @@ START_TEST(acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath)
     for (unsigned i = 0; i < 4; i++) rig_publish(0, 5, 100);
     rig_ack(1, 0, 4, 2, 1, 3); /* another term */
     rig_ack(1, 0, 6, 2, 1, 3);
-    rig_ack(1, 0, 5, 5, 1, 3); /* more blocks than the leader has */
+    rig_ack(1, 0, 5, 5, 1, 3); /* more entries than the leader has */
     rig_ack(1, 0, 5, 0, 0, 3); /* nothing matches yet */
     rig_ack(1, 2, 5, 2, 1, 3); /* node 2 does not lead */
     struct raft_message m = {
@@ -274,7 +274,7 @@ START_TEST(the_leader_sends_nothing_that_its_reader_finds_in_memory)
     ck_assert_uint_eq(rig[0].sent_count, 0);
     /* Messages that the follower cannot read from the ring are still sent. */
     struct raft_message m = {.type = RAFT_APPEND_ENTRIES, .from = rig_member(0), .to = rig_member(1), .term = 1};
-    ck_assert_int_eq(rig_send(0, 1, &m, 0, 64), 0); /* old blocks, from the log */
+    ck_assert_int_eq(rig_send(0, 1, &m, 0, 64), 0); /* old entries, from the log */
     m.type = RAFT_INSTALL_SNAPSHOT;
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 0), 0);
     m.type = RAFT_TIMEOUT_NOW;
@@ -308,8 +308,8 @@ START_TEST(one_beat_a_turn_tells_all_readers_of_a_round)
 }
 END_TEST
 
-/* R5: an ack of a round must not wait for the disk after blocks. */
-START_TEST(a_heartbeat_that_comes_with_blocks_is_a_message_of_its_own)
+/* R5: an ack of a round must not wait for the disk after entries. */
+START_TEST(a_heartbeat_that_comes_with_entries_is_a_message_of_its_own)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
@@ -348,7 +348,7 @@ START_TEST(an_ack_that_says_nothing_new_is_not_said)
 }
 END_TEST
 
-START_TEST(blocks_that_came_by_tcp_meanwhile_are_not_pulled_again)
+START_TEST(entries_that_came_by_tcp_meanwhile_are_not_pulled_again)
 {
     rig_settle();
     rig_role(0, 1, true);
@@ -361,7 +361,7 @@ START_TEST(blocks_that_came_by_tcp_meanwhile_are_not_pulled_again)
 }
 END_TEST
 
-START_TEST(large_blocks_come_one_by_one_and_small_ones_together)
+START_TEST(large_entries_come_one_by_one_and_small_ones_together)
 {
     rig_follow(3);
     for (unsigned i = 0; i < 5; i++) rig_publish(0, 1, 100 << 10);
@@ -392,8 +392,8 @@ START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an ol
 }
 END_TEST
 
-/* Every block arrives once, in order, and with the right predecessor. */
-START_TEST(blocks_arrive_byte_for_byte_over_many_laps)
+/* Every entry arrives once, in order, and with the right predecessor. */
+START_TEST(entries_arrive_byte_for_byte_over_many_laps)
 {
     struct random r;
     random_seed(&r, unit_seed(0x4c4f43));
@@ -401,8 +401,8 @@ START_TEST(blocks_arrive_byte_for_byte_over_many_laps)
     raft_index last = 1;
     uint64_t rounds = unit_rounds(400);
     for (uint64_t round = 0; round < rounds; round++) {
-        uint64_t blocks = random_between(&r, 1, 5);
-        for (uint64_t i = 0; i < blocks; i++) rig_publish(0, 1, (uint32_t)random_below(&r, 20000));
+        uint64_t entries = random_between(&r, 1, 5);
+        for (uint64_t i = 0; i < entries; i++) rig_publish(0, 1, (uint32_t)random_below(&r, 20000));
         rig_turn(0);
         rig_turn(1);
         for (unsigned i = 0; i < rig[1].got_count; i++) {
@@ -479,16 +479,16 @@ START_TEST(an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_t
 }
 END_TEST
 
-/* A block that the node drops silently, for example because of damage, must not count as delivered. */
-START_TEST(blocks_that_the_node_did_not_take_are_the_transports_beneath_again)
+/* An entry that the node drops silently, for example because of damage, must not count as delivered. */
+START_TEST(entries_that_the_node_did_not_take_are_the_transports_beneath_again)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
-    rig_turn(1); /* block 4 is handed out */
+    rig_turn(1); /* entry 4 is handed out */
     rig_ack(1, 0, 1, 3, 3, 7);
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(goes_beneath(0, 1, 1));
-    /* But in the turn that delivers a block, an ack may leave before the node has checked that block. */
+    /* But in the turn that delivers an entry, an ack may leave before the node has checked that entry. */
     rig_ack(1, 0, 1, 3, 3, 8); /* the pull begins again */
     struct transport_message message;
     ck_assert(rig[1].transport->ops->next(rig[1].transport, &message));
@@ -590,7 +590,7 @@ START_TEST(hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back)
 }
 END_TEST
 
-/* A hang-up suggests that the leader died. Blocks left in that leader's ring must not undo this hint. */
+/* A hang-up suggests that the leader died. Entries left in that leader's ring must not undo this hint. */
 START_TEST(nothing_is_pulled_after_a_hang_up_beneath)
 {
     rig_follow(3);
@@ -618,7 +618,7 @@ START_TEST(messages_of_the_transport_beneath_are_handed_on_and_consumed_there)
     ck_assert_uint_eq(rig[1].inner_consumed, 1);
     const struct transport_ops *ops = rig[1].transport->ops;
     ck_assert_uint_eq(ops->queued_bytes(rig[1].transport, 2), 102);
-    ck_assert(ops->blocks_idle(rig[1].transport, 2) && !ops->blocks_idle(rig[1].transport, 0));
+    ck_assert(ops->entries_idle(rig[1].transport, 2) && !ops->entries_idle(rig[1].transport, 0));
     ck_assert_uint_eq(ops->frames_refused(rig[1].transport), 7);
     const struct transport_send forward = {.peer = 2, .type = MESSAGE_FORWARD, .body = "x", .body_bytes = 1};
     ck_assert_int_eq(ops->send(rig[1].transport, &forward), 0);
@@ -801,7 +801,7 @@ START_TEST(who_spins_sees_what_comes_without_a_bell_and_sleeps_when_nothing_does
     rig_turn(1);
     ck_assert_uint_eq(rig[1].wakes, 1);
     ck_assert_uint_eq(bells_at(1), 0);
-    rig_turn(1); /* takes the block, then spins in vain */
+    rig_turn(1); /* takes the entry, then spins in vain */
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert_uint_eq(rig[1].wakes, 1);
     ck_assert_uint_gt(looks, 20);
@@ -1089,16 +1089,16 @@ static void add(TCase *tests)
     tcase_add_test(tests, acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath);
     tcase_add_test(tests, the_leader_sends_nothing_that_its_reader_finds_in_memory);
     tcase_add_test(tests, one_beat_a_turn_tells_all_readers_of_a_round);
-    tcase_add_test(tests, a_heartbeat_that_comes_with_blocks_is_a_message_of_its_own);
+    tcase_add_test(tests, a_heartbeat_that_comes_with_entries_is_a_message_of_its_own);
     tcase_add_test(tests, a_commit_reaches_its_readers_without_a_message);
     tcase_add_test(tests, an_ack_that_says_nothing_new_is_not_said);
-    tcase_add_test(tests, blocks_that_came_by_tcp_meanwhile_are_not_pulled_again);
-    tcase_add_test(tests, large_blocks_come_one_by_one_and_small_ones_together);
+    tcase_add_test(tests, entries_that_came_by_tcp_meanwhile_are_not_pulled_again);
+    tcase_add_test(tests, large_entries_come_one_by_one_and_small_ones_together);
     tcase_add_test(tests, a_ring_that_moves_without_end_keeps_nobody_from_another_one);
-    tcase_add_test(tests, blocks_arrive_byte_for_byte_over_many_laps);
+    tcase_add_test(tests, entries_arrive_byte_for_byte_over_many_laps);
     tcase_add_test(tests, lag_is_what_the_reader_has_not_read);
     tcase_add_test(tests, an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_that_matches);
-    tcase_add_test(tests, blocks_that_the_node_did_not_take_are_the_transports_beneath_again);
+    tcase_add_test(tests, entries_that_the_node_did_not_take_are_the_transports_beneath_again);
     tcase_add_test(tests, a_lapped_reader_goes_on_beneath_and_is_counted);
     tcase_add_test(tests, a_leader_that_steps_down_and_leads_again_takes_no_old_ack);
     tcase_add_test(tests, an_epoch_that_never_ends_makes_nobody_wait_or_spin);

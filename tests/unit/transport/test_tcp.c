@@ -101,7 +101,7 @@ START_TEST(send_to_a_peer_that_is_not_connected_is_refused)
 }
 END_TEST
 
-START_TEST(blocks_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
+START_TEST(entries_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
 {
     struct random r;
     random_seed(&r, unit_seed(0x52494e47));
@@ -110,8 +110,8 @@ START_TEST(blocks_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
     uint64_t rounds = unit_rounds(300);
     for (uint64_t round = 0; round < rounds; round++) {
         raft_index first = from->last_index + 1;
-        uint64_t blocks = random_between(&r, 1, 4);
-        for (uint64_t i = 0; i < blocks; i++) ck_assert_int_eq(end_publish(from, (uint32_t)random_below(&r, 30000)), 0);
+        uint64_t entries = random_between(&r, 1, 4);
+        for (uint64_t i = 0; i < entries; i++) ck_assert_int_eq(end_publish(from, (uint32_t)random_below(&r, 30000)), 0);
         ck_assert_int_eq(end_append(from, 1, first, from->last_index), 0);
         ck_assert(arrive(&ends.end[1], 1));
         const struct ends_message *f = &ends.end[1].messages[ends.end[1].message_count - 1];
@@ -126,25 +126,25 @@ START_TEST(blocks_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
 }
 END_TEST
 
-START_TEST(blocks_sent_from_memory_are_idle_when_written)
+START_TEST(entries_sent_from_memory_are_idle_when_written)
 {
     ends_connect(&ends);
     struct transport *t = ends.end[0].transport;
-    uint8_t *blocks = malloc(1 << 20);
-    memset(blocks, 0x5a, 1 << 20);
+    uint8_t *entries = malloc(1 << 20);
+    memset(entries, 0x5a, 1 << 20);
     struct raft_message message = {.type = RAFT_APPEND_ENTRIES, .from = end_member(0), .to = end_member(1), .term = 1};
     const struct transport_send send = {
-        .peer = 1, .type = MESSAGE_RAFT, .raft = &message, .blocks = blocks, .blocks_bytes = 1 << 20};
+        .peer = 1, .type = MESSAGE_RAFT, .raft = &message, .entries = entries, .entries_bytes = 1 << 20};
     ck_assert_int_eq(t->ops->send(t, &send), 0);
-    ck_assert(!t->ops->blocks_idle(t, 1));
+    ck_assert(!t->ops->entries_idle(t, 1));
     ck_assert_uint_eq(t->ops->queued_bytes(t, 1), 1 << 20);
     ck_assert(arrive(&ends.end[1], 1));
-    ck_assert(t->ops->blocks_idle(t, 1));
+    ck_assert(t->ops->entries_idle(t, 1));
     ck_assert_uint_eq(t->ops->queued_bytes(t, 1), 0);
     const struct ends_message *f = &ends.end[1].messages[ends.end[1].message_count - 1];
     ck_assert_uint_eq(f->body_bytes, 1 << 20);
-    ck_assert_mem_eq(f->body, blocks, 1 << 20);
-    free(blocks);
+    ck_assert_mem_eq(f->body, entries, 1 << 20);
+    free(entries);
 }
 END_TEST
 
@@ -179,7 +179,7 @@ START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
     ck_assert_uint_le(from->transport->ops->queued_bytes(from->transport, 1), ends.queued_bytes_max);
 
     ring_commit(from->ring, 1);
-    ring_release(from->ring, 1); /* the head may pass block 1, but the pin protects the bytes */
+    ring_release(from->ring, 1); /* the head may pass entry 1, but the pin protects the bytes */
     int full = 0;
     for (unsigned i = 0; i < 20 && full == 0; i++) {
         full = end_publish(from, 100 << 10);
@@ -193,16 +193,16 @@ START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
     ck_assert(arrive(&ends.end[1], sent));
     for (unsigned i = 0; i < ends.end[1].message_count; i++) {
         const struct ends_message *f = &ends.end[1].messages[i];
-        struct block_header header;
+        struct entry_header header;
         if (f->partial) continue;
-        ck_assert_int_eq(block_header_read(f->body, f->body_bytes, &header), 0);
-        ck_assert_int_eq(block_body_check(f->body, &header), 0);
+        ck_assert_int_eq(entry_header_read(f->body, f->body_bytes, &header), 0);
+        ck_assert_int_eq(entry_body_check(f->body, &header), 0);
     }
     ck_assert_int_eq(end_publish(from, 100 << 10), 0); /* written: nothing is pinned any more */
 }
 END_TEST
 
-START_TEST(one_block_larger_than_the_queue_is_still_taken)
+START_TEST(one_entry_larger_than_the_queue_is_still_taken)
 {
     ends.queued_bytes_max = 1000;
     ends_connect(&ends);
@@ -218,10 +218,10 @@ START_TEST(large_message_is_announced_once_before_it_is_whole)
 {
     ends_connect(&ends);
     ends.end[1].deaf = true;
-    uint8_t *blocks = calloc(1, BLOCK_BYTES_MAX);
+    uint8_t *entries = calloc(1, ENTRY_BYTES_MAX);
     struct raft_message message = {.type = RAFT_APPEND_ENTRIES, .from = end_member(0), .to = end_member(1), .term = 9};
     const struct transport_send send = {
-        .peer = 1, .type = MESSAGE_RAFT, .raft = &message, .blocks = blocks, .blocks_bytes = BLOCK_BYTES_MAX};
+        .peer = 1, .type = MESSAGE_RAFT, .raft = &message, .entries = entries, .entries_bytes = ENTRY_BYTES_MAX};
     struct transport *t = ends.end[0].transport;
     ck_assert_int_eq(t->ops->send(t, &send), 0);
     ends.end[1].deaf = false;
@@ -230,8 +230,8 @@ START_TEST(large_message_is_announced_once_before_it_is_whole)
     ck_assert(ends.end[1].messages[0].partial);
     ck_assert_uint_eq(ends.end[1].messages[0].message.term, 9);
     ck_assert_uint_eq(ends.end[1].messages[0].body_bytes, 0);
-    ck_assert_uint_eq(ends.end[1].messages[1].body_bytes, BLOCK_BYTES_MAX);
-    free(blocks);
+    ck_assert_uint_eq(ends.end[1].messages[1].body_bytes, ENTRY_BYTES_MAX);
+    free(entries);
 }
 END_TEST
 
@@ -453,7 +453,7 @@ START_TEST(peer_in_a_slot_that_was_never_used_is_dialled)
     ck_assert_int_eq(tcp_open(&options, &ends.end[0].transport, why, sizeof why), 0);
     struct transport *t = ends.end[0].transport;
     ck_assert_uint_eq(t->ops->queued_bytes(t, 1), 0);
-    ck_assert(t->ops->blocks_idle(t, 1));
+    ck_assert(t->ops->entries_idle(t, 1));
     ck_assert_int_eq(t->ops->peer_set(t, 1, "n2", "nonsense"), LOCKSTEP_EINVAL);
     ck_assert_int_eq(t->ops->peer_set(t, 1, "n2", address), 0);
     end_open(&ends.end[1]);
@@ -867,10 +867,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, both_ends_connect_and_know_each_others_member_id);
     tcase_add_test(tests, messages_of_all_types_arrive_in_order_with_their_sender);
     tcase_add_test(tests, send_to_a_peer_that_is_not_connected_is_refused);
-    tcase_add_test(tests, blocks_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps);
-    tcase_add_test(tests, blocks_sent_from_memory_are_idle_when_written);
+    tcase_add_test(tests, entries_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps);
+    tcase_add_test(tests, entries_sent_from_memory_are_idle_when_written);
     tcase_add_test(tests, queue_of_a_deaf_peer_is_bounded_and_pins_the_ring);
-    tcase_add_test(tests, one_block_larger_than_the_queue_is_still_taken);
+    tcase_add_test(tests, one_entry_larger_than_the_queue_is_still_taken);
     tcase_add_test(tests, large_message_is_announced_once_before_it_is_whole);
     tcase_add_test(tests, restarted_peer_is_dialled_again_and_the_queue_starts_empty);
     tcase_add_test(tests, peer_that_stops_reading_is_given_up_within_seconds);

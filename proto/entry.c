@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* block.c - see block.h.
+/* entry.c - see entry.h.
  * Pure functions: no state, no allocation, any thread. Everything that is read here may come from a peer or a disk:
  * it is copied out, checked, and the copy is used.
  * Why the body's checksum stands in the header, and the header has its own: a header can be judged before the body is
- * there, and header_crc alone names the block with all its bytes. */
-#include "proto/block.h"
+ * there, and header_crc alone names the entry with all its bytes. */
+#include "proto/entry.h"
 
 #include <string.h>
 
@@ -14,24 +14,24 @@
 
 static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
               "the formats are little-endian; a big-endian host would have to swap bytes");
-static_assert(offsetof(struct block_header, body_crc) == 8, "header_crc covers bytes 8..63");
-static_assert(offsetof(struct block_header, version) == 16, "the format in block.h");
-static_assert(offsetof(struct block_header, index) == 24, "the format in block.h");
-static_assert(offsetof(struct block_header, first_position) == 48, "the format in block.h");
-static_assert(offsetof(struct block_header, previous_crc) == 60, "the format in block.h");
-static_assert(offsetof(struct command_header, session) == 8, "the format in block.h");
-static_assert(offsetof(struct command_header, entity) == 24, "the format in block.h");
+static_assert(offsetof(struct entry_header, body_crc) == 8, "header_crc covers bytes 8..63");
+static_assert(offsetof(struct entry_header, version) == 16, "the format in entry.h");
+static_assert(offsetof(struct entry_header, index) == 24, "the format in entry.h");
+static_assert(offsetof(struct entry_header, first_position) == 48, "the format in entry.h");
+static_assert(offsetof(struct entry_header, previous_crc) == 60, "the format in entry.h");
+static_assert(offsetof(struct command_header, session) == 8, "the format in entry.h");
+static_assert(offsetof(struct command_header, entity) == 24, "the format in entry.h");
 
-enum { HEADER_CRC_FROM = offsetof(struct block_header, body_crc) };
+enum { HEADER_CRC_FROM = offsetof(struct entry_header, body_crc) };
 
-static uint32_t header_crc(const struct block_header *header)
+static uint32_t header_crc(const struct entry_header *header)
 {
-    return crc32c((const uint8_t *)header + HEADER_CRC_FROM, BLOCK_HEADER_BYTES - HEADER_CRC_FROM);
+    return crc32c((const uint8_t *)header + HEADER_CRC_FROM, ENTRY_HEADER_BYTES - HEADER_CRC_FROM);
 }
 
 size_t command_write_named(uint8_t *at, const struct command_header *header, const void *payload, const char *client)
 {
-    lk_assert(header->bytes <= BLOCK_BYTES_MAX);
+    lk_assert(header->bytes <= ENTRY_BYTES_MAX);
     size_t used = header->bytes + header->client_bytes, bytes = command_bytes(used);
     memcpy(at, header, sizeof *header);
     if (header->bytes != 0) memcpy(at + sizeof *header, payload, header->bytes);
@@ -56,32 +56,32 @@ bool command_client_is_valid(const void *client, size_t client_bytes)
     return name[client_bytes - 1] == 0;
 }
 
-void block_seal(uint8_t *block, struct block_header *header)
+void entry_seal(uint8_t *entry, struct entry_header *header)
 {
-    lk_assert(header->bytes >= BLOCK_HEADER_BYTES);
-    lk_assert(header->bytes <= BLOCK_BYTES_MAX);
+    lk_assert(header->bytes >= ENTRY_HEADER_BYTES);
+    lk_assert(header->bytes <= ENTRY_BYTES_MAX);
     lk_assert(header->bytes % 8 == 0);
-    header->magic = BLOCK_MAGIC;
-    header->version = BLOCK_VERSION;
-    header->body_crc = crc32c(block + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES);
+    header->magic = ENTRY_MAGIC;
+    header->version = ENTRY_VERSION;
+    header->body_crc = crc32c(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES);
     header->header_crc = header_crc(header);
-    memcpy(block, header, sizeof *header);
+    memcpy(entry, header, sizeof *header);
 }
 
-int block_header_read(const uint8_t *at, size_t capacity, struct block_header *ret)
+int entry_header_read(const uint8_t *at, size_t capacity, struct entry_header *ret)
 {
-    if (capacity < BLOCK_HEADER_BYTES) return LOCKSTEP_EINVAL;
-    struct block_header header;
+    if (capacity < ENTRY_HEADER_BYTES) return LOCKSTEP_EINVAL;
+    struct entry_header header;
     memcpy(&header, at, sizeof header);
-    if (header.magic != BLOCK_MAGIC) return LOCKSTEP_ECORRUPT;
+    if (header.magic != ENTRY_MAGIC) return LOCKSTEP_ECORRUPT;
     if (header.header_crc != header_crc(&header)) return LOCKSTEP_ECORRUPT;
     /* The version is checked after the checksum, so that a flipped bit counts as damage and not as a newer format. */
-    if (header.version > BLOCK_VERSION) {
-        *ret = (struct block_header){.version = header.version};
+    if (header.version > ENTRY_VERSION) {
+        *ret = (struct entry_header){.version = header.version};
         return LOCKSTEP_EVERSION;
     }
-    if (header.version < BLOCK_VERSION_MIN) return LOCKSTEP_ECORRUPT;
-    if (header.bytes < BLOCK_HEADER_BYTES || header.bytes > BLOCK_BYTES_MAX) return LOCKSTEP_ECORRUPT;
+    if (header.version < ENTRY_VERSION_MIN) return LOCKSTEP_ECORRUPT;
+    if (header.bytes < ENTRY_HEADER_BYTES || header.bytes > ENTRY_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     if (header.bytes % 8 != 0) return LOCKSTEP_ECORRUPT;
     *ret = header;
     return 0;
@@ -118,55 +118,55 @@ static int commands_check(const uint8_t *at, size_t capacity, uint32_t count)
     return capacity == 0 ? 0 : LOCKSTEP_ECORRUPT;
 }
 
-int block_body_check(const uint8_t *block, const struct block_header *header)
+int entry_body_check(const uint8_t *entry, const struct entry_header *header)
 {
-    lk_assert(header->bytes >= BLOCK_HEADER_BYTES);
-    const uint8_t *body = block + BLOCK_HEADER_BYTES;
-    size_t body_bytes = header->bytes - BLOCK_HEADER_BYTES;
+    lk_assert(header->bytes >= ENTRY_HEADER_BYTES);
+    const uint8_t *body = entry + ENTRY_HEADER_BYTES;
+    size_t body_bytes = header->bytes - ENTRY_HEADER_BYTES;
     if (crc32c(body, body_bytes) != header->body_crc) return LOCKSTEP_ECORRUPT;
     switch (header->type) {
-    case BLOCK_COMMANDS: return commands_check(body, body_bytes, header->count);
-    case BLOCK_SNAPSHOT:
-    case BLOCK_TERM: return header->count == 0 && body_bytes == 0 ? 0 : LOCKSTEP_ECORRUPT;
-    case BLOCK_SILENCE: return header->count == 0 && body_bytes == sizeof(raft_member) ? 0 : LOCKSTEP_ECORRUPT;
-    case BLOCK_CONFIGURATION: return header->count == 0 ? 0 : LOCKSTEP_ECORRUPT;
+    case ENTRY_COMMANDS: return commands_check(body, body_bytes, header->count);
+    case ENTRY_SNAPSHOT:
+    case ENTRY_TERM: return header->count == 0 && body_bytes == 0 ? 0 : LOCKSTEP_ECORRUPT;
+    case ENTRY_SILENCE: return header->count == 0 && body_bytes == sizeof(raft_member) ? 0 : LOCKSTEP_ECORRUPT;
+    case ENTRY_CONFIGURATION: return header->count == 0 ? 0 : LOCKSTEP_ECORRUPT;
     default: return 0; /* bodies of other types are checked where the type is known */
     }
 }
 
-int block_chain_check(const struct block_base *base, const struct block_header *next)
+int entry_chain_check(const struct entry_base *base, const struct entry_header *next)
 {
     if (next->index != base->index + 1) return LOCKSTEP_ECORRUPT;
     if (next->previous_crc != base->crc) return LOCKSTEP_ECORRUPT;
     if (next->first_position != base->next_position) return LOCKSTEP_ECORRUPT;
     if (next->term == 0 || next->term < base->term) return LOCKSTEP_ECORRUPT;
-    if (next->time_ns < base->time_ns && (next->flags & BLOCK_REWINDS) == 0) return LOCKSTEP_ECORRUPT;
+    if (next->time_ns < base->time_ns && (next->flags & ENTRY_REWINDS) == 0) return LOCKSTEP_ECORRUPT;
     return 0;
 }
 
-struct block_base block_base_after(const struct block_header *header)
+struct entry_base entry_base_after(const struct entry_header *header)
 {
-    return (struct block_base){.index = header->index,
+    return (struct entry_base){.index = header->index,
                                .term = header->term,
                                .crc = header->header_crc,
                                .next_position = header->first_position + header->count,
                                .time_ns = header->time_ns};
 }
 
-struct block_cursor block_cursor(const uint8_t *block, const struct block_header *header)
+struct entry_cursor entry_cursor(const uint8_t *entry, const struct entry_header *header)
 {
-    /* Only BLOCK_COMMANDS has commands in its body. */
-    uint32_t bytes = header->type == BLOCK_COMMANDS ? header->bytes : BLOCK_HEADER_BYTES;
-    return (struct block_cursor){
-        .at = block + BLOCK_HEADER_BYTES, .end = block + bytes, .position = header->first_position};
+    /* Only ENTRY_COMMANDS has commands in its body. */
+    uint32_t bytes = header->type == ENTRY_COMMANDS ? header->bytes : ENTRY_HEADER_BYTES;
+    return (struct entry_cursor){
+        .at = entry + ENTRY_HEADER_BYTES, .end = entry + bytes, .position = header->first_position};
 }
 
-bool block_cursor_next(struct block_cursor *cursor, struct command_view *ret)
+bool entry_cursor_next(struct entry_cursor *cursor, struct command_view *ret)
 {
     lk_assert(cursor->at <= cursor->end);
     if (cursor->at == cursor->end) return false;
     size_t capacity = (size_t)(cursor->end - cursor->at);
-    lk_assert(capacity >= COMMAND_HEADER_BYTES); /* the block was checked */
+    lk_assert(capacity >= COMMAND_HEADER_BYTES); /* the entry was checked */
     memcpy(&ret->header, cursor->at, sizeof ret->header);
     size_t bytes = command_bytes((size_t)ret->header.bytes + ret->header.client_bytes);
     lk_assert(bytes <= capacity);

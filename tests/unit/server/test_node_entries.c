@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_blocks.c - requests of the fetch protocol, and loads. The test acts as a member and sends hand-made
+/* test_node_entries.c - requests of the fetch protocol, and loads. The test acts as a member and sends hand-made
  * messages to nodes. */
 #include <stdlib.h>
 #include <string.h>
@@ -13,7 +13,7 @@ enum { ASKER = 2 }; /* the node that the test replaces on the network */
 struct asker {
     struct cluster *cluster;
     struct transport *transport;
-    uint8_t answer[sizeof(struct fetch_reply) + BLOCK_BYTES_MAX];
+    uint8_t answer[sizeof(struct fetch_reply) + ENTRY_BYTES_MAX];
     size_t answer_bytes;
 };
 
@@ -110,29 +110,29 @@ static size_t ask_for(struct asker *a, unsigned node, struct fetch_request reque
 
 static size_t ask(struct asker *a, unsigned node, raft_index index, uint32_t header_crc)
 {
-    return ask_for(a, node, (struct fetch_request){.kind = FETCH_BLOCK, .index = index, .crc = header_crc});
+    return ask_for(a, node, (struct fetch_request){.kind = FETCH_ENTRY, .index = index, .crc = header_crc});
 }
 
-/* Fetch blocks from `last` down, each by the checksum in its successor. Returns the first missing index, or 0. */
+/* Fetch entries from `last` down, each by the checksum in its successor. Returns the first missing index, or 0. */
 static raft_index read_backwards(struct asker *a, unsigned node, raft_index last, uint32_t crc)
 {
     for (raft_index index = last; index > 0; index--) {
-        struct block_header header;
+        struct entry_header header;
         size_t bytes = ask(a, node, index, crc);
-        const uint8_t *block = a->answer + sizeof(struct fetch_reply);
+        const uint8_t *entry = a->answer + sizeof(struct fetch_reply);
         if (bytes == 0) return index;
-        ck_assert_int_eq(block_header_read(block, bytes, &header), 0);
+        ck_assert_int_eq(entry_header_read(entry, bytes, &header), 0);
         ck_assert_uint_eq(header.bytes, bytes);
         ck_assert_uint_eq(header.index, index);
         ck_assert_uint_eq(header.header_crc, crc);
-        ck_assert_int_eq(block_body_check(block, &header), 0);
+        ck_assert_int_eq(entry_body_check(entry, &header), 0);
         crc = header.previous_crc;
     }
     ck_assert_uint_eq(crc, 0);
     return 0;
 }
 
-START_TEST(any_member_gives_any_block_by_its_name_also_without_a_leader) /* J7 */
+START_TEST(any_member_gives_any_entry_by_its_name_also_without_a_leader) /* J7 */
 {
     struct asker *a = ask_as_a_member(1, 0);
     struct node_status status;
@@ -150,7 +150,7 @@ START_TEST(any_member_gives_any_block_by_its_name_also_without_a_leader) /* J7 *
 }
 END_TEST
 
-START_TEST(block_that_is_not_held_under_that_name_is_said_to_be_missing)
+START_TEST(entry_that_is_not_held_under_that_name_is_said_to_be_missing)
 {
     struct asker *a = ask_as_a_member(2, 10000);
     struct node_status status;
@@ -218,7 +218,7 @@ END_TEST
 START_TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
 {
     struct asker *a = ask_as_a_member(10, 0);
-    const struct fetch_request request = {.kind = FETCH_BLOCK, .index = 1};
+    const struct fetch_request request = {.kind = FETCH_ENTRY, .index = 1};
     struct node *node = cluster_node(a->cluster, 0);
     struct transport_message message;
     unsigned copies = 0;
@@ -234,8 +234,8 @@ START_TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
 }
 END_TEST
 
-/* A follower skips a block if index and term match its own block. Here the next block would then break the chain. */
-START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_damage)
+/* A follower skips an entry if index and term match its own entry. Here the next entry would then break the chain. */
+START_TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_damage)
 {
     struct asker *a = ask_as_a_member(4, 0);
     struct node_status status;
@@ -245,22 +245,22 @@ START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_
     node_status_read(node, &status);
     struct ring_slot slot;
     ck_assert_int_eq(ring_find(node->ring, status.raft.last_index, &slot), 0);
-    const struct block_base own = ring_last(node->ring);
-    uint8_t blocks[1024];
-    struct block_header header, next;
-    memcpy(blocks, ring_at(node->ring, slot.pos), slot.bytes);
-    ck_assert_int_eq(block_header_read(blocks, slot.bytes, &header), 0);
+    const struct entry_base own = ring_last(node->ring);
+    uint8_t entries[1024];
+    struct entry_header header, next;
+    memcpy(entries, ring_at(node->ring, slot.pos), slot.bytes);
+    ck_assert_int_eq(entry_header_read(entries, slot.bytes, &header), 0);
     header.time_ns++;
-    block_seal(blocks, &header);
-    const struct block_base other = block_base_after(&header);
-    next = (struct block_header){.bytes = BLOCK_HEADER_BYTES,
-                                 .type = BLOCK_TERM,
+    entry_seal(entries, &header);
+    const struct entry_base other = entry_base_after(&header);
+    next = (struct entry_header){.bytes = ENTRY_HEADER_BYTES,
+                                 .type = ENTRY_TERM,
                                  .index = header.index + 1,
                                  .term = status.raft.term + 1,
                                  .time_ns = header.time_ns,
                                  .first_position = other.next_position,
                                  .previous_crc = other.crc};
-    block_seal(blocks + slot.bytes, &next);
+    entry_seal(entries + slot.bytes, &next);
     ck_assert_uint_ne(own.crc, other.crc);
     ck_assert_int_eq(ring_find(node->ring, header.index - 1, &slot), 0);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
@@ -272,7 +272,7 @@ START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_
         .term = next.term,
         .as.append = {.prev_log_index = slot.index, .prev_log_term = slot.term, .last_index = next.index}};
     const struct transport_send send = {
-        .peer = 0, .type = MESSAGE_RAFT, .raft = &append, .blocks = blocks, .blocks_bytes = header.bytes + next.bytes};
+        .peer = 0, .type = MESSAGE_RAFT, .raft = &append, .entries = entries, .entries_bytes = header.bytes + next.bytes};
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     for (unsigned ms = 0; ms < 1000 && cluster_runs(a->cluster, 0); ms++) cluster_run(a->cluster, CLUSTER_MS);
     ck_assert(!cluster_runs(a->cluster, 0));
@@ -281,7 +281,7 @@ START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_
 }
 END_TEST
 
-/* Start three nodes. One node is down and needs data that has left the leader's ring: old blocks.
+/* Start three nodes. One node is down and needs data that has left the leader's ring: old entries.
  * Returns the leader's load for this node. */
 static struct node_load *load_for_lagging_node(uint64_t seed, struct cluster **ret_cluster, unsigned *ret_lagging)
 {
@@ -312,7 +312,7 @@ START_TEST(load_begins_as_soon_as_the_core_asks_for_it)
 }
 END_TEST
 
-/* Blocks are still being read when a new leadership begins, so the new request is dropped. */
+/* Entries are still being read when a new leadership begins, so the new request is dropped. */
 START_TEST(load_that_found_another_one_running_is_asked_for_again)
 {
     struct cluster *cluster;
@@ -349,28 +349,28 @@ START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
 }
 END_TEST
 
-/* The test acts as the leader and commits a block of a type that only a later version knows. */
-START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 */
+/* The test acts as the leader and commits an entry of a type that only a later version knows. */
+START_TEST(node_with_an_entry_of_an_unknown_type_votes_and_does_not_lead) /* M5 */
 {
     struct asker *a = ask_as_a_member(7, 0);
     struct node_status status;
     ck_assert(cluster_run_until_level(a->cluster, 10 * SECOND));
     struct node *node = cluster_node(a->cluster, 0);
     node_status_read(node, &status);
-    const struct block_base own = ring_last(node->ring);
+    const struct entry_base own = ring_last(node->ring);
     raft_member asker = 0;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (strcmp(node->options.members[i].name, "n3") == 0) asker = node_peer_at(node, i)->id;
-    uint8_t block[BLOCK_HEADER_BYTES];
-    struct block_header header = {.bytes = BLOCK_HEADER_BYTES,
+    uint8_t entry[ENTRY_HEADER_BYTES];
+    struct entry_header header = {.bytes = ENTRY_HEADER_BYTES,
                                   .type = 77,
                                   .index = own.index + 1,
                                   .term = status.raft.term + 1,
                                   .time_ns = own.time_ns,
                                   .first_position = own.next_position,
                                   .previous_crc = own.crc};
-    block_seal(block, &header);
-    for (unsigned i = 0; i < 2; i++) { /* only node 0 learns that the block is committed */
+    entry_seal(entry, &header);
+    for (unsigned i = 0; i < 2; i++) { /* only node 0 learns that the entry is committed */
         struct node_status to;
         node_status_read(cluster_node(a->cluster, i), &to);
         const struct raft_message append = {.type = RAFT_APPEND_ENTRIES,
@@ -382,16 +382,16 @@ START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 *
                                                           .last_index = header.index,
                                                           .commit = own.index + (i == 0)}};
         const struct transport_send send = {
-            .peer = i, .type = MESSAGE_RAFT, .raft = &append, .blocks = block, .blocks_bytes = sizeof block};
+            .peer = i, .type = MESSAGE_RAFT, .raft = &append, .entries = entry, .entries_bytes = sizeof entry};
         ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     }
     bool led = false;
     for (unsigned ms = 0; ms < 8000; ms++) {
         cluster_run(a->cluster, CLUSTER_MS);
         node_status_read(cluster_node(a->cluster, 0), &status);
-        if (ms > 100) ck_assert_int_ne(status.raft.role, RAFT_LEADER); /* before, the block was on its way */
+        if (ms > 100) ck_assert_int_ne(status.raft.role, RAFT_LEADER); /* before, the entry was on its way */
         node_status_read(cluster_node(a->cluster, 1), &status);
-        led |= status.raft.role == RAFT_LEADER; /* node 1 wins node 0's vote, then steps down at the block */
+        led |= status.raft.role == RAFT_LEADER; /* node 1 wins node 0's vote, then steps down at the entry */
     }
     ck_assert(led);
     ck_assert(status.runner.parked);
@@ -414,7 +414,7 @@ START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
     for (uint32_t kind = 0; kind < FETCH_KINDS; kind++)
         ck_assert_uint_eq(ask_for(a, 0, (struct fetch_request){.kind = kind}), 0);
     cluster_crash(a->cluster, 0);
-    ck_assert(cluster_start(a->cluster, 0)); /* the ring is empty now, so blocks are read from the log */
+    ck_assert(cluster_start(a->cluster, 0)); /* the ring is empty now, so entries are read from the log */
     cluster_run(a->cluster, SECOND);
     for (uint64_t index = 1; index <= 100; index++) {
         name = (struct fetch_request){.index = index};
@@ -430,20 +430,20 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, any_member_gives_any_block_by_its_name_also_without_a_leader);
-    tcase_add_test(tests, block_that_is_not_held_under_that_name_is_said_to_be_missing);
+    tcase_add_test(tests, any_member_gives_any_entry_by_its_name_also_without_a_leader);
+    tcase_add_test(tests, entry_that_is_not_held_under_that_name_is_said_to_be_missing);
     tcase_add_test(tests, snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning);
     tcase_add_test(tests, file_is_given_only_where_files_may_travel);
     tcase_add_test(tests, request_to_a_silent_member_is_repeated_after_growing_pauses);
-    tcase_add_test(tests, leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_damage);
+    tcase_add_test(tests, leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_damage);
     tcase_add_test(tests, load_begins_as_soon_as_the_core_asks_for_it);
     tcase_add_test(tests, load_that_found_another_one_running_is_asked_for_again);
     tcase_add_test(tests, forwarded_request_that_says_more_than_is_known_here_is_refused);
-    tcase_add_test(tests, node_with_a_block_of_an_unknown_type_votes_and_does_not_lead);
+    tcase_add_test(tests, node_with_an_entry_of_an_unknown_type_votes_and_does_not_lead);
     tcase_add_test(tests, malformed_questions_are_counted_and_many_are_answered_one_by_one);
 }
 
 int main(void)
 {
-    return unit_main("node blocks", add);
+    return unit_main("node entries", add);
 }
