@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* arena.h - memory that is handed out in pieces and taken back all at once, for example while a message is decoded. The
+/* arena.h - memory that is handed out in blocks and taken back all at once, for example while a message is decoded. The
  * size is fixed at open, so hostile input cannot use up the computer's memory: arena_allocate() returns NULL instead.
- * Thread: each arena has one owner. Owns: one piece of memory, allocated at open. */
+ * Thread: each arena has one owner. Owns: one block of memory, allocated at open. */
 #ifndef LOCKSTEP_BASE_ARENA_H
 #define LOCKSTEP_BASE_ARENA_H
 
@@ -24,10 +24,10 @@ bool arena_open(struct arena *arena, size_t limit_bytes);
 void arena_close(struct arena *arena);
 
 /* ret  memory aligned to ARENA_ALIGNMENT, not cleared, valid until arena_reset() or arena_close(); NULL: the arena is
- *      full. Pieces of 0 bytes have distinct addresses. O(1), never allocates. */
+ *      full. Blocks of 0 bytes have distinct addresses. O(1), never allocates. */
 void *arena_allocate(struct arena *arena, size_t bytes);
 
-/* Take back every piece. */
+/* Take back every block. */
 void arena_reset(struct arena *arena);
 
 #endif

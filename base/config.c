@@ -288,15 +288,15 @@ static int parse_string(struct parser *p, const char **ret, size_t *ret_bytes)
     size_t bytes = 0;
     p->at++;
     while (p->at < close) {
-        size_t piece = 1;
+        size_t character_bytes = 1;
         if (quote == '"' && *p->at == '\\') {
-            int rc = parse_escape(p, text + bytes, &piece);
+            int rc = parse_escape(p, text + bytes, &character_bytes);
             if (rc != 0) return rc;
         } else {
             if (refuse_invisible(p) != 0) return LOCKSTEP_EINVAL;
             text[bytes] = *p->at++;
         }
-        bytes += piece;
+        bytes += character_bytes;
     }
     lk_assert(p->at == close);
     p->at++;

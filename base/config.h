@@ -63,7 +63,7 @@ struct config_error {
  * ret     the tree, valid until config_close(); unchanged on failure
  * error   filled on failure
  * Errors  LOCKSTEP_EINVAL: not in the supported subset, or over a limit; show error->text. LOCKSTEP_ENOMEM.
- * Allocates one piece of memory, a few times as large as `bytes`. */
+ * Allocates one block of memory, a few times as large as `bytes`. */
 int config_parse(const char *name, const char *text, size_t bytes, struct config **ret, struct config_error *error);
 
 /* Like config_parse(), but reads a file. Also returns LOCKSTEP_EIO if the file cannot be read;

@@ -31,13 +31,13 @@ uint32_t crc32c_extend_by_table(uint32_t crc, const void *bytes, size_t count)
 uint32_t crc32c_extend(uint32_t crc, const void *bytes, size_t count)
 {
 #ifdef LOCKSTEP_HAVE_ISAL
-    const size_t piece_max = 1u << 30; /* crc32_iscsi() takes the length as an int */
+    const size_t chunk_max = 1u << 30; /* crc32_iscsi() takes the length as an int */
     /* crc32_iscsi() only reads, but its parameter is not const */
     unsigned char *at = (unsigned char *)(uintptr_t)bytes;
-    while (count > piece_max) {
-        crc = ~crc32_iscsi(at, (int)piece_max, ~crc);
-        at += piece_max;
-        count -= piece_max;
+    while (count > chunk_max) {
+        crc = ~crc32_iscsi(at, (int)chunk_max, ~crc);
+        at += chunk_max;
+        count -= chunk_max;
     }
     return ~crc32_iscsi(at, (int)count, ~crc);
 #else

@@ -67,10 +67,10 @@ void random_fill(struct random *r, void *bytes, size_t count)
     uint8_t *at = bytes;
     while (count > 0) {
         uint64_t number = random_u64(r);
-        size_t piece = count < sizeof number ? count : sizeof number;
+        size_t chunk = count < sizeof number ? count : sizeof number;
         /* the same bytes on little-endian and big-endian computers */
-        for (size_t i = 0; i < piece; i++) at[i] = (uint8_t)(number >> (8 * i));
-        at += piece;
-        count -= piece;
+        for (size_t i = 0; i < chunk; i++) at[i] = (uint8_t)(number >> (8 * i));
+        at += chunk;
+        count -= chunk;
     }
 }

@@ -191,7 +191,7 @@ int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct b
     const struct backup_sink plan = {
         .context = &r, .head = replay_plan_head, .entry = replay_plan_entry, .file = replay_plan_file};
     const struct backup_sink run = {
-        .context = &r, .piece = replay_on_chunk, .snapshot_end = replay_on_snapshot_end, .entry = replay_on_entry};
+        .context = &r, .chunk = replay_on_chunk, .snapshot_end = replay_on_snapshot_end, .entry = replay_on_entry};
     r = (struct replay){.call_timeout_ns = call_timeout_ns};
     snprintf(why, why_capacity, "not enough memory");
     int rc = expand_open(&r.stream);

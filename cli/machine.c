@@ -20,7 +20,7 @@
 #define ACTION(name) LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_##name
 #define MS_NS        UINT64_C(1000000)
 
-enum { PIECE_BYTES = 32 << 10, ASK_AGAIN_MS = 25, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
+enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_MS = 25, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
 enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1 }; /* places in the commands' tables of flags */
 
 struct action {
@@ -105,7 +105,7 @@ static int action_store(struct action *a)
     request.total_bytes = file->count;
     for (;;) {
         size_t left = file->count - request.offset;
-        request.piece = (ProtobufCBinaryData){left < PIECE_BYTES ? left : PIECE_BYTES, file->bytes + request.offset};
+        request.chunk = (ProtobufCBinaryData){left < CHUNK_BYTES ? left : CHUNK_BYTES, file->bytes + request.offset};
         int code = action_ask(a, &request);
         if (code != EXIT_OK || a->response->done) return code;
         if (a->response->offset == request.offset) action_pause(); /* the node writes this file, or receives another */

@@ -11,23 +11,23 @@ static void *session_memory_take(size_t bytes, void *budget)
     return pool_take(budget, bytes);
 }
 
-static void session_memory_give(void *piece, void *budget)
+static void session_memory_give(void *block, void *budget)
 {
-    pool_give(budget, piece);
+    pool_give(budget, block);
 }
 
 static void *session_memory_take_cleared(size_t count, size_t each, void *budget)
 {
     size_t bytes;
     if (__builtin_mul_overflow(count, each, &bytes)) return NULL;
-    void *piece = pool_take(budget, bytes);
-    if (piece != NULL) memset(piece, 0, bytes);
-    return piece;
+    void *block = pool_take(budget, bytes);
+    if (block != NULL) memset(block, 0, bytes);
+    return block;
 }
 
-static void *session_memory_resize(void *piece, size_t bytes, void *budget)
+static void *session_memory_resize(void *block, size_t bytes, void *budget)
 {
-    return pool_resize(budget, piece, bytes);
+    return pool_resize(budget, block, bytes);
 }
 
 nghttp2_mem grpc_session_memory(struct pool_budget *budget)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pool.c - free lists by size. Each piece begins with 16 bytes that hold its size, so that giving back needs no
+/* pool.c - free lists by size. Each block begins with 16 bytes that hold its size, so that giving back needs no
  * search. */
 #include "proto/pool.h"
 
@@ -8,7 +8,7 @@
 
 #include "base/assert.h"
 
-/* With AddressSanitizer all pieces go back to the heap, so that a use after pool_give() is found. */
+/* With AddressSanitizer all blocks go back to the heap, so that a use after pool_give() is found. */
 #ifdef __has_feature
 #if __has_feature(address_sanitizer)
 #define POOL_SANITIZED 1
@@ -18,29 +18,29 @@
 #define POOL_SANITIZED 1
 #endif
 #ifdef POOL_SANITIZED
-static const bool keeps_pieces = false;
+static const bool keeps_blocks = false;
 #else
-static const bool keeps_pieces = true;
+static const bool keeps_blocks = true;
 #endif
 
-struct pool_piece {
+struct pool_block {
     size_t bytes; /* including these 16 bytes */
     union {
-        struct pool_piece *next;   /* while on a free list */
+        struct pool_block *next;   /* while on a free list */
         struct pool_budget *owner; /* while handed out */
     } as;
 };
-_Static_assert(sizeof(struct pool_piece) == 16, "keeps the memory after the head 16-byte aligned");
+_Static_assert(sizeof(struct pool_block) == 16, "keeps the memory after the head 16-byte aligned");
 
-/* The free list for this size. List k holds pieces of 64 << k bytes, including the 16 bytes of struct pool_piece. */
+/* The free list for this size. List k holds blocks of 64 << k bytes, including the 16 bytes of struct pool_block. */
 static size_t pool_class(size_t bytes)
 {
-    size_t units = (bytes - 1) / POOL_PIECE_BYTES_MIN;
+    size_t units = (bytes - 1) / POOL_BLOCK_BYTES_MIN;
     return units == 0 ? 0 : 64 - (size_t)__builtin_clzll(units);
 }
 
-_Static_assert(((size_t)POOL_PIECE_BYTES_MIN << (POOL_CLASSES - 1)) == POOL_PIECE_BYTES_MAX,
-               "the last free list must hold the largest pieces");
+_Static_assert(((size_t)POOL_BLOCK_BYTES_MIN << (POOL_CLASSES - 1)) == POOL_BLOCK_BYTES_MAX,
+               "the last free list must hold the largest blocks");
 
 void pool_open(struct pool *pool, size_t bytes_max)
 {
@@ -60,24 +60,24 @@ void pool_budget_move(struct pool_budget *budget, struct pool *part)
     part->bytes += budget->bytes;
 }
 
-static void pool_piece_free(struct pool *pool, struct pool_piece *piece)
+static void pool_block_free(struct pool *pool, struct pool_block *block)
 {
-    lk_assert(pool->bytes >= piece->bytes);
-    pool->bytes -= piece->bytes;
-    free(piece);
+    lk_assert(pool->bytes >= block->bytes);
+    pool->bytes -= block->bytes;
+    free(block);
 }
 
-/* Free pieces of this age, the largest first, until the pool has at most `bytes` or these lists are empty. */
+/* Free blocks of this age, the largest first, until the pool has at most `bytes` or these lists are empty. */
 static void pool_shrink(struct pool *pool, size_t age, size_t bytes)
 {
     for (size_t i = POOL_CLASSES; i-- > 0;)
-        for (struct pool_piece *piece; (piece = pool->free[age][i]) != NULL && pool->bytes > bytes;) {
-            pool->free[age][i] = piece->as.next;
-            pool_piece_free(pool, piece);
+        for (struct pool_block *block; (block = pool->free[age][i]) != NULL && pool->bytes > bytes;) {
+            pool->free[age][i] = block->as.next;
+            pool_block_free(pool, block);
         }
 }
 
-/* Free pieces, the oldest first, until the pool has at most `bytes` or the lists are empty. */
+/* Free blocks, the oldest first, until the pool has at most `bytes` or the lists are empty. */
 static void pool_make_space(struct pool *pool, size_t bytes)
 {
     for (size_t age = POOL_AGES; age-- > 0;) pool_shrink(pool, age, bytes);
@@ -105,14 +105,14 @@ void pool_close(struct pool *pool)
     lk_assert(pool->bytes == 0);
 }
 
-/* The youngest free piece of this class, or NULL. */
-static struct pool_piece *pool_reuse(struct pool *pool, size_t class)
+/* The youngest free block of this class, or NULL. */
+static struct pool_block *pool_reuse(struct pool *pool, size_t class)
 {
     for (size_t age = 0; age < POOL_AGES; age++) {
-        struct pool_piece *piece = pool->free[age][class];
-        if (piece == NULL) continue;
-        pool->free[age][class] = piece->as.next;
-        return piece;
+        struct pool_block *block = pool->free[age][class];
+        if (block == NULL) continue;
+        pool->free[age][class] = block->as.next;
+        return block;
     }
     return NULL;
 }
@@ -121,53 +121,53 @@ void *pool_take(struct pool_budget *budget, size_t bytes)
 {
     struct pool *part = budget->pool, *pool = part->whole != NULL ? part->whole : part;
     if (bytes > budget->bytes_max) return NULL; /* so that the sums below cannot overflow */
-    size_t total = bytes + sizeof(struct pool_piece);
+    size_t total = bytes + sizeof(struct pool_block);
     size_t class = POOL_CLASSES;
-    if (total <= POOL_PIECE_BYTES_MAX) {
+    if (total <= POOL_BLOCK_BYTES_MAX) {
         class = pool_class(total);
-        total = (size_t)POOL_PIECE_BYTES_MIN << class;
+        total = (size_t)POOL_BLOCK_BYTES_MIN << class;
     }
     if (total > budget->bytes_max - budget->bytes) return NULL;
     if (part != pool && part->bytes + total > part->bytes_max) return NULL;
-    struct pool_piece *piece = class < POOL_CLASSES ? pool_reuse(pool, class) : NULL;
-    if (piece == NULL) {
+    struct pool_block *block = class < POOL_CLASSES ? pool_reuse(pool, class) : NULL;
+    if (block == NULL) {
         if (total > pool->bytes_max) return NULL;
         if (total > pool->bytes_max - pool->bytes) pool_make_space(pool, pool->bytes_max - total);
         if (total > pool->bytes_max - pool->bytes) return NULL;
-        piece = malloc(total);
-        if (piece == NULL) return NULL;
+        block = malloc(total);
+        if (block == NULL) return NULL;
         pool->bytes += total;
         if (pool->bytes > pool->peak_bytes) pool->peak_bytes = pool->bytes;
-        piece->bytes = total;
+        block->bytes = total;
     }
-    piece->as.owner = budget;
+    block->as.owner = budget;
     budget->bytes += total;
     if (part != pool) part->bytes += total;
-    return piece + 1;
+    return block + 1;
 }
 
 void pool_give(struct pool_budget *budget, void *bytes)
 {
     if (bytes == NULL) return;
     struct pool *part = budget->pool, *pool = part->whole != NULL ? part->whole : part;
-    struct pool_piece *piece = (struct pool_piece *)bytes - 1;
-    lk_assert(piece->as.owner == budget);
-    lk_assert(budget->bytes >= piece->bytes);
-    budget->bytes -= piece->bytes;
-    if (part != pool) part->bytes -= piece->bytes;
-    if (!keeps_pieces || piece->bytes > POOL_PIECE_BYTES_MAX) {
-        pool_piece_free(pool, piece);
+    struct pool_block *block = (struct pool_block *)bytes - 1;
+    lk_assert(block->as.owner == budget);
+    lk_assert(budget->bytes >= block->bytes);
+    budget->bytes -= block->bytes;
+    if (part != pool) part->bytes -= block->bytes;
+    if (!keeps_blocks || block->bytes > POOL_BLOCK_BYTES_MAX) {
+        pool_block_free(pool, block);
         return;
     }
-    size_t class = pool_class(piece->bytes);
-    piece->as.next = pool->free[POOL_YOUNG][class];
-    pool->free[POOL_YOUNG][class] = piece;
+    size_t class = pool_class(block->bytes);
+    block->as.next = pool->free[POOL_YOUNG][class];
+    pool->free[POOL_YOUNG][class] = block;
 }
 
 void *pool_resize(struct pool_budget *budget, void *bytes, size_t count)
 {
     if (bytes == NULL) return pool_take(budget, count);
-    size_t held = ((struct pool_piece *)bytes - 1)->bytes - sizeof(struct pool_piece);
+    size_t held = ((struct pool_block *)bytes - 1)->bytes - sizeof(struct pool_block);
     if (count <= held) return bytes;
     void *larger = pool_take(budget, count);
     if (larger == NULL) return NULL;

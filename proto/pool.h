@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* pool.h - memory for client connections: free lists by size, a limit for all connections, and a budget for each
  * connection.
- * Thread: the owner's (the loop, or the caller of the client library). Owns: all pieces that it has handed out.
+ * Thread: the owner's (the loop, or the caller of the client library). Owns: all blocks that it has handed out.
  * 1  The pool never takes more than bytes_max from the heap. Beyond this limit or a connection's budget the result
  *    is NULL, and the codec closes the connection. A hostile connection is thus limited by its own budget, and all
  *    connections together by the pool.
- * 2  Pieces of up to POOL_PIECE_BYTES_MAX go to free lists when they are given back, so that steady traffic
- *    allocates nothing. Larger pieces go back to the heap.
- * 3  An owner that calls pool_age() and pool_release() gives the pieces back to the heap that traffic no longer needs.
- * Why: nghttp2 allocates a dozen small pieces for each request. A free list serves each of them in a few ns. */
+ * 2  Blocks of up to POOL_BLOCK_BYTES_MAX go to free lists when they are given back, so that steady traffic
+ *    allocates nothing. Larger blocks go back to the heap.
+ * 3  An owner that calls pool_age() and pool_release() gives the blocks back to the heap that traffic no longer needs.
+ * Why: nghttp2 allocates a dozen small blocks for each request. A free list serves each of them in a few ns. */
 #ifndef LOCKSTEP_PROTO_POOL_H
 #define LOCKSTEP_PROTO_POOL_H
 
@@ -17,17 +17,17 @@
 #include <stdint.h>
 
 enum { POOL_YOUNG, POOL_OLD, POOL_STALE, POOL_AGES };
-enum { POOL_CLASSES = 11, POOL_PIECE_BYTES_MIN = 64, POOL_PIECE_BYTES_MAX = 65536 };
+enum { POOL_CLASSES = 11, POOL_BLOCK_BYTES_MIN = 64, POOL_BLOCK_BYTES_MAX = 65536 };
 
-struct pool_piece;
+struct pool_block;
 
 struct pool {
     size_t bytes_max;
     size_t bytes;      /* taken from the heap, including the free lists */
     size_t peak_bytes; /* the most `bytes` since pool_age() */
-    /* Pieces that were given back since pool_age(), before that, and before the previous pool_age(). */
-    struct pool_piece *free[POOL_AGES][POOL_CLASSES];
-    struct pool *whole; /* not NULL: this pool is a part of that pool, and only counts the pieces in use */
+    /* Blocks that were given back since pool_age(), before that, and before the previous pool_age(). */
+    struct pool_block *free[POOL_AGES][POOL_CLASSES];
+    struct pool *whole; /* not NULL: this pool is a part of that pool, and only counts the blocks in use */
 };
 
 /* The memory that a connection may take from a pool. */
@@ -40,22 +40,22 @@ struct pool_budget {
 void pool_open(struct pool *pool, size_t bytes_max);
 /* Open a pool that takes up to bytes_max from another pool: a common limit for several budgets. */
 void pool_open_part(struct pool *part, struct pool *whole, size_t bytes_max);
-/* Count a budget and its pieces for another part of the same pool, even beyond that part's limit. */
+/* Count a budget and its blocks for another part of the same pool, even beyond that part's limit. */
 void pool_budget_move(struct pool_budget *budget, struct pool *part);
-/* All pieces must have been given back. */
+/* All blocks must have been given back. */
 void pool_close(struct pool *pool);
 
-/* Mark the free pieces that nobody has taken since the previous call as stale. O(1).
+/* Mark the free blocks that nobody has taken since the previous call as stale. O(1).
  * Source: the victim cache of Go's sync.Pool. */
 void pool_age(struct pool *pool);
-/* Give stale pieces back to the heap, until they amount to bytes_max. */
+/* Give stale blocks back to the heap, until they amount to bytes_max. */
 void pool_release(struct pool *pool, size_t bytes_max);
 
 /* Returns NULL if the budget, the pool or the host has no memory. The memory is 16-byte aligned and not cleared. */
 void *pool_take(struct pool_budget *budget, size_t bytes);
 /* Accepts NULL. */
-void pool_give(struct pool_budget *budget, void *piece);
-/* Like realloc(): if the result is NULL, the old piece is unchanged. */
-void *pool_resize(struct pool_budget *budget, void *piece, size_t bytes);
+void pool_give(struct pool_budget *budget, void *block);
+/* Like realloc(): if the result is NULL, the old block is unchanged. */
+void *pool_resize(struct pool_budget *budget, void *block, size_t bytes);
 
 #endif

@@ -7,10 +7,10 @@ static void *unpack_take(void *arena, size_t bytes)
     return arena_allocate(arena, bytes);
 }
 
-static void unpack_give(void *arena, void *piece)
+static void unpack_give(void *arena, void *block)
 {
     (void)arena;
-    (void)piece;
+    (void)block;
 }
 
 ProtobufCMessage *unpack(struct arena *arena, const ProtobufCMessageDescriptor *type, const uint8_t *bytes,

@@ -5,7 +5,7 @@
  * was touched longest ago to the newest, so the next session to expire is always first. Seq s has bit s % 1024 of its
  * session; only seqs in (highest - W, highest] can have their bit set. A second bit says that the command was skipped.
  *
- * Replies are stored in a ring, each in one piece. Offsets only grow; the low bits of an offset are the
+ * Replies are stored in a ring, each contiguous. Offsets only grow; the low bits of an offset are the
  * place in the ring.
  *   - New replies overwrite the oldest, whichever session they belong to. A reply exists while its offset is within
  *     replies_bytes of the end. This depends on offsets alone, so a restored table, which lacks the replies that no

@@ -20,11 +20,11 @@ enum {
     HEAD_MAGIC = 0x4b42534c, /* "LSBK" */
     PART_MAGIC = 0x5042534c, /* "LSBP" */
     CRC_FROM = 8,
-    FILE_PIECE_BYTES = 1 << 20,
+    FILE_CHUNK_BYTES = 1 << 20,
     FLUSH_BYTES = 4 << 20, /* flush this often, so that other writers on this disk wait for few bytes */
 };
 
-enum part_kind { PART_PIECE = 1, PART_ENTRY = 2, PART_END = 3, PART_FILE_PIECE = 4, PART_FILE_END = 5 };
+enum part_kind { PART_CHUNK = 1, PART_ENTRY = 2, PART_END = 3, PART_FILE_CHUNK = 4, PART_FILE_END = 5 };
 
 struct head_bytes {
     uint32_t magic, crc, version, bytes;
@@ -280,7 +280,7 @@ static int write_part(struct backup_writer *w, enum part_kind kind, const void *
 
 int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count)
 {
-    return write_part(writer, PART_PIECE, bytes, count);
+    return write_part(writer, PART_CHUNK, bytes, count);
 }
 
 int backup_write_entry(struct backup_writer *w, const uint8_t *entry, size_t bytes)
@@ -291,9 +291,9 @@ int backup_write_entry(struct backup_writer *w, const uint8_t *entry, size_t byt
 int backup_write_file(struct backup_writer *w, const struct version_file *file)
 {
     int rc = 0;
-    for (size_t at = 0; rc == 0 && at < file->count; at += FILE_PIECE_BYTES)
-        rc = write_part(w, PART_FILE_PIECE, file->bytes + at,
-                        file->count - at < FILE_PIECE_BYTES ? file->count - at : FILE_PIECE_BYTES);
+    for (size_t at = 0; rc == 0 && at < file->count; at += FILE_CHUNK_BYTES)
+        rc = write_part(w, PART_FILE_CHUNK, file->bytes + at,
+                        file->count - at < FILE_CHUNK_BYTES ? file->count - at : FILE_CHUNK_BYTES);
     return rc == 0 ? write_part(w, PART_FILE_END, &file->id, sizeof file->id) : rc;
 }
 
@@ -406,7 +406,7 @@ struct reading {
     struct backup_summary summary;
     uint64_t offset, number, snapshot_bytes;
     uint32_t snapshot_checksum;
-    struct version_file file;         /* the pieces of the next file */
+    struct version_file file;         /* the chunks of the next file */
     bool has_file[VERSION_FILES_MAX]; /* for each element of summary.versions */
     bool entries_ended, ended;
     uint8_t *buffer; /* the part that was read last */
@@ -487,19 +487,19 @@ static int backup_read_head(struct reading *r)
     return 0;
 }
 
-static int backup_take_piece(struct reading *r, uint32_t count)
+static int backup_take_chunk(struct reading *r, uint32_t count)
 {
     const struct storage_snapshot *is = &r->summary.head.snapshot;
-    if (r->summary.entries != 0 || count == 0 || count > BACKUP_SNAPSHOT_PIECE_BYTES_MAX ||
+    if (r->summary.entries != 0 || count == 0 || count > BACKUP_SNAPSHOT_CHUNK_BYTES_MAX ||
         count > is->bytes - r->snapshot_bytes)
-        return backup_damaged(r, "a piece of the snapshot where none can be");
+        return backup_damaged(r, "a chunk of the snapshot where none can be");
     r->snapshot_checksum = crc32c_extend(r->snapshot_checksum, r->buffer, count);
     r->snapshot_bytes += count;
     bool last = r->snapshot_bytes == is->bytes;
     if (last && r->snapshot_checksum != is->checksum)
         return backup_damaged(r, "the snapshot is not the one that the head names");
     int rc = 0;
-    if (r->sink != NULL && r->sink->piece != NULL) rc = r->sink->piece(r->sink->context, r->buffer, count);
+    if (r->sink != NULL && r->sink->chunk != NULL) rc = r->sink->chunk(r->sink->context, r->buffer, count);
     if (rc == 0 && last && r->sink != NULL && r->sink->snapshot_end != NULL)
         rc = r->sink->snapshot_end(r->sink->context);
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
@@ -528,10 +528,10 @@ static int backup_take_entry(struct reading *r, uint32_t count)
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
 }
 
-static int backup_take_file_piece(struct reading *r, uint32_t count)
+static int backup_take_file_chunk(struct reading *r, uint32_t count)
 {
     if (count == 0 || count > VERSION_FILE_BYTES_MAX - r->file.count)
-        return backup_damaged(r, "a piece of a machine's file where none can be");
+        return backup_damaged(r, "a chunk of a machine's file where none can be");
     uint8_t *more = realloc(r->file.bytes, r->file.count + count);
     if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");
     memcpy(more + r->file.count, r->buffer, count);
@@ -583,9 +583,9 @@ static int read_part(struct reading *r)
     if (rc != 0) return rc;
     if (part.crc != part_crc(&part, r->buffer)) return backup_damaged(r, "a part is damaged");
     switch (part.kind) {
-    case PART_PIECE: rc = backup_take_piece(r, part.bytes); break;
+    case PART_CHUNK: rc = backup_take_chunk(r, part.bytes); break;
     case PART_ENTRY: rc = backup_take_entry(r, part.bytes); break;
-    case PART_FILE_PIECE: rc = backup_take_file_piece(r, part.bytes); break;
+    case PART_FILE_CHUNK: rc = backup_take_file_chunk(r, part.bytes); break;
     case PART_FILE_END: rc = backup_take_file_end(r, part.bytes); break;
     case PART_END: rc = take_end(r, part.bytes); break;
     default: rc = backup_damaged(r, "a part of an unknown kind");

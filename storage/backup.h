@@ -7,10 +7,10 @@
  *         160 configuration_index u64
  *         168 birth_bytes u32  172 configuration_bytes u32   176 the birth record, the configuration
  *   part    0 magic u32  4 crc u32 (bytes 8.., with the content)  8 kind u32  12 bytes u32  16 number u64, from 1
- *          24 the content: a piece of the snapshot | an entry | a piece of a file | that file's SHA-256 | the end
+ *          24 the content: a chunk of the snapshot | an entry | a chunk of a file | that file's SHA-256 | the end
  *   end     0 entries u64  8 the base after the last entry (40 bytes)
  *   base    0 index u64  8 term u64  16 next_position u64  24 time_ns u64  32 crc u32  36 zero u32
- * The order is: the head, the snapshot's pieces, the entries, the files, the end. Nothing follows the end.
+ * The order is: the head, the snapshot's chunks, the entries, the files, the end. Nothing follows the end.
  * Magic, crc and version of the head keep their places in every later version.
  * A backup holds committed entries only. An uncommitted entry may never become part of the log.
  * Thread: the caller's. Allocates. The reader treats the file as untrusted input. */
@@ -28,7 +28,7 @@
 #include "storage/record_file.h"
 #include "storage/snapshot.h"
 
-enum { BACKUP_SNAPSHOT_PIECE_BYTES_MAX = SNAPSHOT_PIECE_BYTES_MAX };
+enum { BACKUP_SNAPSHOT_CHUNK_BYTES_MAX = SNAPSHOT_CHUNK_BYTES_MAX };
 
 /* A file in a data directory, as old as the newest backup that was made at this node; empty unless that backup is
  * continuous. It is only shown. */
@@ -111,7 +111,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
 struct backup_sink {
     void *context;
     int (*head)(void *context, const struct backup_head *head);
-    int (*piece)(void *context, const uint8_t *bytes, size_t count);
+    int (*chunk)(void *context, const uint8_t *bytes, size_t count);
     int (*snapshot_end)(void *context);
     int (*entry)(void *context, const uint8_t *entry, const struct entry_header *header);
     int (*file)(void *context, const struct version_file *file);

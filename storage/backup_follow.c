@@ -365,7 +365,7 @@ static bool follow_base_is_good(struct backup_follow *f, raft_index index, bool 
     char why[512];
     uint64_t offset;
     bool is_there = true;
-    int rc = reads ? backup_read_file(disk, path.text, &(struct backup_sink){&f->options, .piece = follow_on_chunk},
+    int rc = reads ? backup_read_file(disk, path.text, &(struct backup_sink){&f->options, .chunk = follow_on_chunk},
                                       &summary, &offset, why, sizeof why)
                    : disk->exists(disk->context, path.text, &is_there);
     if (folder.number != f->folder.number || folder.cluster_id != f->folder.cluster_id) return false;

@@ -38,7 +38,7 @@ static int plan_on_head(void *context, const struct backup_head *head)
 static int plan_on_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     struct plan_reading *r = context;
-    return r->sink.piece != NULL ? r->sink.piece(r->sink.context, bytes, count) : 0;
+    return r->sink.chunk != NULL ? r->sink.chunk(r->sink.context, bytes, count) : 0;
 }
 
 static int plan_on_snapshot_end(void *context)

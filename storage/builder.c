@@ -132,9 +132,9 @@ int builder_snapshot(struct builder *b, const struct storage_snapshot *snapshot,
     struct storage_incoming held;
     if (!storage_incoming(b->storage, &held)) lk_assert(false); /* builder_work() has finished every command */
     uint64_t before = snapshot_same(&held.snapshot, snapshot) ? held.offset : 0;
-    int rc = storage_install_piece(b->storage, snapshot, before, bytes, count);
+    int rc = storage_install_chunk(b->storage, snapshot, before, bytes, count);
     if (rc != 0)
-        return builder_refuse(b, LOCKSTEP_ECORRUPT, "byte %" PRIu64 " of the snapshot cannot have a piece of %zu bytes",
+        return builder_refuse(b, LOCKSTEP_ECORRUPT, "byte %" PRIu64 " of the snapshot cannot have a chunk of %zu bytes",
                               before, count);
     rc = builder_work(b);
     if (rc != 0) return rc;

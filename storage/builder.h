@@ -19,20 +19,20 @@ int builder_open(const struct storage_options *options, struct builder **ret, ch
 const struct storage_recovered *builder_recovered(const struct builder *builder);
 void builder_close(struct builder *builder); /* takes NULL */
 
-/* Add the next piece of a snapshot. Every piece but the last has piece_bytes bytes. */
+/* Add the next chunk of a snapshot. Every chunk but the last has chunk_bytes bytes. */
 int builder_snapshot(struct builder *builder, const struct storage_snapshot *snapshot, const uint8_t *bytes,
                      size_t count);
-/* Call after the last piece: the log now begins after the snapshot. ECORRUPT: the pieces do not match the snapshot's
+/* Call after the last chunk: the log now begins after the snapshot. ECORRUPT: the chunks do not match the snapshot's
  * record. */
 int builder_install(struct builder *builder, const struct storage_snapshot *snapshot,
                     const struct storage_install_configuration *configuration);
 
-/* J7: replace a damaged snapshot by the pieces that were added; options->without_snapshot was set. If the log holds the
+/* J7: replace a damaged snapshot by the chunks that were added; options->without_snapshot was set. If the log holds the
  * snapshot's entry, the log stays as it is; else the log begins after the snapshot. In both cases the directory again
  * holds everything that the node has promised.
  * ECORRUPT: the snapshot ends before the log's first entry, or contradicts a committed entry. */
 int builder_heal(struct builder *builder, const struct storage_install_configuration *configuration);
-/* Remove the pieces that were added. */
+/* Remove the chunks that were added. */
 int builder_snapshot_drop(struct builder *builder);
 /* The open storage, for readers. */
 struct storage *builder_storage(struct builder *builder);

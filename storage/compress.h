@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* compress.h - compress and expand a stream of bytes with zstd. No other file uses zstd.h.
- * With the same version of the library, equal input gives equal output, even if the input arrives in other pieces.
+ * With the same version of the library, equal input gives equal output, even if the input arrives in other chunks.
  * Thread: one for each stream. Allocates when opened and at the first bytes: about 5 MiB to compress, 1 MiB to
  * expand. */
 #ifndef LOCKSTEP_STORAGE_COMPRESS_H

@@ -87,7 +87,7 @@ static int took(struct restoring *r, int rc)
     return rc;
 }
 
-static int epoch_take_piece(void *context, const uint8_t *bytes, size_t count)
+static int epoch_take_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     struct restoring *r = context;
     return took(r, builder_snapshot(r->builder, &r->snapshot, bytes, count));
@@ -137,7 +137,7 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
     struct restoring r = {.options = options, .why = why, .why_capacity = why_capacity};
     const struct backup_sink sink = {.context = &r,
                                      .head = take_head,
-                                     .piece = epoch_take_piece,
+                                     .chunk = epoch_take_chunk,
                                      .snapshot_end = take_snapshot_end,
                                      .entry = epoch_take_entry,
                                      .file = epoch_take_file};

@@ -30,7 +30,7 @@ struct inspection {
     struct recovery recovery;
     struct entry_base stored; /* after the last entry in data.mdb; only index and crc if that entry is damaged */
     struct inspect_view view;
-    uint8_t *entry; /* ENTRY_BYTES_MAX: an entry from the journal, or a piece of a snapshot */
+    uint8_t *entry; /* ENTRY_BYTES_MAX: an entry from the journal, or a chunk of a snapshot */
     char snapshot_name[SNAPSHOT_NAME_BYTES];
     struct inspect_issue *issues;
     size_t issue_count;
@@ -471,7 +471,7 @@ static int verify_log(struct inspection *i)
     return 0;
 }
 
-static int no_piece(void *context, const uint8_t *bytes, size_t count)
+static int no_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     (void)context;
     (void)bytes;
@@ -481,7 +481,7 @@ static int no_piece(void *context, const uint8_t *bytes, size_t count)
 
 /* Read the file `name`, which must hold the snapshot `is`. */
 static int inspect_snapshot_file(struct inspection *i, const char *name, const struct storage_snapshot *is,
-                                 int (*piece)(void *context, const uint8_t *bytes, size_t count), void *context,
+                                 int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
                                  struct snapshot_file_head *ret_head, uint64_t *ret_offset)
 {
     struct snapshot_file *file = NULL;
@@ -492,14 +492,14 @@ static int inspect_snapshot_file(struct inspection *i, const char *name, const s
     while (rc == 0 && *ret_offset < is->bytes) {
         size_t count = 0;
         rc = snapshot_file_read(file, ret_head, *ret_offset, i->entry, &count);
-        if (rc == 0) rc = piece(context, i->entry, count);
+        if (rc == 0) rc = chunk(context, i->entry, count);
         if (rc != 0) break;
         checksum = crc32c_extend(checksum, i->entry, count);
         *ret_offset += count;
     }
     snapshot_file_close(file);
     if (rc != 0 || checksum == is->checksum) return rc;
-    *ret_offset = 0; /* every piece is whole, but they belong to another snapshot */
+    *ret_offset = 0; /* every chunk is whole, but they belong to another snapshot */
     return LOCKSTEP_ECORRUPT;
 }
 
@@ -511,7 +511,7 @@ void inspect_verify_snapshot(struct inspection *i)
     inspect_snapshot(i, STORAGE_SNAPSHOT_NEWEST, &is, &held);
     if (is.base.index == 0) return;
     snapshot_file_name(i->snapshot_name, is.base.index);
-    int rc = inspect_snapshot_file(i, i->snapshot_name, &is, no_piece, NULL, &head, &offset);
+    int rc = inspect_snapshot_file(i, i->snapshot_name, &is, no_chunk, NULL, &head, &offset);
     if (rc == 0) return;
     if (rc == LOCKSTEP_EVERSION) {
         found_format(i, i->snapshot_name, 0, 0, "is", head.version, SNAPSHOT_FILE_VERSION);
@@ -522,9 +522,9 @@ void inspect_verify_snapshot(struct inspection *i)
               "is missing, and data.mdb names it; %s", ADVICE_LOST);
         return;
     }
-    uint64_t at = 0; /* of the damaged piece in the file */
-    if (head.piece_bytes != 0)
-        at = SNAPSHOT_FILE_HEAD_BYTES + offset / head.piece_bytes * (SNAPSHOT_PIECE_HEAD_BYTES + head.piece_bytes);
+    uint64_t at = 0; /* of the damaged chunk in the file */
+    if (head.chunk_bytes != 0)
+        at = SNAPSHOT_FILE_HEAD_BYTES + offset / head.chunk_bytes * (SNAPSHOT_CHUNK_HEAD_BYTES + head.chunk_bytes);
     found(i, rc, i->snapshot_name, at, is.base.index,
           "the state after entry %" PRIu64 " is damaged at its byte %" PRIu64 "; %s", is.base.index, offset,
           ADVICE_LOST);
@@ -590,7 +590,7 @@ void inspect_snapshot(struct inspection *i, enum storage_which which, struct sto
 }
 
 int inspect_snapshot_read(struct inspection *i, enum storage_which which,
-                          int (*piece)(void *context, const uint8_t *bytes, size_t count), void *context,
+                          int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
                           uint64_t *ret_offset)
 {
     struct storage_snapshot is;
@@ -601,6 +601,6 @@ int inspect_snapshot_read(struct inspection *i, enum storage_which which,
     inspect_snapshot(i, which, &is, &held);
     if (is.base.index == 0 || held != is.bytes) return LOCKSTEP_ENOTFOUND;
     if (which == STORAGE_SNAPSHOT_NEWEST) snapshot_file_name(name, is.base.index);
-    int rc = inspect_snapshot_file(i, name, &is, piece, context, &head, ret_offset);
+    int rc = inspect_snapshot_file(i, name, &is, chunk, context, &head, ret_offset);
     return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc; /* the file is gone */
 }

@@ -101,12 +101,12 @@ int inspect_frames(struct inspection *inspection, void (*frame)(void *context, c
 /* The directory's snapshots; index 0 = none. INCOMING: the part that was received from a leader. */
 void inspect_snapshot(struct inspection *inspection, enum storage_which which, struct storage_snapshot *ret,
                       uint64_t *ret_held_bytes);
-/* Read a snapshot and call `piece` for each piece, in order. Each piece is checked before the call; the checksum of the
+/* Read a snapshot and call `chunk` for each chunk, in order. Each chunk is checked before the call; the checksum of the
  * whole snapshot is checked at the end.
- * piece  an error from this function ends the reading and is returned
- * ENOTFOUND: no snapshot, or an incomplete one; ECORRUPT: *ret_offset is the damaged piece's place; EIO. */
+ * chunk  an error from this function ends the reading and is returned
+ * ENOTFOUND: no snapshot, or an incomplete one; ECORRUPT: *ret_offset is the damaged chunk's place; EIO. */
 int inspect_snapshot_read(struct inspection *inspection, enum storage_which which,
-                          int (*piece)(void *context, const uint8_t *bytes, size_t count), void *context,
+                          int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
                           uint64_t *ret_offset);
 
 #endif

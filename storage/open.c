@@ -877,10 +877,10 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
     o.storage->wake_context = options->wake_context;
     o.storage->flush_times = options->flush_times;
     o.storage->clock_ns = options->clock_ns;
-    o.storage->piece_bytes = options->piece_bytes != 0 ? options->piece_bytes : SNAPSHOT_PIECE_BYTES;
+    o.storage->chunk_bytes = options->chunk_bytes != 0 ? options->chunk_bytes : SNAPSHOT_CHUNK_BYTES;
     o.storage->keep_bytes = options->keep_bytes;
     o.storage->keep_ns = options->keep_ns;
-    lk_assert(o.storage->piece_bytes <= SNAPSHOT_PIECE_BYTES_MAX);
+    lk_assert(o.storage->chunk_bytes <= SNAPSHOT_CHUNK_BYTES_MAX);
     int rc = open_steps(&o, ret_recovered);
     if (o.txn != NULL) options->kv->abort(o.txn);
     recovery_free(&o.recovery);

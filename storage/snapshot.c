@@ -2,10 +2,10 @@
 /* snapshot.c - see snapshot.h.
  * Threads: marked by section. Owns: the snapshot files, the log's base.
  *
- *   taking   snapshot.taken: pieces, flushes, head, flush ── TAKEN_WHOLE ──> log thread: rename, then the record that counts
- *   loop     one command at a time: a piece, drop, install ──> log thread ── incoming_shown ──> loop
+ *   taking   snapshot.taken: chunks, flushes, head, flush ── TAKEN_WHOLE ──> log thread: rename, then the record that counts
+ *   loop     one command at a time: a chunk, drop, install ──> log thread ── incoming_shown ──> loop
  *
- * The log thread handles one piece, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
+ * The log thread handles one chunk, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
  * never wait for long.
  * - Only the log thread renames and removes files. First the file gets its name, durably; then a transaction stores the
  *   name; then the older file is removed. After a crash at any point, the state record names a whole file, and the next
@@ -19,7 +19,7 @@
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
  * - J7: for the sake of a damaged snapshot no entry is removed. The next snapshot replaces it, even one of the same
  *   entry. Damaged entries are removed once a snapshot contains them.
- * - J8: without space for its pieces, only the snapshot fails. R8: any other error of its file is final. */
+ * - J8: without space for its chunks, only the snapshot fails. R8: any other error of its file is final. */
 #include "storage/snapshot.h"
 
 #include <stdio.h>
@@ -37,7 +37,7 @@ enum {
 
 int storage_snapshot_open(struct storage *s)
 {
-    s->install.bytes = malloc(SNAPSHOT_PIECE_BYTES_MAX);
+    s->install.bytes = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
     return s->install.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
@@ -45,10 +45,10 @@ static void taking_free(struct storage *s)
 {
     snapshot_file_close(s->taking.file);
     compress_close(s->taking.stream);
-    free(s->taking.piece);
+    free(s->taking.chunk);
     s->taking.file = NULL;
     s->taking.stream = NULL;
-    s->taking.piece = NULL;
+    s->taking.chunk = NULL;
 }
 
 void storage_snapshot_close(struct storage *s)
@@ -81,8 +81,8 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
     /* acquire: pairs with the release by which the log thread finishes the previous snapshot and frees the file's
      * name. */
     if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_NONE) return LOCKSTEP_EFULL;
-    s->taking.piece = malloc(s->piece_bytes);
-    int rc = s->taking.piece != NULL ? compress_open(&s->taking.stream) : LOCKSTEP_ENOMEM;
+    s->taking.chunk = malloc(s->chunk_bytes);
+    int rc = s->taking.chunk != NULL ? compress_open(&s->taking.stream) : LOCKSTEP_ENOMEM;
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_TAKEN, &s->taking.file);
     if (rc != 0) {
         taking_free(s);
@@ -96,26 +96,26 @@ int storage_snapshot_begin(struct storage *s, const struct entry_base *base)
     return 0;
 }
 
-static int taken_piece(struct storage *s)
+static int taken_chunk(struct storage *s)
 {
-    int rc = snapshot_file_write(s->taking.file, s->piece_bytes, s->taking.number++, s->taking.piece, s->taking.count);
-    s->taking.is.checksum = crc32c_extend(s->taking.is.checksum, s->taking.piece, s->taking.count);
+    int rc = snapshot_file_write(s->taking.file, s->chunk_bytes, s->taking.number++, s->taking.chunk, s->taking.count);
+    s->taking.is.checksum = crc32c_extend(s->taking.is.checksum, s->taking.chunk, s->taking.count);
     s->taking.is.bytes += s->taking.count;
     s->taking.count = 0;
     return rc == 0 ? snapshot_file_flush(s->taking.file) : rc;
 }
 
-/* Compress the state machine's next bytes into pieces. end: these are the last bytes. */
+/* Compress the state machine's next bytes into chunks. end: these are the last bytes. */
 static int taken_compress(struct storage *s, const void *bytes, size_t count, bool end)
 {
     struct compress_in in = {.bytes = bytes, .count = count};
     bool ended = false;
     int rc = 0;
     while (rc == 0 && (end ? !ended : in.done < in.count)) {
-        struct compress_out out = {.bytes = s->taking.piece, .capacity = s->piece_bytes, .done = s->taking.count};
+        struct compress_out out = {.bytes = s->taking.chunk, .capacity = s->chunk_bytes, .done = s->taking.count};
         rc = compress_work(s->taking.stream, &in, &out, end, &ended);
         s->taking.count = (uint32_t)out.done;
-        if (rc == 0 && (out.done == out.capacity || (ended && out.done > 0))) rc = taken_piece(s);
+        if (rc == 0 && (out.done == out.capacity || (ended && out.done > 0))) rc = taken_chunk(s);
     }
     return file_error(s, rc);
 }
@@ -126,14 +126,14 @@ int storage_snapshot_write(struct storage *s, const void *bytes, size_t count)
     return s->taking.error;
 }
 
-/* Write the last piece and the head, and flush the file. */
+/* Write the last chunk and the head, and flush the file. */
 static int taken_finish(struct storage *s)
 {
     const struct storage_snapshot *is = &s->taking.is;
     int rc = taken_compress(s, NULL, 0, true);
     if (rc != 0) return rc;
     struct snapshot_file_head head = {.version = SNAPSHOT_FILE_VERSION, .group = s->group, .is = *is};
-    head.piece_bytes = is->bytes < s->piece_bytes ? (uint32_t)is->bytes : s->piece_bytes;
+    head.chunk_bytes = is->bytes < s->chunk_bytes ? (uint32_t)is->bytes : s->chunk_bytes;
     rc = snapshot_file_write_head(s->taking.file, &head);
     if (rc == 0) rc = snapshot_file_flush(s->taking.file);
     return file_error(s, rc);
@@ -190,7 +190,7 @@ static void command_give(struct storage *s, enum install_command command)
     s->wake(s->wake_context, STORAGE_LOG);
 }
 
-int storage_install_piece(struct storage *s, const struct storage_snapshot *snapshot, uint64_t offset,
+int storage_install_chunk(struct storage *s, const struct storage_snapshot *snapshot, uint64_t offset,
                           const uint8_t *bytes, size_t count)
 {
     if (command_runs(s)) return LOCKSTEP_EFULL;
@@ -198,15 +198,15 @@ int storage_install_piece(struct storage *s, const struct storage_snapshot *snap
     bool same = snapshot_same(&held->snapshot, snapshot);
     uint64_t held_offset = same ? held->offset : 0;
     if (offset != held_offset || count == 0) return LOCKSTEP_EEXIST;
-    uint64_t left = snapshot->bytes - offset, piece_bytes = offset == 0 ? count : s->install.piece_bytes;
-    if (count > SNAPSHOT_PIECE_BYTES_MAX || count != (left < piece_bytes ? left : piece_bytes)) return LOCKSTEP_EINVAL;
-    if (snapshot->base.index == 0 || (snapshot->bytes - 1) / piece_bytes > UINT32_MAX) return LOCKSTEP_EINVAL;
-    s->install.piece_bytes = (uint32_t)piece_bytes;
+    uint64_t left = snapshot->bytes - offset, chunk_bytes = offset == 0 ? count : s->install.chunk_bytes;
+    if (count > SNAPSHOT_CHUNK_BYTES_MAX || count != (left < chunk_bytes ? left : chunk_bytes)) return LOCKSTEP_EINVAL;
+    if (snapshot->base.index == 0 || (snapshot->bytes - 1) / chunk_bytes > UINT32_MAX) return LOCKSTEP_EINVAL;
+    s->install.chunk_bytes = (uint32_t)chunk_bytes;
     s->install.snapshot = *snapshot;
     s->install.offset = offset;
     s->install.count = count;
     memcpy(s->install.bytes, bytes, count);
-    command_give(s, INSTALL_PIECE);
+    command_give(s, INSTALL_CHUNK);
     return 0;
 }
 
@@ -432,7 +432,7 @@ static int incoming_begin(struct storage *s)
     struct incoming *in = &s->incoming;
     struct snapshot_file_head head = {.version = SNAPSHOT_FILE_VERSION,
                                       .group = s->group,
-                                      .piece_bytes = s->install.piece_bytes,
+                                      .chunk_bytes = s->install.chunk_bytes,
                                       .is = s->install.snapshot};
     int rc = incoming_drop(s);
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, &in->file);
@@ -442,9 +442,9 @@ static int incoming_begin(struct storage *s)
     return rc;
 }
 
-/* Record a written piece, and flush the file if a flush is due. After a failed flush the file is not used any more
+/* Record a written chunk, and flush the file if a flush is due. After a failed flush the file is not used any more
  * (R8). */
-static int piece_count(struct storage *s)
+static int chunk_written(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     uint64_t offset = in->offset + s->install.count;
@@ -464,17 +464,17 @@ static int piece_count(struct storage *s)
     return 0;
 }
 
-/* Write the next piece. Without space, the piece is dropped, and the leader sends it again. */
-static void command_piece(struct storage *s)
+/* Write the next chunk. Without space, the chunk is dropped, and the leader sends it again. */
+static void command_chunk(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     bool other = in->file == NULL || !snapshot_same(&in->head.is, &s->install.snapshot);
     int rc = other ? incoming_begin(s) : 0;
     if (rc == 0)
-        rc = snapshot_file_write(in->file, in->head.piece_bytes, (uint32_t)(in->offset / in->head.piece_bytes),
+        rc = snapshot_file_write(in->file, in->head.chunk_bytes, (uint32_t)(in->offset / in->head.chunk_bytes),
                                  s->install.bytes, (uint32_t)s->install.count);
     if (rc == 0)
-        rc = piece_count(s);
+        rc = chunk_written(s);
     else if (other)
         (void)incoming_drop(s);
     atomic_store_explicit(&s->install_full, file_error(s, rc) == LOCKSTEP_ENOSPC, memory_order_relaxed);
@@ -543,7 +543,7 @@ static bool run_command(struct storage *s)
     /* acquire: pairs with the release in command_give(). */
     int command = atomic_load_explicit(&s->install.command, memory_order_acquire);
     if (command == INSTALL_NONE) return false;
-    if (command == INSTALL_PIECE) command_piece(s);
+    if (command == INSTALL_CHUNK) command_chunk(s);
     if (command == INSTALL_DROP) (void)incoming_drop(s);
     if (command == INSTALL_BESIDE) command_beside(s);
     if (command == INSTALL_ALL) {
@@ -640,7 +640,7 @@ static bool clean_up(struct storage *s)
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
-/* Read all pieces of the newest snapshot, and check that they match its record. */
+/* Read all chunks of the newest snapshot, and check that they match its record. */
 static int newest_read(struct storage *s, const char *name, uint32_t *ret_version)
 {
     struct snapshot_file *file = NULL;
@@ -700,7 +700,7 @@ static int files_clean(struct storage *s)
     return rc;
 }
 
-/* Continue a partly received snapshot after its last whole piece. */
+/* Continue a partly received snapshot after its last whole chunk. */
 static int incoming_recover(struct storage *s)
 {
     struct incoming *in = &s->incoming;
@@ -711,7 +711,7 @@ static int incoming_recover(struct storage *s)
                   (in->offset < in->head.is.bytes || in->checksum == in->head.is.checksum);
     if (rc == LOCKSTEP_ENOTFOUND) return 0;
     if (rc == LOCKSTEP_ECORRUPT || (rc == 0 && !usable)) return incoming_drop(s);
-    s->install.piece_bytes = in->head.piece_bytes;
+    s->install.chunk_bytes = in->head.chunk_bytes;
     return rc;
 }
 

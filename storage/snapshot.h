@@ -19,17 +19,17 @@
 struct storage;
 struct storage_reader;
 
-/* All pieces but the last have the same size. A piece is also flushed at once, so the default size limits how long a
+/* All chunks but the last have the same size. A chunk is also flushed at once, so the default size limits how long a
  * commit's flush has to wait. */
-enum { SNAPSHOT_PIECE_BYTES = 128 << 10, SNAPSHOT_PIECE_BYTES_MAX = 1 << 20 };
+enum { SNAPSHOT_CHUNK_BYTES = 128 << 10, SNAPSHOT_CHUNK_BYTES_MAX = 1 << 20 };
 /* The size of a storage_snapshot_write() call for callers that must return quickly. */
 enum { SNAPSHOT_STEP_BYTES = 16 << 10 };
 
 /* Two equal records describe equal bytes. */
 struct storage_snapshot {
     struct entry_base base; /* the last entry whose effects the snapshot contains; index 0 = no snapshot */
-    uint64_t bytes;         /* of all pieces, compressed */
-    uint32_t checksum;      /* crc32c of all pieces */
+    uint64_t bytes;         /* of all chunks, compressed */
+    uint32_t checksum;      /* crc32c of all chunks */
 };
 
 /* --- taking a snapshot: a single thread, which may wait for the disk --- */
@@ -57,14 +57,14 @@ void storage_keep_more(struct storage *storage, uint64_t bytes);
 
 enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE_SNAPSHOT_WRITTEN };
 
-/* Read and check the piece at `offset`.
- * to            space for SNAPSHOT_PIECE_BYTES_MAX
+/* Read and check the chunk at `offset`.
+ * to            space for SNAPSHOT_CHUNK_BYTES_MAX
  * ret_snapshot  the present snapshot: a newer snapshot may have replaced the one that the caller is reading
- * ENOTFOUND: no snapshot, or no piece begins at `offset`; ECORRUPT: damaged or missing, or INCOMING is not complete;
+ * ENOTFOUND: no snapshot, or no chunk begins at `offset`; ECORRUPT: damaged or missing, or INCOMING is not complete;
  * EVERSION; EIO. Any thread. Opens the file at each call, so a replaced file is never kept open.
- * J7: if the newest snapshot cannot be read, none of its pieces is returned any more, and the storage's status names
+ * J7: if the newest snapshot cannot be read, none of its chunks is returned any more, and the storage's status names
  * it. */
-int storage_piece_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
+int storage_chunk_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count);
 
 /* The configuration in force at the entry of a snapshot. If that is the birth record's, *ret is unchanged. ECORRUPT, EIO. */
@@ -78,17 +78,17 @@ struct storage_content;
 int storage_content_open(struct storage_reader *reader, enum storage_which which, struct storage_content **ret);
 void storage_content_close(struct storage_content *content); /* takes NULL */
 /* Fills `to`, except at the end.
- * Errors as for storage_piece_read(); ECORRUPT also if whole pieces do not expand; EGONE:
+ * Errors as for storage_chunk_read(); ECORRUPT also if whole chunks do not expand; EGONE:
  * another snapshot has replaced this one. */
 int storage_content_read(struct storage_content *content, void *to, size_t capacity, size_t *ret_count);
 
 /* --- installing: the loop --- */
 
-/* Take over a copy of a piece from the leader. STORAGE_LOOP is woken, and storage_incoming() returns true, when it is
+/* Take over a copy of a chunk from the leader. STORAGE_LOOP is woken, and storage_incoming() returns true, when it is
  * written.
- * EEXIST: not the next piece; storage_incoming() tells which snapshot is held, and up to where.
- * EFULL: the previous piece is still being written, and this piece is dropped. EINVAL: an impossible length. ENOMEM. */
-int storage_install_piece(struct storage *storage, const struct storage_snapshot *snapshot, uint64_t offset,
+ * EEXIST: not the next chunk; storage_incoming() tells which snapshot is held, and up to where.
+ * EFULL: the previous chunk is still being written, and this chunk is dropped. EINVAL: an impossible length. ENOMEM. */
+int storage_install_chunk(struct storage *storage, const struct storage_snapshot *snapshot, uint64_t offset,
                           const uint8_t *bytes, size_t count);
 
 struct storage_incoming {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshot_content.c - read the data that a state machine wrote into a snapshot, from the snapshot's compressed pieces.
- * Thread: the reader's. Owns: a piece, and the stream that expands it. */
+/* snapshot_content.c - read the data that a state machine wrote into a snapshot, from the snapshot's compressed chunks.
+ * Thread: the reader's. Owns: a chunk, and the stream that expands it. */
 #include <stdlib.h>
 
 #include "lockstep/errors.h"
@@ -13,10 +13,10 @@ struct storage_content {
     enum storage_which which;
     struct expand *stream;
     struct storage_snapshot is;
-    uint64_t next; /* offset of the next piece */
+    uint64_t next; /* offset of the next chunk */
     struct compress_in in;
     bool ended;
-    uint8_t piece[SNAPSHOT_PIECE_BYTES_MAX];
+    uint8_t chunk[SNAPSHOT_CHUNK_BYTES_MAX];
 };
 
 int storage_content_open(struct storage_reader *reader, enum storage_which which, struct storage_content **ret)
@@ -27,7 +27,7 @@ int storage_content_open(struct storage_reader *reader, enum storage_which which
     content->which = which;
     content->is = (struct storage_snapshot){0};
     content->next = 0;
-    content->in = (struct compress_in){.bytes = content->piece};
+    content->in = (struct compress_in){.bytes = content->chunk};
     content->ended = false;
     int rc = expand_open(&content->stream);
     if (rc != 0) {
@@ -45,13 +45,13 @@ void storage_content_close(struct storage_content *content)
     free(content);
 }
 
-static int content_next_piece(struct storage_content *content)
+static int content_next_chunk(struct storage_content *content)
 {
     struct storage_snapshot is;
     if (content->next > 0 && content->next == content->is.bytes) return LOCKSTEP_ECORRUPT; /* the stream has no end */
     content->in.done = content->in.count = 0;
     int rc =
-        storage_piece_read(content->reader, content->which, content->next, &is, content->piece, &content->in.count);
+        storage_chunk_read(content->reader, content->which, content->next, &is, content->chunk, &content->in.count);
     if (rc != 0) return rc;
     if (content->next > 0 && is.checksum != content->is.checksum) return LOCKSTEP_EGONE;
     content->is = is;
@@ -66,7 +66,7 @@ int storage_content_read(struct storage_content *content, void *to, size_t capac
     while (!content->ended && out.done < capacity) {
         size_t before = out.done;
         int rc = expand_work(content->stream, &content->in, &out, &content->ended);
-        if (rc == 0 && !content->ended && out.done == before) rc = content_next_piece(content);
+        if (rc == 0 && !content->ended && out.done == before) rc = content_next_chunk(content);
         if (rc != 0) return rc;
     }
     if (content->ended && (content->in.done < content->in.count || content->next != content->is.bytes))

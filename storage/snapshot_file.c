@@ -13,20 +13,20 @@
 #include "lockstep/errors.h"
 #include "storage/record_file.h"
 
-enum { MAGIC = 0x4653534c /* "LSSF" */, HEAD_CRC_FROM = 8, PIECE_CRC_FROM = 4 };
+enum { MAGIC = 0x4653534c /* "LSSF" */, HEAD_CRC_FROM = 8, CHUNK_CRC_FROM = 4 };
 
 struct head_bytes {
     uint32_t magic, crc, version, group;
     struct snapshot_bytes is;
-    uint32_t piece_bytes;
+    uint32_t chunk_bytes;
     uint8_t zero[SNAPSHOT_FILE_HEAD_BYTES - 68];
 } __attribute__((packed));
 static_assert(sizeof(struct head_bytes) == SNAPSHOT_FILE_HEAD_BYTES, "as documented");
 
-struct piece_head {
+struct chunk_head {
     uint32_t crc, number, count, zero;
 };
-static_assert(sizeof(struct piece_head) == SNAPSHOT_PIECE_HEAD_BYTES, "as documented");
+static_assert(sizeof(struct chunk_head) == SNAPSHOT_CHUNK_HEAD_BYTES, "as documented");
 
 struct snapshot_file {
     const struct disk *disk;
@@ -76,15 +76,15 @@ static uint32_t snapshot_head_crc(const struct head_bytes *head)
     return crc32c((const uint8_t *)head + HEAD_CRC_FROM, sizeof *head - HEAD_CRC_FROM);
 }
 
-static uint32_t piece_crc(const struct piece_head *head, const void *bytes)
+static uint32_t chunk_crc(const struct chunk_head *head, const void *bytes)
 {
-    uint32_t crc = crc32c((const uint8_t *)head + PIECE_CRC_FROM, sizeof *head - PIECE_CRC_FROM);
+    uint32_t crc = crc32c((const uint8_t *)head + CHUNK_CRC_FROM, sizeof *head - CHUNK_CRC_FROM);
     return crc32c_extend(crc, bytes, head->count);
 }
 
-static uint64_t piece_place(uint32_t piece_bytes, uint64_t number)
+static uint64_t chunk_place(uint32_t chunk_bytes, uint64_t number)
 {
-    return SNAPSHOT_FILE_HEAD_BYTES + number * (SNAPSHOT_PIECE_HEAD_BYTES + (uint64_t)piece_bytes);
+    return SNAPSHOT_FILE_HEAD_BYTES + number * (SNAPSHOT_CHUNK_HEAD_BYTES + (uint64_t)chunk_bytes);
 }
 
 /* --- names -------------------------------------------------------------------------------------------------------- */
@@ -143,11 +143,11 @@ static int head_read(struct snapshot_file *file, struct snapshot_file_head *ret)
     *ret = (struct snapshot_file_head){.version = bytes.version};
     if (!FORMAT_IS_READ(SNAPSHOT_FILE, bytes.version)) return LOCKSTEP_EVERSION;
     ret->group = bytes.group;
-    ret->piece_bytes = bytes.piece_bytes;
+    ret->chunk_bytes = bytes.chunk_bytes;
     ret->is = snapshot_from_bytes(&bytes.is);
-    if (ret->is.base.index == 0 || ret->is.bytes == 0 || ret->piece_bytes == 0) return LOCKSTEP_ECORRUPT;
-    if (ret->piece_bytes > SNAPSHOT_PIECE_BYTES_MAX || ret->piece_bytes > ret->is.bytes) return LOCKSTEP_ECORRUPT;
-    return (ret->is.bytes - 1) / ret->piece_bytes > UINT32_MAX ? LOCKSTEP_ECORRUPT : 0;
+    if (ret->is.base.index == 0 || ret->is.bytes == 0 || ret->chunk_bytes == 0) return LOCKSTEP_ECORRUPT;
+    if (ret->chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX || ret->chunk_bytes > ret->is.bytes) return LOCKSTEP_ECORRUPT;
+    return (ret->is.bytes - 1) / ret->chunk_bytes > UINT32_MAX ? LOCKSTEP_ECORRUPT : 0;
 }
 
 int snapshot_file_open(const struct disk *disk, const char *directory, const char *name, bool writable,
@@ -177,20 +177,20 @@ int snapshot_file_write_head(struct snapshot_file *file, const struct snapshot_f
                                .version = head->version,
                                .group = head->group,
                                .is = snapshot_to_bytes(&head->is),
-                               .piece_bytes = head->piece_bytes};
+                               .chunk_bytes = head->chunk_bytes};
     bytes.crc = snapshot_head_crc(&bytes);
     const struct iovec part = {.iov_base = &bytes, .iov_len = sizeof bytes};
     return file->disk->pwritev(file->file, &part, 1, 0);
 }
 
-int snapshot_file_write(struct snapshot_file *file, uint32_t piece_bytes, uint32_t number, const void *bytes,
+int snapshot_file_write(struct snapshot_file *file, uint32_t chunk_bytes, uint32_t number, const void *bytes,
                         uint32_t count)
 {
-    struct piece_head head = {.number = number, .count = count};
-    head.crc = piece_crc(&head, bytes);
+    struct chunk_head head = {.number = number, .count = count};
+    head.crc = chunk_crc(&head, bytes);
     const struct iovec parts[] = {{.iov_base = &head, .iov_len = sizeof head},
                                   {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count}};
-    int rc = file->disk->pwritev(file->file, parts, 2, piece_place(piece_bytes, number));
+    int rc = file->disk->pwritev(file->file, parts, 2, chunk_place(chunk_bytes, number));
     return rc;
 }
 
@@ -223,18 +223,18 @@ int snapshot_file_remove(const struct disk *disk, const char *directory, const c
 int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_head *head, uint64_t offset, void *to,
                        size_t *ret_count)
 {
-    if (offset >= head->is.bytes || offset % head->piece_bytes != 0) return LOCKSTEP_ENOTFOUND;
-    uint64_t left = head->is.bytes - offset, number = offset / head->piece_bytes;
-    uint64_t place = piece_place(head->piece_bytes, number);
-    size_t expected = left < head->piece_bytes ? (size_t)left : head->piece_bytes, count = 0;
-    struct piece_head piece;
-    int rc = file->disk->pread(file->file, &piece, sizeof piece, place, &count);
+    if (offset >= head->is.bytes || offset % head->chunk_bytes != 0) return LOCKSTEP_ENOTFOUND;
+    uint64_t left = head->is.bytes - offset, number = offset / head->chunk_bytes;
+    uint64_t place = chunk_place(head->chunk_bytes, number);
+    size_t expected = left < head->chunk_bytes ? (size_t)left : head->chunk_bytes, count = 0;
+    struct chunk_head chunk;
+    int rc = file->disk->pread(file->file, &chunk, sizeof chunk, place, &count);
     if (rc != 0) return rc;
-    if (count != sizeof piece || piece.number != number || piece.count != expected || piece.zero != 0)
+    if (count != sizeof chunk || chunk.number != number || chunk.count != expected || chunk.zero != 0)
         return LOCKSTEP_ECORRUPT;
-    rc = file->disk->pread(file->file, to, expected, place + sizeof piece, &count);
+    rc = file->disk->pread(file->file, to, expected, place + sizeof chunk, &count);
     if (rc != 0) return rc;
-    if (count != expected || piece.crc != piece_crc(&piece, to)) return LOCKSTEP_ECORRUPT;
+    if (count != expected || chunk.crc != chunk_crc(&chunk, to)) return LOCKSTEP_ECORRUPT;
     *ret_count = expected;
     return 0;
 }

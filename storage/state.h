@@ -70,7 +70,7 @@ struct frame_summary {
 };
 
 /* Loop to log thread; only one command at a time. */
-enum install_command { INSTALL_NONE, INSTALL_PIECE, INSTALL_DROP, INSTALL_ALL, INSTALL_BESIDE };
+enum install_command { INSTALL_NONE, INSTALL_CHUNK, INSTALL_DROP, INSTALL_ALL, INSTALL_BESIDE };
 
 /* A snapshot that this node takes. The snapshot's thread owns it while WRITING, the log thread once it is WHOLE. */
 enum taken { TAKEN_NONE, TAKEN_WRITING, TAKEN_WHOLE };
@@ -102,7 +102,7 @@ struct storage {
     char directory[STORAGE_PATH_BYTES_MAX];
     uint64_t ring_bytes;
     uint32_t group;
-    uint32_t piece_bytes;        /* of snapshots that this node takes */
+    uint32_t chunk_bytes;        /* of snapshots that this node takes */
     _Atomic uint64_t keep_bytes; /* of entries to keep before a snapshot */
     _Atomic uint64_t keep_more_bytes;
     uint64_t keep_ns; /* but none that is older than the snapshot by more log time; 0 = no limit */
@@ -133,15 +133,15 @@ struct storage {
     _Atomic bool pack_queued;  /* earlier hard states in the queue may then use the space that is reserved for them */
     _Atomic bool space_wanted; /* entries were refused because the journal is full */
 
-    /* The next piece or command for a leader's snapshot. Owned by the loop while the command is INSTALL_NONE, else by
+    /* The next chunk or command for a leader's snapshot. Owned by the loop while the command is INSTALL_NONE, else by
      * the log thread. */
     struct {
         _Atomic int command;
-        uint32_t piece_bytes;
+        uint32_t chunk_bytes;
         struct storage_snapshot snapshot;
         uint64_t offset;
         size_t count;
-        uint8_t *bytes; /* SNAPSHOT_PIECE_BYTES_MAX */
+        uint8_t *bytes; /* SNAPSHOT_CHUNK_BYTES_MAX */
         struct storage_install_configuration configuration;
         bool begun; /* loop only: true from storage_install to storage_install_done */
         struct entry_base base;
@@ -152,7 +152,7 @@ struct storage {
     struct {
         struct snapshot_file *file;
         struct compress *stream;
-        uint8_t *piece;
+        uint8_t *chunk;
         uint32_t number, count;
         int error;
         struct storage_snapshot is;
@@ -210,7 +210,7 @@ struct storage {
     _Atomic uint64_t base_index; /* entries at or below are removed, or are being removed */
     _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, entries_bytes;
     _Atomic bool snapshot_failed; /* no space for the newest snapshot that this node tried to take */
-    _Atomic bool install_full;    /* no space for the newest piece or install of a leader's snapshot */
+    _Atomic bool install_full;    /* no space for the newest chunk or install of a leader's snapshot */
 
     /* --- any thread --- */
     /* Damage that a reader found on this disk: the highest damaged snapshot, and the highest damaged entry. They matter

@@ -410,7 +410,7 @@ static int newest_open(struct storage_reader *reader, struct snapshot_file **ret
     }
 }
 
-int storage_piece_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
+int storage_chunk_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count)
 {
     struct storage *s = reader->storage;

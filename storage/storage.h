@@ -50,7 +50,7 @@ struct storage_options {
     /* R10: from the birth record, or from the configuration that admitted this member. storage_open() refuses a ring that
      * is too small for this number, or for the number in the log's newest configuration, before it writes anything. */
     uint64_t uncommitted_bytes_max;
-    uint32_t piece_bytes; /* of snapshots taken here; 0 = SNAPSHOT_PIECE_BYTES; at most SNAPSHOT_PIECE_BYTES_MAX */
+    uint32_t chunk_bytes; /* of snapshots taken here; 0 = SNAPSHOT_CHUNK_BYTES; at most SNAPSHOT_CHUNK_BYTES_MAX */
     uint64_t keep_bytes;  /* keep this many bytes of entries before a snapshot, for peers that are slightly behind */
     uint64_t keep_ns;     /* but no entry that is older than the snapshot by more log time; 0 = no limit */
     uint32_t group;
@@ -185,7 +185,7 @@ struct storage_status {
     uint64_t log_bytes;                      /* of entries in LMDB */
     uint64_t snapshots, installs;            /* since start */
     bool snapshot_failed;                    /* no space for the newest snapshot that this node tried to take */
-    bool install_full; /* no space for the newest piece of a leader's snapshot, or to install the snapshot */
+    bool install_full; /* no space for the newest chunk of a leader's snapshot, or to install the snapshot */
     /* J7: damage that a reader found on this disk: the newest snapshot, and the highest entry of the log; 0 = none. The
      * next snapshot at or above these indexes replaces both. */
     raft_index damaged_snapshot, damaged_entry;

@@ -53,7 +53,7 @@ static bool version_file_is_intact(const struct version_file *file)
     return version_same(&found, &file->id);
 }
 
-int version_file_piece(const struct disk *disk, const char *directory, const struct version_id *id, uint64_t offset,
+int version_file_chunk(const struct disk *disk, const char *directory, const struct version_id *id, uint64_t offset,
                        void *to, size_t capacity, size_t *ret_count, uint64_t *ret_total)
 {
     struct disk_file *file = NULL;
@@ -70,12 +70,12 @@ int version_file_read(const struct disk *disk, const char *directory, const stru
 {
     struct version_file file = {.id = *id};
     uint64_t total = 0;
-    int rc = version_file_piece(disk, directory, id, 0, NULL, 0, &file.count, &total);
+    int rc = version_file_chunk(disk, directory, id, 0, NULL, 0, &file.count, &total);
     if (rc != 0) return rc;
     if (total == 0 || total > VERSION_FILE_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     file.bytes = malloc(total);
     if (file.bytes == NULL) return LOCKSTEP_ENOMEM;
-    rc = version_file_piece(disk, directory, id, 0, file.bytes, total, &file.count, &total);
+    rc = version_file_chunk(disk, directory, id, 0, file.bytes, total, &file.count, &total);
     if (rc == 0 && !version_file_is_intact(&file)) rc = LOCKSTEP_ECORRUPT;
     if (rc == 0)
         *ret = file;

@@ -77,7 +77,7 @@ LINES_MAX = 1200
 SOURCES = (".c", ".h", ".proto", ".py", ".sh", ".js", "meson.build", "meson_options.txt")
 NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png")  # inputs of parsers, and the README's screenshot
 
-# In pieces, so that this file does not find itself.
+# Split up, so that this file does not find itself.
 FORBIDDEN = [
     (r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b", "work left for later"),
     (r"(?<![\w.])/(home|root|Users|wo" + r"rk)/", "a path of one machine"),

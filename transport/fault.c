@@ -225,7 +225,7 @@ static void fault_timer_arm(struct fault *fault, uint64_t due)
     (void)uv_timer_start(&fault->timer, fault_tick, ms, 0);
 }
 
-/* Copy a message into its lane. parts: the pieces of the body, in order. Allocates. */
+/* Copy a message into its lane. parts: the fragments of the body, in order. Allocates. */
 static void lane_hold(struct fault *fault, unsigned peer, enum direction direction, struct held head,
                       const struct iovec *parts, size_t part_count)
 {

@@ -23,7 +23,7 @@ void sendq_close(struct sendq *queue); /* does not touch the ring, which may be 
 /* Add a message. ring: the ring that holds ring_from, or NULL if the message has no ring part.
  * EFULL: no space; ELAPPED: the ring has overwritten the bytes. The queue is unchanged after an error. */
 int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_send *send);
-/* Get the next bytes to write, in at most iov_max pieces. 0: the queue is empty. The bytes stay valid until
+/* Get the next bytes to write, in at most iov_max iovecs. 0: the queue is empty. The bytes stay valid until
  * sendq_written() or sendq_clear(). */
 size_t sendq_peek(struct sendq *queue, const struct ring *ring, struct iovec *iov, size_t iov_max);
 void sendq_written(struct sendq *queue, struct ring *ring, size_t bytes);

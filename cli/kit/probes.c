@@ -349,7 +349,7 @@ static bool probe_restore(struct rerun *r)
     return rerun_with_snapshots(r, CUTS_MAX, 0, false);
 }
 
-static bool probe_pieces(struct rerun *r)
+static bool probe_chunks(struct rerun *r)
 {
     r->setup.read_bytes_max = 3;
     return rerun_with_snapshots(r, 2, 0, false);
@@ -457,9 +457,9 @@ const struct probe probes[] = {
     {"snapshots", "restored from a snapshot",
      "The snapshot loses a part of the state. Compare snapshot_write() and restore() with all that apply() changes.",
      NEEDS_PLAIN | NEEDS_SNAPSHOTS, probe_restore},
-    {"snapshots", "restored from a snapshot that comes in small pieces",
+    {"snapshots", "restored from a snapshot that comes in small chunks",
      "reader->read() may give fewer bytes than there is space for. Call it in a loop.", NEEDS_PLAIN | NEEDS_SNAPSHOTS,
-     probe_pieces},
+     probe_chunks},
     {"snapshots", "restored in a new process",
      "A part of the state lives only in the process: probably in a static variable, or through a pointer in the "
      "snapshot.\n"

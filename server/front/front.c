@@ -384,7 +384,7 @@ static bool reading_catch_up(struct connection *connection)
 
 /* ---- writing ---- */
 
-/* The next bytes for the client. For HTTP/1.1, a piece of a single answer. */
+/* The next bytes for the client. For HTTP/1.1, they belong to a single answer. */
 static size_t produce(struct connection *connection, uint8_t *to, size_t capacity)
 {
     if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, capacity);

@@ -2,7 +2,7 @@
 /* front_http.c - HTTP/1.1 on the client port and the monitor port: a table of routes, and their answers. Thread: loop.
  *   - No route changes anything.
  *   - A handler writes its whole body at once and need not check the buffer: a body that did not fit becomes an error.
- *   - An answer waits in its connection's memory and leaves in pieces. The next request is parsed only after that, so a
+ *   - An answer waits in its connection's memory and leaves in several writes. The next request is parsed only after that, so a
  *     client that does not read holds a single answer. */
 #include <string.h>
 #include <sys/param.h>
@@ -10,7 +10,7 @@
 #include "server/front/front_internal.h"
 #include "server/front/page_policy.h"
 
-enum { HTTP_PIECE_BYTES = 16384 };
+enum { HTTP_WRITE_BYTES_MAX = 16384 };
 
 #define HTTP_TEXT "text/plain; charset=utf-8"
 
@@ -182,7 +182,7 @@ size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n
 size_t http_send(struct connection *connection, uint8_t *to, size_t capacity)
 {
     struct http_output *output = &connection->http;
-    size_t n = MIN(output->end - output->first, MIN(capacity, HTTP_PIECE_BYTES));
+    size_t n = MIN(output->end - output->first, MIN(capacity, HTTP_WRITE_BYTES_MAX));
     if (n == 0) return 0;
     memcpy(to, output->bytes + output->first, n);
     output->first += n;

@@ -278,7 +278,7 @@ void connection_answered(struct connection *connection);
 /* Make the answer to the first request in these bytes; no earlier answer may wait. Returns the number of bytes used, or 0
  * if the request is not complete yet. */
 size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n);
-/* Take the next piece of the waiting answer. Returns its size; 0: no answer waits. */
+/* Take the next bytes of the waiting answer. Returns their count; 0: no answer waits. */
 size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 
 /* service.c */

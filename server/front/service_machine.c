@@ -100,8 +100,8 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .follows = message->follow,
                                            .confirmed = message->confirmed,
                                            .position = message->position,
-                                           .piece = message->piece.data,
-                                           .piece_bytes = message->piece.len,
+                                           .chunk = message->chunk.data,
+                                           .chunk_bytes = message->chunk.len,
                                            .offset = message->offset,
                                            .total_bytes = message->total_bytes};
     if (action->permission == RIGHT_DEPLOY) memcpy(request.id.sha256, message->sha256.data, sizeof request.id.sha256);

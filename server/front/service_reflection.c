@@ -24,38 +24,38 @@ enum { MESSAGE_NESTED = 3, MESSAGE_ENUM = 4, SERVICE_METHOD = 2 };
 enum { ASK_FILE = 3, ASK_SYMBOL = 4, ASK_EXTENSION = 5, ASK_EXTENSION_NUMBERS = 6, ASK_SERVICES = 7 };
 enum { TELL_HOST = 1, TELL_REQUEST = 2, TELL_FILE = 4, TELL_EXTENSION_NUMBERS = 5, TELL_SERVICES = 6, TELL_ERROR = 7 };
 
-struct piece {
+struct span {
     const uint8_t *at;
     size_t bytes;
 };
 
-static struct piece piece_of(const struct wire_field *field)
+static struct span span_of(const struct wire_field *field)
 {
-    return (struct piece){field->bytes, field->count};
+    return (struct span){field->bytes, field->count};
 }
 
-static bool same(struct piece a, struct piece b)
+static bool same(struct span a, struct span b)
 {
     return a.bytes == b.bytes && (a.bytes == 0 || memcmp(a.at, b.at, a.bytes) == 0);
 }
 
 /* The next bytes field with this number. */
-static bool reflection_next_piece(struct wire *wire, uint32_t number, struct piece *ret)
+static bool reflection_next_span(struct wire *wire, uint32_t number, struct span *ret)
 {
     struct wire_field field;
     while (wire_next(wire, &field) == 1) {
         if (field.number != number || field.type != WIRE_BYTES) continue;
-        *ret = piece_of(&field);
+        *ret = span_of(&field);
         return true;
     }
     return false;
 }
 
-static struct piece first_piece(struct piece message, uint32_t number)
+static struct span first_span(struct span message, uint32_t number)
 {
     struct wire wire = wire_of(message.at, message.bytes);
-    struct piece found = {(const uint8_t *)"", 0};
-    reflection_next_piece(&wire, number, &found);
+    struct span found = {(const uint8_t *)"", 0};
+    reflection_next_span(&wire, number, &found);
     return found;
 }
 
@@ -66,7 +66,7 @@ static struct wire all_files(void)
 
 /* If `symbol` begins with the whole word `name`, remove the word and the dot after it from `symbol`. ret  whether
  * the word was there */
-static bool reflection_take_name(struct piece *symbol, struct piece name)
+static bool reflection_take_name(struct span *symbol, struct span name)
 {
     if (symbol->bytes < name.bytes || memcmp(symbol->at, name.at, name.bytes) != 0) return false;
     if (symbol->bytes > name.bytes && symbol->at[name.bytes] != '.') return false;
@@ -79,18 +79,18 @@ static bool reflection_take_name(struct piece *symbol, struct piece name)
 /* Find the element of `message` in its fields `number` whose name `symbol` begins with, and remove that name from
  * `symbol`.
  * ret  false: there is none */
-static bool descend(struct piece message, uint32_t number, struct piece *symbol, struct piece *ret)
+static bool descend(struct span message, uint32_t number, struct span *symbol, struct span *ret)
 {
     struct wire wire = wire_of(message.at, message.bytes);
-    while (reflection_next_piece(&wire, number, ret))
-        if (reflection_take_name(symbol, first_piece(*ret, 1))) return true;
+    while (reflection_next_span(&wire, number, ret))
+        if (reflection_take_name(symbol, first_span(*ret, 1))) return true;
     return false;
 }
 
-static bool file_has(struct piece file, struct piece symbol)
+static bool file_has(struct span file, struct span symbol)
 {
-    struct piece found;
-    if (!reflection_take_name(&symbol, first_piece(file, FILE_PACKAGE))) return false;
+    struct span found;
+    if (!reflection_take_name(&symbol, first_span(file, FILE_PACKAGE))) return false;
     if (descend(file, FILE_SERVICE, &symbol, &found))
         return symbol.bytes == 0 || (descend(found, SERVICE_METHOD, &symbol, &found) && symbol.bytes == 0);
     if (descend(file, FILE_ENUM, &symbol, &found)) return symbol.bytes == 0;
@@ -100,11 +100,11 @@ static bool file_has(struct piece file, struct piece symbol)
     return symbol.bytes == 0 || (descend(found, MESSAGE_ENUM, &symbol, &found) && symbol.bytes == 0);
 }
 
-static bool find_file(uint32_t ask, struct piece what, struct piece *ret)
+static bool find_file(uint32_t ask, struct span what, struct span *ret)
 {
     struct wire set = all_files();
-    while (reflection_next_piece(&set, SET_FILE, ret))
-        if (ask == ASK_FILE ? same(first_piece(*ret, FILE_NAME), what) : file_has(*ret, what)) return true;
+    while (reflection_next_span(&set, SET_FILE, ret))
+        if (ask == ASK_FILE ? same(first_span(*ret, FILE_NAME), what) : file_has(*ret, what)) return true;
     return false;
 }
 
@@ -126,28 +126,28 @@ static void reflection_write_head(struct writer *w, uint32_t number, size_t n)
     w->bytes += wire_head_bytes(n);
 }
 
-static void reflection_write_piece(struct writer *w, uint32_t number, struct piece piece)
+static void reflection_write_span(struct writer *w, uint32_t number, struct span span)
 {
-    reflection_write_head(w, number, piece.bytes);
-    reflection_write_bytes(w, piece.at, piece.bytes);
+    reflection_write_head(w, number, span.bytes);
+    reflection_write_bytes(w, span.at, span.bytes);
 }
 
 /* Write a nested message with a single field 1. */
-static void write_nested(struct writer *w, uint32_t number, struct piece piece)
+static void write_nested(struct writer *w, uint32_t number, struct span span)
 {
-    reflection_write_head(w, number, wire_head_bytes(piece.bytes) + piece.bytes);
-    reflection_write_piece(w, 1, piece);
+    reflection_write_head(w, number, wire_head_bytes(span.bytes) + span.bytes);
+    reflection_write_span(w, 1, span);
 }
 
 static void write_services(struct writer *w)
 {
     struct wire set = all_files();
-    struct piece file, service;
-    while (reflection_next_piece(&set, SET_FILE, &file)) {
-        struct piece package = first_piece(file, FILE_PACKAGE);
+    struct span file, service;
+    while (reflection_next_span(&set, SET_FILE, &file)) {
+        struct span package = first_span(file, FILE_PACKAGE);
         struct wire wire = wire_of(file.at, file.bytes);
-        while (reflection_next_piece(&wire, FILE_SERVICE, &service)) {
-            struct piece name = first_piece(service, 1);
+        while (reflection_next_span(&wire, FILE_SERVICE, &service)) {
+            struct span name = first_span(service, 1);
             size_t full = package.bytes + 1 + name.bytes;
             reflection_write_head(w, 1, wire_head_bytes(full) + full);
             reflection_write_head(w, 1, full);
@@ -160,17 +160,17 @@ static void write_services(struct writer *w)
 
 static void write_error(struct writer *w, enum grpc_status status, const char *text)
 {
-    struct piece message = {(const uint8_t *)text, strlen(text)};
+    struct span message = {(const uint8_t *)text, strlen(text)};
     uint8_t code[WIRE_VARINT_BYTES_MAX + 1];
     size_t code_bytes = (size_t)(wire_put_uint(code, 1, status) - code);
     reflection_write_head(w, TELL_ERROR, code_bytes + wire_head_bytes(message.bytes) + message.bytes);
     reflection_write_bytes(w, code, code_bytes);
-    reflection_write_piece(w, 2, message);
+    reflection_write_span(w, 2, message);
 }
 
-static void write_answer(struct writer *w, uint32_t ask, struct piece what)
+static void write_answer(struct writer *w, uint32_t ask, struct span what)
 {
-    struct piece file;
+    struct span file;
     struct writer services = {0};
     switch (ask) {
     case ASK_FILE:
@@ -196,17 +196,17 @@ static void write_answer(struct writer *w, uint32_t ask, struct piece what)
     }
 }
 
-static void write_response(struct writer *w, struct piece request, uint32_t ask, struct piece what)
+static void write_response(struct writer *w, struct span request, uint32_t ask, struct span what)
 {
-    struct piece host = first_piece(request, 1);
-    if (host.bytes > 0) reflection_write_piece(w, TELL_HOST, host);
-    reflection_write_piece(w, TELL_REQUEST, request);
+    struct span host = first_span(request, 1);
+    if (host.bytes > 0) reflection_write_span(w, TELL_HOST, host);
+    reflection_write_span(w, TELL_REQUEST, request);
     write_answer(w, ask, what);
 }
 
 static void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct piece request = {bytes, n}, what = {(const uint8_t *)"", 0};
+    struct span request = {bytes, n}, what = {(const uint8_t *)"", 0};
     struct wire wire = wire_of(bytes, n);
     struct wire_field field;
     struct writer w = {0};
@@ -215,13 +215,13 @@ static void reflection_message(struct call *call, const uint8_t *bytes, size_t n
     while ((rc = wire_next(&wire, &field)) == 1) {
         if (field.type != WIRE_BYTES || field.number < ASK_FILE || field.number > ASK_SERVICES) continue;
         ask = field.number;
-        what = piece_of(&field);
+        what = span_of(&field);
     }
     if (rc != 0) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    if (ask == ASK_EXTENSION) what = first_piece(what, 1);
+    if (ask == ASK_EXTENSION) what = first_span(what, 1);
     write_response(&w, request, ask, what);
     size_t size = w.bytes;
     w = (struct writer){.to = call_claim(call, size)};

@@ -91,7 +91,7 @@ struct node_options {
     /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */
     uint64_t snapshot_age_ns;
     uint64_t snapshot_work_ns;             /* also take the next snapshot after so much time of applying; 0 = never */
-    uint32_t piece_bytes;                  /* size of a piece of a snapshot, for tests; 0 = the default size */
+    uint32_t chunk_bytes;                  /* size of a chunk of a snapshot, for tests; 0 = the default size */
     uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
     uint64_t events_bytes;                 /* of the history for watchers; a power of two; 0 = 64 MiB */
@@ -295,7 +295,7 @@ int node_change_members(struct node *node, const struct node_change_request *req
 int node_backup(struct node *node, const struct backup_request *request, uint64_t tag);
 
 enum node_machine_action {
-    NODE_MACHINE_STORE = 1,  /* any node: store a piece of a version's file; the caller checks U8 */
+    NODE_MACHINE_STORE = 1,  /* any node: store a chunk of a version's file; the caller checks U8 */
     NODE_MACHINE_TRY,        /* any node: compare the answers of a stored version with those of the active version */
     NODE_MACHINE_UPGRADE,    /* the leader: try a stored version on all members, then make it the active version */
     NODE_MACHINE_SKIP,       /* the leader: skip the command before which it stands */
@@ -312,8 +312,8 @@ struct node_machine_request {
     log_position position; /* SKIP */
     char client[NODE_SOURCE_BYTES_MAX]; /* who asks, for the log */
     /* STORE: the bytes from `offset` on, of a file of total_bytes. */
-    const uint8_t *piece;
-    uint64_t piece_bytes, offset, total_bytes;
+    const uint8_t *chunk;
+    uint64_t chunk_bytes, offset, total_bytes;
 };
 
 struct node_machine_result {
@@ -324,7 +324,7 @@ struct node_machine_result {
     int error;
     bool done;
     bool needs_confirmation;        /* with EINVAL: the same request with `confirmed` would be carried out */
-    uint64_t offset;                /* STORE: where the next piece must begin */
+    uint64_t offset;                /* STORE: where the next chunk must begin */
     uint64_t commands, differences; /* TRY: the counts so far */
     /* For people: the result, or the present step. TRY: a line for each difference since the last request. */
     char text[4096];

@@ -2,7 +2,7 @@
 /* kv_store.c - a hash table with open addressing. Its slots are stored in chunks, its entries in slabs by size.
  * Thread: the machine's; another thread may read a frozen state. Owns: tables, slabs, large entries.
  *
- *   table -> chunks of slots {hash, entry} -> entry {hash of the value's whole 16-byte pieces,
+ *   table -> chunks of slots {hash, entry} -> entry {hash of the value's whole 16-byte blocks,
  *   lengths, key, value, capacity}
  *
  * KV1 same-on-all-replicas: the hash function has no seed. The price: a client can choose keys that collide. An
@@ -125,14 +125,14 @@ static uint64_t word_at(const uint8_t *at)
     return word;
 }
 
-/* Hash the whole 16-byte pieces of bytes[0..count). */
-static struct lockstep_hash absorb_chunks(struct lockstep_hash hash, const uint8_t *bytes, size_t count)
+/* Hash the whole 16-byte blocks of bytes[0..count). */
+static struct lockstep_hash absorb_blocks(struct lockstep_hash hash, const uint8_t *bytes, size_t count)
 {
     for (; count >= 16; bytes += 16, count -= 16) hash = absorb(hash, word_at(bytes), word_at(bytes + 8));
     return hash;
 }
 
-/* Finish a hash over `count` bytes: the whole 16-byte pieces are hashed already, and `tail` has the
+/* Finish a hash over `count` bytes: the whole 16-byte blocks are hashed already, and `tail` has the
  * last count % 16 bytes. */
 static struct lockstep_hash hash_finish(struct lockstep_hash hash, const uint8_t *tail, uint64_t count)
 {
@@ -148,7 +148,7 @@ static struct lockstep_hash hash_finish(struct lockstep_hash hash, const uint8_t
 static struct lockstep_hash hash_key(struct kv_bytes key)
 {
     struct lockstep_hash start = {UINT64_C(0x9e3779b97f4a7c15), UINT64_C(0xc2b2ae3d27d4eb4f)};
-    return hash_finish(absorb_chunks(start, key.at, key.count), key.at + key.count / 16 * 16, key.count);
+    return hash_finish(absorb_blocks(start, key.at, key.count), key.at + key.count / 16 * 16, key.count);
 }
 
 static uint8_t *entry_value(const struct entry *entry)
@@ -158,8 +158,8 @@ static uint8_t *entry_value(const struct entry *entry)
 
 static struct lockstep_hash entry_hash(const struct entry *entry)
 {
-    struct lockstep_hash chunks = {entry->low, entry->high};
-    return hash_finish(chunks, entry_value(entry) + entry->value_bytes / 16 * 16, entry->value_bytes);
+    struct lockstep_hash partial = {entry->low, entry->high};
+    return hash_finish(partial, entry_value(entry) + entry->value_bytes / 16 * 16, entry->value_bytes);
 }
 
 static void sum_add(struct kv_store *store, const struct entry *entry)
@@ -255,10 +255,10 @@ static void entry_extend(struct entry *entry, struct kv_bytes bytes)
     size_t hashed = entry->value_bytes / 16 * 16;
     memcpy(value + entry->value_bytes, bytes.at, bytes.count);
     entry->value_bytes += (uint32_t)bytes.count;
-    struct lockstep_hash chunks = {entry->low, entry->high};
-    chunks = absorb_chunks(chunks, value + hashed, entry->value_bytes - hashed);
-    entry->low = chunks.low;
-    entry->high = chunks.high;
+    struct lockstep_hash partial = {entry->low, entry->high};
+    partial = absorb_blocks(partial, value + hashed, entry->value_bytes - hashed);
+    entry->low = partial.low;
+    entry->high = partial.high;
 }
 
 /* --- memory that a frozen state uses --- */

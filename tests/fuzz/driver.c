@@ -65,7 +65,7 @@ static void load_folder(const char *folder)
     free(entries);
 }
 
-/* Makes one change: a bit, a byte, a cut, a doubled piece, a piece of another input, or a boundary value. */
+/* Makes one change: a bit, a byte, a truncation, a doubled range, a range of another input, or a boundary value. */
 static size_t mutate(struct random *r, uint8_t *bytes, size_t count)
 {
     size_t at = random_between(r, 0, count), length = random_between(r, 0, count - at);
@@ -84,9 +84,9 @@ static size_t mutate(struct random *r, uint8_t *bytes, size_t count)
     case 4: {
         if (input_count == 0) return count;
         const struct input *other = &inputs[random_below(r, input_count)];
-        size_t from = random_between(r, 0, other->count), piece = random_between(r, 0, other->count - from);
-        if (piece > count - at) piece = count - at;
-        memcpy(bytes + at, other->bytes + from, piece);
+        size_t from = random_between(r, 0, other->count), copied = random_between(r, 0, other->count - from);
+        if (copied > count - at) copied = count - at;
+        memcpy(bytes + at, other->bytes + from, copied);
         return count;
     }
     default: {

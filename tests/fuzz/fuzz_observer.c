@@ -95,14 +95,14 @@ static void check_entries(const struct local_ask *ask, const struct local_answer
         lk_assert(index <= stored);
         lk_assert(answer->offset == 0 || index == answer->index); /* no entry follows a partial entry */
         lk_assert(from < headers[index].bytes);
-        size_t piece = headers[index].bytes - from;
-        if (piece > count) { /* a partial entry is alone in the answer */
+        size_t chunk = headers[index].bytes - from;
+        if (chunk > count) { /* a partial entry is alone in the answer */
             lk_assert(index == answer->index);
-            piece = count;
+            chunk = count;
         }
-        lk_assert(memcmp(at, entries[index] + from, piece) == 0);
-        at += piece;
-        count -= piece;
+        lk_assert(memcmp(at, entries[index] + from, chunk) == 0);
+        at += chunk;
+        count -= chunk;
     }
 }
 

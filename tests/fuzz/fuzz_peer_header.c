@@ -33,13 +33,13 @@ static void check(const struct transport_message *message)
     }
 }
 
-/* Feeds the bytes in pieces, as a socket would. Returns false if framing was lost. */
-static bool feed(const uint8_t *bytes, size_t count, size_t piece)
+/* Feeds the bytes in chunks, as a socket would. Returns false if framing was lost. */
+static bool feed(const uint8_t *bytes, size_t count, size_t chunk)
 {
     while (count > 0) {
         size_t capacity;
         uint8_t *at = receive_space(&receive, &capacity);
-        size_t part = count < piece ? count : piece;
+        size_t part = count < chunk ? count : chunk;
         lk_assert(capacity >= part);
         memcpy(at, bytes, part);
         receive_filled(&receive, part);
@@ -100,13 +100,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
     if (receive.bytes == NULL) lk_assert(receive_open(&receive) == 0);
     receive_reset(&receive);
-    size_t piece = count > 0 ? 1 + bytes[0] : 1;
-    (void)feed(bytes, count, piece);
+    size_t chunk = count > 0 ? 1 + bytes[0] : 1;
+    (void)feed(bytes, count, chunk);
 
     receive_reset(&receive);
     while (count > 0) {
         uint8_t message[1024];
-        if (!feed(message, make_message(bytes, count, message), piece)) break;
+        if (!feed(message, make_message(bytes, count, message), chunk)) break;
         size_t used = count < 40 ? count : 40;
         bytes += used;
         count -= used;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_snapshot_file.c - a snapshot file and the stream in its pieces must be refused or read within bounds. Checksums
- * are corrected first, because reading stops at a wrong checksum. Input: piece_bytes and bytes of the head (8 bytes, of
- * which few bits count), then the contents of the pieces. */
+/* fuzz_snapshot_file.c - a snapshot file and the stream in its chunks must be refused or read within bounds. Checksums
+ * are corrected first, because reading stops at a wrong checksum. Input: chunk_bytes and bytes of the head (8 bytes, of
+ * which few bits count), then the contents of the chunks. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -13,7 +13,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-enum { PIECE_MAX = 256 };
+enum { CHUNK_MAX = 256 };
 
 static void expand(const uint8_t *bytes, size_t count)
 {
@@ -63,13 +63,13 @@ static void there_and_back(const uint8_t *bytes, size_t count)
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
-    static uint8_t piece[SNAPSHOT_PIECE_BYTES_MAX];
+    static uint8_t chunk[SNAPSHOT_CHUNK_BYTES_MAX];
     struct snapshot_file *file = NULL;
-    struct snapshot_file_head head = {.version = SNAPSHOT_FILE_VERSION, .piece_bytes = PIECE_MAX};
+    struct snapshot_file_head head = {.version = SNAPSHOT_FILE_VERSION, .chunk_bytes = CHUNK_MAX};
     if (count < 8) return 0;
     struct sim_disk *sim = sim_disk_open(1);
     const struct disk *disk = sim_disk(sim);
-    head.piece_bytes = 1 + bytes[0];
+    head.chunk_bytes = 1 + bytes[0];
     head.version += bytes[1] == 77;
     head.group = bytes[2] & 1;
     head.is.base.index = bytes[3];
@@ -78,8 +78,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     size_t left = count - 8;
     if (snapshot_file_create(disk, "d", "f", &file) != 0 || snapshot_file_write_head(file, &head) != 0) abort();
     for (uint32_t number = 0; left > 0 && number < 64; number++) {
-        uint32_t now = left < head.piece_bytes ? (uint32_t)left : head.piece_bytes;
-        if (snapshot_file_write(file, head.piece_bytes, number + (bytes[7] == number), from, now) != 0) abort();
+        uint32_t now = left < head.chunk_bytes ? (uint32_t)left : head.chunk_bytes;
+        if (snapshot_file_write(file, head.chunk_bytes, number + (bytes[7] == number), from, now) != 0) abort();
         from += now;
         left -= now;
     }
@@ -88,7 +88,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (snapshot_file_open(disk, "d", "f", false, &file, &head) == 0) {
         uint64_t offset;
         uint32_t checksum;
-        int rc = snapshot_file_scan(file, &head, piece, &offset, &checksum);
+        int rc = snapshot_file_scan(file, &head, chunk, &offset, &checksum);
         lk_assert(rc == 0);
         lk_assert(offset <= head.is.bytes);
     }

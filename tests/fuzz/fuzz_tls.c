@@ -30,7 +30,7 @@ static struct end end_open(enum tls_role role)
     return end;
 }
 
-/* Decrypt in small pieces. The result must continue the `sent` bytes of the text. */
+/* Decrypt in small chunks. The result must continue the `sent` bytes of the text. */
 static void deliver(struct end *to, struct tls_input input, const uint8_t *text, size_t sent)
 {
     for (int rc = 0; rc == 0 && (input.left > 0 || tls_has_input(to->tls));) {

@@ -13,7 +13,7 @@
 #include "server/node/apply/versions.h"
 #include "tests/sim/world.h"
 
-enum { PIECE_BYTES = 5 }; /* so a version's file has two pieces */
+enum { CHUNK_BYTES = 5 }; /* so a version's file has two chunks */
 
 static struct member *admin_leader(struct world *world)
 {
@@ -49,9 +49,9 @@ static void admin_store(struct member *m, unsigned version)
     const struct version_file *file = &m->world->files[version].file;
     struct node_machine_request request = {.action = NODE_MACHINE_STORE, .id = file->id, .total_bytes = file->count};
     struct node_machine_result result;
-    for (; request.offset < file->count; request.offset += PIECE_BYTES) {
-        request.piece = file->bytes + request.offset;
-        request.piece_bytes = file->count - request.offset < PIECE_BYTES ? file->count - request.offset : PIECE_BYTES;
+    for (; request.offset < file->count; request.offset += CHUNK_BYTES) {
+        request.chunk = file->bytes + request.offset;
+        request.chunk_bytes = file->count - request.offset < CHUNK_BYTES ? file->count - request.offset : CHUNK_BYTES;
         admin_ask(m, &request, version, &result);
     }
 }

@@ -66,7 +66,7 @@ struct sim_plan {
     bool writes_wrong_snapshots, hides_hash; /* N5 */
     uint64_t snapshot_age_ns;                /* 0 = by bytes alone */
     uint64_t snapshot_look_ns;               /* between two checks of the newest snapshot */
-    uint32_t piece_bytes;
+    uint32_t chunk_bytes;
     uint32_t command_bytes_max, entry_bytes_max;
     uint64_t election_timeout_ns, heartbeat_ns;
     uint64_t delay_ns_min, delay_ns_max;

@@ -144,7 +144,7 @@ static void options_of(const struct member *m, struct node_options *options)
         .snapshot_work_ns = plan->snapshot_work_ns,
         .snapshot_age_ns = plan->snapshot_age_ns,
         .snapshot_look_ns = plan->snapshot_look_ns,
-        .piece_bytes = plan->piece_bytes,
+        .chunk_bytes = plan->chunk_bytes,
         .sessions = plan->sessions,
         .lease_reads = plan->lease_reads,
         .replies_bytes = RUNNER_REPLIES_BYTES_MIN,

@@ -316,7 +316,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .snapshot_work_ns = cluster->options.snapshot_work_ns,
         .snapshot_after_bytes = cluster->options.snapshot_after_bytes,
         .snapshot_look_ns = cluster->options.snapshot_look_ns,
-        .piece_bytes = 256,
+        .chunk_bytes = 256,
         .append_inflight_bytes_max = ring_bytes / 4,
         .proposals_max = 65536,
         .queries_max = 1024,

@@ -261,7 +261,7 @@ static int machine_restore(void *machine, struct lockstep_reader *reader)
 void cluster_versions_make(struct cluster *cluster)
 {
     static const char *const texts[CLUSTER_VERSIONS] = {NULL, "1", "2", "3", "1-mended", "1-plain"};
-    static char long_file[40000]; /* travels in two pieces */
+    static char long_file[40000]; /* travels in two chunks */
     memset(long_file, '2', sizeof long_file - 1);
     for (enum cluster_version version = CLUSTER_V1; version < CLUSTER_VERSIONS; version++) {
         struct lockstep_machine *table = &cluster->tables[version];

@@ -187,7 +187,7 @@ uint8_t *direct_snapshot(struct direct *direct, size_t *ret_bytes)
 struct source {
     struct lockstep_reader face; /* first */
     const uint8_t *at;
-    size_t left, piece;
+    size_t left, chunk;
     struct direct *direct;
 };
 
@@ -195,7 +195,7 @@ static int source_read(struct lockstep_reader *reader, void *to, size_t capacity
 {
     struct source *source = (struct source *)(void *)reader;
     size_t count = capacity < source->left ? capacity : source->left;
-    if (count > source->piece) count = source->piece;
+    if (count > source->chunk) count = source->chunk;
     memcpy(to, source->at, count);
     source->at += count;
     source->left -= count;
@@ -208,12 +208,12 @@ static void source_explain(struct lockstep_reader *reader, const char *why)
     strcpy((char *)((struct source *)(void *)reader)->direct->reply, why);
 }
 
-int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t piece)
+int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t chunk)
 {
     struct source source = {.face = {.size = sizeof source.face, .read = source_read, .explain = source_explain},
                             .direct = direct,
                             .at = bytes,
                             .left = count,
-                            .piece = piece};
+                            .chunk = chunk};
     return direct->table->restore(direct->machine, &source.face);
 }

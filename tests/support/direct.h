@@ -47,9 +47,9 @@ uint8_t *direct_snapshot(struct direct *direct, size_t *ret_bytes);
 /* Take a snapshot in two steps: freeze the state, then write the frozen state out and release it. */
 void *direct_freeze(struct direct *direct);
 uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_bytes);
-/* Restore into a newly opened machine, in pieces of at most `piece` bytes. Returns the result of restore; the
+/* Restore into a newly opened machine, in chunks of at most `chunk` bytes. Returns the result of restore; the
  * machine's explanation becomes the reply. */
-int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t piece);
+int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t chunk);
 
 /* Apply a command, or run a query, given as text. Returns the code; the reply is in direct->reply. */
 int32_t direct_say(struct direct *direct, const char *command);

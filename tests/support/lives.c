@@ -182,12 +182,12 @@ static void check_snapshot(const struct store *store, struct storage_reader *rea
     require(is->bytes == content_bytes(is->base.crc), "a snapshot of another length");
     for (uint64_t offset = 0; offset < is->bytes;) {
         struct storage_snapshot seen;
-        static uint8_t bytes[SNAPSHOT_PIECE_BYTES_MAX];
+        static uint8_t bytes[SNAPSHOT_CHUNK_BYTES_MAX];
         size_t count;
-        int rc = storage_piece_read(reader, STORAGE_SNAPSHOT_NEWEST, offset, &seen, bytes, &count);
+        int rc = storage_chunk_read(reader, STORAGE_SNAPSHOT_NEWEST, offset, &seen, bytes, &count);
         require(rc == 0, "snapshot of entry %lu, byte %lu: %s", (unsigned long)is->base.index, (unsigned long)offset,
                 lockstep_error_text(rc));
-        require(seen.base.crc == is->base.crc, "the piece of another snapshot");
+        require(seen.base.crc == is->base.crc, "the chunk of another snapshot");
         require(memcmp(bytes, expected + offset, count) == 0, "snapshot of entry %lu has other bytes at %lu",
                 (unsigned long)is->base.index, (unsigned long)offset);
         offset += count;
@@ -415,7 +415,7 @@ static void choose_offer(struct lives *l)
     }
 }
 
-/* Receive the next piece of the leader's snapshot, or take the next step of the install. */
+/* Receive the next chunk of the leader's snapshot, or take the next step of the install. */
 static void do_install(struct lives *l)
 {
     static const struct storage_install_configuration none;
@@ -434,8 +434,8 @@ static void do_install(struct lives *l)
     if (!ours || !held.complete) {
         uint64_t offset = ours ? held.offset : 0, left = l->offered.bytes - offset;
         content(l->offered.base.crc, bytes);
-        int rc = storage_install_piece(storage, &l->offered, offset, bytes + offset, left < 512 ? left : 512);
-        require(rc == 0, "a piece was refused: %s", lockstep_error_text(rc));
+        int rc = storage_install_chunk(storage, &l->offered, offset, bytes + offset, left < 512 ? left : 512);
+        require(rc == 0, "a chunk was refused: %s", lockstep_error_text(rc));
         return;
     }
     /* The core makes the term durable before an install. Entries and votes need not be durable. */
@@ -465,7 +465,7 @@ static void look_for_install(struct lives *l)
 
 void lives_options(struct store *store)
 {
-    store->options.piece_bytes = 512;
+    store->options.chunk_bytes = 512;
     store->options.keep_bytes = 4000;
 }
 

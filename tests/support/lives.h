@@ -104,7 +104,7 @@ struct lives {
     raft_term durable_term;
 };
 
-/* Set small limits that little data reaches: pieces of 512 bytes, and only a few entries kept. */
+/* Set small limits that little data reaches: chunks of 512 bytes, and only a few entries kept. */
 void lives_options(struct store *store);
 /* Read a newly opened storage into `view`. Checks the entries, their chain, the term runs and the snapshot's bytes. */
 void lives_read(struct lives *lives, struct lives_view *view);

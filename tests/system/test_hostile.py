@@ -15,8 +15,8 @@ from harness.cluster import Office, until
 from harness.http2 import Connection
 
 MEMORY_BYTES = 96 << 20  # how much one test's attacks may add to a node's memory
-# Offsets and file sizes that a forged piece of four bytes claims.
-PIECES = ((0, 4), (0, 0), (0, 3), (5, 4), (0, (1 << 64) - 1), ((1 << 64) - 2, 4), (1 << 63, 1 << 63), (0, 1 << 30), (4, 8))
+# Offsets and file sizes that a forged chunk of four bytes claims.
+CHUNKS = ((0, 4), (0, 0), (0, 3), (5, 4), (0, (1 << 64) - 1), ((1 << 64) - 2, 4), (1 << 63, 1 << 63), (0, 1 << 30), (4, 8))
 PROPOSE, STREAM = b"/lockstep.v1.Lockstep/Propose", b"/lockstep.v1.Lockstep/ProposeStream"
 WIDE_OPEN = http2.setting(4, 0x7fffffff)  # the flow control window of each stream
 SMALL_WINDOW = (("grpc.http2.bdp_probe", 0),)  # or grpcio would buffer megabytes of unread answers
@@ -316,10 +316,10 @@ class ForgedPeers(SharedCase):
         self.assertTrue(accepted, reason)
         before, refused = data_bytes(), self.leader.status_now().counters.frames_refused
         request = peer.FETCH_REQUEST.pack(peer.FETCH_FILE, 0, 0, 0, 0, bytes(32))
-        piece = peer.frame(peer.FETCH_REPLY, body=request + peer.FETCH_CHUNK.pack(0, 1 << 30) + b"code")
-        connection.sendall(piece + peer.frame(peer.FETCH_REPLY))
+        chunk = peer.frame(peer.FETCH_REPLY, body=request + peer.FETCH_CHUNK.pack(0, 1 << 30) + b"code")
+        connection.sendall(chunk + peer.frame(peer.FETCH_REPLY))
         until(lambda: self.leader.status_now().counters.frames_refused > refused, settings.timeout(20),
-              "the empty message after the piece is counted")
+              "the empty message after the chunk is counted")
         self.assertLess(data_bytes() - before, 1 << 29)
 
     def test_garbage_about_machines_changes_nothing(self):
@@ -334,7 +334,7 @@ class ForgedPeers(SharedCase):
                 connection.sendall(peer.frame(peer.REPORT, body=body))
                 self.leader.write(b"put k v")
         for sha256 in (active, bytes(32), hashlib.sha256(b"code").digest()):
-            for offset, total in PIECES:
+            for offset, total in CHUNKS:
                 for kind in range(peer.FETCH_KINDS):
                     request = peer.FETCH_REQUEST.pack(kind, 0, total, total, offset, sha256)
                     reply = request + peer.FETCH_CHUNK.pack(offset, total) + b"code"

@@ -106,7 +106,7 @@ int node_install_chunk(struct node *node, const struct fetch_chunk *chunk)
         if (in->child != NULL) in->step = INSTALL_RESTORE;
         return 0;
     }
-    int rc = storage_install_piece(node->storage, &is, chunk->head.offset, chunk->bytes, chunk->count);
+    int rc = storage_install_chunk(node->storage, &is, chunk->head.offset, chunk->bytes, chunk->count);
     if (rc != 0) storage_install_drop(node->storage); /* the chunk does not fit the chunks that are stored */
     return rc;
 }

@@ -49,9 +49,9 @@ struct node_heal {
 
 /* The regular check that the newest snapshot can still be read. Only the thread "snapshots" uses this struct. */
 struct node_look {
-    uint64_t due_ns; /* when to read the next piece; 0 = not decided yet */
+    uint64_t due_ns; /* when to read the next chunk; 0 = not decided yet */
     uint64_t offset;
-    uint8_t *piece; /* SNAPSHOT_PIECE_BYTES_MAX, allocated during a check */
+    uint8_t *chunk; /* SNAPSHOT_CHUNK_BYTES_MAX, allocated during a check */
 };
 
 /* X1: what the log has at a snapshot's last entry. The loop fills in what data.mdb may still lack, before it begins the
@@ -440,9 +440,9 @@ static void snapshots_turn(struct node *node)
 
 /* --- checking the newest snapshot: thread snapshots ----------------------------------------------------------------- */
 
-/* Read the next piece of the newest snapshot from the disk, not from the page cache. The storage notes damage, and
+/* Read the next chunk of the newest snapshot from the disk, not from the page cache. The storage notes damage, and
  * heal_turn() acts on it. A snapshot that replaces this one meanwhile is checked after the next interval. Returns the
- * ns until the next piece is due. */
+ * ns until the next chunk is due. */
 static uint64_t snapshots_scrub(struct node *node)
 {
     struct node_look *look = &node->snapshots->look;
@@ -450,18 +450,18 @@ static uint64_t snapshots_scrub(struct node *node)
     uint64_t began_ns = node_clock_ns(node);
     if (look->due_ns == 0) look->due_ns = began_ns + interval_ns; /* the machine read the snapshot at the start */
     if (began_ns < look->due_ns) return look->due_ns - began_ns;
-    if (look->piece == NULL) look->piece = malloc(SNAPSHOT_PIECE_BYTES_MAX);
+    if (look->chunk == NULL) look->chunk = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
     if (look->offset == 0) storage_snapshot_uncache(node->snapshot_reader);
     struct storage_snapshot is = {0};
     size_t count = 0;
-    int rc = look->piece == NULL ? LOCKSTEP_ENOMEM
-                                 : storage_piece_read(node->snapshot_reader, STORAGE_SNAPSHOT_NEWEST, look->offset, &is,
-                                                      look->piece, &count);
+    int rc = look->chunk == NULL ? LOCKSTEP_ENOMEM
+                                 : storage_chunk_read(node->snapshot_reader, STORAGE_SNAPSHOT_NEWEST, look->offset, &is,
+                                                      look->chunk, &count);
     look->offset += count;
     uint64_t now_ns = node_clock_ns(node);
     if (rc == 0 && look->offset < is.bytes) return pace_rest_ns(now_ns - began_ns);
     storage_snapshot_uncache(node->snapshot_reader); /* free the page cache for others */
-    free(look->piece);
+    free(look->chunk);
     *look = (struct node_look){.due_ns = now_ns + interval_ns};
     return interval_ns;
 }
@@ -498,7 +498,7 @@ static void snapshots_status(const struct node *node, struct node_status *ret)
 
 static void snapshots_close(struct node *node)
 {
-    free(node->snapshots->look.piece);
+    free(node->snapshots->look.chunk);
     free(node->snapshots->sink.bytes);
     node->options.disk->close(node->snapshots->taking.evidence);
 }

@@ -15,11 +15,11 @@
 #include "server/node/apply/snapshots.h"
 #include "server/node/apply/trial.h"
 
-#define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a piece, before a file counts as missing */
+#define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a chunk, before a file counts as missing */
 #define FILE_SEEK_NS    (500 * NODE_MS)         /* between two searches in the members' directories */
 #define FILE_UNUSED_NS  (3600 * 1000 * NODE_MS) /* U2: an upgrade that has stored a file is over after this time */
 
-struct file_piece {
+struct file_range {
     struct version_id id;
     uint64_t offset, total_bytes;
 };
@@ -32,7 +32,7 @@ struct node_versions {
 
     /* The file that is arriving; bytes NULL = none. */
     struct version_file arriving;
-    uint64_t arrived_bytes, piece_ns;
+    uint64_t arrived_bytes, chunk_ns;
     char source[NODE_SOURCE_BYTES_MAX]; /* who sent the first chunk */
     int store_error;                    /* of the file arriving.id; 0 = none */
 
@@ -127,27 +127,27 @@ static void arriving_drop(struct node_versions *v)
     v->arriving.bytes = NULL;
 }
 
-/* Returns 0; EFULL: this is not the next piece, or another file is arriving; EINVAL, ENOMEM. */
-static int arriving_add(struct node *node, const struct file_piece *piece, const uint8_t *bytes, uint64_t count,
+/* Returns 0; EFULL: this is not the next chunk, or another file is arriving; EINVAL, ENOMEM. */
+static int arriving_add(struct node *node, const struct file_range *range, const uint8_t *bytes, uint64_t count,
                         const char *source)
 {
     struct node_versions *v = node->versions;
-    if (piece->total_bytes > VERSION_FILE_BYTES_MAX || piece->offset > piece->total_bytes ||
-        count > piece->total_bytes - piece->offset)
+    if (range->total_bytes > VERSION_FILE_BYTES_MAX || range->offset > range->total_bytes ||
+        count > range->total_bytes - range->offset)
         return LOCKSTEP_EINVAL;
-    if (count == 0 || piece->offset != arriving_offset(v, &piece->id)) return LOCKSTEP_EFULL;
+    if (count == 0 || range->offset != arriving_offset(v, &range->id)) return LOCKSTEP_EFULL;
     if (v->arriving.bytes == NULL) {
         v->arriving =
-            (struct version_file){.id = piece->id, .bytes = malloc(piece->total_bytes), .count = piece->total_bytes};
+            (struct version_file){.id = range->id, .bytes = malloc(range->total_bytes), .count = range->total_bytes};
         v->arrived_bytes = 0;
         v->store_error = 0;
         snprintf(v->source, sizeof v->source, "%s", source);
         if (v->arriving.bytes == NULL) return LOCKSTEP_ENOMEM;
     }
-    if (!version_same(&v->arriving.id, &piece->id) || v->arriving.count != piece->total_bytes) return LOCKSTEP_EFULL;
-    memcpy(v->arriving.bytes + piece->offset, bytes, count);
+    if (!version_same(&v->arriving.id, &range->id) || v->arriving.count != range->total_bytes) return LOCKSTEP_EFULL;
+    memcpy(v->arriving.bytes + range->offset, bytes, count);
     v->arrived_bytes += count;
-    v->piece_ns = node->now_ns;
+    v->chunk_ns = node->now_ns;
     return 0;
 }
 
@@ -168,8 +168,8 @@ void node_version_store_request(struct node *node, const struct node_machine_req
     if (ret->done) return;
     int rc = v->stored.count >= VERSION_FILES_MAX - 1 ? LOCKSTEP_ENOSPC : arriving_error(v, &request->id);
     if (rc == 0)
-        rc = arriving_add(node, &(struct file_piece){request->id, request->offset, request->total_bytes},
-                          request->piece, request->piece_bytes, request->client);
+        rc = arriving_add(node, &(struct file_range){request->id, request->offset, request->total_bytes},
+                          request->chunk, request->chunk_bytes, request->client);
     ret->offset = arriving_offset(v, &request->id);
     if (rc == 0 || rc == LOCKSTEP_EFULL) return;
     ret->error = LOCKSTEP_EINVAL;
@@ -186,7 +186,7 @@ int node_version_want(struct node *node, const struct version_id *id, uint64_t s
     bool may_come = node->options.files_travel || node->options.trusts_directory != NULL;
     int rc = arriving_error(v, id);
     if (rc == 0 && version_same(id, &configured->id))
-        (void)arriving_add(node, &(struct file_piece){.id = *id, .total_bytes = configured->count}, configured->bytes,
+        (void)arriving_add(node, &(struct file_range){.id = *id, .total_bytes = configured->count}, configured->bytes,
                            configured->count, "the configuration");
     if (rc == 0 && v->arriving.bytes == NULL && (!may_come || node->now_ns - since_ns > FILE_SILENCE_NS))
         rc = LOCKSTEP_ENOTFOUND;
@@ -205,9 +205,9 @@ int node_version_want(struct node *node, const struct version_id *id, uint64_t s
 
 int node_version_chunk(struct node *node, const struct fetch_chunk *chunk)
 {
-    const struct file_piece piece = {chunk->head.request.sha256, chunk->head.offset, chunk->head.total_bytes};
-    if (chunk->count == 0 || node_version_is_stored(node, &piece.id)) return 0;
-    return arriving_add(node, &piece, chunk->bytes, chunk->count, node->options.members[chunk->peer].name);
+    const struct file_range range = {chunk->head.request.sha256, chunk->head.offset, chunk->head.total_bytes};
+    if (chunk->count == 0 || node_version_is_stored(node, &range.id)) return 0;
+    return arriving_add(node, &range, chunk->bytes, chunk->count, node->options.members[chunk->peer].name);
 }
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */
@@ -240,7 +240,7 @@ static void versions_seek_done(struct node *node)
     char source[NODE_SOURCE_BYTES_MAX];
     if (v->file.bytes == NULL) return;
     snprintf(source, sizeof source, "the directory of %s", v->names[v->found_at]);
-    (void)arriving_add(node, &(struct file_piece){.id = v->file.id, .total_bytes = v->file.count}, v->file.bytes,
+    (void)arriving_add(node, &(struct file_range){.id = v->file.id, .total_bytes = v->file.count}, v->file.bytes,
                        v->file.count, source);
     free(v->file.bytes);
     v->file.bytes = NULL;
@@ -265,7 +265,7 @@ static void versions_store_done(struct node *node)
     struct node_versions *v = node->versions;
     arriving_drop(v);
     v->store_error = v->error;
-    v->piece_ns = node->now_ns;
+    v->chunk_ns = node->now_ns;
     node_wake(node, NODE_LOOP);
     if (v->error == LOCKSTEP_EIO) /* R8 */
         node_fail(node, v->error,
@@ -301,7 +301,7 @@ static void versions_turn(struct node *node)
     if (state == NODE_LOAD_READING) return;
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(node);
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_SEEK) versions_seek_done(node);
-    if (!arriving_is_complete(v) && node->now_ns - v->piece_ns > FILE_SILENCE_NS) {
+    if (!arriving_is_complete(v) && node->now_ns - v->chunk_ns > FILE_SILENCE_NS) {
         arriving_drop(v);
         v->store_error = 0; /* nobody waits for this error any more, and a later upgrade must not get it */
     }

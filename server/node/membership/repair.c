@@ -11,7 +11,7 @@
  *   entries   An entry is requested by {index, header_crc}, kept in memory and given to the storage as a patch.
  *             Checksums alone prove that the entry is right: header_crc covers the header, and the header covers the
  *             body and the previous entry.
- *   snapshot  The pieces of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
+ *   snapshot  The chunks of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
  *             is checked, and then replaces the damaged snapshot (builder_heal()). The node's votes and
  *             the log after the snapshot stay.
  *
@@ -247,8 +247,8 @@ int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
     }
     int rc = builder_snapshot(repair->builder, &is, chunk->bytes, chunk->count);
     if (rc == LOCKSTEP_EIO) node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
-    /* There is no space, or the pieces do not belong to this snapshot. In the second case the node asks for the
-     * snapshot again, from its first piece. */
+    /* There is no space, or the chunks do not belong to this snapshot. In the second case the node asks for the
+     * snapshot again, from its first chunk. */
     if (rc != 0) {
         node_log(node, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
         if (rc == LOCKSTEP_ECORRUPT) (void)builder_snapshot_drop(repair->builder);

@@ -115,7 +115,7 @@ void node_storage_options(struct node *node, struct storage_options *ret)
         .birth = birth_record_base(birth),
         .disk = o->disk,
         .kv = o->kv,
-        .piece_bytes = o->piece_bytes,
+        .chunk_bytes = o->chunk_bytes,
         .keep_bytes = node_snapshots_keep_bytes(node),
         .keep_ns = o->snapshot_age_ns,
         .wake = storage_wake,

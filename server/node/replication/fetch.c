@@ -28,7 +28,7 @@ enum {
     HOLD_TIMEOUTS = 32, /* a leader keeps its snapshot for so many election timeouts without a follower's progress */
 };
 #define HOLD_NS (2000 * NODE_MS) /* the same time if the peer has another reason than its log */
-static_assert((int)SNAPSHOT_PIECE_BYTES_MAX <= (int)ENTRY_BYTES_MAX, "the buffer holds any chunk");
+static_assert((int)SNAPSHOT_CHUNK_BYTES_MAX <= (int)ENTRY_BYTES_MAX, "the buffer holds any chunk");
 
 /* This node's newest request of one kind. */
 struct fetch_asking {
@@ -116,11 +116,11 @@ static size_t fetch_snapshot_read(struct node *node, struct fetch_reply *reply, 
 {
     struct storage_snapshot is = {0};
     size_t count = 0;
-    int rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, reply->offset, &is, to, &count);
+    int rc = storage_chunk_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, reply->offset, &is, to, &count);
     bool same = is.base.index == reply->request.index && is.checksum == reply->request.crc;
     bool is_held = same && reply->offset == is.bytes;
     if (reply->offset != 0 && !is_held && (rc == 0 ? !same : rc == LOCKSTEP_ENOTFOUND))
-        rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, reply->offset = 0, &is, to, &count);
+        rc = storage_chunk_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, reply->offset = 0, &is, to, &count);
     if (rc == 0 || is_held) reply->snapshot = snapshot_to_bytes(&is);
     return rc == 0 ? count : 0; /* 0 also if the snapshot is corrupt: snapshots.c then has a new one taken */
 }
@@ -138,7 +138,7 @@ static size_t fetch_file_read(struct node *node, struct fetch_reply *reply, uint
 {
     size_t count = 0;
     if (!node->options.files_travel) return 0; /* U8 */
-    int rc = version_file_piece(node->options.disk, node->options.data_directory, &reply->request.sha256, reply->offset,
+    int rc = version_file_chunk(node->options.disk, node->options.data_directory, &reply->request.sha256, reply->offset,
                                 to, FILE_CHUNK_BYTES, &count, &reply->total_bytes);
     return rc == 0 ? count : 0;
 }

@@ -21,7 +21,7 @@
 
 enum {
     BACKUP_JOBS_MAX = 32,
-    BACKUP_BUFFER_BYTES = BACKUP_ANSWER_BYTES + SNAPSHOT_PIECE_BYTES_MAX,
+    BACKUP_BUFFER_BYTES = BACKUP_ANSWER_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,
     KEEP_INTERVALS = 3,      /* BK6, in units of snapshot_after_bytes */
     KEEP_PARTS_OF_MAP = 32,  /* BK6: but the map must never become full */
     KEEP_MS = 3600000,       /* BK6: after a continuous backup's last report */
@@ -181,7 +181,7 @@ static int backup_read_snapshot_head(struct node *node, struct backup_job *job, 
 {
     struct backup_head *head = &node->backups->head;
     size_t count;
-    int rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, 0, &head->snapshot, buffer, &count);
+    int rc = storage_chunk_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, 0, &head->snapshot, buffer, &count);
     head->last = head->snapshot.base.index;
     if (rc == 0) rc = storage_configuration_at(node->control_reader, head->last, &head->configuration);
     if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
@@ -195,7 +195,7 @@ static int backup_read_chunks(struct node *node, struct backup_job *job, uint8_t
     struct storage_snapshot is = {.bytes = UINT64_MAX};
     while (a->count < BACKUP_ANSWER_BYTES && job->request.offset + a->count < is.bytes) {
         size_t count = 0;
-        int rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, job->request.offset + a->count, &is,
+        int rc = storage_chunk_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, job->request.offset + a->count, &is,
                                     buffer + a->count, &count);
         if (rc != 0 || is.base.index != job->request.index || is.checksum != job->request.checksum)
             return LOCKSTEP_EGONE;
@@ -208,7 +208,7 @@ static int backup_read_chunks(struct node *node, struct backup_job *job, uint8_t
 static int backup_read_version(struct node *node, struct backup_job *job, uint8_t *buffer)
 {
     int rc =
-        version_file_piece(node->options.disk, node->options.data_directory, &job->request.sha256, job->request.offset,
+        version_file_chunk(node->options.disk, node->options.data_directory, &job->request.sha256, job->request.offset,
                            buffer, BACKUP_ANSWER_BYTES, &job->answer.count, &job->answer.total_bytes);
     return rc == 0 ? 0 : LOCKSTEP_EGONE;
 }

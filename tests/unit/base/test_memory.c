@@ -7,19 +7,19 @@
 
 #include <string.h>
 
-START_TEST(arena_pieces_are_aligned_and_apart)
+START_TEST(arena_blocks_are_aligned_and_apart)
 {
     struct arena arena;
     ck_assert(arena_open(&arena, 1000));
     uint8_t *previous = NULL;
     size_t previous_bytes = 0;
     for (size_t bytes = 0; bytes < 30; bytes++) {
-        uint8_t *piece = arena_allocate(&arena, bytes);
-        ck_assert_ptr_nonnull(piece);
-        ck_assert_uint_eq((uintptr_t)piece % ARENA_ALIGNMENT, 0);
-        if (previous != NULL) ck_assert(piece > previous && piece >= previous + previous_bytes);
-        memset(piece, (int)bytes, bytes);
-        previous = piece;
+        uint8_t *block = arena_allocate(&arena, bytes);
+        ck_assert_ptr_nonnull(block);
+        ck_assert_uint_eq((uintptr_t)block % ARENA_ALIGNMENT, 0);
+        if (previous != NULL) ck_assert(block > previous && block >= previous + previous_bytes);
+        memset(block, (int)bytes, bytes);
+        previous = block;
         previous_bytes = bytes;
     }
     arena_close(&arena);
@@ -73,19 +73,19 @@ START_TEST(buffer_bytes_leave_in_the_order_in_which_they_came)
     buffer_open(&buffer, 5000);
     uint32_t written = 0, consumed = 0; /* byte number n has the value n * 31 */
     for (uint64_t i = 0; i < unit_rounds(50000); i++) {
-        uint8_t piece[1500];
-        size_t count = random_below(&r, sizeof piece);
-        for (size_t j = 0; j < count; j++) piece[j] = (uint8_t)((written + j) * 31);
+        uint8_t chunk[1500];
+        size_t count = random_below(&r, sizeof chunk);
+        for (size_t j = 0; j < count; j++) chunk[j] = (uint8_t)((written + j) * 31);
         size_t held = buffer_count(&buffer);
         bool fits = held + count <= 5000;
         if (random_chance(&r, 1, 2)) {
-            ck_assert_int_eq(buffer_append(&buffer, piece, count), fits);
+            ck_assert_int_eq(buffer_append(&buffer, chunk, count), fits);
         } else { /* write in place, possibly fewer bytes than claimed */
             uint8_t *at = buffer_claim(&buffer, count);
             ck_assert_int_eq(at != NULL, fits);
             if (fits) {
                 count = random_between(&r, 0, count);
-                if (count > 0) memcpy(at, piece, count);
+                if (count > 0) memcpy(at, chunk, count);
                 buffer_commit(&buffer, count);
             }
         }
@@ -104,7 +104,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, arena_pieces_are_aligned_and_apart);
+    tcase_add_test(tests, arena_blocks_are_aligned_and_apart);
     tcase_add_test(tests, arena_refuses_what_exceeds_its_limit_and_gives_all_again_after_a_reset);
     tcase_add_test(tests, buffer_refuses_what_exceeds_its_limit_and_stays_as_it_was);
     tcase_add_test(tests, buffer_bytes_leave_in_the_order_in_which_they_came);

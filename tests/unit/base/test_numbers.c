@@ -34,7 +34,7 @@ START_TEST(crc32c_has_the_standard_values) /* RFC 3720 B.4 and the usual check v
 }
 END_TEST
 
-START_TEST(crc32c_of_pieces_equals_crc32c_of_the_whole_and_the_table_agrees)
+START_TEST(crc32c_of_chunks_equals_crc32c_of_the_whole_and_the_table_agrees)
 {
     struct random r;
     random_seed(&r, unit_seed(0xc3c));
@@ -390,7 +390,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, appended_text_is_cut_where_the_space_ends);
     tcase_add_test(tests, mistyped_word_finds_the_nearest_or_none);
     tcase_add_test(tests, crc32c_has_the_standard_values);
-    tcase_add_test(tests, crc32c_of_pieces_equals_crc32c_of_the_whole_and_the_table_agrees);
+    tcase_add_test(tests, crc32c_of_chunks_equals_crc32c_of_the_whole_and_the_table_agrees);
     tcase_add_test(tests, random_numbers_are_the_published_sequence);
     tcase_add_test(tests, random_repeats_from_its_seed_and_differs_between_seeds);
     tcase_add_test(tests, random_below_is_even_and_stays_below);

@@ -161,7 +161,7 @@ void pair_close(struct pair *pair)
     grpc_conn_close(pair->server);
     pair->client = NULL;
     pair->server = NULL;
-    pool_close(&pair->pool); /* asserts that every piece came back */
+    pool_close(&pair->pool); /* asserts that every block came back */
 }
 
 static uint8_t wire_bytes[1 << 16];

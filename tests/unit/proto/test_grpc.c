@@ -46,7 +46,7 @@ START_TEST(a_unary_call_is_answered)
 }
 END_TEST
 
-START_TEST(bytes_may_come_in_pieces_of_any_size)
+START_TEST(bytes_may_come_in_chunks_of_any_size)
 {
     for (size_t fragment = 1; fragment <= 40; fragment++) {
         set_up();
@@ -445,7 +445,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_test(tests, a_unary_call_is_answered);
-    tcase_add_test(tests, bytes_may_come_in_pieces_of_any_size);
+    tcase_add_test(tests, bytes_may_come_in_chunks_of_any_size);
     tcase_add_test(tests, thousands_of_calls_leave_no_memory_behind);
     tcase_add_test(tests, metadata_and_deadline_arrive);
     tcase_add_test(tests, a_status_without_messages_is_trailers_only);

@@ -76,18 +76,18 @@ END_TEST
 
 START_TEST(a_full_pool_gives_back_no_more_than_it_has_to)
 {
-    enum { PIECES = 16384 };
-    static void *pieces[PIECES];
+    enum { BLOCKS = 16384 };
+    static void *blocks[BLOCKS];
     struct pool pool;
     pool_open(&pool, 16 << 20);
     struct pool_budget budget = {.pool = &pool, .bytes_max = 16 << 20};
-    for (unsigned i = 0; i < PIECES; i++) pieces[i] = pool_take(&budget, 1000);
+    for (unsigned i = 0; i < BLOCKS; i++) blocks[i] = pool_take(&budget, 1000);
     ck_assert_uint_eq(pool.bytes, pool.bytes_max);
-    for (unsigned i = 0; i < PIECES; i++) pool_give(&budget, pieces[i]);
-    const bool keeps_pieces = pool.bytes > 0; /* not under a sanitizer */
+    for (unsigned i = 0; i < BLOCKS; i++) pool_give(&budget, blocks[i]);
+    const bool keeps_blocks = pool.bytes > 0; /* not under a sanitizer */
     void *large = pool_take(&budget, 100000);
     ck_assert_ptr_nonnull(large);
-    if (keeps_pieces) ck_assert_uint_gt(pool.bytes, pool.bytes_max - 2000);
+    if (keeps_blocks) ck_assert_uint_gt(pool.bytes, pool.bytes_max - 2000);
     pool_give(&budget, large);
     pool_close(&pool);
 }
@@ -110,7 +110,7 @@ START_TEST(a_budget_and_a_pool_are_hard_bounds)
     pool_give(&one, a);
     pool_give(&two, b);
     ck_assert_uint_eq(one.bytes, 0);
-    /* Pieces on the free lists are released to make space for another size. */
+    /* Blocks on the free lists are released to make space for another size. */
     void *c = pool_take(&two, 8000);
     ck_assert_ptr_nonnull(c);
     pool_give(&two, c);
@@ -118,18 +118,18 @@ START_TEST(a_budget_and_a_pool_are_hard_bounds)
 }
 END_TEST
 
-START_TEST(a_resized_piece_keeps_its_bytes)
+START_TEST(a_resized_block_keeps_its_bytes)
 {
     struct pool pool;
     pool_open(&pool, 1 << 20);
     struct pool_budget budget = {.pool = &pool, .bytes_max = 1 << 20};
-    char *piece = pool_resize(&budget, NULL, 10);
-    memcpy(piece, "012345678", 10);
-    ck_assert_ptr_eq(pool_resize(&budget, piece, 40), piece); /* still fits its class */
-    ck_assert_ptr_null(pool_resize(&budget, piece, 2 << 20));
-    piece = pool_resize(&budget, piece, 100000);
-    ck_assert_str_eq(piece, "012345678");
-    pool_give(&budget, piece);
+    char *block = pool_resize(&budget, NULL, 10);
+    memcpy(block, "012345678", 10);
+    ck_assert_ptr_eq(pool_resize(&budget, block, 40), block); /* still fits its class */
+    ck_assert_ptr_null(pool_resize(&budget, block, 2 << 20));
+    block = pool_resize(&budget, block, 100000);
+    ck_assert_str_eq(block, "012345678");
+    pool_give(&budget, block);
     ck_assert_uint_eq(budget.bytes, 0);
     pool_close(&pool);
 }
@@ -144,7 +144,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_formatted_timeout_is_never_shorter);
     tcase_add_test(tests, a_budget_and_a_pool_are_hard_bounds);
     tcase_add_test(tests, a_full_pool_gives_back_no_more_than_it_has_to);
-    tcase_add_test(tests, a_resized_piece_keeps_its_bytes);
+    tcase_add_test(tests, a_resized_block_keeps_its_bytes);
 }
 
 int main(void)

@@ -193,8 +193,8 @@ static inline int store(unsigned i, enum cluster_version version)
     const struct version_file *file = cluster_version_file(cluster, version);
     return operate(i, (struct node_machine_request){.action = NODE_MACHINE_STORE,
                                                     .id = file->id,
-                                                    .piece = file->bytes,
-                                                    .piece_bytes = file->count,
+                                                    .chunk = file->bytes,
+                                                    .chunk_bytes = file->count,
                                                     .total_bytes = file->count});
 }
 

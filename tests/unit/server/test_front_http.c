@@ -44,7 +44,7 @@ static struct client *only_client_open(void)
     return client;
 }
 
-START_TEST(an_answer_of_several_pieces_is_complete_before_the_next_begins_or_the_connection_ends)
+START_TEST(an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_connection_ends)
 {
     bool closed;
     ports_set_up();
@@ -204,7 +204,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, an_answer_of_several_pieces_is_complete_before_the_next_begins_or_the_connection_ends);
+    tcase_add_test(tests, an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_connection_ends);
     tcase_add_test(tests, the_page_comes_with_its_policy);
     tcase_add_test(tests, an_answer_without_space_is_an_error_and_never_cut);
     tcase_add_test(tests, history_wraps_around_and_an_unknown_since_gets_all_rows);

@@ -231,15 +231,15 @@ int malloc_trim(size_t pad)
 
 START_TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open) /* Z7 */
 {
-    static void *pieces[2000];
+    static void *blocks[2000];
     set_up();
     client_call(greedy, 0, LOCKSTEP "ProposeStream", message, sizeof message, true);
     rig_settle(&rig);
     answer_all();
     struct pool_budget *budget = &LIST_FIRST(&rig.front->connections)->budget;
     size_t before = rig.front->pool.bytes;
-    for (size_t i = 0; i < 2000; i++) ck_assert_ptr_nonnull(pieces[i] = pool_take(budget, 100 + 16 * i));
-    for (size_t i = 0; i < 2000; i++) pool_give(budget, pieces[i]);
+    for (size_t i = 0; i < 2000; i++) ck_assert_ptr_nonnull(blocks[i] = pool_take(budget, 100 + 16 * i));
+    for (size_t i = 0; i < 2000; i++) pool_give(budget, blocks[i]);
     RIG_RUN_UNTIL(&rig, rig.front->pool.bytes <= before);
     rig_wait(&rig, 1100);
     ck_assert_uint_gt(trims, 0);

@@ -142,7 +142,7 @@ START_TEST(an_install_goes_on_where_it_was_after_the_follower_crashed) /* resume
         struct cluster *cluster = start(3, 0x53 + round);
         unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
         cluster_crash(cluster, away);
-        propose_many(cluster, leader, 2000, 4); /* a snapshot of some 3,000 bytes: 12 pieces */
+        propose_many(cluster, leader, 2000, 4); /* a snapshot of some 3,000 bytes: 12 chunks */
         ck_assert(cluster_start(cluster, away));
         uint64_t held = 0;
         while ((held = run_until_more_is_held(cluster, leader, away, held)) > 0) {

@@ -340,8 +340,8 @@ START_TEST(upgrade_does_not_fail_because_a_disk_was_full_earlier)
     const struct version_file *file = cluster_version_file(cluster, CLUSTER_V2);
     const struct node_machine_request request = {.action = NODE_MACHINE_STORE,
                                                  .id = file->id,
-                                                 .piece = file->bytes,
-                                                 .piece_bytes = file->count,
+                                                 .chunk = file->bytes,
+                                                 .chunk_bytes = file->count,
                                                  .total_bytes = file->count};
     cluster_files_full(cluster, follower, true);
     node_machine_request(cluster_node(cluster, follower), &request, &result); /* nobody asks for the result */

@@ -219,7 +219,7 @@ START_TEST(a_client_that_sends_more_than_there_is_space_for_is_stopped_by_flow_c
     while (sent < 4 << 20 && grpc_client_message(call, bytes, n) == 0) sent += n;
     rig_settle(&rig);
     long held = rig_metric(&rig, "client_memory_bytes");
-    ck_assert_int_lt(held, 4 << 20); /* the window, in pieces of the pool: the rest stays at the client */
+    ck_assert_int_lt(held, 4 << 20); /* the window, in blocks of the pool: the rest stays at the client */
     ck_assert_int_gt(held, 512 << 10);
     rig_close(&rig);
 }

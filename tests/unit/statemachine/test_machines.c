@@ -357,7 +357,7 @@ START_TEST(kv_agrees_with_a_plain_list_over_random_commands)
     random_seed(&random, unit_seed(0x6b765eed));
     memset(model, 0, sizeof model);
     direct_open(&machine, &kv_plugin.machine);
-    static char text[MODEL_VALUE_BYTES + 64], piece[MODEL_VALUE_BYTES];
+    static char text[MODEL_VALUE_BYTES + 64], data[MODEL_VALUE_BYTES];
     uint64_t rounds = unit_rounds(200000);
     for (uint64_t round = 0; round < rounds; round++) {
         /* Phases of puts and of deletes alternate, so that the table fills and empties during a resize. */
@@ -366,22 +366,22 @@ START_TEST(kv_agrees_with_a_plain_list_over_random_commands)
         struct model_entry *entry = &model[key];
         uint64_t kind = random_below(&random, 10);
         size_t bytes = random_below(&random, 20) == 0 ? random_below(&random, 2000) : random_below(&random, 40);
-        for (size_t i = 0; i < bytes; i++) piece[i] = (char)('a' + random_below(&random, 26));
+        for (size_t i = 0; i < bytes; i++) data[i] = (char)('a' + random_below(&random, 26));
         if (kind < (filling ? 5 : 1)) {
-            snprintf(text, sizeof text, "put %llu %.*s", (unsigned long long)key, (int)bytes, piece);
+            snprintf(text, sizeof text, "put %llu %.*s", (unsigned long long)key, (int)bytes, data);
             ck_assert_int_eq(direct_say(&machine, text), 0);
             entry->there = true;
             entry->bytes = bytes;
-            memcpy(entry->value, piece, bytes);
+            memcpy(entry->value, data, bytes);
         } else if (kind < 7) {
             snprintf(text, sizeof text, "del %llu", (unsigned long long)key);
             ck_assert_int_eq(direct_say(&machine, text), entry->there ? 0 : 1);
             entry->there = false;
             entry->bytes = 0;
         } else if (kind < 9 && entry->bytes + bytes <= MODEL_VALUE_BYTES) {
-            snprintf(text, sizeof text, "append %llu %.*s", (unsigned long long)key, (int)bytes, piece);
+            snprintf(text, sizeof text, "append %llu %.*s", (unsigned long long)key, (int)bytes, data);
             ck_assert_int_eq(direct_say(&machine, text), 0);
-            memcpy(entry->value + entry->bytes, piece, bytes);
+            memcpy(entry->value + entry->bytes, data, bytes);
             entry->there = true;
             entry->bytes += bytes;
         }

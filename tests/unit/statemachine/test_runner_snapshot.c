@@ -41,14 +41,14 @@ static void start(uint64_t after)
     rig.channel.board->snapshot_allowed = true;
 }
 
-/* Start from a snapshot, which arrives in records of `piece` bytes. Returns whether the machine has started. */
-static bool restore_in_pieces(const struct taken *from, size_t piece)
+/* Start from a snapshot, which arrives in records of `chunk` bytes. Returns whether the machine has started. */
+static bool restore_in_chunks(const struct taken *from, size_t chunk)
 {
     rig.setup.restores = true;
     rig_start(&rig);
-    for (size_t at = 0; at < from->count; at += piece)
+    for (size_t at = 0; at < from->count; at += chunk)
         ck_assert(mailbox_put(&rig.channel.inbox, RECORD_STATE, from->at + at,
-                              from->count - at < piece ? from->count - at : piece));
+                              from->count - at < chunk ? from->count - at : chunk));
     ck_assert(mailbox_put(&rig.channel.inbox, RECORD_STATE_END, NULL, 0));
     rig.channel.board->state_ready = true;
     rig.given = from->begin.base.index;
@@ -59,7 +59,7 @@ static bool restore_in_pieces(const struct taken *from, size_t piece)
 
 static bool restore(const struct taken *from)
 {
-    return restore_in_pieces(from, CHANNEL_STATE_BYTES_MAX);
+    return restore_in_chunks(from, CHANNEL_STATE_BYTES_MAX);
 }
 
 static void run(void)
@@ -319,8 +319,8 @@ START_TEST(a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all
     fill(60);
     raft_index index = take(&first);
     struct runner_status expected = rig_status(&rig);
-    for (size_t piece = 1; piece < 5000; piece = piece * 7 + 1) {
-        ck_assert(restore_in_pieces(&first, piece));
+    for (size_t chunk = 1; chunk < 5000; chunk = chunk * 7 + 1) {
+        ck_assert(restore_in_chunks(&first, chunk));
         ck_assert_uint_eq(rig_status(&rig).applied_index, index);
         ck_assert_uint_eq(rig_status(&rig).hash_index, index);
         ck_assert_uint_eq(rig_status(&rig).applied_position, 2 * index);

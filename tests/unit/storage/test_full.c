@@ -40,7 +40,7 @@ static void setup(void)
     store_options(&store, directory, disk_posix(), kv_lmdb());
     store.options.ring_bytes = 1 << 20;
     store.options.journal_bytes = 4 << 20;
-    store.options.piece_bytes = 4096;
+    store.options.chunk_bytes = 4096;
     ck_assert_int_eq(store_open(&store), 0);
 }
 

@@ -47,7 +47,7 @@ static void setup(void)
     snprintf(directory, sizeof directory, "/tmp/lockstep-snapshot-XXXXXX");
     ck_assert_ptr_nonnull(mkdtemp(directory));
     store_options(&store, directory, disk_posix(), kv_lmdb());
-    store.options.piece_bytes = 4096;
+    store.options.chunk_bytes = 4096;
     store.options.keep_bytes = 2000;
     for (size_t i = 0; i < sizeof content; i++) content[i] = (uint8_t)(i * 7 + (i >> 8));
     open_store();
@@ -130,7 +130,7 @@ static struct storage_status status(void)
     return status;
 }
 
-static uint8_t piece[SNAPSHOT_PIECE_BYTES_MAX];
+static uint8_t chunk[SNAPSHOT_CHUNK_BYTES_MAX];
 
 static void check_content(enum storage_which which, size_t bytes)
 {
@@ -138,10 +138,10 @@ static void check_content(enum storage_which which, size_t bytes)
     while (at < bytes) {
         struct storage_snapshot is;
         size_t count;
-        ck_assert_int_eq(storage_piece_read(reader, which, at, &is, piece, &count), 0);
+        ck_assert_int_eq(storage_chunk_read(reader, which, at, &is, chunk, &count), 0);
         ck_assert_uint_eq(is.bytes, bytes);
         ck_assert_uint_eq(is.checksum, crc32c(content, bytes));
-        ck_assert_mem_eq(piece, content + at, count);
+        ck_assert_mem_eq(chunk, content + at, count);
         at += count;
     }
     ck_assert_uint_eq(at, bytes);
@@ -297,18 +297,18 @@ static struct storage_incoming held(void)
 
 static int offer(const struct storage_snapshot *is, uint64_t offset, size_t count)
 {
-    return storage_install_piece(store.storage, is, offset, content + offset, count);
+    return storage_install_chunk(store.storage, is, offset, content + offset, count);
 }
 
-START_TEST(pieces_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
+START_TEST(chunks_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
 {
     log_grow(3, 1);
     struct storage_snapshot is = offered(10000, 40);
-    ck_assert_int_eq(offer(&is, 4096, 4096), LOCKSTEP_EEXIST); /* not the next piece */
+    ck_assert_int_eq(offer(&is, 4096, 4096), LOCKSTEP_EEXIST); /* not the next chunk */
     ck_assert_int_eq(offer(&is, 0, 4096), 0);
-    ck_assert_int_eq(offer(&is, 4096, 4096), LOCKSTEP_EFULL); /* one piece at a time */
+    ck_assert_int_eq(offer(&is, 4096, 4096), LOCKSTEP_EFULL); /* one chunk at a time */
     ck_assert_uint_eq(held().offset, 4096);
-    ck_assert_int_eq(offer(&is, 4096, 4000), LOCKSTEP_EINVAL); /* only the last piece may be shorter */
+    ck_assert_int_eq(offer(&is, 4096, 4000), LOCKSTEP_EINVAL); /* only the last chunk may be shorter */
     ck_assert_int_eq(offer(&is, 4096, 4096), 0);
     ck_assert_uint_eq(held().offset, 8192);
     ck_assert(!held().complete);
@@ -323,7 +323,7 @@ START_TEST(pieces_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
 }
 END_TEST
 
-START_TEST(half_a_piece_is_asked_for_again) /* T40, T42: a crash during a write, or after an unflushed write */
+START_TEST(half_a_chunk_is_asked_for_again) /* T40, T42: a crash during a write, or after an unflushed write */
 {
     struct storage_snapshot is = offered(10000, 40);
     char path[512];
@@ -333,7 +333,7 @@ START_TEST(half_a_piece_is_asked_for_again) /* T40, T42: a crash during a write,
     ck_assert_uint_eq(held().offset, 8192);
     close_store();
     snprintf(path, sizeof path, "%s/%s", directory, SNAPSHOT_NAME_INCOMING);
-    ck_assert_int_eq(truncate(path, SNAPSHOT_FILE_HEAD_BYTES + 2 * (SNAPSHOT_PIECE_HEAD_BYTES + 4096) - 1), 0);
+    ck_assert_int_eq(truncate(path, SNAPSHOT_FILE_HEAD_BYTES + 2 * (SNAPSHOT_CHUNK_HEAD_BYTES + 4096) - 1), 0);
     open_store();
     ck_assert_uint_eq(held().offset, 4096);
     ck_assert_int_eq(offer(&is, 4096, 4096), 0);
@@ -425,7 +425,7 @@ START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the older entries are gone,
     ck_assert_int_eq(unlink(path), 0);
     struct storage_snapshot is;
     size_t count;
-    ck_assert_int_eq(storage_piece_read(reader, STORAGE_SNAPSHOT_NEWEST, 0, &is, piece, &count), LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(storage_chunk_read(reader, STORAGE_SNAPSHOT_NEWEST, 0, &is, chunk, &count), LOCKSTEP_ECORRUPT);
     close_store();
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
     ck_assert_msg(strstr(store.why, "snapshot-30 is damaged or missing") != NULL, "%s", store.why);
@@ -440,7 +440,7 @@ START_TEST(a_damaged_snapshot_stands_for_nothing_until_another_one_does) /* J7 *
     size_t count;
     char path[512];
     random_seed(&random, 1);
-    random_fill(&random, content, sizeof content); /* many pieces */
+    random_fill(&random, content, sizeof content); /* many chunks */
     log_grow(30, 1);
     struct entry_base base = ring_last(store.ring);
     take(&base, 50000);
@@ -456,11 +456,11 @@ START_TEST(a_damaged_snapshot_stands_for_nothing_until_another_one_does) /* J7 *
     ck_assert_int_eq(fclose(file), 0);
     uint64_t at = 0;
     int rc;
-    while ((rc = storage_piece_read(reader, STORAGE_SNAPSHOT_NEWEST, at, &is, piece, &count)) == 0) at += count;
+    while ((rc = storage_chunk_read(reader, STORAGE_SNAPSHOT_NEWEST, at, &is, chunk, &count)) == 0) at += count;
     ck_assert_int_eq(rc, LOCKSTEP_ECORRUPT);
     ck_assert_uint_gt(at, 0);
     ck_assert_uint_eq(status().damaged_snapshot, 30);
-    ck_assert_int_eq(storage_piece_read(reader, STORAGE_SNAPSHOT_NEWEST, 0, &is, piece, &count), LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(storage_chunk_read(reader, STORAGE_SNAPSHOT_NEWEST, 0, &is, chunk, &count), LOCKSTEP_ECORRUPT);
     store.storage->compact_due = true; /* as if the compaction were unfinished */
     store.storage->compact_bytes_due = 100000;
     store_run_log(&store, 1000000000);
@@ -604,7 +604,7 @@ START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
     uint64_t rounds = unit_rounds(16);
     struct timespec from, to;
     close_store();
-    store.options.piece_bytes = SNAPSHOT_PIECE_BYTES;
+    store.options.chunk_bytes = SNAPSHOT_CHUNK_BYTES;
     open_store();
     log_grow(3, 1);
     struct entry_base base = ring_last(store.ring), done;
@@ -623,7 +623,7 @@ START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
     for (uint64_t i = 0; i < rounds; i++) is.checksum = crc32c_extend(is.checksum, megabyte, sizeof megabyte);
     clock_gettime(CLOCK_MONOTONIC, &from);
     for (uint64_t i = 0; i < rounds; i++) {
-        ck_assert_int_eq(storage_install_piece(store.storage, &is, i << 20, megabyte, sizeof megabyte), 0);
+        ck_assert_int_eq(storage_install_chunk(store.storage, &is, i << 20, megabyte, sizeof megabyte), 0);
         store_run_log(&store, 0);
     }
     static struct storage_install_configuration none;
@@ -634,7 +634,7 @@ START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
     ring_epoch_end(store.ring, 1, false);
     clock_gettime(CLOCK_MONOTONIC, &to);
     double installed_ms = (double)(to.tv_sec - from.tv_sec) * 1e3 + (double)(to.tv_nsec - from.tv_nsec) / 1e6;
-    printf("a snapshot of %lu MiB: stored in %.0f ms (%.0f MiB/s), received piece by piece and installed in %.0f ms "
+    printf("a snapshot of %lu MiB: stored in %.0f ms (%.0f MiB/s), received chunk by chunk and installed in %.0f ms "
            "(%.0f MiB/s)\n",
            (unsigned long)rounds, taken_ms, (double)rounds * 1e3 / taken_ms, installed_ms,
            (double)rounds * 1e3 / installed_ms);
@@ -642,10 +642,10 @@ START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
 END_TEST
 
 /* Open a separate storage on a simulated disk, with one entry in the journal. */
-static void open_with_an_entry(struct store *small, struct sim_disk *disk, struct sim_kv *kv, uint32_t piece_bytes)
+static void open_with_an_entry(struct store *small, struct sim_disk *disk, struct sim_kv *kv, uint32_t chunk_bytes)
 {
     store_options(small, "d", sim_disk(disk), sim_kv(kv));
-    small->options.piece_bytes = piece_bytes;
+    small->options.chunk_bytes = chunk_bytes;
     ck_assert_int_eq(sim_disk(disk)->make_directory(sim_disk(disk)->context, "d"), 0);
     ck_assert_int_eq(store_open(small), 0);
     small->hard_state.term = 1;
@@ -668,14 +668,14 @@ static void note_unflushed(void *context, enum sim_disk_operation_kind kind, uin
     if (between->unflushed > between->most) between->most = between->unflushed;
 }
 
-START_TEST(no_more_than_a_piece_is_written_between_two_flushes)
+START_TEST(no_more_than_a_chunk_is_written_between_two_flushes)
 {
     struct sim_disk *disk = sim_disk_open(1);
     struct sim_kv *kv = sim_kv_open(disk);
     struct store small;
     struct between between = {0};
     struct random random;
-    static uint8_t noise[4 * SNAPSHOT_PIECE_BYTES];
+    static uint8_t noise[4 * SNAPSHOT_CHUNK_BYTES];
     random_seed(&random, 1);
     random_fill(&random, noise, sizeof noise);
     open_with_an_entry(&small, disk, kv, 0);
@@ -684,20 +684,20 @@ START_TEST(no_more_than_a_piece_is_written_between_two_flushes)
     ck_assert_int_eq(storage_snapshot_begin(small.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(small.storage, noise, sizeof noise), 0);
     ck_assert_int_eq(storage_snapshot_end(small.storage, true), 0);
-    uint64_t piece_bytes = SNAPSHOT_PIECE_HEAD_BYTES + SNAPSHOT_PIECE_BYTES;
-    ck_assert_uint_ge(between.most, piece_bytes);
-    ck_assert_uint_le(between.most, piece_bytes + SNAPSHOT_FILE_HEAD_BYTES); /* the last piece, and the head */
+    uint64_t chunk_bytes = SNAPSHOT_CHUNK_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES;
+    ck_assert_uint_ge(between.most, chunk_bytes);
+    ck_assert_uint_le(between.most, chunk_bytes + SNAPSHOT_FILE_HEAD_BYTES); /* the last chunk, and the head */
     between.most = 0;
     /* The same limit holds for a leader's snapshot. */
     struct storage_snapshot is = {.base = {.index = 9, .term = 1, .crc = 5, .next_position = 9, .time_ns = 99999},
                                   .bytes = sizeof noise,
                                   .checksum = crc32c(noise, sizeof noise)};
-    for (size_t at = 0; at < sizeof noise; at += SNAPSHOT_PIECE_BYTES) {
-        ck_assert_int_eq(storage_install_piece(small.storage, &is, at, noise + at, SNAPSHOT_PIECE_BYTES), 0);
+    for (size_t at = 0; at < sizeof noise; at += SNAPSHOT_CHUNK_BYTES) {
+        ck_assert_int_eq(storage_install_chunk(small.storage, &is, at, noise + at, SNAPSHOT_CHUNK_BYTES), 0);
         store_run_log(&small, 0);
     }
-    ck_assert_uint_ge(between.most, piece_bytes);
-    ck_assert_uint_le(between.most, piece_bytes + SNAPSHOT_FILE_HEAD_BYTES);
+    ck_assert_uint_ge(between.most, chunk_bytes);
+    ck_assert_uint_le(between.most, chunk_bytes + SNAPSHOT_FILE_HEAD_BYTES);
     sim_disk_watch_set(disk, &(struct sim_disk_watch){.context = NULL});
     store_close(&small);
     sim_kv_close(kv);
@@ -726,15 +726,15 @@ START_TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
     ck_assert_int_eq(storage_failed(small.storage, NULL), 0);
     struct storage_snapshot is = offered(10000, 40);
     struct storage_incoming comes;
-    /* A piece of a leader's snapshot is dropped. */
-    ck_assert_int_eq(storage_install_piece(small.storage, &is, 0, content, 4096), 0);
+    /* A chunk of a leader's snapshot is dropped. */
+    ck_assert_int_eq(storage_install_chunk(small.storage, &is, 0, content, 4096), 0);
     store_run_log(&small, 0);
     ck_assert(storage_incoming(small.storage, &comes) && comes.offset == 0);
     sim_disk_capacity(disk, UINT64_MAX);
-    ck_assert_int_eq(storage_install_piece(small.storage, &is, 0, content, 4096), 0);
+    ck_assert_int_eq(storage_install_chunk(small.storage, &is, 0, content, 4096), 0);
     store_run_log(&small, 0);
     sim_disk_capacity(disk, 0);
-    ck_assert_int_eq(storage_install_piece(small.storage, &is, 4096, content + 4096, 4096), 0);
+    ck_assert_int_eq(storage_install_chunk(small.storage, &is, 4096, content + 4096, 4096), 0);
     store_run_log(&small, 0);
     ck_assert(storage_incoming(small.storage, &comes) && comes.offset == 4096);
     ck_assert_int_eq(storage_failed(small.storage, NULL), 0);
@@ -763,7 +763,7 @@ static void simulated_open(struct simulated *on)
     on->disk = sim_disk_open(1);
     on->kv = sim_kv_open(on->disk);
     store_options(&on->store, "d", sim_disk(on->disk), sim_kv(on->kv));
-    on->store.options.piece_bytes = 4096;
+    on->store.options.chunk_bytes = 4096;
     ck_assert_int_eq(sim_disk(on->disk)->make_directory(sim_disk(on->disk)->context, "d"), 0);
     ck_assert_int_eq(store_open(&on->store), 0);
     on->store.hard_state.term = 1;
@@ -782,12 +782,12 @@ static void simulated_close(struct simulated *on)
     sim_disk_close(on->disk);
 }
 
-/* Offer the piece at `offset`, and return the resulting state of the incoming snapshot. */
-static struct storage_incoming simulated_piece(struct simulated *on, const struct storage_snapshot *is, uint64_t offset)
+/* Offer the chunk at `offset`, and return the resulting state of the incoming snapshot. */
+static struct storage_incoming simulated_chunk(struct simulated *on, const struct storage_snapshot *is, uint64_t offset)
 {
     size_t count = is->bytes - offset < 4096 ? is->bytes - offset : 4096;
     struct storage_incoming held;
-    ck_assert_int_eq(storage_install_piece(on->store.storage, is, offset, content + offset, count), 0);
+    ck_assert_int_eq(storage_install_chunk(on->store.storage, is, offset, content + offset, count), 0);
     store_run_log(&on->store, 0);
     ck_assert(storage_incoming(on->store.storage, &held));
     ck_assert_int_eq(storage_failed(on->store.storage, NULL), 0);
@@ -801,26 +801,26 @@ static void simulated_check(struct simulated *on, const struct storage_snapshot 
     size_t count = 0;
     ck_assert_int_eq(storage_reader_open(on->store.storage, &its), 0);
     for (size_t at = 0; at < is->bytes; at += count) {
-        ck_assert_int_eq(storage_piece_read(its, STORAGE_SNAPSHOT_NEWEST, at, &seen, piece, &count), 0);
+        ck_assert_int_eq(storage_chunk_read(its, STORAGE_SNAPSHOT_NEWEST, at, &seen, chunk, &count), 0);
         ck_assert_uint_eq(seen.base.index, is->base.index);
-        ck_assert_mem_eq(piece, content + at, count);
+        ck_assert_mem_eq(chunk, content + at, count);
     }
     storage_reader_close(its);
 }
 
 START_TEST(no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second flush would not write the lost data */
 {
-    for (uint64_t fails_at = 3; fails_at < 6; fails_at += 2) { /* the flush after piece 4, and the final flush */
+    for (uint64_t fails_at = 3; fails_at < 6; fails_at += 2) { /* the flush after chunk 4, and the final flush */
         struct simulated on;
         struct storage_snapshot is = offered(5 * 4096 + 100, 40);
         simulated_open(&on);
         for (uint64_t i = 0; i < fails_at; i++)
-            ck_assert_uint_eq(simulated_piece(&on, &is, i * 4096).offset, (i + 1) * 4096);
+            ck_assert_uint_eq(simulated_chunk(&on, &is, i * 4096).offset, (i + 1) * 4096);
         sim_disk_full_at(on.disk, SIM_DISK_FULL_AT_FLUSH);
-        struct storage_incoming held = simulated_piece(&on, &is, fails_at * 4096);
-        ck_assert_msg(!held.complete && held.offset == 0 && held.snapshot.base.index == 0, "piece %d: %d %d",
+        struct storage_incoming held = simulated_chunk(&on, &is, fails_at * 4096);
+        ck_assert_msg(!held.complete && held.offset == 0 && held.snapshot.base.index == 0, "chunk %d: %d %d",
                       (int)fails_at, (int)held.offset, held.complete);
-        for (uint64_t at = 0; at < is.bytes; at += 4096) held = simulated_piece(&on, &is, at);
+        for (uint64_t at = 0; at < is.bytes; at += 4096) held = simulated_chunk(&on, &is, at);
         ck_assert(held.complete);
         simulated_close(&on);
     }
@@ -914,11 +914,11 @@ START_TEST(another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost) /
 END_TEST
 
 static const struct disk *whole_disk;
-static bool pieces_unreadable;
+static bool chunks_unreadable;
 
-static int read_but_no_piece(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_bytes)
+static int read_but_no_chunk(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_bytes)
 {
-    if (pieces_unreadable && bytes == SNAPSHOT_PIECE_HEAD_BYTES) return LOCKSTEP_EIO;
+    if (chunks_unreadable && bytes == SNAPSHOT_CHUNK_HEAD_BYTES) return LOCKSTEP_EIO;
     return whole_disk->pread(file, to, bytes, offset, ret_bytes);
 }
 
@@ -932,7 +932,7 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 cover
     simulated_open(&on);
     store_close(&on.store);
     struct disk disk = *(whole_disk = sim_disk(on.disk));
-    disk.pread = read_but_no_piece;
+    disk.pread = read_but_no_chunk;
     on.store.options.disk = &disk;
     ck_assert_int_eq(store_open(&on.store), 0);
     ck_assert_int_eq(storage_reader_open(on.store.storage, &its), 0);
@@ -944,18 +944,18 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 cover
         store_run_log(&on.store, 1000000000);
         storage_status_read(on.store.storage, &s);
         ck_assert(s.snapshot == 1 && s.damaged_snapshot == 0);
-        pieces_unreadable = true;
-        ck_assert_int_eq(storage_piece_read(its, STORAGE_SNAPSHOT_NEWEST, 0, &is, piece, &count), LOCKSTEP_EIO);
-        pieces_unreadable = false;
+        chunks_unreadable = true;
+        ck_assert_int_eq(storage_chunk_read(its, STORAGE_SNAPSHOT_NEWEST, 0, &is, chunk, &count), LOCKSTEP_EIO);
+        chunks_unreadable = false;
         storage_status_read(on.store.storage, &s);
         ck_assert_uint_eq(s.damaged_snapshot, 1);
         ck_assert_int_eq(storage_failed(on.store.storage, NULL), 0);
     }
     storage_reader_close(its);
     store_close(&on.store);
-    pieces_unreadable = true;
+    chunks_unreadable = true;
     ck_assert_int_eq(store_open(&on.store), LOCKSTEP_ECORRUPT);
-    pieces_unreadable = false;
+    chunks_unreadable = false;
     ck_assert(on.store.recovered.snapshot_damaged);
     ck_assert_msg(strstr(on.store.why, "snapshot-1 cannot be read") != NULL, "%s", on.store.why);
     ck_assert_int_eq(store_open(&on.store), 0);
@@ -1031,7 +1031,7 @@ START_TEST(an_install_that_finds_no_space_for_a_name_is_tried_again) /* J8, T43 
         struct storage_status s;
         struct entry_base base;
         simulated_open(&on);
-        for (uint64_t at = 0; at < is.bytes; at += 4096) (void)simulated_piece(&on, &is, at);
+        for (uint64_t at = 0; at < is.bytes; at += 4096) (void)simulated_chunk(&on, &is, at);
         sim_disk_full_at(on.disk, full[i]);
         storage_install(on.store.storage, &none);
         uint64_t wait_ns = storage_log_work(on.store.storage, on.store.now_ns);
@@ -1084,7 +1084,7 @@ START_TEST(a_snapshot_that_finds_no_space_for_its_name_is_told) /* J8 */
 }
 END_TEST
 
-START_TEST(pieces_that_are_whole_and_do_not_expand_are_damage) /* T42: a peer's data is checked before use */
+START_TEST(chunks_that_are_whole_and_do_not_expand_are_damage) /* T42: a peer's data is checked before use */
 {
     struct storage_content *from;
     uint8_t to[4096];
@@ -1102,7 +1102,7 @@ START_TEST(pieces_that_are_whole_and_do_not_expand_are_damage) /* T42: a peer's 
 }
 END_TEST
 
-START_TEST(a_damaged_piece_is_found_and_never_served) /* J7 */
+START_TEST(a_damaged_chunk_is_found_and_never_served) /* J7 */
 {
     struct sim_disk *disk = sim_disk_open(1);
     struct sim_kv *kv = sim_kv_open(disk);
@@ -1111,7 +1111,7 @@ START_TEST(a_damaged_piece_is_found_and_never_served) /* J7 */
     ck_assert_int_eq(sim_disk(disk)->make_directory(sim_disk(disk)->context, "d"), 0);
     ck_assert_int_eq(store_open(&small), 0);
     struct storage_snapshot is = offered(5000, 40), seen;
-    ck_assert_int_eq(storage_install_piece(small.storage, &is, 0, content, 5000), 0);
+    ck_assert_int_eq(storage_install_chunk(small.storage, &is, 0, content, 5000), 0);
     store_run_log(&small, 0);
     struct storage_reader *its;
     size_t count;
@@ -1119,16 +1119,16 @@ START_TEST(a_damaged_piece_is_found_and_never_served) /* J7 */
     ck_assert_int_eq(storage_reader_open(small.storage, &its), 0);
     uint8_t *bytes = sim_disk_bytes(disk, "d/" SNAPSHOT_NAME_INCOMING, &size);
     ck_assert_ptr_nonnull(bytes);
-    ck_assert_uint_eq(size, SNAPSHOT_FILE_HEAD_BYTES + SNAPSHOT_PIECE_HEAD_BYTES + 5000);
+    ck_assert_uint_eq(size, SNAPSHOT_FILE_HEAD_BYTES + SNAPSHOT_CHUNK_HEAD_BYTES + 5000);
     for (size_t at = 0; at < size; at += 1) {
         for (unsigned bit = at < 200 || (at > 4090 && at < 4200) ? 0 : 7; bit < 8; bit++) {
             bytes[at] ^= (uint8_t)(1u << bit);
-            int rc = storage_piece_read(its, STORAGE_SNAPSHOT_INCOMING, 0, &seen, piece, &count);
+            int rc = storage_chunk_read(its, STORAGE_SNAPSHOT_INCOMING, 0, &seen, chunk, &count);
             ck_assert_msg(rc == LOCKSTEP_ECORRUPT, "byte %zu bit %u: %d", at, bit, rc);
             bytes[at] ^= (uint8_t)(1u << bit);
         }
     }
-    ck_assert_int_eq(storage_piece_read(its, STORAGE_SNAPSHOT_INCOMING, 0, &seen, piece, &count), 0);
+    ck_assert_int_eq(storage_chunk_read(its, STORAGE_SNAPSHOT_INCOMING, 0, &seen, chunk, &count), 0);
     storage_reader_close(its);
     store_close(&small);
     sim_kv_close(kv);
@@ -1144,8 +1144,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_snapshot_counts_only_when_the_log_holds_its_entry);
     tcase_add_test(tests, a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes);
     tcase_add_test(tests, a_snapshot_that_is_broken_off_leaves_nothing);
-    tcase_add_test(tests, pieces_of_a_leaders_snapshot_outlive_a_restart);
-    tcase_add_test(tests, half_a_piece_is_asked_for_again);
+    tcase_add_test(tests, chunks_of_a_leaders_snapshot_outlive_a_restart);
+    tcase_add_test(tests, half_a_chunk_is_asked_for_again);
     tcase_add_test(tests, what_a_crash_left_goes_at_the_next_start);
     tcase_add_test(tests, a_snapshot_of_another_format_is_refused_with_both_numbers);
     tcase_add_test(tests, a_snapshot_that_is_gone_is_named);
@@ -1159,13 +1159,13 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_snapshot_being_taken_while_another_is_installed_is_forgotten);
     tcase_add_test(tests, the_configuration_of_an_install_is_the_newest_one);
     tcase_add_test(tests, figures_of_taking_and_installing);
-    tcase_add_test(tests, no_more_than_a_piece_is_written_between_two_flushes);
+    tcase_add_test(tests, no_more_than_a_chunk_is_written_between_two_flushes);
     tcase_add_test(tests, no_space_ends_the_snapshot_and_nothing_else);
     tcase_add_test(tests, no_space_at_a_flush_throws_a_leaders_snapshot_away);
     tcase_add_test(tests, an_install_that_finds_no_space_for_a_name_is_tried_again);
     tcase_add_test(tests, a_snapshot_that_finds_no_space_for_its_name_is_told);
-    tcase_add_test(tests, pieces_that_are_whole_and_do_not_expand_are_damage);
-    tcase_add_test(tests, a_damaged_piece_is_found_and_never_served);
+    tcase_add_test(tests, chunks_that_are_whole_and_do_not_expand_are_damage);
+    tcase_add_test(tests, a_damaged_chunk_is_found_and_never_served);
 }
 
 int main(void)

@@ -125,15 +125,15 @@ START_TEST(a_damaged_file_is_noticed_and_replaced)
 }
 END_TEST
 
-START_TEST(a_piece_ends_with_the_file)
+START_TEST(a_chunk_ends_with_the_file)
 {
-    uint8_t piece[100];
+    uint8_t chunk[100];
     size_t count;
     uint64_t total;
     ck_assert_int_eq(file_store(), 0);
-    ck_assert_int_eq(version_file_piece(sim_disk(sim), "d", &file.id, 2990, piece, 100, &count, &total), 0);
-    ck_assert(count == 10 && total == 3000 && memcmp(piece, content + 2990, 10) == 0);
-    ck_assert_int_eq(version_file_piece(sim_disk(sim), "d", &file.id, UINT64_MAX, piece, 100, &count, &total), 0);
+    ck_assert_int_eq(version_file_chunk(sim_disk(sim), "d", &file.id, 2990, chunk, 100, &count, &total), 0);
+    ck_assert(count == 10 && total == 3000 && memcmp(chunk, content + 2990, 10) == 0);
+    ck_assert_int_eq(version_file_chunk(sim_disk(sim), "d", &file.id, UINT64_MAX, chunk, 100, &count, &total), 0);
     ck_assert_uint_eq(count, 0);
 }
 END_TEST
@@ -189,7 +189,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_full_disk_refuses_a_new_file_but_not_a_stored_file);
     tcase_add_test(tests, a_second_try_is_durable_wherever_the_first_found_the_disk_full);
     tcase_add_test(tests, a_damaged_file_is_noticed_and_replaced);
-    tcase_add_test(tests, a_piece_ends_with_the_file);
+    tcase_add_test(tests, a_chunk_ends_with_the_file);
     tcase_add_test(tests, removed_files_are_not_listed);
     tcase_add_test(tests, a_log_needs_the_versions_that_apply_some_of_its_entries);
 }

@@ -565,16 +565,16 @@ START_TEST(hello_with_hostile_lengths_or_damage_is_closed_at_once)
 }
 END_TEST
 
-START_TEST(hello_in_small_pieces_is_read)
+START_TEST(hello_in_small_chunks_is_read)
 {
     ends_connect(&ends);
     uint8_t message[2048];
     size_t bytes = hello_message(message, "nobody");
     struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
-    for (size_t i = 0, piece; i < bytes; i += piece) {
-        piece = i < PEER_HEADER_BYTES + 16 ? 1 : 32; /* the hello must arrive within two seconds */
-        if (piece > bytes - i) piece = bytes - i;
-        ck_assert_int_eq(send(s.fd, message + i, piece, MSG_NOSIGNAL), (ssize_t)piece);
+    for (size_t i = 0, chunk; i < bytes; i += chunk) {
+        chunk = i < PEER_HEADER_BYTES + 16 ? 1 : 32; /* the hello must arrive within two seconds */
+        if (chunk > bytes - i) chunk = bytes - i;
+        ck_assert_int_eq(send(s.fd, message + i, chunk, MSG_NOSIGNAL), (ssize_t)chunk);
         ends_run_ms(&ends, 1);
     }
     ck_assert(ends_run(&ends, is_closed, &s));
@@ -886,7 +886,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, peer_in_a_slot_that_was_never_used_is_dialled);
     tcase_add_test(tests, code_of_a_refusal_is_told_and_forgotten_when_accepted);
     tcase_add_test(tests, hello_with_hostile_lengths_or_damage_is_closed_at_once);
-    tcase_add_test(tests, hello_in_small_pieces_is_read);
+    tcase_add_test(tests, hello_in_small_chunks_is_read);
     tcase_add_test(tests, who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id);
     tcase_add_test(tests, crowd_of_strangers_does_not_keep_a_member_out);
     tcase_add_test(tests, second_connection_of_a_member_replaces_the_first);
