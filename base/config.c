@@ -59,7 +59,7 @@ static struct config_place place_of(struct parser *p, const char *at)
 }
 
 /* Write a single line. Control characters, which a quoted name may contain, become '?'. A text that
- * is too long is cut. */
+ * is too long is truncated. */
 static void complain(const char *name, struct config_place place, struct config_error *error, const char *format,
                      va_list arguments) __attribute__((format(printf, 4, 0)));
 static void complain(const char *name, struct config_place place, struct config_error *error, const char *format,

@@ -92,11 +92,11 @@ ssize_t fds_receive(int socket, void *to, size_t capacity, int *ret_fds, unsigne
     } while (got < 0 && errno == EINTR);
     if (got < 0) return errno == EAGAIN ? LOCKSTEP_EUNAVAILABLE : error_of(errno);
     unsigned count = received_fds(&message, fds);
-    /* the kernel has closed the descriptors that it cut off */
-    bool cut_off = (message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0;
-    /* The kernel cut off descriptors although the buffer had space: this process may not open more. */
+    /* the kernel has closed the descriptors that did not fit */
+    bool truncated = (message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0;
+    /* The kernel dropped descriptors although the buffer had space: this process may not open more. */
     bool no_descriptor = fd_count > 0 && (message.msg_flags & MSG_CTRUNC) != 0 && count < RECEIVED_MAX;
-    if (got > 0 && !cut_off && count == fd_count) {
+    if (got > 0 && !truncated && count == fd_count) {
         if (fd_count > 0) memcpy(ret_fds, fds, fd_count * sizeof(int));
         return got;
     }

@@ -78,7 +78,7 @@ static int entity_list_compare(const void *one, const void *other)
 /* ids  a tree of the ids that were visited */
 static int entity_list_visit(struct entity_list *list, struct word line, void **ids)
 {
-    struct word rest = line, first = word_cut(&rest, ' ');
+    struct word rest = line, first = word_split(&rest, ' ');
     char *id = strndup(first.text, first.bytes);
     char **found = id != NULL ? tsearch(id, ids, entity_list_compare) : NULL;
     if (found == NULL || *found != id) {

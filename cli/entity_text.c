@@ -119,7 +119,7 @@ static bool fields_read(struct scan *scan, struct word *ret)
 bool entity_text_next_line(struct word *rest, struct word *ret_line)
 {
     if (rest->bytes == 0) return false;
-    *ret_line = word_cut(rest, '\n');
+    *ret_line = word_split(rest, '\n');
     return true;
 }
 
@@ -136,13 +136,13 @@ bool entity_line_read_event(struct word name, struct word content, struct entity
 
 bool entity_line_read(struct word line, struct entity_line *ret)
 {
-    struct word address = word_cut(&line, ' ');
+    struct word address = word_split(&line, ' ');
     return entity_line_read_event(address, line, ret);
 }
 
 bool letter_line_read(struct word line, struct letter_line *ret)
 {
-    struct scan scan = word_scan(word_cut(&line, '\t'));
+    struct scan scan = word_scan(word_split(&line, '\t'));
     ret->why = line;
     ret->id = scan_word(&scan);
     if (!word_read_number(scan_word(&scan), &ret->count)) return false;
@@ -171,7 +171,7 @@ bool job_line_read(struct word line, struct job_line *ret)
 
 bool listed_job_read(struct word line, struct listed_job *ret)
 {
-    struct scan scan = word_scan(word_cut(&line, '\t'));
+    struct scan scan = word_scan(word_split(&line, '\t'));
     ret->why = line;
     ret->job.id = scan_word(&scan);
     ret->state = scan_word(&scan);

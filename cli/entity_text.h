@@ -48,7 +48,7 @@ struct listed_job {
     uint64_t since_ns;
 };
 
-/* Cut the first line off `rest`, without its newline. Returns false if nothing is left. */
+/* Split the first line off `rest`, without its newline. Returns false if nothing is left. */
 bool entity_text_next_line(struct word *rest, struct word *ret_line);
 
 /* These return false if the text has another form. */

@@ -85,7 +85,7 @@ static void queue_line_print(const struct cli *cli, const struct queue_line *que
 static bool jobs_visit_queue(struct entity_list *list, struct word line)
 {
     struct queue_line queue;
-    struct word name = word_cut(&line, ' ');
+    struct word name = word_split(&line, ' ');
     if (!queue_line_read(name, line, &queue)) return false;
     queue_line_print(list->entities->cli, &queue, list->count == 0);
     return true;

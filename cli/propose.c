@@ -197,8 +197,8 @@ static bool read_some(struct lines *lines)
     return true;
 }
 
-/* Cut the complete lines into commands, as many as fit in a message. ret  their number */
-static uint32_t cut(struct lines *lines, size_t *ret_bytes)
+/* Split the complete lines into commands, as many as fit in a message. ret  their number */
+static uint32_t lines_split(struct lines *lines, size_t *ret_bytes)
 {
     uint32_t count = 0;
     size_t at = lines->first;
@@ -223,7 +223,7 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
 {
     while (!lines->stopped && lockstep_stream_capacity(stream) > 0) {
         size_t bytes;
-        uint32_t count = cut(lines, &bytes);
+        uint32_t count = lines_split(lines, &bytes);
         if (count == 0 || lockstep_stream_send(stream, lines->proposals, count, 0) != 0) return;
         lines->first += bytes;
         lines->sent += count;

@@ -52,10 +52,10 @@ static void recover_plan_show(const struct plan *plan)
            "                      clients or not; nobody can tell from here whether there are any\n",
            v->last);
     if (v->power_lost)
-        printf(
-            "                      This host went down, and at durability \"%s\" the newest entries were in its memory\n"
-            "                      alone: the log ends where its journal cannot be read\n",
-            offline_level_name(v->identity.birth.configuration.level));
+        printf("                      This host went down, and at durability \"%s\" the newest entries were in its "
+               "memory\n"
+               "                      alone: the log ends where its journal cannot be read\n",
+               offline_level_name(v->identity.birth.configuration.level));
     printf(
         "better, if it can be done\n%s"
         "  recover another survivor: run 'lockstep log inspect' on each, and compare the last entry; the one with the\n"
@@ -178,7 +178,7 @@ const struct command command_recover = {
         "Prints its plan and what may be lost, and asks for the cluster's name before it changes anything. Every node "
         "of the\n"
         "cluster that still runs has to be stopped. The cluster gets a new id: no other member's directory is taken\n"
-        "again; the others are added with empty ones. Cut short, it can be run again.\n"
+        "again; the others are added with empty ones. If interrupted, it can be run again.\n"
         "With --online the survivor that runs at --to does it: it closes, makes itself the only member, and opens\n"
         "again, in a moment; clients have to connect anew.\n"
         "Exit: 5 not confirmed, in use by a running node, or, online, a majority is heard; 7 the directory is "

@@ -104,8 +104,8 @@ static int screen_line_bytes(const char *line, int characters)
 
 static void screen_paint_line(const struct screen *screen, const char *line)
 {
-    bool is_cut = line[screen_line_bytes(line, screen->columns)] != '\n' && screen->columns > 2;
-    printf("%.*s%s", screen_line_bytes(line, screen->columns - (is_cut ? 2 : 0)), line, is_cut ? ".." : "");
+    bool is_truncated = line[screen_line_bytes(line, screen->columns)] != '\n' && screen->columns > 2;
+    printf("%.*s%s", screen_line_bytes(line, screen->columns - (is_truncated ? 2 : 0)), line, is_truncated ? ".." : "");
 }
 
 void screen_paint(struct screen *screen, const char *text)

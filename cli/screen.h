@@ -22,7 +22,7 @@ void screen_open(struct screen *screen, bool take);
 void screen_close(struct screen *screen);
 /* Wait for a key, a signal, or input on `fd`; -1 ms = without a limit. */
 enum screen_event screen_wait(struct screen *screen, int fd, int timeout_ms);
-/* Show lines of text, each with its newline. The part that does not fit is cut off. */
+/* Show lines of text, each with its newline. Lines that do not fit are truncated. */
 void screen_paint(struct screen *screen, const char *text);
 
 #endif

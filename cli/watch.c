@@ -29,8 +29,8 @@ struct watching {
     bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
 };
 
-/* Cut the first item off a list. */
-static struct word watching_cut(struct word *list, char separator)
+/* Split the first item off a list. */
+static struct word watching_split(struct word *list, char separator)
 {
     const char *end = memchr(list->text, separator, list->bytes);
     const struct word item = {list->text, end != NULL ? (size_t)(end - list->text) : list->bytes};
@@ -42,7 +42,7 @@ static struct word watching_cut(struct word *list, char separator)
 static bool watching_list_has(struct word list, char separator, struct word wanted)
 {
     while (list.bytes > 0) {
-        const struct word item = watching_cut(&list, separator);
+        const struct word item = watching_split(&list, separator);
         if (item.bytes == wanted.bytes && memcmp(item.text, wanted.text, item.bytes) == 0) return true;
     }
     return false;
@@ -153,11 +153,11 @@ static int watching_check_phases(struct watching *w)
     snprintf(query, sizeof query, ".types %.*s", WORD_WHOLE(type));
     int rc = watching_query(w, query, "only a machine of entities has phases, so use --count here", &types);
     while (rc == EXIT_OK && entity_text_next_line(&types, &line)) {
-        if (!watching_list_has(watching_cut(&line, ' '), ' ', type)) continue;
-        (void)watching_cut(&line, ' '); /* the number of entities */
+        if (!watching_list_has(watching_split(&line, ' '), ' ', type)) continue;
+        (void)watching_split(&line, ' '); /* the number of entities */
         struct word wanted = word_of(w->until);
         do {
-            const struct word phase = watching_cut(&wanted, ',');
+            const struct word phase = watching_split(&wanted, ',');
             if (!watching_list_has(line, ' ', phase))
                 return cli_fail(w->follow.cli, EXIT_USAGE, "--until", "",
                                 "%.*s has no phase '%.*s'; its phases are %.*s", WORD_SHOWN(type), WORD_SHOWN(phase),

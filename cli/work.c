@@ -72,17 +72,17 @@ static bool work_was_answered(struct work *work)
     const struct lockstep_result *result = &work->entities->result;
     bool is_final = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED ||
                     result->error == LOCKSTEP_EINVAL; /* such as an answer over limits.command */
-    bool is_cut_off = result->error != 0 && !is_final;
+    bool is_unreachable = result->error != 0 && !is_final;
     if (is_final) work->entities->reply = word_of(result->text);
     if (result->error == LOCKSTEP_EDENIED) { /* K2 */
         if (!work->is_denied) work_give_up(work, cli_fail_result(work->cli, "work", result));
         work->is_denied = true;
         return false;
     }
-    if (is_cut_off && work->unanswered == 0) fprintf(stderr, "lockstep: work: still trying: %s\n", result->text);
-    if (!is_cut_off && work->unanswered > 0) fputs("lockstep: work: the cluster answers again\n", stderr);
-    work->unanswered = is_cut_off ? work->unanswered + 1 : 0;
-    return !is_cut_off;
+    if (is_unreachable && work->unanswered == 0) fprintf(stderr, "lockstep: work: still trying: %s\n", result->text);
+    if (!is_unreachable && work->unanswered > 0) fputs("lockstep: work: the cluster answers again\n", stderr);
+    work->unanswered = is_unreachable ? work->unanswered + 1 : 0;
+    return !is_unreachable;
 }
 
 /* --- the end of a job --- */
@@ -168,7 +168,7 @@ static char *task_answer(struct task *task)
         return answer;
     }
     if (task->remark[0] != 0) return task_output_as_letter(task);
-    if (program->is_cut)
+    if (program->is_truncated)
         strcpy(task->remark, "too long");
     else if (strlen(program->output) != program->output_bytes)
         strcpy(task->remark, "with a zero byte");
@@ -357,7 +357,7 @@ static void work_name_other_queues(struct work *work)
     if (rc != EXIT_OK) return;
     for (struct word line; entity_text_next_line(&entities->reply, &line);) {
         uint64_t jobs;
-        struct word name = word_cut(&line, ' ');
+        struct word name = word_split(&line, ' ');
         if (!entity_text_read_number(line, "jobs", &jobs) || jobs == 0) continue;
         if (word_is(name, work->cli->words[0])) return; /* the first job has just come */
         text_append(names, sizeof names, "%s%.*s", names[0] != 0 ? ", " : "", WORD_SHOWN(name));

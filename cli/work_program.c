@@ -116,7 +116,7 @@ static void program_read_output(struct work_program *program)
         if (bytes < 0) return;
         if (bytes == 0) program_close_output(program);
         if (capacity == 0) {
-            program->is_cut |= bytes > 0;
+            program->is_truncated |= bytes > 0;
             return; /* an endless output must not keep the worker here */
         }
         program->output_bytes += (size_t)bytes;

@@ -13,7 +13,7 @@ struct work_program {
     int output_fd;           /* readable when work_program_advance() has work; -1 = closed */
     char failure[WHY_BYTES]; /* "" = none */
     const char *advice;      /* for the user, if the program could not be run at all; otherwise NULL */
-    bool is_cut;             /* the program has printed more than `output` can hold */
+    bool is_truncated;       /* the program has printed more than `output` can hold */
     size_t output_bytes;
     char output[LINE_BYTES_MAX + 1]; /* ends with a 0, and may contain further zeros */
 };

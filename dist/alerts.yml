@@ -4,7 +4,7 @@
 groups:
 - name: lockstep
   rules:
-  # One node that sees the cluster work is enough, because the other nodes may only be cut off.
+  # One node that sees the cluster work is enough, because the other nodes may only be isolated.
   - alert: LockstepUnavailable
     expr: |
       group by (job) (up{job=~"lockstep.*"} or lockstep_cluster_works) unless on (job) lockstep_cluster_works == 1
@@ -16,7 +16,7 @@ groups:
       description: >-
         Start the missing nodes. If they run, check the network between the nodes. See `lockstep status`.
 
-  # Only the leader is asked, because a node that is cut off misses all others.
+  # Only the leader is asked, because a node that is isolated misses all others.
   - alert: LockstepMemberSilent
     expr: min by (job, peer) (lockstep_peer_heard and on (job, instance) lockstep_is_leader == 1) == 0
     for: 1m
@@ -56,7 +56,7 @@ groups:
       summary: '{{ $labels.node }} has the problem {{ $labels.code }}.'
       description: >-
         {{ $code := $labels.code }}{{ $node := $labels.node }}
-        {{- if eq $code "link_cut" -}} Check routes and firewalls between the peer addresses, in both directions.
+        {{- if eq $code "network_partition" -}} Check routes and firewalls between the peer addresses, in both directions.
         {{- else if eq $code "not_admitted" -}} Admit the node to the cluster.
         {{- else if eq $code "repairing" -}} Keep the other members running, and check that disk.
         {{- else if eq $code "disk_full" -}} Free some space. {{ $node }} then goes on by itself.

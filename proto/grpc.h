@@ -32,7 +32,7 @@ enum grpc_status {
 enum {
     GRPC_PREFIX_BYTES = 5,               /* a flag byte (1 = compressed) and the length in four bytes, big-endian */
     GRPC_HEADER_LIST_BYTES_MAX = 8192,   /* names, values and 32 bytes for each entry, as HTTP/2 counts */
-    GRPC_STATUS_MESSAGE_BYTES_MAX = 384, /* a longer grpc-message is cut after percent-encoding */
+    GRPC_STATUS_MESSAGE_BYTES_MAX = 384, /* a longer grpc-message is truncated after percent-encoding */
     GRPC_PAIRS_MAX = 4,                  /* metadata entries kept or sent for a call */
     GRPC_PAIRS_BYTES_MAX = 432,          /* of all names and values of a call */
 };
@@ -56,7 +56,7 @@ bool grpc_text_equals(struct grpc_text text, const char *terminated);
 const char *grpc_status_name(int status);
 
 /* Percent-encode a text for grpc-message: '%' and all bytes except printable ASCII. (grpc-js drops a message with a
- * raw UTF-8 byte.) A text that does not fit is cut, but never inside an encoded byte.
+ * raw UTF-8 byte.) A text that does not fit is truncated, but never inside an encoded byte.
  * Returns the number of bytes written, at most `capacity`. */
 size_t grpc_percent_encode(struct grpc_text text, char *to, size_t capacity);
 

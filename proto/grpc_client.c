@@ -60,7 +60,7 @@ struct grpc_client {
 
 enum {
     STATUS_NONE = -1,
-    MESSAGE_BYTES_MAX = 1008 /* longer texts of other servers are cut; fills a block of the pool */
+    MESSAGE_BYTES_MAX = 1008 /* longer texts of other servers are truncated; fills a block of the pool */
 };
 
 static struct grpc_client_call *client_call_find(struct grpc_client *client, int32_t stream)

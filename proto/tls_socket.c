@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tls_socket.c - moves records between a socket and the TLS codec, many in each system call. Thread: the owner's.
- * No goodbye is sent on closing: peer messages and HTTP/2 frames have lengths, so a cut connection is noticed. */
+ * No goodbye is sent on closing: peer messages and HTTP/2 frames have lengths, so a truncated stream is noticed. */
 #include "proto/tls_socket.h"
 
 #include <errno.h>

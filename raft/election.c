@@ -15,7 +15,7 @@
  *   the durable term and leave at once. A refusal with a higher term raises the candidate's term (T3).
  * - R7: a vote leaves when it is durable. A candidate counts its own vote, and asks for others, only when that vote is
  *   durable. A repeated request is answered again (T10).
- * - A leader refuses, and so does a node that heard a leader within the shortest timeout. So a node that was cut off
+ * - A leader refuses, and so does a node that heard a leader within the shortest timeout. So a node that was isolated
  *   cannot replace a working leader (thesis 4.2.3; T5, T12). Exceptions: the request comes from the leader (T4) or from
  *   the target of a transfer.
  * - With lease reads, this refusal is a promise to the leader that was heard last. The promise lasts for the shortest

@@ -4,10 +4,10 @@
  * - R2: an ack covers neither entries from an earlier leader that this leader has not validated, nor entries that are not
  *   durable (T19, T21).
  * - R3: our commit index never passes the validated index.
- * - R6: a configuration is in force from the moment its entry is accepted until the entry is cut.
- * - R10: entries that do not fit into the ring are dropped, and the ack says so. The log is cut only if the replacement
+ * - R6: a configuration is in force from the moment its entry is accepted until the entry is truncated.
+ * - R10: entries that do not fit into the ring are dropped, and the ack says so. The log is truncated only if the replacement
  *   fits.
- * - The log is cut only at an entry that contradicts ours. Late and repeated AppendEntries do not remove matching entries
+ * - The log is truncated only at an entry that contradicts ours. Late and repeated AppendEntries do not remove matching entries
  *   (T20).
  * - A leader that contradicts a committed entry, or an entry that was validated in this term, proves damage. So does a
  *   second leader in one term. Both return EPROTO and change nothing (T14).
@@ -72,17 +72,17 @@ raft_index raft_follow_settled(const struct raft *r)
 
 /* Accepts as many of these entries as there is space for. They are new, or entries[0] contradicts our entry. */
 static void accept_entries(struct raft *r, const struct raft_entry *entries, uint32_t count, uint64_t space_bytes,
-                          struct raft_result *ret)
+                           struct raft_result *ret)
 {
     raft_index first = entries[0].index;
     uint32_t taken = 0;
-    lk_assert(first > raft_follow_settled(r)); /* so a cut never lowers the validated index */
+    lk_assert(first > raft_follow_settled(r)); /* so a truncation never lowers the validated index */
     while (taken < count && entries[taken].bytes <= space_bytes && raft_log_has_space(&r->log, entries[taken].term)) {
         if (taken == 0 && first <= r->log.last_index) {
-            raft_log_cut(&r->log, first);
-            raft_persists_cut(&r->persists, first);
-            raft_membership_cut(r, first);
-            ret->cut = first;
+            raft_log_truncate(&r->log, first);
+            raft_persists_truncate(&r->persists, first);
+            raft_membership_truncate(r, first);
+            ret->truncated_from = first;
             r->must_take = true;
         }
         raft_log_append(&r->log, entries[taken].term);
@@ -113,7 +113,8 @@ int raft_handle_append_entries(struct raft *r, const struct raft_event *event, s
     int rc = raft_follow(r, m);
     if (rc != 0) return rc;
     raft_follow_round(r, a->round);
-    if (r->installing != 0) { /* a snapshot is replacing the log; `full` makes the leader send the entries again later */
+    if (r->installing !=
+        0) { /* a snapshot is replacing the log; `full` makes the leader send the entries again later */
         r->ack.full = r->ack.due = true;
         return 0;
     }

@@ -205,8 +205,8 @@ void raft_install_end(struct raft *r, const struct raft_event *event);
 /* membership.c */
 /* The entry at `index`, with the configuration `next`, was appended. `next` is valid and may follow. */
 void raft_membership_append(struct raft *r, raft_index index, const struct raft_configuration *next);
-/* The entries from `first` on were cut. */
-void raft_membership_cut(struct raft *r, raft_index first);
+/* The entries from `first` on were truncated. */
+void raft_membership_truncate(struct raft *r, raft_index first);
 /* A snapshot has replaced the log. `installed`, from the entry at `index`, is the configuration in the snapshot. */
 void raft_membership_install(struct raft *r, raft_index index, const struct raft_configuration *installed);
 /* Whether the configurations in these new entries may follow each other, and ours before them. */

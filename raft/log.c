@@ -58,7 +58,7 @@ void raft_log_append(struct raft_log *log, raft_term term)
         log->runs[log->run_count++] = (struct raft_term_run){.first_index = log->last_index, .term = term};
 }
 
-void raft_log_cut(struct raft_log *log, raft_index index)
+void raft_log_truncate(struct raft_log *log, raft_index index)
 {
     lk_assert(index > log->base_index);
     lk_assert(index <= log->last_index);

@@ -34,7 +34,7 @@ void raft_log_compact(struct raft_log *log, raft_index index);
 /* Makes the log empty, after a base entry that came in a snapshot. */
 void raft_log_reset(struct raft_log *log, raft_index base_index, raft_term base_term);
 /* Removes the entries from `index` on. index > base_index. */
-void raft_log_cut(struct raft_log *log, raft_index index);
+void raft_log_truncate(struct raft_log *log, raft_index index);
 
 /* Returns the largest index <= `from` with a term <= `term`. Two logs cannot match after this index. If `from` is at or
  * below base_index, returns `from`, because the terms there are not known.

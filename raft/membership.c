@@ -2,10 +2,10 @@
 /* membership.c - the configuration in force, and how a leader changes it by joint consensus.
  * Thread: the core's. Owns: the configuration in force and its predecessor.
  * - R6: a configuration is in force as soon as its entry is appended, on the leader and on followers. If the entry is
- *   cut, the predecessor returns (T31, T32).
+ *   truncated, the predecessor returns (T31, T32).
  * - A leader starts a change only if the previous change is finished and an entry of its own term is committed (T30). So
- *   in every log, all configurations except the newest are committed and cannot be cut. Therefore remembering two is
- *   enough. A request to cut an older configuration proves damage: EPROTO.
+ *   in every log, all configurations except the newest are committed and cannot be truncated. Therefore remembering two is
+ *   enough. A request to truncate an older configuration proves damage: EPROTO.
  * - Voters change only through a joint configuration. The leader ends this state; if that leader fails, the next leader
  *   does (T36).
  * - A learner becomes a voter only after storing all entries that our log had a heartbeat ago. Then its ack for the next
@@ -44,13 +44,13 @@ void raft_membership_append(struct raft *r, raft_index index, const struct raft_
     configuration_replace(r, next, index);
 }
 
-void raft_membership_cut(struct raft *r, raft_index first)
+void raft_membership_truncate(struct raft *r, raft_index first)
 {
     if (r->configuration_index < first) return;
     lk_assert(r->configuration_before_index < first);
     struct raft_configuration before = r->configuration_before;
     configuration_replace(r, &before, r->configuration_before_index);
-    /* This configuration was replaced before, so it is committed and cannot be cut. The predecessor is not known any
+    /* This configuration was replaced before, so it is committed and cannot be truncated. The predecessor is not known any
      * more. */
     r->configuration_before = (struct raft_configuration){0};
     r->configuration_before_index = r->configuration_index;

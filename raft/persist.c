@@ -54,7 +54,7 @@ void raft_persists_done(struct raft_persists *p, uint64_t seq)
 {
     while (p->count > 0 && queue_at(p, 0)->seq <= seq) {
         const struct raft_persist *done = queue_at(p, 0);
-        /* not always higher: the log may have been cut, and grown again, during this write */
+        /* not always higher: the log may have been truncated, and grown again, during this write */
         if (p->durable_index < done->last_index) p->durable_index = done->last_index;
         p->durable = done->hard_state;
         p->head = (p->head + 1) % RAFT_PERSISTS_MAX;
@@ -62,7 +62,7 @@ void raft_persists_done(struct raft_persists *p, uint64_t seq)
     }
 }
 
-void raft_persists_cut(struct raft_persists *p, raft_index index)
+void raft_persists_truncate(struct raft_persists *p, raft_index index)
 {
     p->durable_index = index_min(p->durable_index, index - 1);
     p->handed_index = index_min(p->handed_index, index - 1);

@@ -4,8 +4,8 @@
  *
  *   durable: 1 to durable_index | being written: to handed_index | not written yet: to last_index
  *
- * R2  Disk writes complete in order: the completion of a seq also completes all earlier ones. If the log is cut at
- *     entry i, durable_index, handed_index and every write in the queue go down to at most i - 1. So if a cut entry
+ * R2  Disk writes complete in order: the completion of a seq also completes all earlier ones. If the log is truncated at
+ *     entry i, durable_index, handed_index and every write in the queue go down to at most i - 1. So if a truncated entry
  *     reaches the disk later, this proves nothing about the entry that replaced it (T22).
  * R7  The durable hard state is kept separately from the current one, because votes wait for the disk.
  * Source: etcd raft's asynchronous storage writes. This queue rules out their append race. */
@@ -16,7 +16,7 @@
 
 struct raft_persist {
     uint64_t seq;
-    raft_index last_index;             /* entries up to here are durable when this write is done; lowered by cuts */
+    raft_index last_index; /* entries up to here are durable when this write is done; lowered by truncations */
     struct raft_hard_state hard_state; /* durable when this write is done */
 };
 
@@ -41,8 +41,8 @@ void raft_persists_done(struct raft_persists *p, uint64_t seq);
 /* A snapshot up to `index` has replaced the whole log and is durable. Writes in the queue prove nothing about entries
  * any more. */
 void raft_persists_reset(struct raft_persists *p, raft_index index);
-/* The entries from `index` on were cut. */
-void raft_persists_cut(struct raft_persists *p, raft_index index);
+/* The entries from `index` on were truncated. */
+void raft_persists_truncate(struct raft_persists *p, raft_index index);
 
 void raft_persists_check(const struct raft_persists *p, raft_index last_index);
 

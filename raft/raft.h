@@ -10,7 +10,7 @@
  *                      if raft_must_take(r): raft_take() and perform the effects before the next step
  *     at the end:      raft_take(r, now, &effects); perform the effects
  * A step only changes the state. raft_take() then collects the messages, disk writes, commits and reads of all steps
- * since the take before. After a change of role or term, or a cut of the log, the effects have to be performed before
+ * since the take before. After a change of role or term, or a truncation of the log, the effects have to be performed before
  * the next event: raft_must_take() returns true. Performing effects cannot fail, because the caller has reserved space
  * before.
  *
@@ -89,7 +89,7 @@ struct raft_options {
      * Returns the size of these entries in bytes, or 0 if entry `first` has left the ring and must be loaded from the
      * log. Changes nothing. */
     uint64_t (*entries_pack)(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
-                            raft_index *ret_last);
+                             raft_index *ret_last);
     void *entries_context;
 };
 
@@ -107,7 +107,7 @@ struct raft_start {
     const struct raft_term_run *runs; /* the terms of entries base_index + 1 to last_index, ascending; copied */
     uint32_t run_count;
     /* R6: the newest configuration up to last_index, from an entry, the base record or the birth record; and the
-     * configuration before, which returns if the newest is cut. configuration_before may be empty (count 0) if the
+     * configuration before, which returns if the newest is truncated. configuration_before may be empty (count 0) if the
      * newest is committed. A joining node starts with both empty. The caller has checked that they are valid. */
     struct raft_configuration configuration, configuration_before;
     raft_index configuration_index, configuration_before_index; /* their entries; 0 = the birth record */
@@ -126,7 +126,7 @@ enum raft_event_type {
     RAFT_EVENT_MESSAGE,   /* a message from a peer; the caller has checked each entry of an AppendEntries */
     RAFT_EVENT_PROPOSE,   /* leader only: entry last_index + 1 was sealed in the current term */
     RAFT_EVENT_PERSISTED, /* the disk write with this seq, and all earlier ones, are durable */
-    RAFT_EVENT_LOADED,    /* answers a load effect: the entries are in the peer's load buffer. The next raft_take() sends
+    RAFT_EVENT_LOADED, /* answers a load effect: the entries are in the peer's load buffer. The next raft_take() sends
                            * or drops them */
     RAFT_EVENT_CONTACT, /* the header of an AppendEntries from the leader of this term is here and valid; its entries are not
                            * here yet */
@@ -223,7 +223,8 @@ struct raft_result {
      *                 contradicts a committed entry, or an entry that we acknowledged is gone. Nothing was changed. Log
      *                 the error and exit, because continuing would hide the damage (T14) */
     int error;
-    raft_index cut; /* not 0: the log was cut. Drop all entries from this index on. raft_must_take() is true */
+    raft_index
+        truncated_from; /* not 0: the log was truncated. Drop all entries from this index on. raft_must_take() is true */
     raft_index accept_first, accept_last; /* copy these entries of the message into the ring; 0, 0 = none */
     uint64_t read_ticket;
     bool install;  /* MESSAGE, an InstallSnapshot: fetch a snapshot of its entry or a later one from the sender */

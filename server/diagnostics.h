@@ -29,7 +29,7 @@ void diagnostics_close(struct diagnostics *log);
 /* How many lines were dropped so far. */
 uint64_t diagnostics_dropped(const struct diagnostics *log);
 
-/* Write a line. text  without newline, cut at DIAGNOSTICS_LINE_BYTES_MAX. Thread: any. */
+/* Write a line. text  without newline, truncated at DIAGNOSTICS_LINE_BYTES_MAX. Thread: any. */
 void diagnostics_line(struct diagnostics *log, enum node_log_level level, const char *part, const char *text);
 void diagnostics_format(struct diagnostics *log, enum node_log_level level, const char *part, const char *format, ...)
     __attribute__((format(printf, 4, 5)));

@@ -151,8 +151,9 @@ static const struct setting settings[SETTINGS] = {
                        "their removal. Give this for one start, when status asks for it."},
     [COMMAND] = {"limits.command", KIND_BYTES, PLACE(node.command_bytes_max), KIB, ENTRY_BYTES_MAX, "1MiB",
                  "The largest command. Must fit into a log entry."},
-    [ENTRY] = {"limits.entry", KIND_BYTES, PLACE(node.entry_bytes_max), 4 * KIB, ENTRY_BYTES_MAX, "2MiB",
-               "The largest log entry, a batch of commands. Must be below grpc_message, and at most a quarter of the ring."},
+    [ENTRY] =
+        {"limits.entry", KIND_BYTES, PLACE(node.entry_bytes_max), 4 * KIB, ENTRY_BYTES_MAX, "2MiB",
+         "The largest log entry, a batch of commands. Must be below grpc_message, and at most a quarter of the ring."},
     [GRPC_MESSAGE] = {"limits.grpc_message", KIND_BYTES, PLACE(grpc_message_bytes_max), 8 * KIB, 64 * MIB, "4MiB",
                       "The largest message that a client may send."},
     [RING] = {"limits.ring", KIND_BYTES, PLACE(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
@@ -177,10 +178,10 @@ static const struct setting settings[SETTINGS] = {
     [JOURNAL_DIR] =
         {"storage.journal_dir", KIND_TEXT, PLACE(node.journal_directory), 0, 0, "",
          "Keep the journal here instead of in the data directory. Each node makes a folder with its own name."},
-    [SNAPSHOT_AFTER] = {"storage.snapshot_after", KIND_BYTES, PLACE(node.snapshot_after_bytes), 4 * KIB, 64 * TIB,
-                        "64MiB",
-                        "Take a snapshot after so many bytes of log entries, or after four times the last snapshot's size "
-                        "if that is more."},
+    [SNAPSHOT_AFTER] =
+        {"storage.snapshot_after", KIND_BYTES, PLACE(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "64MiB",
+         "Take a snapshot after so many bytes of log entries, or after four times the last snapshot's size "
+         "if that is more."},
     [SNAPSHOT_AGE] = {"storage.snapshot_age", KIND_DURATION, PLACE(node.snapshot_age_ns), 1000 * MS,
                       UINT64_C(365) * 86400000 * MS, "24h",
                       "When the last snapshot is this old, the next log entry causes a new snapshot."},

@@ -455,7 +455,7 @@ static int read_exactly(struct reading *r, void *to, size_t bytes, uint64_t offs
     size_t count = 0;
     int rc = r->source->read(r->source->context, to, bytes, offset, &count);
     if (rc != 0) return backup_refuse(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
-    return count == bytes ? 0 : backup_damaged(r, "it ends here: it was cut off, or never finished");
+    return count == bytes ? 0 : backup_damaged(r, "it ends here: it was truncated, or never finished");
 }
 
 static int backup_read_head(struct reading *r)

@@ -47,7 +47,7 @@ struct backup_head {
 
 struct backup_summary {
     struct backup_head head;
-    uint64_t entries, bytes;                     /* number of entries; size of the file */
+    uint64_t entries, bytes;                    /* number of entries; size of the file */
     struct entry_base base;                     /* after the last entry */
     struct storage_configuration configuration; /* in force after the last entry; index 0 = the birth record's */
     struct version_needs versions;

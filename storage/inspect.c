@@ -466,8 +466,8 @@ static int verify_log(struct inspection *i)
               ADVICE_LOST);
     if (i->issue_count == 0 && bytes != v->table.entries_bytes)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
-              "its entries have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes, v->table.entries_bytes,
-              ADVICE_LOST);
+              "its entries have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes,
+              v->table.entries_bytes, ADVICE_LOST);
     return 0;
 }
 

@@ -76,15 +76,16 @@ static uint64_t batch_reserve(const struct storage *s)
 }
 
 /* Make the frame header for the batch. */
-static struct frame_header batch_header(const struct storage *s, struct frame_summary *summary, struct frame_group *group)
+static struct frame_header batch_header(const struct storage *s, struct frame_summary *summary,
+                                        struct frame_group *group)
 {
     struct frame_header header = {.type = s->batch[0].pack ? FRAME_PACK : FRAME_RECORDS, .has_group = true};
     raft_index durable_last = group->last_index;
-    *summary = (struct frame_summary){.cut = UINT64_MAX};
+    *summary = (struct frame_summary){.truncated_from = UINT64_MAX};
     if (s->batch[0].install) {
         header.type = FRAME_INSTALL;
         summary->install_index = s->batch[0].last;
-        summary->cut = 1; /* all earlier entries are dead */
+        summary->truncated_from = 1; /* all earlier entries are dead */
         group->last_index = durable_last = s->batch[0].last;
         group->last_crc = s->batch[0].last_crc;
     }
@@ -101,7 +102,7 @@ static struct frame_header batch_header(const struct storage *s, struct frame_su
         header.entries_bytes += r->bytes;
         summary->last = r->last;
         if (r->pack) continue;
-        if (r->first < summary->cut) summary->cut = r->first;
+        if (r->first < summary->truncated_from) summary->truncated_from = r->first;
         group->last_index = r->last;
         group->last_crc = r->last_crc;
     }
@@ -202,8 +203,8 @@ static int marker_write(struct storage *s)
 {
     struct iovec parts[2];
     struct frame_header header = {.type = FRAME_MARKER};
-    struct frame_summary summary = {.cut = UINT64_MAX,
-                                .hard_state = {.term = s->group_now.term, .vote = s->group_now.vote}};
+    struct frame_summary summary = {.truncated_from = UINT64_MAX,
+                                    .hard_state = {.term = s->group_now.term, .vote = s->group_now.vote}};
     int rc = journal_append(&s->journal, &header, parts, 0);
     if (rc != 0) return rc;
     frame_publish(s, &summary);

@@ -10,7 +10,7 @@
  * never holds an entry that the journal does not know, and replay finds no contradiction.
  *
  * Dead entries: when a flushed frame begins with entry c, all entries from c on in earlier frames are dead. live_last is
- * a running maximum, so it never decreases from frame to frame, and a cut goes back only over the frames whose
+ * a running maximum, so it never decreases from frame to frame, and a truncation goes back only over the frames whose
  * live_last it lowers. */
 #include <string.h>
 
@@ -25,11 +25,11 @@ static struct frame_summary *frame_summary_of(struct storage *s, uint64_t seq)
     return &s->frames[seq % s->frame_capacity];
 }
 
-/* Mark entries from `cut` on as dead in all frames before `seq`. */
-static void frames_cut(struct storage *s, uint64_t seq, raft_index cut)
+/* Mark entries from `truncate_from` on as dead in all frames before `seq`. */
+static void frames_truncate(struct storage *s, uint64_t seq, raft_index truncate_from)
 {
-    for (uint64_t i = seq - 1; i > s->table.q.seq && frame_summary_of(s, i)->live_last >= cut; i--) {
-        frame_summary_of(s, i)->live_last = cut - 1;
+    for (uint64_t i = seq - 1; i > s->table.q.seq && frame_summary_of(s, i)->live_last >= truncate_from; i--) {
+        frame_summary_of(s, i)->live_last = truncate_from - 1;
     }
 }
 
@@ -41,8 +41,8 @@ void storage_frames_look(struct storage *s)
         uint64_t seq = s->frames_seen + 1;
         struct frame_summary *summary = frame_summary_of(s, seq);
         lk_assert(summary->place.seq == seq);
-        if (summary->cut != UINT64_MAX) frames_cut(s, seq, summary->cut);
-        if (summary->pack_from_seq != 0) frames_cut(s, summary->pack_from_seq, summary->pack_first);
+        if (summary->truncated_from != UINT64_MAX) frames_truncate(s, seq, summary->truncated_from);
+        if (summary->pack_from_seq != 0) frames_truncate(s, summary->pack_from_seq, summary->pack_first);
         raft_index before = s->frames_seen > s->table.q.seq ? frame_summary_of(s, s->frames_seen)->live_last : 0;
         summary->live_last = summary->last > before ? summary->last : before;
         s->hard_state_durable = summary->hard_state;
@@ -55,7 +55,8 @@ void storage_frames_look(struct storage *s)
 static struct journal_place q_after(struct storage *s, raft_index stored)
 {
     struct journal_place q = s->table.q;
-    while (q.seq < s->frames_seen && frame_summary_of(s, q.seq + 1)->live_last <= stored) q = frame_summary_of(s, q.seq + 1)->place;
+    while (q.seq < s->frames_seen && frame_summary_of(s, q.seq + 1)->live_last <= stored)
+        q = frame_summary_of(s, q.seq + 1)->place;
     return q;
 }
 
@@ -84,7 +85,7 @@ static uint64_t movable(struct storage *s, raft_index commit, ring_pos durable, 
 
 /* compacted: a snapshot contains these entries, so only their configurations are stored. */
 static int put_entries(struct storage *s, struct kv_txn *txn, raft_index last, bool compacted, struct table_state *next,
-                      struct entry_base *base)
+                       struct entry_base *base)
 {
     for (raft_index i = s->table.last_index + 1; i <= last; i++) {
         struct ring_slot slot;
@@ -266,7 +267,7 @@ static uint64_t entries_work(struct storage *s, uint64_t now_ns)
     atomic_store(&s->log_idle, true);
     raft_index commit = atomic_load(&s->commit);
     /* acquire, and before the frames are read: then this thread knows the frames that made these bytes durable, and
-     * which older entries those frames cut. So Q can pass the dead entries. */
+     * which older entries those frames truncate. So Q can pass the dead entries. */
     ring_pos durable = atomic_load_explicit(&s->durable_pos, memory_order_acquire);
     storage_frames_look(s);
     raft_index last = 0;
@@ -286,7 +287,8 @@ static uint64_t entries_work(struct storage *s, uint64_t now_ns)
     bool filling = journal_used(s) >= journal_span(&s->shape) / 4 && q.seq > s->table.q.seq;
     uint64_t due_ns = s->pending_since_ns + LINGER_NS;
     if (bytes < storage_enough_bytes(s) && !filling && now_ns < due_ns) return due_ns - now_ns;
-    if (!log_move_entries(s, last, bytes, now_ns)) return s->stalled_until_ns != 0 ? STORAGE_STALL_RETRY_NS : UINT64_MAX;
+    if (!log_move_entries(s, last, bytes, now_ns))
+        return s->stalled_until_ns != 0 ? STORAGE_STALL_RETRY_NS : UINT64_MAX;
     s->pending = false;
     return 0;
 }

@@ -462,7 +462,7 @@ static struct storage_configuration *configuration_add(struct storage *s, raft_i
     return added;
 }
 
-/* Read the newest configuration in data.mdb. It is committed; configurations of later entries may still be cut. */
+/* Read the newest configuration in data.mdb. It is committed; configurations of later entries may still be truncated. */
 static int configuration_stored(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -681,7 +681,8 @@ static int check_options(struct opening *o)
  * from a full ring after which a new life begins. */
 static uint64_t ring_bytes_needed(const struct opening *o)
 {
-    uint64_t bytes = o->recovery.entries_bytes, count = o->recovery.entry_count + 1, ring_bytes = o->options->ring_bytes;
+    uint64_t bytes = o->recovery.entries_bytes, count = o->recovery.entry_count + 1,
+             ring_bytes = o->options->ring_bytes;
     lk_assert(ring_bytes != 0);
     if (o->options->new_life != NULL) {
         bytes += LIFE_STEPS_MAX * (ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX);

@@ -6,15 +6,15 @@
  * data.mdb has, and later frames then bring data.mdb's own versions:
  *
  *   data.mdb     1 2 3 4 5 6
- *   the list             5'6'7'         older versions; a later frame with 5 and 6 cuts 5' to 7' (T50)
+ *   the list             5'6'7'         older versions; a later frame with 5 and 6 truncates 5' to 7' (T50)
  *
  * Entries at or below the base are no longer in data.mdb, so nothing can be compared there; the log counts as committed.
- * A new entry there cuts the whole list above (T50: the new entry may be below the base, the cut entries above); a
+ * A new entry there truncates the whole list above (T50: the new entry may be below the base, the truncated entries above); a
  * pack's copy does not. The list must still lead to the base's entry.
  * Frames before the record of an install hold only dead entries. So until the replay reaches the record of the install
  * that the state record names, only hard states are taken.
  *
- * An entry that the list already holds, with the same checksum, cuts nothing. A truncation always puts a different entry
+ * An entry that the list already holds, with the same checksum, truncates nothing. A truncation always puts a different entry
  * at its index; only a pack writes the same entry again. Such a copy must not remove the entries above, because the
  * pack's next frame may be missing.
  * Source: etcd#22442 (T50); TigerBeetle's journal recovery (torn or damaged is a decision, not a guess). */
@@ -104,7 +104,7 @@ static int parse_entry(const uint8_t *at, uint32_t capacity, uint32_t group, str
 }
 
 int recovery_parse_entries(const uint8_t *entries, uint32_t bytes, uint32_t count, uint32_t group,
-                          struct recovery_entry *ret, size_t capacity)
+                           struct recovery_entry *ret, size_t capacity)
 {
     uint32_t at = 0;
     for (uint32_t i = 0; i < count; i++) {
@@ -168,8 +168,8 @@ static int read_frame(struct replay *r, struct read_frame *ret)
     if (rc != 0) return rc;
     if (count != whole) goto out;
     for (uint32_t i = 0; i < h->entry_count; i++) r->parsed[i].bytes = 0;
-    rc = recovery_parse_entries(r->buffer + h->header_bytes, h->entries_bytes, h->entry_count, r->state->group, r->parsed,
-                               h->entry_count);
+    rc = recovery_parse_entries(r->buffer + h->header_bytes, h->entries_bytes, h->entry_count, r->state->group,
+                                r->parsed, h->entry_count);
     while (frame.parsed_count < h->entry_count && r->parsed[frame.parsed_count].bytes != 0) frame.parsed_count++;
     if (rc == LOCKSTEP_EVERSION) {
         const struct recovery_entry *before = frame.parsed_count != 0 ? &r->parsed[frame.parsed_count - 1] : NULL;
@@ -309,7 +309,7 @@ static int name_damage(struct replay *r, const struct read_frame *bad, const str
                              " and the one after it cannot be read, "
                              "entries from %" PRIu64 " on and votes may be lost; %s",
                              bad_seq, bad->offset, first, ADVICE_LOST);
-    if (last < first) first = last; /* the frame cut the tail, and its last entry replaced an older entry */
+    if (last < first) first = last; /* the frame truncated the tail, and its last entry replaced an older entry */
     return replay_refuse(r, LOCKSTEP_ECORRUPT,
                          "journal: damaged: entry %" PRIu64 " (of those up to %" PRIu64 ") in frame %" PRIu64
                          " at byte %" PRIu64 "; %s",
@@ -333,7 +333,8 @@ static bool frame_heal(struct replay *r, struct read_frame *frame)
 {
     const struct frame_header *h = &frame->header;
     const uint8_t *entries = r->buffer + h->header_bytes;
-    raft_index index = h->group.last_index + 1 - h->entry_count; /* unless the frame cut some of its own entries */
+    raft_index index =
+        h->group.last_index + 1 - h->entry_count; /* unless the frame truncated some of its own entries */
     uint32_t at = 0;
     for (uint32_t i = 0; i < h->entry_count; i++) {
         struct recovery_entry *entry = &r->parsed[i];
@@ -389,13 +390,13 @@ static int bad_chain(struct replay *r, const struct recovery_entry *entry)
 /* Take an entry at or below the base, whose index is lower than any in the list. */
 static int take_compacted(struct replay *r, const struct recovery_entry *entry, bool packed)
 {
-    if (r->list_count != 0 && packed) return 0; /* a pack's copy cuts nothing */
+    if (r->list_count != 0 && packed) return 0; /* a pack's copy truncates nothing */
     r->list_count = 0;
     return list_push(r, entry);
 }
 
-/* Cut the list at the entry's index. *ret_held: the same entry is there already, so nothing was cut. */
-static int list_cut(struct replay *r, const struct recovery_entry *entry, bool packed, bool *ret_held)
+/* Truncate the list at the entry's index. *ret_held: the same entry is there already, so nothing was truncated. */
+static int list_truncate(struct replay *r, const struct recovery_entry *entry, bool packed, bool *ret_held)
 {
     *ret_held = false;
     if (entry->index < list_first(r)) {
@@ -436,13 +437,13 @@ static int replay_take_entry(struct replay *r, const struct recovery_entry *entr
     bool held;
     if (entry->index > list_last(r) + 1) return bad_chain(r, entry); /* a frame is missing */
     if (entry->index < list_first(r) && entry->index <= r->state->base.index) return take_compacted(r, entry, packed);
-    int rc = list_cut(r, entry, packed, &held);
+    int rc = list_truncate(r, entry, packed, &held);
     if (rc != 0 || held) return rc;
     rc = predecessor_check(r, entry);
     return rc == 0 ? list_push(r, entry) : rc;
 }
 
-/* Mark entries that a later entry of the same frame cuts. The predecessor of such an entry may be gone: the same cut made
+/* Mark entries that a later entry of the same frame truncates. The predecessor of such an entry may be gone: the same truncation made
  * the predecessor dead, so Q may have passed its frame. */
 static void mark_dead(struct replay *r, uint32_t count)
 {
@@ -548,7 +549,8 @@ static int leave_hole(struct replay *r, const struct read_frame *bad, const stru
     if (group == NULL) return LOCKSTEP_ECORRUPT;
     bool packed = bad->header_good && bad->header.type == FRAME_PACK;
     for (size_t i = 0; i < bad->parsed_count && !r->skipping; i++) {
-        if (r->parsed[i].index > list_last(r) + 1) break; /* dead: the unreadable part of the frame cut this entry */
+        if (r->parsed[i].index > list_last(r) + 1)
+            break; /* dead: the unreadable part of the frame truncated this entry */
         int rc = replay_take_entry(r, &r->parsed[i], packed);
         if (rc != 0) return rc;
     }
@@ -579,7 +581,7 @@ static int pass_damage(struct replay *r, const struct read_frame *bad, const str
     /* the bad frame may be the record of the install */
     if (group->last_index == r->state->install_index) r->skipping = false;
     take_hard_state(r->out, group);
-    r->list_count = 0; /* the frame's last entry is in data.mdb, so the frame cut everything above */
+    r->list_count = 0; /* the frame's last entry is in data.mdb, so the frame truncated everything above */
     continue_after(r, bad, evidence);
     return 0;
 }
@@ -662,7 +664,7 @@ static int replay_finish(struct replay *r)
             int rc = stored_crc(r, last->index, &held);
             if (rc != 0) return rc;
         }
-        /* The frames with data.mdb's own entries were lost, and with them the cut. So the whole list is dead. */
+        /* The frames with data.mdb's own entries were lost, and with them the truncation. So the whole list is dead. */
         if (held != last->crc && r->power_lost) skip = r->list_count;
         if (held != last->crc && !r->power_lost)
             return replay_refuse(r, LOCKSTEP_ECORRUPT,

@@ -23,14 +23,14 @@ struct recovery_entry {
     uint64_t offset;
     uint32_t bytes, crc, previous_crc; /* bytes 0 = the entry is missing; crc may be unknown then */
     bool crc_known;
-    bool dead;            /* a later entry of the same frame cut this entry */
+    bool dead;            /* a later entry of the same frame truncated this entry */
     const uint8_t *patch; /* use these bytes instead of those at offset; NULL = none */
 };
 
 struct recovery {
     struct storage_hard_state hard_state;
     raft_index commit;
-    struct journal_place end;      /* after the last good frame; also set on error */
+    struct journal_place end;       /* after the last good frame; also set on error */
     struct recovery_entry *entries; /* entries that are not in data.mdb, ascending; free() */
     size_t entry_count;
     uint64_t entries_bytes;
@@ -53,6 +53,6 @@ void recovery_free(struct recovery *recovery);
  * `entries`.
  * bytes  the frame's entries_bytes. ECORRUPT: the bytes are not exactly `count` whole entries of this group. */
 int recovery_parse_entries(const uint8_t *entries, uint32_t bytes, uint32_t count, uint32_t group,
-                          struct recovery_entry *ret, size_t capacity);
+                           struct recovery_entry *ret, size_t capacity);
 
 #endif

@@ -50,7 +50,7 @@ struct ring {
     uint64_t live_bytes;        /* of entries above released */
     uint64_t uncommitted_bytes; /* of entries above commit */
     uint64_t claimed_bytes;     /* 0 = no open claim */
-    ring_pos cut_end;           /* all bytes of cut entries lie below this position */
+    ring_pos truncated_end;     /* all bytes of truncated entries lie below this position */
     ring_pos limit;             /* the end of the free bytes after the tail, when the pins were last read */
 
     _Atomic uint64_t pins[RING_PINS];
@@ -157,13 +157,13 @@ void ring_start(struct ring *ring, const struct entry_base *base)
     ring_word_store(&ring->segment->commit, base->index);
 }
 
-/* R10: while bytes of cut entries lie between uncommitted entries, keep space to publish the uncommitted entries again.
+/* R10: while bytes of truncated entries lie between uncommitted entries, keep space to publish the uncommitted entries again.
  * Without that space, entries that cannot be stored yet would hold the dead bytes forever. Without dead bytes no reserve
- * is needed: R10 limits uncommitted entries to a quarter of the ring, so a later cut still finds enough space. */
+ * is needed: R10 limits uncommitted entries to a quarter of the ring, so a later truncation still finds enough space. */
 static uint64_t reserve_bytes(const struct ring *ring)
 {
     if (ring->commit == ring->last.index) return 0;
-    return held_slot(ring, ring->commit + 1).pos < ring->cut_end ? ring->uncommitted_bytes : 0;
+    return held_slot(ring, ring->commit + 1).pos < ring->truncated_end ? ring->uncommitted_bytes : 0;
 }
 
 static ring_pos first_held_pos(const struct ring *ring)
@@ -290,12 +290,12 @@ static void assert_epoch_odd(const struct ring *ring)
     lk_assert(ring_word_own(&ring->segment->epoch) % 2 == 1);
 }
 
-void ring_cut(struct ring *ring, raft_index index)
+void ring_truncate(struct ring *ring, raft_index index)
 {
     assert_epoch_odd(ring);
     lk_assert(ring->claimed_bytes == 0);
     lk_assert(index > ring->commit);
-    ring->cut_end = ring->tail;
+    ring->truncated_end = ring->tail;
     for (raft_index i = ring->last.index; i >= index; i--) {
         struct ring_slot slot = held_slot(ring, i);
         ring_map_clear(ring_slot_of(ring, i));
@@ -324,7 +324,7 @@ void ring_restart(struct ring *ring, const struct entry_base *base)
     ring->first = base->index + 1;
     ring->released = ring->commit = base->index;
     ring->held_bytes = ring->live_bytes = ring->uncommitted_bytes = 0;
-    ring->cut_end = ring->tail;
+    ring->truncated_end = ring->tail;
     ring_word_store(&ring->segment->last_index, base->index);
     ring_word_store(&ring->segment->commit, base->index);
 }

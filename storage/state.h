@@ -61,7 +61,7 @@ struct frame_summary {
     struct journal_place place;
     uint64_t linear_end;
     struct storage_hard_state hard_state; /* after the frame */
-    raft_index cut;                       /* lowest index that the frame's entries cut; UINT64_MAX = none */
+    raft_index truncated_from;            /* lowest index that the frame's entries truncate; UINT64_MAX = none */
     raft_index last;                      /* highest entry in the frame, 0 = none */
     uint64_t pack_from_seq;               /* in the last frame of a pack: seq of the pack's first frame; else 0 */
     raft_index pack_first;
@@ -182,7 +182,7 @@ struct storage {
     _Atomic uint64_t taken_space_bytes; /* part of submitted_space_bytes that journal_end already includes */
     _Atomic bool journal_waits;         /* until `reclaimed` grows */
     _Atomic bool journal_full;          /* the disk had no space for the last frame */
-    struct frame_summary *frames;         /* the summary of frame seq is at seq % frame_capacity */
+    struct frame_summary *frames;       /* the summary of frame seq is at seq % frame_capacity */
     uint64_t frame_capacity;
 
     /* --- log thread --- */

@@ -44,7 +44,7 @@ struct table_state {
     uint64_t flushed_seq;   /* newest frame known to be flushed: a bad frame up to this seq is damage */
     uint64_t run_count;     /* the first run may begin at or below the base */
     raft_index configuration_index;   /* of the newest configuration entry; 0 = the birth record's configuration */
-    uint64_t entries_bytes;            /* of entries base + 1 .. last_index */
+    uint64_t entries_bytes;           /* of entries base + 1 .. last_index */
     raft_index install_index;         /* entries in frames before this install's record are dead; 0 = Q has passed it */
     struct storage_snapshot snapshot; /* in force; index 0 = none */
 };

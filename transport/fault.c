@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fault.c - loses, delays, repeats or cuts messages, for tests. Thread: loop.
+/* fault.c - loses, delays or repeats messages, and simulates partitions, for tests. Thread: loop.
  * Owns: the inner transport, and copies of the delayed messages.
  *
  *   send -> [throw_dice] -> delayed, by peer -> inner send      next <- delayed, by peer <- [throw_dice] <- inner next
@@ -29,7 +29,7 @@ enum direction { DIRECTION_OUT, DIRECTION_IN, DIRECTIONS };
 struct behaviour {
     uint64_t delay_ns;
     uint32_t loss, duplicate; /* in PARTS_A_WHOLE */
-    bool cut;
+    bool partitioned;
 };
 
 struct held {
@@ -134,8 +134,8 @@ static bool rule_parse(const struct fault *fault, char *rule, struct rules *rule
             percent = &b.loss;
         } else if (strncmp(*word, "duplicate=", 10) == 0) {
             percent = &b.duplicate;
-        } else if (strcmp(*word, "cut") == 0) {
-            b.cut = meant = true;
+        } else if (strcmp(*word, "partition") == 0) {
+            b.partitioned = meant = true;
         } else if (strcmp(*word, "none") == 0) {
             meant = true;
         } else {
@@ -175,7 +175,7 @@ static int rules_parse(const struct fault *fault, const char *text, struct rules
             if (rule_parse(fault, rule, &rules, &word)) continue;
             (void)snprintf(why, why_capacity,
                            "fault rules: \"%s\" is not understood; write peer=NAME, dir=in|out, delay=50ms, loss=1%%, "
-                           "duplicate=1%%, cut or none",
+                           "duplicate=1%%, partition or none",
                            word);
             return LOCKSTEP_EINVAL;
         }
@@ -271,11 +271,12 @@ enum fate { FATE_LOST, FATE_PASSES, FATE_HELD, FATE_HELD_TWICE };
 
 /* Decide what happens to a message. Only Raft messages are repeated, because a TCP connection never repeats a
  * forwarded command. A hang-up is not sent over a network: it keeps its place after earlier messages, and only a
- * cut loses it. */
+ * partition loses it. */
 static enum fate throw_dice(struct fault *fault, unsigned peer, enum direction direction, uint8_t type)
 {
     const struct behaviour *b = &fault->rules.behaviour[peer][direction];
-    if (b->cut || (type != MESSAGE_HANGUP && b->loss > 0 && random_chance(&fault->random, b->loss, PARTS_A_WHOLE))) {
+    if (b->partitioned ||
+        (type != MESSAGE_HANGUP && b->loss > 0 && random_chance(&fault->random, b->loss, PARTS_A_WHOLE))) {
         fault->lost[peer]++;
         return FATE_LOST;
     }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fault.h - loses, delays, repeats or cuts messages between nodes, for tests. A filter on top of another
+/* fault.h - loses, delays or repeats messages between nodes, and simulates partitions, for tests. A filter on top of another
  * transport.
  * Thread: loop. Delayed messages are copied to the heap: no other transport allocates while it runs.
  *
@@ -7,8 +7,8 @@
  * for the same peer and direction:
  *     peer=n2, dir=out, delay=50ms        messages to n2 arrive 50 ms later, in order
  *     loss=1%, duplicate=2%               without peer= and dir=: all peers, both directions
- *     peer=n3, cut                        no message passes to or from n3
- *     peer=n3, dir=in, cut                only messages from n3 are lost
+ *     peer=n3, partition                  no message passes to or from n3
+ *     peer=n3, dir=in, partition          only messages from n3 are lost
  *     peer=n2, none                       n2 without faults
  * A percentage has up to three decimal places.
  * "@FILE" names a file of rules. The file is checked every 20 ms and read again when it has changed; to change the

@@ -87,7 +87,7 @@ static struct raft_message source_message(const struct source *source, raft_memb
 
 /* Copy the next entries, at most TRANSPORT_APPEND_BYTES_MAX or a single larger entry. Errors as ring_reader_copy(). */
 static int source_copy_entries(const struct source *source, const struct ring_view *view, uint8_t *buffer,
-                              struct ring_entries *entries)
+                               struct ring_entries *entries)
 {
     raft_index first = source->last + 1;
     int rc =

@@ -72,7 +72,7 @@ struct remarks {
 static bool symbol_is_among(const char *symbol, const char *patterns)
 {
     for (struct word rest = word_of(patterns); rest.bytes > 0;) {
-        struct word pattern = word_cut(&rest, ' ');
+        struct word pattern = word_split(&rest, ' ');
         bool is_prefix = pattern.text[pattern.bytes - 1] == '*';
         if (is_prefix ? strncmp(symbol, pattern.text, pattern.bytes - 1) == 0 : word_is(pattern, symbol)) return true;
     }

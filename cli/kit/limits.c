@@ -51,7 +51,7 @@ static void limits_visit_queues(struct limits_run *run, void (*visit)(struct lim
     struct buffer lines = {0};
     (void)guest_list(&run->player.guest, ".queues", "", &lines);
     for (struct word rest = word_of_buffer(&lines), line; entity_text_next_line(&rest, &line);)
-        visit(run, word_cut(&line, ' '));
+        visit(run, word_split(&line, ' '));
     buffer_close(&lines);
 }
 

@@ -189,7 +189,7 @@ static bool player_wait(struct player *player, uint64_t duration_ns, bool jumps)
 /* A job's id depends on the jobs before it. `.work` names no id, so the line stays right when lines before it are removed. */
 static bool player_work(struct player *player, struct word reply)
 {
-    struct word queue = word_cut(&reply, ' ');
+    struct word queue = word_split(&reply, ' ');
     struct buffer take = {0}, done = {0};
     struct job_line job;
     kit_print(&take, ".take %.*s", WORD_WHOLE(queue));

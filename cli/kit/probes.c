@@ -7,7 +7,7 @@
 #include "base/crc32c.h"
 #include "base/text.h"
 
-enum { CUTS_MAX = 8, FROZEN_ENTRIES = 16, EXCERPT_BYTES_BEFORE = 60 };
+enum { SAMPLES_MAX = 8, FROZEN_ENTRIES = 16, EXCERPT_BYTES_BEFORE = 60 };
 
 struct entry_origin {
     size_t line_count;
@@ -120,10 +120,10 @@ static void result_blur(const struct rerun *r, size_t at, struct parcel *result,
     bool keeps_records = subject_keeps_records(&r->recorded->facts, &r->subject->facts);
     struct word payload = word_of_buffer(&r->entries[at].payload);
     if (result->number >= LOCKSTEP_NO_RULE || r->entries[at].kind == ENTRY_QUERY ||
-        word_is(word_cut(&payload, ' '), ".done"))
+        word_is(word_split(&payload, ' '), ".done"))
         result->head = NO_BYTES;
     for (struct parcel event; keeps_records && parcel_take(&result->body, &event);)
-        parcel_put(scratch, 0, event.head, word_cut(&event.body, '\t')); /* without the reason of a dead letter */
+        parcel_put(scratch, 0, event.head, word_split(&event.body, '\t')); /* without the reason of a dead letter */
     result->body = word_of_buffer(scratch);
 }
 
@@ -229,20 +229,20 @@ static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
 }
 
 /* Snapshots follow the entries with the lowest dice. Such an entry is still among the lowest in a shorter script. */
-static bool rerun_is_cut(const struct rerun *r, size_t at, unsigned cuts)
+static bool rerun_is_sampled(const struct rerun *r, size_t at, unsigned samples)
 {
     unsigned lower = 0;
-    for (size_t i = 0; i < r->count && lower < cuts; i++) lower += r->origins[i].dice < r->origins[at].dice;
-    return lower < cuts;
+    for (size_t i = 0; i < r->count && lower < samples; i++) lower += r->origins[i].dice < r->origins[at].dice;
+    return lower < samples;
 }
 
 /* frozen_entries  are applied between freezing and writing, and again after the restore */
-static bool rerun_with_snapshots(struct rerun *r, unsigned cuts, size_t frozen_entries, bool changes_process)
+static bool rerun_with_snapshots(struct rerun *r, unsigned samples, size_t frozen_entries, bool changes_process)
 {
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_singly(r, at, at + 1);
-        if (!passes || !rerun_is_cut(r, at, cuts)) continue;
+        if (!passes || !rerun_is_sampled(r, at, samples)) continue;
         size_t end = at + frozen_entries < r->count ? at + frozen_entries + 1 : r->count;
         passes = rerun_check(r, at, guest_freeze(&r->guest)) && rerun_singly(r, at + 1, end) &&
                  rerun_move(r, at, changes_process) && rerun_compare_state(r, at);
@@ -346,7 +346,7 @@ static bool probe_batches(struct rerun *r)
 
 static bool probe_restore(struct rerun *r)
 {
-    return rerun_with_snapshots(r, CUTS_MAX, 0, false);
+    return rerun_with_snapshots(r, SAMPLES_MAX, 0, false);
 }
 
 static bool probe_chunks(struct rerun *r)
@@ -362,7 +362,7 @@ static bool probe_restart(struct rerun *r)
 
 static bool probe_frozen(struct rerun *r)
 {
-    return rerun_with_snapshots(r, CUTS_MAX, FROZEN_ENTRIES, false);
+    return rerun_with_snapshots(r, SAMPLES_MAX, FROZEN_ENTRIES, false);
 }
 
 /* Add the lines of all entities to the buffer. While messages wait, the entities are not final, and may differ. */
@@ -379,7 +379,7 @@ static bool probe_order(struct rerun *r)
     struct buffer mixed = {0}, in_order = {0};
     unsigned comparisons = 0;
     bool passes = rerun_start(r, 0, r->subject);
-    for (size_t at = 0; passes && at < r->count && comparisons < CUTS_MAX; at++) {
+    for (size_t at = 0; passes && at < r->count && comparisons < SAMPLES_MAX; at++) {
         r->guest.page->setup.mix_seed = r->origins[at].dice;
         passes = rerun_send(r, at, at + 1);
         if (!passes || word_equal(BYTES_OF(r->guest.state.hash), BYTES_OF(r->entries[at].state.hash))) continue;
@@ -413,7 +413,7 @@ static bool probe_upgrade(struct rerun *r)
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_send(r, at, at + 1);
-        if (passes && rerun_is_cut(r, at, 1))
+        if (passes && rerun_is_sampled(r, at, 1))
             passes = rerun_check(r, at, guest_freeze(&r->guest)) && rerun_move(r, at, true);
     }
     return passes;

@@ -20,7 +20,7 @@ static void prompt_print_bytes(struct word bytes)
 static void prompt_print_waiting(struct word line)
 {
     struct word words[5], message, fields; /* time, kind, sender, receiver, code */
-    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++) words[i] = word_cut(&line, ' ');
+    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++) words[i] = word_split(&line, ' ');
     if (!entity_text_read_reply(line, &message, &fields)) return;
     printf("waiting: %s%.*s", word_is(words[1], "returned") ? "returned " : "", WORD_WHOLE(message));
     entity_text_print_fields(stdout, fields);
@@ -66,7 +66,7 @@ static void prompt_print_event(struct parcel event, bool has_entities, uint64_t 
         entity_line_print(stdout, &entity, now_ns);
     } else if (has_entities && letter_line_read(event.body, &letter)) {
         letter_line_print(stdout, &letter);
-    } else if (has_entities && word_is(word_cut(&queue, '/'), ".queue")) {
+    } else if (has_entities && word_is(word_split(&queue, '/'), ".queue")) {
         printf("a job waits in the queue %.*s", WORD_WHOLE(queue));
     } else {
         prompt_print_bytes(event.head);
@@ -84,7 +84,7 @@ static bool prompt_is_list_end(struct word line)
 static void prompt_print_entry(const struct entry *entry, bool has_entities)
 {
     struct parcel result = entry_result(entry);
-    struct word payload = word_of_buffer(&entry->payload), verb = word_cut(&payload, ' ');
+    struct word payload = word_of_buffer(&entry->payload), verb = word_split(&payload, ' ');
     if (entry->kind >= LOCKSTEP_TICK) {
         printf("tick at %s\n", text_write_duration(entry->stamp.time_ns - PLAYER_START_NS).text);
     } else if (result.number == GUEST_UNANSWERED) {

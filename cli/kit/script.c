@@ -112,7 +112,7 @@ struct inventor {
 bool subject_locate(const struct subject *subject, const struct entity_line *entity, uint32_t *ret_type,
                     uint32_t *ret_phase)
 {
-    struct word key = entity->address, name = word_cut(&key, '/');
+    struct word key = entity->address, name = word_split(&key, '/');
     for (uint32_t t = 0; t < subject->facts.type_count; t++) {
         const struct subject_type *type = &subject->facts.types[t];
         for (uint32_t phase = 0; word_is(name, type->name) && phase < type->phase_count; phase++) {
@@ -222,7 +222,7 @@ static void invent_learn_queues(struct inventor *in)
         struct word events = entry_result(&ITEMS(struct entry, in->scout.history)[in->entries_seen]).body;
         for (struct parcel event; parcel_take(&events, &event);) {
             size_t i = 0;
-            if (!word_is(word_cut(&event.head, '/'), ".queue")) continue;
+            if (!word_is(word_split(&event.head, '/'), ".queue")) continue;
             while (i < in->queue_count && !word_is(event.head, in->queues[i])) i++;
             if (i == in->queue_count && i < QUEUES_MAX)
                 text_printable(in->queues[in->queue_count++], LOCKSTEP_WORD_BYTES, event.head.text, event.head.bytes);

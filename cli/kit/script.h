@@ -22,7 +22,7 @@ int script_read(struct buffer *patterns, const struct cli *cli, const struct sub
 
 /* Add a line for each pattern, in their order. */
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random);
-/* Add lines from patterns that are chosen at random. Some lines are cut short, as a wrong client may send them. */
+/* Add lines from patterns that are chosen at random. Some lines are truncated, as a wrong client may send them. */
 void script_draw(struct buffer *script, const struct buffer *patterns, struct random *random, size_t count);
 /* Add messages, workers' answers, queries and pauses. They are played on a guest meanwhile, so that most messages fit
  * the phase of their entity. If the machine fails or has a circle, the script ends with that line. */

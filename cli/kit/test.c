@@ -37,7 +37,7 @@ static int exam_choose_probes(struct exam *exam)
     const struct cli *cli = exam->cli;
     uint32_t skipped = 0;
     for (struct word rest = word_of(cli->values[FLAG_SKIP] != NULL ? cli->values[FLAG_SKIP] : ""); rest.bytes > 0;) {
-        struct word name = word_cut(&rest, ',');
+        struct word name = word_split(&rest, ',');
         uint32_t named = 0;
         /* The first probe cannot be skipped: a crash ends the recording. */
         for (unsigned i = 1; probes[i].name != NULL; i++) named |= (uint32_t)word_is(name, probes[i].name) << i;
@@ -339,7 +339,7 @@ const struct command command_machine_test = {
     .text = "find commands that crash a machine or make replicas differ",
     .details =
         "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
-        "replies, events and hashes. A failure is cut down to a few lines (exit 1).\n"
+        "replies, events and hashes. A failure is shrunk to a few lines (exit 1).\n"
         "Entities need no file LINES: their messages are invented from the rules. The lines of a file are played\n"
         "in their order, and in random order. {1..9} becomes a number, and {id} an unused number. A line "
         "is:\n" LINES_HELP,

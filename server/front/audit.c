@@ -19,7 +19,7 @@
 
 enum {
     AUDIT_WAITING_BYTES_MAX = 1 << 20,
-    AUDIT_VALUE_BYTES_MAX = 640, /* a longer text is cut; a line has space for more than ten such texts */
+    AUDIT_VALUE_BYTES_MAX = 640, /* a longer text is truncated; a line has space for more than ten such texts */
     AUDIT_HEX_BYTES_MAX = 32,    /* of longer binary values, only the size is written */
     AUDIT_REFUSALS_PER_SECOND = 4,
 };

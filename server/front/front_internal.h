@@ -24,7 +24,7 @@ enum {
     FRONT_MS = 1000000,                /* ns */
     FRONT_TICK_MS = 50,                /* how often deadlines are checked; the client also checks its own */
     FRONT_DEADLINE_DEFAULT_MS = 10000, /* for a unary call without a deadline */
-    /* Longer deadlines of unary calls are cut to this, so that waiting calls do not fill the node. */
+    /* Longer deadlines of unary calls are capped at this, so that waiting calls do not fill the node. */
     FRONT_DEADLINE_MAX_MS = 600000,
     /* Size of the table of deadlines: a deadline within this many ticks is looked at once, when due. */
     FRONT_TICKS_AHEAD_MAX = 16384,

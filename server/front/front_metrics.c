@@ -68,7 +68,8 @@ static void node_metrics(struct front *front, struct buffer *to)
                     s->storage.snapshot_ns);
     counter(to, "commands_appended_total", "Commands that this node appended as leader.",
             s->counters.commands_appended);
-    counter(to, "entries_appended_total", "Log entries that this node appended as leader.", s->counters.entries_appended);
+    counter(to, "entries_appended_total", "Log entries that this node appended as leader.",
+            s->counters.entries_appended);
     counter(to, "appended_bytes_total", "Bytes of those entries.", s->counters.bytes_appended);
     counter(to, "append_entries_sent_total", "AppendEntries messages sent to peers.", s->counters.append_entries_sent);
     counter(to, "elections_total", "Elections that this node started.", s->counters.elections);
@@ -255,7 +256,7 @@ static void ring_metrics(struct front *front, struct buffer *to)
     const struct node_status *s = &front->status;
     gauge(to, "ring_size_bytes", "Size of the ring.", s->ring.bytes);
     gauge(to, "ring_bytes", "Bytes in the ring that are not flushed and in LMDB yet.", s->ring.live_bytes);
-    gauge(to, "ring_dead_bytes", "Bytes in the ring of log entries that were cut.", s->ring.dead_bytes);
+    gauge(to, "ring_dead_bytes", "Bytes in the ring of log entries that were truncated.", s->ring.dead_bytes);
     metric_head(to, "gauge", "ring_held_bytes", "Bytes from the oldest entry that is held to the newest.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
         labelled(to, "ring_held_bytes", "by", holders[i], (double)s->holds[i].bytes);

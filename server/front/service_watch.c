@@ -79,8 +79,7 @@ static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, con
     text_printable(command->client, COMMAND_CLIENT_BYTES_MAX, item->client.bytes, item->client.count);
     command->effect = watch_effect(record->error);
     command->code = record->code;
-    command->reply_left_out =
-        item->content.count > 0 && item->name.count + item->content.count > WATCH_DATA_BYTES_MAX;
+    command->reply_left_out = item->content.count > 0 && item->name.count + item->content.count > WATCH_DATA_BYTES_MAX;
     if (command->reply_left_out) return command;
     command->reply = watch_bytes(item->content);
     if (record->error == LOCKSTEP_ESKIPPED && item->content.count == sizeof(struct machine_fault)) {

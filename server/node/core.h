@@ -185,7 +185,7 @@ void node_log(struct node *node, enum node_log_level level, const char *format, 
     __attribute__((format(printf, 3, 4)));
 /* Let the process end after this turn, with this error and sentence. Only the first failure is kept. */
 void node_fail(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
-/* Cut a text before the machine's own words, because people without the right to read see problems and events.
+/* Truncate a text before the machine's own words, because people without the right to read see problems and events.
  * Returns whether the text had such words. */
 bool node_drop_machine_words(char *text, size_t capacity);
 /* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the
@@ -195,7 +195,7 @@ void node_warn(struct node_status *ret, enum problem_code code, const char *form
 /* The same for a problem of the member with this peer number. */
 void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line);
 
-/* Give an event to the core, and tell the parts if leadership began or ended or the log was cut. An event without a
+/* Give an event to the core, and tell the parts if leadership began or ended or the log was truncated. An event without a
  * time happens at node->now_ns. */
 struct raft_result node_step(struct node *node, struct raft_event event);
 /* Queue a message of two parts for a peer. Returns 0, or an error of the transport's `send`: the message is lost. */
@@ -203,7 +203,7 @@ int node_send(struct node *node, unsigned peer, enum transport_message_type type
               const uint8_t *more, size_t more_bytes);
 /* Take the core's effects and perform them: send, persist, apply, answer. None of this can fail. */
 void node_take_and_perform(struct node *node);
-/* S2: publish a new term or role in the ring's header, and remove the entries from `cut` on (0 = none). */
-void node_ring_follow_raft(struct node *node, raft_index cut);
+/* S2: publish a new term or role in the ring's header, and remove the entries from `truncate_from` on (0 = none). */
+void node_ring_follow_raft(struct node *node, raft_index truncate_from);
 
 #endif

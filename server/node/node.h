@@ -403,7 +403,7 @@ struct node_counters {
     uint64_t append_entries_sent, elections, rejected_full, frames_refused;
     uint64_t commands_applied; /* without replays */
     uint64_t terms_refused;    /* R12: messages refused because their term was too far above this node's */
-    uint64_t observer_entries;  /* entries sent to observers from the log on the disk */
+    uint64_t observer_entries; /* entries sent to observers from the log on the disk */
     uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */
     uint64_t machine_starts;   /* X1: processes that were started, also for trials and upgrades */
     uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */

@@ -111,7 +111,7 @@ static void job_assign(struct entities *e, const struct job *job)
     struct word earlier = job->head.attempt != 0 ? job_takers(e, job, scratch) : word_of("");
     char *end = stpcpy(stpcpy(e->line, e->client), "\n");
     for (unsigned count = 1; earlier.bytes > 0 && count < TAKERS_MAX;) {
-        struct word name = word_cut(&earlier, '\n');
+        struct word name = word_split(&earlier, '\n');
         if (word_is(name, e->client)) continue;
         end = stpcpy(mempcpy(end, name.text, name.bytes), "\n");
         count++;
@@ -131,7 +131,7 @@ static int32_t job_find_own(struct entities *e, struct word word, unsigned taker
     if (code == 0 && names_queue && !word_is(queue, ret->queue.name)) return job_refuse_absent(e, id);
     if (code != 0 || e->is_for_operator) return code;
     for (struct word takers = job_takers(e, ret, scratch); takers.bytes > 0 && takers_max > 0; takers_max--)
-        if (word_is(word_cut(&takers, '\n'), e->client)) return 0;
+        if (word_is(word_split(&takers, '\n'), e->client)) return 0;
     return job_refuse_absent(e, names_queue ? id : word);
 }
 

@@ -44,8 +44,8 @@ static inline struct word word_before(struct word word, char mark)
     return end != NULL ? word_between(word.text, end) : word;
 }
 
-/* Cut off the text before the separator, or all of it. */
-static inline struct word word_cut(struct word *rest, char separator)
+/* Split off the text before the separator, or all of it. */
+static inline struct word word_split(struct word *rest, char separator)
 {
     const char *found = rest->bytes > 0 ? memchr(rest->text, separator, rest->bytes) : NULL;
     struct word first = {rest->text, found != NULL ? (size_t)(found - rest->text) : rest->bytes};

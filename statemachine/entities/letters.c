@@ -107,7 +107,7 @@ static void letter_settle(struct entities *e, struct letter *letter, const struc
 static void letter_restore_client(struct entities *e, const struct letter *letter)
 {
     struct word name = letter->text;
-    (void)word_cut(&name, 0);
+    (void)word_split(&name, 0);
     snprintf(e->letter_client, sizeof e->letter_client, "%.*s", (int)name.bytes, name.text);
     e->client = e->letter_client;
 }

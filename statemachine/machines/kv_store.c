@@ -35,7 +35,7 @@ enum {
     RETIRED_A_BLOCK = 510,
     FREED_A_CHANGE = 4,
     UNIT_BYTES = 16,      /* the sizes of entries are multiples of this */
-    SLAB_BYTES = 1 << 20, /* small entries are cut from slabs of this size */
+    SLAB_BYTES = 1 << 20, /* small entries are allocated from slabs of this size */
     SLAB_CLASSES = 44,    /* for entries up to 64 KiB; larger entries use malloc */
     VACATED = 1,          /* hash value of an emptied slot in the old table, so that a search continues after it */
 };

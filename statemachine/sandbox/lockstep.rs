@@ -19,7 +19,7 @@ use core::time::Duration;
 pub struct Text<const N: usize>([u8; N]);
 
 impl<const N: usize> Text<N> {
-    /// The part without space is cut off.
+    /// The text is truncated if it does not fit.
     pub fn new(value: impl Display) -> Self {
         let mut text = Self([0; N]);
         let _ = write!(text, "{value}");
@@ -174,7 +174,7 @@ extern "C" {
     fn strlen(text: *const u8) -> usize;
 }
 
-/// Longer than any valid name or key, so that cutting never makes a wrong name valid.
+/// Longer than any valid name or key, so that truncation never makes a wrong name valid.
 type Name = Text<112>;
 
 impl Turn {

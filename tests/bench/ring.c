@@ -416,8 +416,8 @@ int main(int argc, char **argv)
             flood(ENTRY_COMMANDS_MOST, &best[i].by_sixty_four);
         }
     }
-    printf(
-        "| path | hop p50 us | p99 us | p99.9 us | commands/s, 1 an entry | 64 an entry |\n|---|---|---|---|---|---|\n");
+    printf("| path | hop p50 us | p99 us | p99.9 us | commands/s, 1 an entry | 64 an entry "
+           "|\n|---|---|---|---|---|---|\n");
     for (int i = 0; i < PATHS; i++) {
         const struct figures *f = &best[i];
         printf("| %s | %.2f | %.2f | %.1f | %.1f million | %.1f million |\n", paths[i].name, f->p50, f->p99, f->p999,

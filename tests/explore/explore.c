@@ -60,7 +60,7 @@ static const struct bounds {
     {"replaced", "elected terms=2 entries=2 change=VVL>V-V", 1},
     {"removed-crash", "elected terms=2 entries=1 change=VVV>VV- crash=1", 1},
     {"new-heartbeats", "elected terms=2 entries=2 rounds=1", 1},
-    {"replaced-cut", "elected terms=3 entries=1 change=VVL>V-V", 1},
+    {"replaced-truncate", "elected terms=3 entries=1 change=VVL>V-V", 1},
     {"crash-of-three", "elected terms=3 entries=1 crash=1", 2},
     {"two-crashes", "elected terms=2 entries=2 crash=2", 2},
     {"repeated", "elected terms=2 entries=2 crash=1 repeat=1", 2},

@@ -329,7 +329,7 @@ static void read_letters(const char *letters, struct raft_configuration *ret)
 /* ---- the world around the core ---- */
 
 static uint64_t member_entries_pack(void *context, raft_index first, raft_index last, uint64_t budget,
-                                   raft_index *ret_last)
+                                    raft_index *ret_last)
 {
     (void)context;
     lk_assert(first <= last && last <= member.last);
@@ -504,7 +504,8 @@ static void step_core(struct raft_event *event, bool silent)
     event->now_ns = raft->now_ns > event->now_ns ? raft->now_ns : event->now_ns;
     raft_step(raft, event, &result);
     if (result.error == LOCKSTEP_EPROTO) member_rule_broken("T14: a proof that safety is lost was reported");
-    if (result.cut != 0 && result.cut <= member.commit) member_rule_broken("a committed entry is cut");
+    if (result.truncated_from != 0 && result.truncated_from <= member.commit)
+        member_rule_broken("a committed entry is truncated");
     if (result.accept_first != 0) {
         const struct raft_entry *entries = event->as.message.entries;
         raft_index after = event->as.message.message->as.append.prev_log_index + 1;
@@ -512,7 +513,8 @@ static void step_core(struct raft_event *event, bool silent)
             member.log[i] =
                 (struct local_entry){.term = (uint8_t)entries[i - after].term,
                                      .configuration = configuration_number(entries[i - after].configuration)};
-        for (raft_index i = result.accept_last + 1; i <= LOCAL_ENTRIES_MAX; i++) member.log[i] = (struct local_entry){0};
+        for (raft_index i = result.accept_last + 1; i <= LOCAL_ENTRIES_MAX; i++)
+            member.log[i] = (struct local_entry){0};
         member.last = (uint8_t)result.accept_last;
     }
     member_take(&result, silent);

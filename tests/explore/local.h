@@ -43,8 +43,8 @@ struct local_options {
      * Empty: no entries. */
     const char *logs;
     uint32_t terms_max, entries_max; /* no campaigns and no proposals above these */
-    uint32_t rounds_max;            /* heartbeats of later rounds are lost */
-    bool quiet;                     /* a new leader's first heartbeats are lost, too */
+    uint32_t rounds_max;             /* heartbeats of later rounds are lost */
+    bool quiet;                      /* a new leader's first heartbeats are lost, too */
     bool lease;     /* pre-votes are messages, and members that heard a leader refuse until time passes. Otherwise
                      * pre-votes always succeed and nobody refuses, which allows more elections */
     bool symmetric; /* check at each computed step that members can be renamed */

@@ -126,14 +126,14 @@ static void writer_publish(raft_term term)
 }
 
 /* Begins a new epoch with this term and role.
- * cut        not 0: removes the entries from this index on
+ * truncate_from  not 0: removes the entries from this index on
  * meanwhile  called under the odd epoch; may be NULL */
-static void writer_change_epoch(raft_term term, bool leads, raft_index cut, void (*meanwhile)(void))
+static void writer_change_epoch(raft_term term, bool leads, raft_index truncate_from, void (*meanwhile)(void))
 {
     const struct truth *before = truth_now();
     bool same = term == before->term && leads == before->leads;
     ring_epoch_begin(ring);
-    if (cut != 0) ring_cut(ring, cut);
+    if (truncate_from != 0) ring_truncate(ring, truncate_from);
     if (meanwhile != NULL) meanwhile();
     ring_epoch_end(ring, term, leads);
     if (!rehearses) return;
@@ -206,7 +206,7 @@ static void view_check(const struct ring_view *view)
 }
 
 static void entries_check(const struct ring_view *view, const uint8_t *bytes, raft_index first,
-                         const struct ring_entries *entries)
+                          const struct ring_entries *entries)
 {
     size_t at = 0;
     for (raft_index i = first; i <= entries->last; i++) {
@@ -334,7 +334,7 @@ static void follow_with_three(void)
     writer_commit(1);
 }
 
-static void cut_and_go_on(void)
+static void truncate_and_go_on(void)
 {
     writer_change_epoch(2, false, 2, NULL);
     writer_publish(2);
@@ -342,7 +342,7 @@ static void cut_and_go_on(void)
     writer_commit(2);
 }
 
-static void cut_twice(void)
+static void truncate_twice(void)
 {
     writer_change_epoch(2, false, 3, NULL);
     writer_publish(2);
@@ -394,7 +394,7 @@ static void lose_and_lead_again(void)
     count_acks(3);
 }
 
-static void cut_and_lead_again(void)
+static void truncate_and_lead_again(void)
 {
     count_acks(1);
     writer_change_epoch(2, false, 2, NULL);
@@ -485,13 +485,29 @@ static const struct scenario scenarios[] = {
     {"lap", "new entries overwrite those being read", fill_bytes, publish_two, ring_watch, 1, 1024, 1, {2, 2, 3}},
     {"map", "slots of the index map are reused", fill_map, publish_two, ring_watch, 1, 64, 1, {2, 2, 3}},
     {"end", "an entry crosses the end of memory", fill_unevenly, publish_two, ring_watch, 1, 1024, 64, {2, 2, 3}},
-    {"cut", "a follower's log is cut and continues", follow_with_three, cut_and_go_on, ring_watch, 1, 64, 2, {2, 3, 4}},
-    {"cut-twice", "cut twice", follow_with_three, cut_twice, ring_watch, 1, 64, 2, {1, 2, 3}},
+    {"truncate",
+     "a follower's log is truncated and continues",
+     follow_with_three,
+     truncate_and_go_on,
+     ring_watch,
+     1,
+     64,
+     2,
+     {2, 3, 4}},
+    {"truncate-twice", "truncated twice", follow_with_three, truncate_twice, ring_watch, 1, 64, 2, {1, 2, 3}},
     {"again", "entries are published again", lead_with_three, publish_again, ring_watch, 1, 64, 2, {2, 2, 3}},
     {"restart", "a snapshot replaces the log", lead_with_three, start_from_snapshot, ring_watch, 1, 64, 1, {2, 2, 3}},
     {"beat", "heartbeats, and a new term", ring_lead, beat_in_two_terms, look_only, 1, 64, 1, {2, 3, 3}},
     {"ack", "a leader loses its role for a while", ring_lead, lose_and_lead_again, ring_follow, 1, 64, 1, {0, 2, 3}},
-    {"ack-cut", "acknowledged entries are cut", lead_with_three, cut_and_lead_again, ring_follow, 1, 64, 2, {2, 2, 3}},
+    {"ack-truncate",
+     "acknowledged entries are truncated",
+     lead_with_three,
+     truncate_and_lead_again,
+     ring_follow,
+     1,
+     64,
+     2,
+     {2, 2, 3}},
     {"two", "two readers ack", ring_lead, count_two, ring_follow, 2, 64, 1, {0, 1, 1}},
     {"sleep", "both sleep when idle", ring_lead, publish_and_wait_for_acks, follow_and_sleep, 1, 64, 1, {2, 3, 4}},
 };

@@ -44,14 +44,14 @@ struct member {
 
 /* How often each of these events can still happen. */
 struct budget {
-    uint8_t elections, restarts, cuts, delays, silences, freezes;
+    uint8_t elections, restarts, partitions, delays, silences, freezes;
 };
 
 /* All fields are bytes, so equal worlds have equal bytes. */
 struct world {
     struct member members[MEMBERS];
-    bool is_cut[MEMBERS];  /* the link between the two other members */
-    struct report delayed; /* from == to: none */
+    bool is_partitioned[MEMBERS]; /* the link between the two other members */
+    struct report delayed;        /* from == to: none */
     uint8_t leaders[TERMS_MAX + 1];
     uint8_t frozen; /* the member that the entry of KIND_SILENCE names */
     struct budget left;
@@ -79,29 +79,29 @@ static const struct search {
     enum plant plant;
     bool is_long;
 } searches[] = {
-    {"one-term", {.restarts = 1, .cuts = 1}, PLANT_NONE, false},
+    {"one-term", {.restarts = 1, .partitions = 1}, PLANT_NONE, false},
     {"one-term-stale", {.delays = 1, .silences = 1}, PLANT_NONE, false},
     {"restart", {.elections = 1, .restarts = 1}, PLANT_NONE, false},
-    {"cut", {.elections = 1, .cuts = 1}, PLANT_NONE, false},
+    {"partition", {.elections = 1, .partitions = 1}, PLANT_NONE, false},
     {"frozen", {.restarts = 1, .freezes = 1}, PLANT_NONE, false},
     {"frozen-election", {.elections = 1, .freezes = 1}, PLANT_NONE, true},
-    {"frozen-cut", {.cuts = 1, .freezes = 1}, PLANT_NONE, true},
+    {"frozen-partition", {.partitions = 1, .freezes = 1}, PLANT_NONE, true},
     {"stale", {.elections = 1, .delays = 1, .silences = 1}, PLANT_NONE, true},
-    {"one-term-all", {.restarts = 1, .cuts = 1, .delays = 1, .silences = 1}, PLANT_NONE, true},
+    {"one-term-all", {.restarts = 1, .partitions = 1, .delays = 1, .silences = 1}, PLANT_NONE, true},
     {"three-terms", {.elections = 2}, PLANT_NONE, true},
-    {"restart-cut", {.elections = 1, .restarts = 1, .cuts = 1}, PLANT_NONE, true},
+    {"restart-partition", {.elections = 1, .restarts = 1, .partitions = 1}, PLANT_NONE, true},
     {"restart-stale", {.elections = 1, .restarts = 1, .delays = 1}, PLANT_NONE, true},
     {"three-terms-restart", {.elections = 2, .restarts = 1}, PLANT_NONE, true},
-    {"three-terms-cut", {.elections = 2, .cuts = 1}, PLANT_NONE, true},
+    {"three-terms-partition", {.elections = 2, .partitions = 1}, PLANT_NONE, true},
     /* Weaker forms, which must break the rule. */
     {"skip-by-majority", {0}, PLANT_MAJORITY, false},
     {"restarted-process-counts", {.restarts = 1}, PLANT_RESTARTED, false},
     {"standing-leader-gives-index", {.restarts = 1}, PLANT_STANDING_INDEX, false},
     {"new-term-ends-pledge", {.elections = 1}, PLANT_NEW_TERM, false},
-    {"command-of-earlier-term", {.elections = 1, .cuts = 1}, PLANT_EARLIER_TERM, false},
+    {"command-of-earlier-term", {.elections = 1, .partitions = 1}, PLANT_EARLIER_TERM, false},
     {"pledge-of-any-round", {.delays = 1, .silences = 1}, PLANT_ANY_ROUND, false},
-    {"read-outlives-connection", {.cuts = 1}, PLANT_READ_CONNECTION, false},
-    {"read-outlives-term", {.elections = 1, .cuts = 1}, PLANT_READ_TERM, false},
+    {"read-outlives-connection", {.partitions = 1}, PLANT_READ_CONNECTION, false},
+    {"read-outlives-term", {.elections = 1, .partitions = 1}, PLANT_READ_TERM, false},
     {"read-outlives-silence", {.freezes = 1}, PLANT_READ_SILENCE, false},
     {"silent-member-gets-index", {.freezes = 1}, PLANT_SILENT_INDEX, false},
 };
@@ -143,7 +143,7 @@ static uint8_t entries_shared(const struct member *a, const struct member *b)
 
 static bool is_linked(const struct world *w, unsigned a, unsigned b)
 {
-    return a == b || !w->is_cut[MEMBERS - a - b];
+    return a == b || !w->is_partitioned[MEMBERS - a - b];
 }
 
 /* node_member_is_silent(). The model still lets such a member take entries, as it can from the leader's ring. */
@@ -351,11 +351,11 @@ static bool event_ack(struct world *w, unsigned a, unsigned b)
     return false;
 }
 
-static bool event_cut(struct world *w, unsigned a, unsigned b)
+static bool event_partition(struct world *w, unsigned a, unsigned b)
 {
     if (a > b || !is_linked(w, a, b)) return false;
-    w->is_cut[MEMBERS - a - b] = true;
-    return w->left.cuts-- > 0;
+    w->is_partitioned[MEMBERS - a - b] = true;
+    return w->left.partitions-- > 0;
 }
 
 /* exposures_update(). A member that falls silent after the command stays exposed, so nothing would change. */
@@ -385,7 +385,7 @@ static void member_connected(struct member *m, const struct member *peer)
 static bool event_connect(struct world *w, unsigned a, unsigned b)
 {
     if (a > b || is_linked(w, a, b)) return false;
-    w->is_cut[MEMBERS - a - b] = false;
+    w->is_partitioned[MEMBERS - a - b] = false;
     member_connected(&w->members[a], &w->members[b]);
     member_connected(&w->members[b], &w->members[a]);
     return true;
@@ -464,7 +464,7 @@ static const struct event {
     {"gives the next entry to", NULL, event_entry},
     {"gives its commit index to", NULL, event_heartbeat},
     {"commits with", NULL, event_ack},
-    {"loses its connection to", NULL, event_cut},
+    {"loses its connection to", NULL, event_partition},
     {"connects to", NULL, event_connect},
     {"counts as silent", NULL, event_mute},
     {"hears again from", NULL, event_hear},
@@ -522,14 +522,14 @@ static void origins_print(const struct intern *worlds, const struct origin *orig
 }
 
 /* A search that never commits a skip proves nothing, so these outcomes must be reached. */
-enum outcome { SKIPPED = 1, SKIPPED_WITHOUT_MEMBER = 2, SKIPPED_BY_LATER_LEADER = 4, SKIP_CUT = 8 };
+enum outcome { SKIPPED = 1, SKIPPED_WITHOUT_MEMBER = 2, SKIPPED_BY_LATER_LEADER = 4, SKIP_TRUNCATED = 8 };
 
 static unsigned step_outcomes(const struct world *from, const struct world *to)
 {
     unsigned outcomes = 0;
     for (unsigned i = 0; i < MEMBERS; i++) {
         const struct member *m = &to->members[i];
-        if (index_of(m, KIND_SKIP) < index_of(&from->members[i], KIND_SKIP)) outcomes |= SKIP_CUT;
+        if (index_of(m, KIND_SKIP) < index_of(&from->members[i], KIND_SKIP)) outcomes |= SKIP_TRUNCATED;
         if (index_of(m, KIND_SKIP) != 0 && leader_may_skip(&from->members[i]) && m->leads &&
             from->members[i].knows[(i + 1) % MEMBERS] == 0)
             outcomes |= SKIPPED_WITHOUT_MEMBER;
@@ -547,8 +547,8 @@ static bool search_run(const struct search *search, bool prints_path)
     struct world w = {.members = {{.term = 1, .leads = true}, {.term = 1}, {.term = 1}}, .left = search->budget};
     struct intern worlds = {0};
     struct origin *origins = NULL;
-    unsigned missing = SKIPPED | (w.left.cuts + w.left.freezes > 0 ? SKIPPED_WITHOUT_MEMBER : 0u) |
-                       (w.left.elections > 0 ? SKIPPED_BY_LATER_LEADER | SKIP_CUT : 0u);
+    unsigned missing = SKIPPED | (w.left.partitions + w.left.freezes > 0 ? SKIPPED_WITHOUT_MEMBER : 0u) |
+                       (w.left.elections > 0 ? SKIPPED_BY_LATER_LEADER | SKIP_TRUNCATED : 0u);
     bool is_new, broken = false;
     plant = search->plant;
     world_settle(&w);

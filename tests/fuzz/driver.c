@@ -119,7 +119,8 @@ int main(int argc, char **argv)
     run(NULL, 0);
     for (size_t i = 0; i < input_count; i++) {
         run(inputs[i].bytes, inputs[i].count);
-        for (size_t cut = 0; cut < inputs[i].count && cut < BEGINNINGS_MAX; cut++) run(inputs[i].bytes, cut);
+        for (size_t length = 0; length < inputs[i].count && length < BEGINNINGS_MAX; length++)
+            run(inputs[i].bytes, length);
     }
     uint64_t rounds = getenv("LOCKSTEP_FULL") != NULL ? 200000 : getenv("LOCKSTEP_SHORT") != NULL ? 5000 : 20000;
     static uint8_t bytes[INPUT_BYTES_MAX];

@@ -26,8 +26,8 @@ static void look(const uint8_t *bytes, size_t count)
     if (header.entries_bytes > count - header.header_bytes) return;
     struct recovery_entry entries[ENTRIES_MAX];
     uint32_t sum = 0;
-    if (recovery_parse_entries(bytes + header.header_bytes, header.entries_bytes, header.entry_count, header.group.group,
-                              entries, ENTRIES_MAX) != 0)
+    if (recovery_parse_entries(bytes + header.header_bytes, header.entries_bytes, header.entry_count,
+                               header.group.group, entries, ENTRIES_MAX) != 0)
         return;
     for (uint32_t i = 0; i < header.entry_count; i++) sum += entries[i].bytes;
     lk_assert(sum == header.entries_bytes);

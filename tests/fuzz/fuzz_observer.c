@@ -79,7 +79,7 @@ static void check_error(const struct local_ask *ask, const struct local_answer *
 }
 
 static void check_entries(const struct local_ask *ask, const struct local_answer *answer, const uint8_t *at,
-                         size_t count)
+                          size_t count)
 {
     raft_index index = answer->index;
     lk_assert(index > base && index <= stored);

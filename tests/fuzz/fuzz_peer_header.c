@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_peer_header.c - bytes from a peer must give messages that match the input and stay in bounds, or a framing
- * error. The input is fed twice: unchanged, and cut into messages with good checksums to reach later checks. */
+ * error. The input is fed twice: unchanged, and split into messages with good checksums to reach later checks. */
 #include <string.h>
 
 #include "base/assert.h"

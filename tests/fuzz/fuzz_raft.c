@@ -333,7 +333,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         if (result.install && !installing) offered = message.as.install;
         if (result.error == LOCKSTEP_EPROTO) return 0;
         raft_check(r);
-        if (result.cut != 0) lk_assert(result.cut > raft_commit_index(r) || result.cut == result.accept_first);
+        if (result.truncated_from != 0)
+            lk_assert(result.truncated_from > raft_commit_index(r) || result.truncated_from == result.accept_first);
         bool turn_ends = draw(2) == 0;
         if (turn_ends || raft_must_take(r)) take(r, now_ns);
     }

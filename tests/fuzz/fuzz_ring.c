@@ -124,7 +124,8 @@ static void read_all(struct numbers *n)
         struct ring_slot slot;
         lk_assert(to != NULL);
         int found = ring_reader_find(reader, &view, first, &slot);
-        int rc = ring_reader_copy(reader, &view, first, number(n) % 2 == 0 ? UINT64_MAX : first, to, capacity, &entries);
+        int rc =
+            ring_reader_copy(reader, &view, first, number(n) % 2 == 0 ? UINT64_MAX : first, to, capacity, &entries);
         lk_assert(found == 0 ? rc == 0 || slot.bytes > capacity : rc == found);
         if (rc == 0) lk_assert(entries.bytes <= capacity && entries.bytes <= RING_BYTES && entries.end <= view.tail);
         free(to);

@@ -118,8 +118,8 @@ static size_t spoil(struct input *input, uint8_t *packet, size_t whole, size_t c
         packet[at] = input_byte(input);
     }
     if (how < 192) return whole;
-    size_t cut = (size_t)(input_byte(input) << 8 | input_byte(input));
-    return cut < capacity ? cut : capacity;
+    size_t length = (size_t)(input_byte(input) << 8 | input_byte(input));
+    return length < capacity ? length : capacity;
 }
 
 static void reply(struct input *input, bool good)
@@ -176,12 +176,12 @@ static void store(void)
     ring_release(ring, stored);
 }
 
-/* A change of leader cuts uncommitted entries. A damaged ring is not cut, because cutting reads the ring's bytes. */
+/* A change of leader truncates uncommitted entries. A damaged ring is not truncated, because truncation reads the ring's bytes. */
 static void change_epoch(struct input *input)
 {
     raft_index last = ring_last(ring).index;
     ring_epoch_begin(ring);
-    if (last > committed && !damaged) ring_cut(ring, committed + 1 + input_byte(input) % (last - committed));
+    if (last > committed && !damaged) ring_truncate(ring, committed + 1 + input_byte(input) % (last - committed));
     ring_epoch_end(ring, 1 + input_byte(input), false);
 }
 

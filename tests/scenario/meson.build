@@ -7,7 +7,7 @@ foreach name : ['election', 'prevote_lease', 'prevote_terms', 'figure_8', 'trunc
     'transfer', 'transfer_dead_target', 'read_index', 'check_quorum', 'slow_disk', 'full_ring', 'lost_append', 'load',
     'two_leaders', 'double_vote', 'late_vote', 'hangup', 'election_restriction', 'split_vote', 'log_repair', 'follower_crash',
     'late_append', 'single_voter', 'restart_commit', 'learner', 'joint', 'joint_votes', 'leader_removed',
-    'removed_server', 'change_order', 'configuration_cut', 'quorum_kept', 'readd', 'joining', 'change_partition',
+    'removed_server', 'change_order', 'configuration_truncated', 'quorum_kept', 'readd', 'joining', 'change_partition',
     'snapshot', 'snapshot_resume', 'snapshot_late', 'snapshot_members', 'prevote_answers', 'promoted_unaware',
     'leader_completeness', 'lease_read', 'pipelining', 'uncommitted', 'stand_back', 'far_terms', 'far_behind',
     'far_ahead']

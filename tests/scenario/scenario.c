@@ -18,7 +18,7 @@
  *   load ID                         loads the requested entries
  *   settle                          delivers messages and completes persists until nothing is left
  *   run MS                          time passes, and everything settles at once
- *   cut A>B | heal                  loses all messages from A to B; repairs all links
+ *   partition A>B | heal            loses all messages from A to B; repairs all links
  *   elect ID                        without output: the core times out and wins, and everything settles
  *   propose ID [N] [BYTES]          N entries in one turn
  *   read ID | transfer ID TARGET | crash ID [PERSISTS DONE] | space ID BYTES | ring ID FIRST | fail-disk ID
@@ -416,13 +416,13 @@ static void transcript_command(void)
         cores_settle(c);
     } else if (strcmp(verb, "run") == 0) {
         cores_pass(c, next_number() * MS, true);
-    } else if (strcmp(verb, "cut") == 0) {
+    } else if (strcmp(verb, "partition") == 0) {
         uint64_t from, to;
         next_pair('>', &from, &to);
         if (from < 1 || from > c->count || to < 1 || to > c->count) wrong("there is no such link");
-        c->cut[from - 1][to - 1] = true;
+        c->partitioned[from - 1][to - 1] = true;
     } else if (strcmp(verb, "heal") == 0) {
-        memset(c->cut, 0, sizeof c->cut);
+        memset(c->partitioned, 0, sizeof c->partitioned);
     } else if (strcmp(verb, "elect") == 0) {
         quiet = true;
         cores_elect(c, next_running_core()->id);

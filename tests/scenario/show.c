@@ -95,7 +95,7 @@ static void show_effects(FILE *out, raft_member id, const struct raft *raft, con
         fprintf(out, "  %" U " refuses: the term is too far ahead\n", id);
     else if (result->error != 0)
         fprintf(out, "  %" U " refuses: %s\n", id, lockstep_error_text(result->error));
-    if (result->cut != 0) fprintf(out, "  %" U " cuts at %" U "\n", id, result->cut);
+    if (result->truncated_from != 0) fprintf(out, "  %" U " truncates at %" U "\n", id, result->truncated_from);
     if (result->accept_first != 0)
         fprintf(out, "  %" U " accepts %" U "..%" U "\n", id, result->accept_first, result->accept_last);
     if (result->install) fprintf(out, "  %" U " needs a snapshot\n", id);

@@ -215,7 +215,7 @@ static void note_log(struct member *m)
     raft_index *chain_last = &m->world->truth->chain_last[m->i];
     for (; *chain_last > last; (*chain_last)--) *ITEM(m->world->truth->chain[m->i], *chain_last, uint32_t) = 0;
     *chain_last = last;
-    if (last < m->seen.last) trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_CUT, last, m->seen.last);
+    if (last < m->seen.last) trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_TRUNCATE, last, m->seen.last);
     if (raft_is_leader(m->host.node->raft)) clocks_check_leader(m, last > m->seen.last);
     m->seen.last = last;
 }

@@ -36,7 +36,7 @@ static void look(struct world *world)
         if (m->full_until_ns != 0 && m->full_until_ns < next) next = m->full_until_ns;
         if (m->away_until_ns != 0 && m->away_until_ns < next) next = m->away_until_ns;
         for (unsigned to = 0; to < world->plan.nodes; to++) {
-            uint64_t until_ns = world->cuts[from][to].until_ns;
+            uint64_t until_ns = world->partitions[from][to].until_ns;
             if (until_ns != 0 && until_ns < next) next = until_ns;
         }
     }
@@ -62,29 +62,29 @@ void faults_begin(struct world *world)
 
 /* --- links ---------------------------------------------------------------------------------------------------- */
 
-static void cut(struct world *world, unsigned from, unsigned to, uint64_t until_ns)
+static void partition_link(struct world *world, unsigned from, unsigned to, uint64_t until_ns)
 {
-    if (from == to || until_ns <= world->cuts[from][to].until_ns) return;
-    if (world->cuts[from][to].until_ns == 0) {
-        trace_event(&world->trace, world->now_ns, from, TRACE_LINK_CUT, to);
-        sim_net_cut(world->net, from, to, true);
+    if (from == to || until_ns <= world->partitions[from][to].until_ns) return;
+    if (world->partitions[from][to].until_ns == 0) {
+        trace_event(&world->trace, world->now_ns, from, TRACE_PARTITION, to);
+        sim_net_partition(world->net, from, to, true);
     }
-    world->cuts[from][to].until_ns = until_ns;
+    world->partitions[from][to].until_ns = until_ns;
 }
 
 static void heal(struct world *world, unsigned from, unsigned to)
 {
     trace_event(&world->trace, world->now_ns, from, TRACE_LINK_HEALED, to);
-    world->cuts[from][to].until_ns = 0;
-    sim_net_cut(world->net, from, to, false);
+    world->partitions[from][to].until_ns = 0;
+    sim_net_partition(world->net, from, to, false);
 }
 
 /* ways  1: node i cannot send, 2: node i cannot receive, 3: both */
 static void isolate(struct world *world, unsigned i, unsigned ways, uint64_t until_ns)
 {
     for (unsigned k = 0; k < world->plan.nodes; k++) {
-        if (ways & 1) cut(world, i, k, until_ns);
-        if (ways & 2) cut(world, k, i, until_ns);
+        if (ways & 1) partition_link(world, i, k, until_ns);
+        if (ways & 2) partition_link(world, k, i, until_ns);
     }
 }
 
@@ -93,7 +93,7 @@ static void split(struct world *world, uint64_t until_ns)
     uint64_t side = random_u64(&world->random);
     for (unsigned from = 0; from < world->plan.nodes; from++)
         for (unsigned to = 0; to < world->plan.nodes; to++)
-            if ((side >> from & 1) != (side >> to & 1)) cut(world, from, to, until_ns);
+            if ((side >> from & 1) != (side >> to & 1)) partition_link(world, from, to, until_ns);
 }
 
 /* --- one fault ------------------------------------------------------------------------------------------------ */
@@ -263,7 +263,7 @@ static void happen(struct world *world, enum plan_fault kind)
     case FAULT_FULL: disk_full(world, m, until_ns); break;
     case FAULT_ISOLATE: isolate(world, i, 1 + (unsigned)random_below(&world->random, 3), until_ns); break;
     case FAULT_SPLIT: split(world, until_ns); break;
-    case FAULT_LINK: cut(world, i, other, until_ns); break;
+    case FAULT_LINK: partition_link(world, i, other, until_ns); break;
     case FAULT_HANG_UP:
         if (i != other && runs) {
             trace_event(&world->trace, world->now_ns, i, TRACE_HANG_UP, other);
@@ -321,7 +321,7 @@ void faults_work(struct world *world)
     }
     for (unsigned from = 0; from < world->plan.nodes; from++)
         for (unsigned to = 0; to < world->plan.nodes; to++)
-            if (world->cuts[from][to].until_ns != 0 && world->cuts[from][to].until_ns <= world->now_ns)
+            if (world->partitions[from][to].until_ns != 0 && world->partitions[from][to].until_ns <= world->now_ns)
                 heal(world, from, to);
     rot_work(world);
     life_work(world);
@@ -348,7 +348,7 @@ static void give_up(struct world *world, struct member *m)
         pause_node(world, m->i, 1000 * SIM_S);
         m->restart_ns = SIM_NEVER; /* a start would end the pause */
         break;
-    default: /* cut shared memory too, or the node could go on leading its host's nodes and leave the rest behind */
+    default: /* disconnect shared memory too, or the node could go on leading its host's nodes and leave the rest behind */
         isolate(world, m->i, 1 + (unsigned)random_below(&world->random, 3), SIM_NEVER - 1);
         if (world->plan.shares_memory) memory_away(world, m, SIM_NEVER - 1);
     }
@@ -390,7 +390,7 @@ void faults_end(struct world *world)
         if (from < plan->listed && world->members[from].starts > 0 && !world->members[from].was_member)
             all_born = false;
         for (unsigned to = 0; to < plan->nodes; to++)
-            if (world->cuts[from][to].until_ns != 0) heal(world, from, to);
+            if (world->partitions[from][to].until_ns != 0) heal(world, from, to);
     }
     /* Give up no node during a change of members: the leader relies on the members that answered a heartbeat ago. */
     bool may_lose = first && all_born && !members_change_runs(world);

@@ -76,18 +76,18 @@ static bool life_begins(struct member *m)
     if (random_chance(&world->random, 3, 4))
         sim_disk_power_cut_after(m->host.disk, random_below(&world->random, OPERATIONS_MAX));
     int rc = recover(m);
-    bool cut = !sim_disk_powered(m->host.disk);
-    if (cut) sim_disk_power_on(m->host.disk);
+    bool power_cut = !sim_disk_powered(m->host.disk);
+    if (power_cut) sim_disk_power_on(m->host.disk);
     world_disarm(m);
     directory_look(m, &after);
     bool begun = after.configuration.configuration.life > before.configuration.configuration.life;
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_LIFE, begun, cut, after.last, after.hard_state.term);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_LIFE, begun, power_cut, after.last, after.hard_state.term);
     if (rc == 0 && !begun) world_violated(world, "n%u is told that it goes on alone, and does not", m->i + 1);
     if (after.identity.birth.cluster_id != before.identity.birth.cluster_id)
         world_violated(world, "n%u has another birth record after a recovery", m->i + 1);
     if (!begun && (after.last != before.last || after.commit != before.commit ||
                    after.hard_state.term != before.hard_state.term || after.hard_state.vote != before.hard_state.vote))
-        world_violated(world, "n%u is changed by a recovery that was cut short", m->i + 1);
+        world_violated(world, "n%u is changed by a recovery that was interrupted", m->i + 1);
     if (begun && (after.commit != after.last || after.configuration.configuration.member_count != 1 ||
                   after.last <= before.last || after.hard_state.term != after.last_term))
         world_violated(world, "n%u has begun half of a new life", m->i + 1);

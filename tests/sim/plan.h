@@ -29,7 +29,7 @@ enum plan_fault {
     FAULT_FULL,         /* the disk becomes full, for all files or for the log alone */
     FAULT_ISOLATE,      /* a node cannot receive, or cannot send, or both */
     FAULT_SPLIT,        /* the network splits in two */
-    FAULT_LINK,         /* one link is cut in one direction */
+    FAULT_LINK,         /* a one-way partition of one link */
     FAULT_HANG_UP,      /* a connection ends */
     FAULT_PAUSE,        /* a whole process stands still */
     FAULT_SLOW_DISK,    /* the journal's flush takes long */
@@ -39,7 +39,7 @@ enum plan_fault {
     FAULT_MEMBERS,      /* an operator changes the members, or replaces a member whose disk is taken away */
     FAULT_ROT,          /* bytes of a member's files change; one member at a time */
     FAULT_LOCAL,        /* the connections between two processes of a host end */
-    FAULT_AWAY,         /* a node is cut off from its host's shared memory for a while */
+    FAULT_AWAY,         /* a node is isolated from its host's shared memory for a while */
     FAULT_MAJORITY,     /* only one node keeps its directory, and goes on alone by `recover` */
     FAULT_TURN,         /* a process pauses between reading the clock and using that time */
     FAULT_ASLEEP,       /* all processes stand still, for longer than a session lives */
@@ -73,9 +73,9 @@ struct sim_plan {
     uint32_t loss_per_1000, duplicate_per_1000;
     uint64_t work_ns_min[NODE_THREADS], work_ns_max[NODE_THREADS]; /* from a wake-up to the work's end */
     uint64_t fault_ns[FAULTS];                                     /* by enum plan_fault: mean time between faults */
-    uint64_t fault_length_ns_max;                                  /* of pauses, cuts, slowness; and until a restart */
-    uint32_t drift_ppm_max;                                        /* of a node's clock; leases allow 5 % */
-    int64_t clock_error_ns; /* a minority of the listed nodes starts with wall clocks that are wrong by so much */
+    uint64_t fault_length_ns_max; /* of pauses, partitions, slowness; and until a restart */
+    uint32_t drift_ppm_max;       /* of a node's clock; leases allow 5 % */
+    int64_t clock_error_ns;       /* a minority of the listed nodes starts with wall clocks that are wrong by so much */
     bool lease_reads;
     bool keeps_word;             /* every start has --bootstrap, as in a service file; false: only before the birth */
     unsigned hears;              /* the listed node that hears of the existing cluster as soon as it starts empty */

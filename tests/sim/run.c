@@ -253,8 +253,8 @@ static void run_set_up_anew(struct world *world)
     for (unsigned i = 0; i < plan->listed; i++) {
         world_wipe(world, i);
         world->members[i].restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 3 * SIM_S);
-        bool is_cut = i != hears && random_chance(&world->random, 1, 2);
-        for (unsigned k = plan->listed; k < plan->nodes; k++) sim_net_cut(world->net, k, i, is_cut);
+        bool is_partitioned = i != hears && random_chance(&world->random, 1, 2);
+        for (unsigned k = plan->listed; k < plan->nodes; k++) sim_net_partition(world->net, k, i, is_partitioned);
     }
     end_ns = world->now_ns + 10 * SIM_S;
     while (world_step(world, end_ns)) {

@@ -18,7 +18,7 @@ enum { SEEDS = 150, SEEDS_TO_HOLD = 4, BEARABLE_PPM = 49000, WILD_PPM = 700000 }
 static struct copies *copies;
 static struct workload *workload;
 
-/* Plan a run in which leaders are cut off while clients read and write all the time. */
+/* Plan a run in which leaders are isolated while clients read and write all the time. */
 static void plan_make(struct sim_plan *plan, uint64_t seed, uint32_t drift_ppm, bool leases)
 {
     plan_of_seed(plan, seed);

@@ -73,8 +73,8 @@ static void watcher_check_command(struct world *world, const struct history_item
                        position);
     if (is_applied)
         checks_told(world, position, record->index,
-                    checks_command_hash(record->session, record->seq, item->name.bytes, item->name.count),
-                    record->code, item->content.bytes, item->content.count);
+                    checks_command_hash(record->session, record->seq, item->name.bytes, item->name.count), record->code,
+                    item->content.bytes, item->content.count);
 }
 
 static void watcher_take(struct world *world, struct watcher *w, const struct history_item *item)

@@ -34,7 +34,7 @@ struct workload_operation {
     enum node_consistency consistency; /* for queries only, like the next three fields */
     uint64_t max_staleness_ns;         /* BOUNDED_STALE */
     bool has_min_index;                /* the query must see every entry that is known when it is sent */
-    uint32_t entries_ahead;             /* the query must see this many further entries */
+    uint32_t entries_ahead;            /* the query must see this many further entries */
     bool has_history;
     uint64_t key;
     struct linearizable_operation seen;

@@ -79,7 +79,7 @@ struct member {
     bool flush_fails;         /* a flush failure is armed, so the node may exit */
     uint64_t flush_failed_ns; /* when a flush failed; the node must exit soon after. 0 = none failed */
     uint64_t full_until_ns;   /* the disk is full until then; 0 = not full */
-    uint64_t away_until_ns;   /* the node is cut off from shared memory until then; 0 = not cut off */
+    uint64_t away_until_ns;   /* the node is isolated from shared memory until then; 0 = not isolated */
     uint64_t slow_until_ns;   /* until then, the machine stands still for SIM_SLOW_NS after each batch */
     bool stopping;            /* the node was told to stop */
     bool given_up;            /* the node need not make progress in the liveness phase */
@@ -351,7 +351,7 @@ struct world {
     uint64_t fault_due_ns[FAULTS], faults_next_ns;
     struct {
         uint64_t until_ns;
-    } cuts[SIM_NODES_MAX][SIM_NODES_MAX];
+    } partitions[SIM_NODES_MAX][SIM_NODES_MAX];
 
     const char *phase;
     uint64_t steps;

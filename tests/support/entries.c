@@ -13,7 +13,7 @@ uint32_t entries_bytes(uint32_t commands, uint32_t payload_bytes)
 }
 
 uint32_t entries_make(uint8_t *to, struct entry_base *base, raft_term term, uint32_t commands, uint32_t payload_bytes,
-                     uint64_t fill, struct entry_header *ret_header)
+                      uint64_t fill, struct entry_header *ret_header)
 {
     static uint8_t payload[PAYLOAD_BYTES_MAX];
     lk_assert(payload_bytes <= PAYLOAD_BYTES_MAX);

@@ -332,7 +332,7 @@ static void do_vote(struct lives *l)
 }
 
 /* A new leader overwrites uncommitted entries. */
-static void do_cut(struct lives *l)
+static void do_truncate(struct lives *l)
 {
     struct store *store = l->store;
     raft_index last = ring_last(store->ring).index, commit = l->promise->commit;
@@ -341,7 +341,7 @@ static void do_cut(struct lives *l)
     raft_index first = random_between(l->dice, commit + 1, last);
     store->hard_state.term++;
     store->hard_state.vote = 0;
-    store_cut(store, first);
+    store_truncate(store, first);
     bool any = append_some(l);
     lk_assert(any);
     lives_persist(l, first, true);
@@ -472,12 +472,13 @@ void lives_options(struct store *store)
 static void choose_mood(struct lives *l)
 {
     static const struct {
-        uint32_t term, cut, commit, republish, log, journal, idle, append, snapshot, install, entry_bytes_max;
+        uint32_t term, truncate, commit, republish, log, journal, idle, append, snapshot, install, entry_bytes_max;
     } moods[] = {
         {2, 2, 2, 1, 2, 2, 1, 4, 1, 0, 900},   /* a bit of everything */
         {1, 1, 0, 1, 1, 4, 1, 12, 0, 0, 6000}, /* nothing is committed: the ring fills */
         {8, 1, 0, 1, 2, 8, 1, 2, 0, 1, 6000},  /* terms and votes, no commits: Q cannot move, so the journal packs */
-        {1, 4, 4, 0, 4, 1, 0, 8, 2, 0, 300},   /* large frames: a cut shares a frame with the entries that it removes */
+        {1, 4, 4, 0, 4, 1, 0, 8, 2, 0,
+         300}, /* large frames: a truncation shares a frame with the entries that it removes */
         {1, 1, 6, 0, 6, 6, 1, 12, 2, 0, 9000}, /* heavy load, which causes laps */
         {2, 2, 1, 0, 4, 3, 1, 3, 1, 8, 900},   /* a leader brings a snapshot */
     };
@@ -505,7 +506,7 @@ void lives_turn(struct lives *l)
 {
     if (l->store->hard_state.term == 0) do_term(l); /* no entry before the first term */
     uint64_t face =
-        random_below(l->dice, l->mood.term + l->mood.cut + l->mood.commit + l->mood.republish + l->mood.log +
+        random_below(l->dice, l->mood.term + l->mood.truncate + l->mood.commit + l->mood.republish + l->mood.log +
                                   l->mood.journal + l->mood.idle + l->mood.append + l->mood.snapshot + l->mood.install);
     bool installing = storage_installing(l->store->storage); /* then no entry is published */
     if (face < l->mood.term) {
@@ -513,9 +514,9 @@ void lives_turn(struct lives *l)
             do_term(l);
         else
             do_vote(l);
-    } else if ((face -= l->mood.term) < l->mood.cut) {
-        if (!installing) do_cut(l);
-    } else if ((face -= l->mood.cut) < l->mood.commit) {
+    } else if ((face -= l->mood.term) < l->mood.truncate) {
+        if (!installing) do_truncate(l);
+    } else if ((face -= l->mood.truncate) < l->mood.commit) {
         if (!installing) do_commit(l);
     } else if ((face -= l->mood.commit) < l->mood.republish) {
         if (!installing) do_republish(l);

@@ -97,7 +97,7 @@ struct lives {
 
     /* private */
     struct {
-        uint32_t term, cut, commit, republish, log, journal, idle, append, snapshot, install, entry_bytes_max;
+        uint32_t term, truncate, commit, republish, log, journal, idle, append, snapshot, install, entry_bytes_max;
     } mood;                                      /* weights of this life's actions; they make rare states likely */
     struct entry_base known[LIVES_LOG_MAX + 64]; /* by index: the base of the entry that was submitted last */
     struct storage_snapshot offered;             /* the leader's snapshot in this life; index 0 = none */

@@ -41,7 +41,7 @@ uint64_t sim_link_first_ns(const struct sim_links *links, unsigned end);
 
 /* End all connections between processes a and b, even during a handshake. Both processes are told. */
 void sim_link_hang_up(struct sim_links *links, unsigned a, unsigned b);
-/* Set whether the process is cut off from the others of its host. If so, its connections end and dials fail in both
+/* Set whether the process is isolated from the others of its host. If so, its connections end and dials fail in both
  * directions. The process need not be running. */
 void sim_link_away(struct sim_links *links, unsigned end, bool away);
 /* Drop all that the process sends until its link is opened again, as if it had died in the middle of a turn. */

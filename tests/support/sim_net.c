@@ -47,7 +47,7 @@ struct sim_net {
     void (*edit_report[RAFT_MEMBERS_MAX])(uint8_t *body, size_t *bytes);
     struct end ends[RAFT_MEMBERS_MAX];
     bool judging; /* a hello is being checked; the callback may ask for a peer's status */
-    bool cut[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
+    bool partitioned[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
 };
 
 struct sim_net *sim_net_open(struct random *random, const uint64_t *now_ns)
@@ -82,10 +82,10 @@ void sim_net_faults_set(struct sim_net *net, const struct sim_net_faults *faults
     net->faults = *faults;
 }
 
-void sim_net_cut(struct sim_net *net, unsigned from, unsigned to, bool cut)
+void sim_net_partition(struct sim_net *net, unsigned from, unsigned to, bool partitioned)
 {
-    net->cut[from][to] = cut;
-    if (!cut) return;
+    net->partitioned[from][to] = partitioned;
+    if (!partitioned) return;
     for (struct packet **at = &net->ends[to].inbox; *at != NULL;) {
         struct packet *packet = *at;
         if (packet->from != from) {
@@ -157,14 +157,14 @@ void sim_net_forge(struct sim_net *net, unsigned from, unsigned to, const struct
 
 void sim_net_disconnect(struct sim_net *net, unsigned from, unsigned to)
 {
-    sim_net_cut(net, from, to, true);
+    sim_net_partition(net, from, to, true);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (net->ends[from].end_of[peer] == to) net->ends[from].accepted[peer] = 0;
 }
 
 void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
 {
-    struct packet *packet = net->cut[from][to] ? NULL : packet_between(net, from, to, MESSAGE_HANGUP);
+    struct packet *packet = net->partitioned[from][to] ? NULL : packet_between(net, from, to, MESSAGE_HANGUP);
     if (packet == NULL) return;
     packet->due_ns = *net->now_ns + random_between(net->random, net->faults.delay_ns_min, net->faults.delay_ns_max);
     struct packet **at = &net->ends[to].inbox, **after = at;
@@ -185,7 +185,7 @@ static bool listens(const struct end *end, unsigned peer)
 }
 
 /* Exchange hellos, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends that
- * exchanged hellos before their link was cut stay connected. */
+ * exchanged hellos before their link was partitioned stay connected. */
 static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
 {
     if (end->end_of[peer] == RAFT_MEMBERS_MAX) return false;
@@ -197,8 +197,8 @@ static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "connection refused");
         return false;
     }
-    bool is_cut = end->net->cut[end->peer][to->peer] || end->net->cut[to->peer][end->peer];
-    if (is_cut && end->accepted[peer] != to->hello.member_id) {
+    bool is_partitioned = end->net->partitioned[end->peer][to->peer] || end->net->partitioned[to->peer][end->peer];
+    if (is_partitioned && end->accepted[peer] != to->hello.member_id) {
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "no answer");
         return false;
     }
@@ -261,7 +261,7 @@ static int net_send(struct transport *t, const struct transport_send *send)
     if (net->watch.sent != NULL && to != RAFT_MEMBERS_MAX) net->watch.sent(net->watch.context, end->peer, to, send);
     if (!hello_accepted(end, send->peer, &peer)) return LOCKSTEP_EUNREACHABLE;
     struct end *other = &net->ends[to];
-    bool lost = net->cut[end->peer][to] || random_chance(net->random, net->faults.loss_per_1000, 1000);
+    bool lost = net->partitioned[end->peer][to] || random_chance(net->random, net->faults.loss_per_1000, 1000);
     struct packet *packet = lost ? NULL : packet_of(end, send, peer, other->generation[peer]);
     if (!lost) deliver(net, other, packet);
     bool twice = send->type == MESSAGE_RAFT && random_chance(net->random, net->faults.duplicate_per_1000, 1000);

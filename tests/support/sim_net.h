@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_net.h - an in-memory network behind transport/transport.h, with seeded loss, delay, duplication and cuts.
+/* sim_net.h - an in-memory network behind transport/transport.h, with seeded loss, delay, duplication and partitions.
  * A send copies the message, ring bytes included. Messages are delivered in the order of their due times, and for equal
  * times in the order of sending. No pointer or hash order decides anything. One thread. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_SIM_NET_H
@@ -22,12 +22,12 @@ struct sim_net_faults {
 struct sim_net *sim_net_open(struct random *random, const uint64_t *now_ns);
 void sim_net_close(struct sim_net *net);
 void sim_net_faults_set(struct sim_net *net, const struct sim_net_faults *faults);
-/* Cut or heal one direction of a link. A cut loses the messages in flight. */
-void sim_net_cut(struct sim_net *net, unsigned from, unsigned to, bool cut);
-/* Cut one direction of a link so that `from` notices: `from` has no connection until the cut is healed. */
+/* Partition or heal one direction of a link. A partition loses the messages in flight. */
+void sim_net_partition(struct sim_net *net, unsigned from, unsigned to, bool partitioned);
+/* Partition one direction of a link so that `from` notices: `from` has no connection until the partition is healed. */
 void sim_net_disconnect(struct sim_net *net, unsigned from, unsigned to);
 
-/* End the connection on which `to` receives from `from`. Unless the link is cut, `to` sees a hang-up after the messages
+/* End the connection on which `to` receives from `from`. Unless the link is partitioned, `to` sees a hang-up after the messages
  * in flight. The next message connects again. */
 void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to);
 

@@ -59,10 +59,10 @@ bool store_append(struct store *store, raft_term term, uint32_t payload_bytes, u
     return true;
 }
 
-void store_cut(struct store *store, raft_index index)
+void store_truncate(struct store *store, raft_index index)
 {
     ring_epoch_begin(store->ring);
-    ring_cut(store->ring, index);
+    ring_truncate(store->ring, index);
     ring_epoch_end(store->ring, store->hard_state.term, false);
 }
 

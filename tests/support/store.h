@@ -28,8 +28,8 @@ void store_close(struct store *store);
 
 /* Publish the next entry, with one command of `payload_bytes`. Returns false if the ring or the journal is full. */
 bool store_append(struct store *store, raft_term term, uint32_t payload_bytes, uint64_t fill);
-/* Cut the ring at index, as a follower does when its log conflicts with the leader's. */
-void store_cut(struct store *store, raft_index index);
+/* Truncate the ring at index, as a follower does when its log conflicts with the leader's. */
+void store_truncate(struct store *store, raft_index index);
 /* Submit entries first..the last one, and the hard state if with_hard_state. Returns the persist's seq. */
 uint64_t store_persist(struct store *store, raft_index first, bool with_hard_state);
 /* Run the journal thread's or the log thread's work until none is left. Time advances as the work asks, up to `ns`. */

@@ -23,7 +23,7 @@ int unit_main(const char *suite_name, void (*add)(TCase *tests))
     tcase_set_timeout(tests, 0); /* meson's timeout is the bound; check's needs a fork */
     add(tests);
     suite_add_tcase(suite, tests);
-    check_set_max_msg_size(2 * BUFSIZ); /* check cuts a message to BUFSIZ, but would refuse half of that */
+    check_set_max_msg_size(2 * BUFSIZ); /* check truncates a message to BUFSIZ, but would refuse half of that */
     SRunner *runner = srunner_create(suite);
     srunner_set_fork_status(runner, CK_NOFORK);
     srunner_run_all(runner, CK_ENV);

@@ -21,7 +21,7 @@ tests:
   promql_expr_test:
   - {expr: *firing, eval_time: 2m, exp_samples: [{labels: '{alertname="LockstepUnavailable"}', value: 1}]}
 
-- name: a node that is cut off is named and blames nobody; then the leader is lost, too
+- name: a node that is isolated is named and blames nobody; then the leader is lost, too
   interval: 1m
   input_series:
   - {series: 'lockstep_is_leader{job="lockstep", instance="a"}', values: 1x10 0x10}

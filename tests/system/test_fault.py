@@ -41,7 +41,7 @@ class Faults(Case):
             for _ in range(settings.by_length(3, 8, 200)):  # partition or heal a link, in one or both directions
                 node, other = self.random.sample(cluster.nodes, 2)
                 way = self.random.choice(["", "dir=in, ", "dir=out, "])
-                set_rules([node], f"peer={other.name}, {way}cut" if self.random.random() < 0.7 else "")
+                set_rules([node], f"peer={other.name}, {way}partition" if self.random.random() < 0.7 else "")
                 time.sleep(self.random.uniform(0.05, 0.6))
             set_rules(cluster.nodes, "")
             load.wait_writable(time.monotonic())

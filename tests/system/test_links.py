@@ -16,7 +16,7 @@ class Links(Case):
         links = network.Network(["n1", "n2", "n3"])
         self.addCleanup(links.close)
         cluster = self.cluster(network=links).start()
-        partitions = {"to and from": links.cut_both, "to": lambda leader, other: links.cut(other, leader), "from": links.cut}
+        partitions = {"to and from": links.partition_both, "to": lambda leader, other: links.partition(other, leader), "from": links.partition}
         with self.load(cluster) as load:
             for direction in list(partitions) * ROUNDS:
                 leader = cluster.settled(60)

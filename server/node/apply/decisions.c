@@ -27,7 +27,8 @@ struct known_decision {
 };
 
 struct node_decisions {
-    struct known_decision *list; /* in the order of their entries. Decisions are rare, so the list grows by realloc(). */
+    struct known_decision
+        *list; /* in the order of their entries. Decisions are rare, so the list grows by realloc(). */
     size_t count;
     unsigned skips_in_a_row; /* of the active version */
     uint64_t skipped_ns;     /* when the last of them was committed */

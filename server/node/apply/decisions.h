@@ -28,7 +28,7 @@ struct log_point node_version_end(const struct node *node, struct log_point star
 bool node_decisions_reach_back(const struct node *node, raft_index base, raft_index index);
 /* The skipped commands. The caller frees *ret. Returns 0 or ENOMEM. */
 int node_decisions_skips(const struct node *node, raft_index base, struct skipped_command **ret, size_t *ret_count);
-/* The last entry that may be applied before the open decisions are committed or cut; UINT64_MAX = any. */
+/* The last entry that may be applied before the open decisions are committed or truncated; UINT64_MAX = any. */
 raft_index node_decisions_limit(const struct node *node);
 
 /* Read the decisions after the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */

@@ -54,7 +54,8 @@ void node_divergence_begin(struct node *node, raft_index index, const char *name
         snprintf(d->hashes, sizeof d->hashes, "%s", hashes);
     }
     snprintf(
-        d->why, sizeof d->why, "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/",
+        d->why, sizeof d->why,
+        "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/",
         node->identity.name, names, index,
         d->stays
             ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"

@@ -444,7 +444,8 @@ static void machine_status(const struct node *node, struct node_status *ret)
                   "this node was killed three times while its machine started, so it only votes for a minute; "
                   "give it more memory, or set runner.memory");
     else if (ret->runner.parked)
-        node_warn(ret, PROBLEM_BUILD_TOO_OLD, "the machine is parked at a log entry it does not know; upgrade this node");
+        node_warn(ret, PROBLEM_BUILD_TOO_OLD,
+                  "the machine is parked at a log entry it does not know; upgrade this node");
 }
 
 static int machine_open(struct node *node)

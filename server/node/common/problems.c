@@ -17,7 +17,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE knows no leader.",
             .advice = "Start the missing nodes. If they run, check the network between the nodes.",
             .meaning = "The node has known no leader for two election timeouts. A leader needs a majority of the "
-                       "voters that run, reach each other and can write to their disks. A node that is cut off "
+                       "voters that run, reach each other and can write to their disks. A node that is isolated "
                        "reports the same, although the others may work: ask another node, too.",
             .by_itself = "Commands and linearizable queries are refused. No acknowledged command is lost by waiting. "
                          "The voters elect a leader as soon as a majority is back.",
@@ -34,17 +34,17 @@ const struct problem_kind problem_kinds[] = {
             .command = "systemctl status lockstep@NODE",
             .meaning = "The member's connections have ended, or no report has come from the member for 2 s (an "
                        "election timeout, if that is longer). Its process has ended or hangs, its computer is down, "
-                       "or the network is cut.",
+                       "or the network is partitioned.",
             .by_itself = "The other members go on while a majority of the voters is left. The member catches up when "
                          "it returns.",
             .to_do = "Start the node, or mend the network. If its data is lost for good, start it with an empty "
                      "directory and run `lockstep member replace`.",
         },
-    [PROBLEM_LINK_CUT] =
+    [PROBLEM_NETWORK_PARTITION] =
         {
-            .code = "link_cut",
+            .code = "network_partition",
             .level = LEVEL_WARN,
-            .cell = "link cut",
+            .cell = "partitioned",
             .sentence = "NODE does not hear a member that runs.",
             .advice = "Check routes and firewalls between the peer addresses, in both directions.",
             .meaning = "The asked node hears two members, but one of them does not hear the other. Two such voters "
@@ -89,8 +89,9 @@ const struct problem_kind problem_kinds[] = {
             .cell = "repairing",
             .sentence = "NODE found damaged data at its start.",
             .advice = "Keep the other members running, and check that disk.",
-            .meaning = "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
-                       "leads without that data.",
+            .meaning =
+                "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
+                "leads without that data.",
             .by_itself = "The node gets the data back from the other members, and then goes on. No leader is needed "
                          "for that.",
             .to_do = "Check the disk. If no member has the data, start the node with an empty directory and run "

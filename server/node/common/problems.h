@@ -12,7 +12,7 @@ extern const char *const problem_level_names[LEVEL_BAD + 1]; /* "ok", "info", "w
 enum problem_code {
     PROBLEM_NO_LEADER,
     PROBLEM_MEMBER_SILENT,
-    PROBLEM_LINK_CUT,
+    PROBLEM_NETWORK_PARTITION,
     PROBLEM_NOT_FOUNDED,
     PROBLEM_NOT_ADMITTED,
     PROBLEM_REPAIRING,

@@ -273,7 +273,7 @@ static void headline_leaderless(struct overview *o)
     headline_set(o, LEVEL_BAD, "No leader", "A leader needs a majority of the voters.");
     if (o->node_count > 2 && headline_count_unheard(o) == o->node_count - 1)
         snprintf(o->sentence, sizeof o->sentence,
-                 "%s hears no other node. If they run, it is cut off, and they may still work.",
+                 "%s hears no other node. If they run, it is isolated, and they may still work.",
                  o->nodes[o->self].listed.name);
 }
 

@@ -352,7 +352,7 @@ static bool is_wiped(const struct node *node, const struct transport_message *me
     return i < c->member_count;
 }
 
-/* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be cut, and a node
+/* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be truncated, and a node
  * that has a record is no longer fresh (R11). */
 static void answer_complete(struct node *node, const struct transport_message *message)
 {

@@ -15,7 +15,7 @@
  *     Every leader ends a joint configuration that it finds, also when an earlier leader's change began it.
  *   - A silent voter is removed only by force, and never if this leader hears too few of the remaining voters.
  *   - A member that answers at its peer address is moved only to the address in its own configuration file: a typing error
- *     would cut the member off. A member that does not answer has no connection to lose, and may be moved again. */
+ *     would disconnect the member. A member that does not answer has no connection to lose, and may be moved again. */
 #include "server/node/membership/change.h"
 
 #include <inttypes.h>
@@ -401,7 +401,7 @@ static bool is_done(const struct node *node)
     return c->id == 0 || (member != NULL && (member->role == CONFIGURATION_VOTER || !c->votes));
 }
 
-/* Whether this leader does not hear the voter to be removed. The voter may be dead or slow, or its link may be cut. */
+/* Whether this leader does not hear the voter to be removed. The voter may be dead or slow, or the network may be partitioned. */
 static bool voter_is_silent(const struct node *node, raft_member id)
 {
     struct raft_status status;
@@ -437,8 +437,8 @@ static void vote_turn(struct node *node)
                     c->request.name);
 }
 
-/* Whether a move would cut off the member: it answers at its present address, and its hello does not name the new one. */
-static bool is_cut_off(const struct node *node, const struct configuration_member *m)
+/* Whether a move would disconnect the member: it answers at its present address, and its hello does not name the new one. */
+static bool move_disconnects(const struct node *node, const struct configuration_member *m)
 {
     struct raft_status status;
     uint32_t at;
@@ -464,7 +464,7 @@ static void move_turn(struct node *node)
             return;
         }
         struct configuration_member *m = &target.members[i];
-        if (is_cut_off(node, m)) {
+        if (move_disconnects(node, m)) {
             change_progress(node, "%s answers at %s", m->name, m->peer);
             if (node->now_ns < c->hear_deadline_ns) return; /* the member may have stopped a moment ago */
             change_end(

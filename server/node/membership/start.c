@@ -75,7 +75,7 @@ static int core_open(struct node *node, const struct storage_recovered *recovere
     const struct storage_configuration *newest = node_configuration(node);
     node_configuration_core(&newest->configuration, &start.configuration);
     start.configuration_index = newest->index;
-    if (newest != node_configuration_committed(node)) { /* the newest configuration may still be cut */
+    if (newest != node_configuration_committed(node)) { /* the newest configuration may still be truncated */
         node_configuration_core(&newest[-1].configuration, &start.configuration_before);
         start.configuration_before_index = newest[-1].index;
     }

@@ -39,8 +39,8 @@ static bool stop_awaits_snapshot(const struct node *node)
            MIN(node->stop->apply_ns, child->status.apply_ns) >= child->saved_ns + node_snapshot_worth_ns(node);
 }
 
-/* Before a leader stops, its appended entries are finished, and then leadership is handed over. So no client is cut
- * off. */
+/* Before a leader stops, its appended entries are finished, and then leadership is handed over. So no client is
+ * interrupted. */
 static void stop_turn(struct node *node)
 {
     if (node->stopping && stop_awaits_snapshot(node)) (void)node_snapshot_want(node);
@@ -59,8 +59,8 @@ static uint64_t stop_deadline_ns(const struct node *node)
 {
     if (!node->stopping) return UINT64_MAX;
     if (node->now_ns < node->stop->deadline_ns) return node->stop->deadline_ns;
-    uint64_t cut_off_ns = node->stop->deadline_ns + NODE_STOP_NS;
-    return node->now_ns < cut_off_ns ? cut_off_ns : UINT64_MAX;
+    uint64_t give_up_ns = node->stop->deadline_ns + NODE_STOP_NS;
+    return node->now_ns < give_up_ns ? give_up_ns : UINT64_MAX;
 }
 
 bool node_drained(const struct node *node)

@@ -104,10 +104,10 @@ int node_configuration_push(struct node *node, raft_index index, const struct co
     return 0;
 }
 
-void node_configurations_cut(struct node *node, raft_index cut)
+void node_configurations_truncate(struct node *node, raft_index truncate_from)
 {
     struct node_configurations *c = node->configurations;
-    while (c->count > 0 && c->list[c->count - 1].index >= cut) {
+    while (c->count > 0 && c->list[c->count - 1].index >= truncate_from) {
         c->count--;
         node_peers_update(node);
         node->changed = true;

@@ -27,8 +27,8 @@ int node_configurations_recover(struct node *node, const struct storage_recovere
 int node_configurations_assume(struct node *node, const struct storage_configuration *known);
 /* A configuration was appended as this entry. Returns 0 or ENOMEM. */
 int node_configuration_push(struct node *node, raft_index index, const struct configuration *configuration);
-/* The entries from `cut` on were removed from the log. */
-void node_configurations_cut(struct node *node, raft_index cut);
+/* The entries from `truncate_from` on were removed from the log. */
+void node_configurations_truncate(struct node *node, raft_index truncate_from);
 void node_configurations_commit(struct node *node, raft_index commit);
 /* A snapshot has replaced the log. Its configuration replaces all others. */
 void node_configuration_install(struct node *node, raft_index index, const struct configuration *configuration);

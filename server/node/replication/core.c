@@ -89,13 +89,13 @@ void *node_alloc(struct node *node, size_t bytes)
 }
 
 /* S2: the epoch of the ring changes before an entry of the new term is written to the ring. */
-void node_ring_follow_raft(struct node *node, raft_index cut)
+void node_ring_follow_raft(struct node *node, raft_index truncate_from)
 {
     raft_term term = raft_current_term(node->raft);
     bool leads = raft_is_leader(node->raft);
-    if (cut == 0 && term == node->ring_term && leads == node->ring_leads) return;
+    if (truncate_from == 0 && term == node->ring_term && leads == node->ring_leads) return;
     ring_epoch_begin(node->ring);
-    if (cut != 0) ring_cut(node->ring, cut);
+    if (truncate_from != 0) ring_truncate(node->ring, truncate_from);
     node->ring_term = term;
     node->ring_leads = leads;
     ring_epoch_end(node->ring, term, leads);
@@ -120,7 +120,7 @@ struct raft_result node_step(struct node *node, struct raft_event event)
 {
     struct raft_result result;
     if (event.now_ns == 0) event.now_ns = node->now_ns;
-    /* After a change of role or term, or after a cut, the effects must be performed before the next event. */
+    /* After a change of role or term, or after a truncation, the effects must be performed before the next event. */
     if (raft_must_take(node->raft)) node_take_and_perform(node);
     bool led = raft_is_leader(node->raft);
     raft_step(node->raft, &event, &result);
@@ -128,8 +128,8 @@ struct raft_result node_step(struct node *node, struct raft_event event)
     if (led && !raft_is_leader(node->raft)) node_proposals_lose(node);
     /* Leadership was won: from this event on, nothing is proposed before the first entry of the term. */
     if (!led && raft_is_leader(node->raft)) node_proposals_lead(node);
-    node_ring_follow_raft(node, result.cut);
-    if (result.cut != 0) node_configurations_cut(node, result.cut);
+    node_ring_follow_raft(node, result.truncated_from);
+    if (result.truncated_from != 0) node_configurations_truncate(node, result.truncated_from);
     return result;
 }
 

@@ -59,8 +59,8 @@ struct node_read_queue {
 
 struct node_reads {
     struct node_query_slot *table; /* queries_max slots */
-    uint32_t free;                  /* first free slot, UINT32_MAX = none */
-    uint32_t taken;                 /* slots that are not free */
+    uint32_t free;                 /* first free slot, UINT32_MAX = none */
+    uint32_t taken;                /* slots that are not free */
     struct node_read_queue queues[NODE_READ_QUEUES];
     uint64_t index_ticket; /* ticket of the newest request for the leader's index */
     /* When to repeat that request, because a message may be lost; UINT64_MAX = no request is open. */
@@ -117,10 +117,10 @@ static uint32_t read_slot_take(struct node *node, uint8_t origin, uint64_t tag)
     r->free = r->table[query].next_free;
     r->taken++;
     r->table[query] = (struct node_query_slot){.tag = tag,
-                                                .era = node_reads_era(node),
-                                                .shows_max = UINT64_MAX,
-                                                .origin = origin,
-                                                .state = NODE_QUERY_WAITING};
+                                               .era = node_reads_era(node),
+                                               .shows_max = UINT64_MAX,
+                                               .origin = origin,
+                                               .state = NODE_QUERY_WAITING};
     return query;
 }
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Links that can be cut: a network namespace for each node, veth pairs into a bridge, DROP rules.
+"""Network partitions: a network namespace for each node, veth pairs into a bridge, DROP rules.
 
 The test process moves into a new namespace (enter, before any thread exists), which holds the bridge and the clients'
 address. A child process holds each node's namespace, so the kernel removes all namespaces however the test ends.
@@ -7,7 +7,7 @@ Nothing outside is touched.
 
   [clients 10.77.0.254 - bridge] -- veth -- [n1 10.77.0.1]
                                  -- veth -- [n2 10.77.0.2] ...
-A cut n1 -> n2 is a rule in n2 that drops all packets from n1, including TCP's acknowledgements.
+A partition n1 -> n2 is a rule in n2 that drops all packets from n1, including TCP's acknowledgements.
 """
 import subprocess
 
@@ -68,19 +68,19 @@ class Network:
     def _inside(self, name, *words):
         _command(*self.prefix(name), *words)
 
-    def cut(self, source, target):
+    def partition(self, source, target):
         """Nothing from source reaches target any more."""
         self._inside(target, "iptables", "-w", "-A", "INPUT", "-s", self.address(source), "-j", "DROP")
 
-    def cut_both(self, one, other):
-        self.cut(one, other)
-        self.cut(other, one)
+    def partition_both(self, one, other):
+        self.partition(one, other)
+        self.partition(other, one)
 
     def isolate(self, name):
-        """Cut the node off from every other node, but not from clients."""
+        """Isolate the node from every other node, but not from clients."""
         for other in self.names:
             if other != name:
-                self.cut_both(name, other)
+                self.partition_both(name, other)
 
     def heal(self):
         for name in self.names:

@@ -42,10 +42,10 @@ START_TEST(crc32c_of_chunks_equals_crc32c_of_the_whole_and_the_table_agrees)
     for (uint64_t i = 0; i < unit_rounds(2000); i++) {
         size_t count = random_below(&r, random_chance(&r, 1, 2) ? 100 : sizeof bytes);
         size_t from = random_between(&r, 0, sizeof bytes - count); /* at any alignment */
-        size_t cut = random_between(&r, 0, count);
+        size_t split = random_between(&r, 0, count);
         random_fill(&r, bytes + from, count);
         uint32_t whole = crc32c(bytes + from, count);
-        ck_assert_uint_eq(crc32c_extend(crc32c(bytes + from, cut), bytes + from + cut, count - cut), whole);
+        ck_assert_uint_eq(crc32c_extend(crc32c(bytes + from, split), bytes + from + split, count - split), whole);
         ck_assert_uint_eq(crc32c_extend_by_table(0, bytes + from, count), whole);
     }
 }
@@ -321,7 +321,7 @@ START_TEST(untrusted_bytes_become_a_printable_text_that_fits)
 }
 END_TEST
 
-START_TEST(appended_text_is_cut_where_the_space_ends)
+START_TEST(appended_text_is_truncated_where_the_space_ends)
 {
     static const char *const expected[] = {"0, ", "0, 1, ", "0, 1, 2", "0, 1, 2"};
     char text[8] = "";
@@ -387,7 +387,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, an_error_is_split_at_its_first_free_semicolon);
     tcase_add_test(tests, names_need_no_quotes_anywhere);
     tcase_add_test(tests, untrusted_bytes_become_a_printable_text_that_fits);
-    tcase_add_test(tests, appended_text_is_cut_where_the_space_ends);
+    tcase_add_test(tests, appended_text_is_truncated_where_the_space_ends);
     tcase_add_test(tests, mistyped_word_finds_the_nearest_or_none);
     tcase_add_test(tests, crc32c_has_the_standard_values);
     tcase_add_test(tests, crc32c_of_chunks_equals_crc32c_of_the_whole_and_the_table_agrees);

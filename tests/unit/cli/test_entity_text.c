@@ -74,7 +74,7 @@ START_TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text
 }
 END_TEST
 
-START_TEST(a_line_that_is_cut_short_is_not_read)
+START_TEST(a_line_that_is_truncated_is_not_read)
 {
     static const char entity[] = "a/1 on running 7 {\"s\":\"}\",\"l\":[1]}", job[] = "3-1 2 a/1 charge {\"cents\":5}";
     for (size_t bytes = 0; bytes < sizeof entity; bytes++)
@@ -90,7 +90,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_line_has_quoted_values_or_a_json_object);
     tcase_add_test(tests, an_entity_is_printed_with_its_condition_fields_and_timer);
     tcase_add_test(tests, a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text);
-    tcase_add_test(tests, a_line_that_is_cut_short_is_not_read);
+    tcase_add_test(tests, a_line_that_is_truncated_is_not_read);
 }
 
 int main(void)

@@ -94,7 +94,7 @@ class Program(unittest.TestCase):
                 self.assertFalse(os.path.exists(os.path.join(directory, "lockstep.toml")))
 
     def test_local_that_finds_no_leader_ends_when_it_is_told_to(self):
-        local, events = self.start_local(environment={"LOCKSTEP_FAULTS": "cut"})
+        local, events = self.start_local(environment={"LOCKSTEP_FAULTS": "partition"})
         until(lambda: len(events()) == 3, WAIT_SECONDS, lambda: f"three nodes: {events()}")
         local.send_signal(signal.SIGINT)
         self.assertEqual(local.wait(WAIT_SECONDS), 0, events())

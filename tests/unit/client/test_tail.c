@@ -362,7 +362,7 @@ START_TEST(a_position_that_is_not_there_yet_is_waited_for)
 }
 END_TEST
 
-START_TEST(entries_that_were_cut_are_never_seen_and_epochs_cost_nothing) /* S2, S3 */
+START_TEST(entries_that_were_truncated_are_never_seen_and_epochs_cost_nothing) /* S2, S3 */
 {
     tail_from(1);
     log_position first = 1;
@@ -376,7 +376,7 @@ START_TEST(entries_that_were_cut_are_never_seen_and_epochs_cost_nothing) /* S2, 
         }
         ring_epoch_begin(node.ring);
         if (term % 3 == 0) settle(); /* the tail looks while the epoch is odd */
-        ring_cut(node.ring, kept + 1);
+        ring_truncate(node.ring, kept + 1);
         ring_epoch_end(node.ring, term + 1, term % 2 == 0);
     }
     expect(first, ring_last(node.ring).index);
@@ -987,7 +987,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, without_a_position_it_begins_after_what_is_committed);
     tcase_add_test(tests, a_position_in_the_middle_of_an_entry_is_the_first_that_comes);
     tcase_add_test(tests, a_position_that_is_not_there_yet_is_waited_for);
-    tcase_add_test(tests, entries_that_were_cut_are_never_seen_and_epochs_cost_nothing);
+    tcase_add_test(tests, entries_that_were_truncated_are_never_seen_and_epochs_cost_nothing);
     tcase_add_test(tests, who_sleeps_says_so_and_looks_once_more);
     tcase_add_test(tests, it_tells_how_far_it_is);
     tcase_add_test(tests, lapped_it_goes_on_from_the_log_and_then_from_the_ring);

@@ -109,7 +109,7 @@ START_TEST(every_flipped_bit_is_found)
 }
 END_TEST
 
-START_TEST(header_that_is_cut_short_is_not_looked_at)
+START_TEST(header_that_is_truncated_is_not_looked_at)
 {
     make(1, 8);
     struct entry_header read;
@@ -247,7 +247,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, entry_is_read_at_an_odd_address);
     tcase_add_test(tests, empty_entry_is_good_and_has_no_commands);
     tcase_add_test(tests, every_flipped_bit_is_found);
-    tcase_add_test(tests, header_that_is_cut_short_is_not_looked_at);
+    tcase_add_test(tests, header_that_is_truncated_is_not_looked_at);
     tcase_add_test(tests, newer_version_is_told_from_damage);
     tcase_add_test(tests, hostile_lengths_are_refused);
     tcase_add_test(tests, commands_must_fill_the_body_exactly);

@@ -458,7 +458,7 @@ START_TEST(unfinished_messages_are_bounded_by_the_budget)
 }
 END_TEST
 
-START_TEST(a_good_request_is_taken_at_every_byte_border_and_cut_off_anywhere)
+START_TEST(a_good_request_is_taken_at_every_byte_border_and_truncated_anywhere)
 {
     uint8_t all[4096];
     out_bytes = 0;
@@ -467,17 +467,17 @@ START_TEST(a_good_request_is_taken_at_every_byte_border_and_cut_off_anywhere)
     frame(DATA, END_STREAM, 1, "\0\0\0\0", 4);
     size_t n = out_bytes;
     memcpy(all, out, n);
-    for (size_t cut = 1; cut < n; cut++) {
+    for (size_t split = 1; split < n; split++) {
         set_up();
-        ck_assert_int_eq(pair_feed(&pair, all, cut), 0);
+        ck_assert_int_eq(pair_feed(&pair, all, split), 0);
         ck_assert_uint_eq(pair.at_server[0].half_closes, 0);
-        ck_assert_int_eq(pair_feed(&pair, all + cut, n - cut), 0);
+        ck_assert_int_eq(pair_feed(&pair, all + split, n - split), 0);
         ck_assert_uint_eq(pair.at_server[0].messages, 2);
         ck_assert_uint_eq(pair.at_server[0].half_closes, 1);
         ck_assert_uint_eq(pair.at_server[0].timeout_ns, 5000000000);
         pair_close(&pair);
         set_up();
-        ck_assert_int_eq(pair_feed(&pair, all, cut), 0);
+        ck_assert_int_eq(pair_feed(&pair, all, split), 0);
         pair_close(&pair);
     }
 }
@@ -527,7 +527,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, more_calls_than_allowed_are_refused);
     tcase_add_test(tests, a_deaf_client_is_bounded);
     tcase_add_test(tests, unfinished_messages_are_bounded_by_the_budget);
-    tcase_add_test(tests, a_good_request_is_taken_at_every_byte_border_and_cut_off_anywhere);
+    tcase_add_test(tests, a_good_request_is_taken_at_every_byte_border_and_truncated_anywhere);
     tcase_add_test(tests, changed_bytes_never_break_the_codec);
 }
 

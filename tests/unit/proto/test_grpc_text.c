@@ -20,7 +20,7 @@ START_TEST(a_status_message_is_percent_encoded)
 }
 END_TEST
 
-START_TEST(an_encoded_message_is_never_cut_inside_an_escape)
+START_TEST(an_encoded_message_is_never_truncated_inside_an_escape)
 {
     char to[8];
     ck_assert_uint_eq(grpc_percent_encode(grpc_text("ab\xff\xff"), to, 7), 5);
@@ -138,7 +138,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_test(tests, a_status_message_is_percent_encoded);
-    tcase_add_test(tests, an_encoded_message_is_never_cut_inside_an_escape);
+    tcase_add_test(tests, an_encoded_message_is_never_truncated_inside_an_escape);
     tcase_add_test(tests, a_percent_sign_without_digits_stands_for_itself);
     tcase_add_test(tests, timeouts_are_digits_and_a_unit);
     tcase_add_test(tests, a_formatted_timeout_is_never_shorter);

@@ -129,7 +129,7 @@ START_TEST(copy_takes_what_fits_and_ends_at_a_gap)
 {
     append_many(4, 1024);
     ring_epoch_begin(ring);
-    ring_cut(ring, 4);
+    ring_truncate(ring, 4);
     ring_epoch_end(ring, 1, false);
     append_many(2, 1024);
     struct ring_view view = look();
@@ -169,7 +169,7 @@ START_TEST(heartbeats_are_seen_and_their_rounds_end_with_the_term)
     struct ring_view view = look();
     ck_assert_uint_eq(view.beat, before.beat + 1);
     ck_assert_uint_eq(view.round, 17);
-    ring_epoch_begin(ring); /* as for a cut */
+    ring_epoch_begin(ring); /* as for a truncation */
     ring_epoch_end(ring, view.term, view.leads);
     ck_assert_uint_eq(look().round, 17);
     ring_epoch_begin(ring);
@@ -196,14 +196,14 @@ START_TEST(lapped_reader_is_told_so) /* S1 */
 }
 END_TEST
 
-START_TEST(cut_ends_what_was_seen_before_it) /* S3 */
+START_TEST(truncation_ends_what_was_seen_before_it) /* S3 */
 {
     append_many(3, 1024);
     struct ring_view view = look();
     struct ring_entries entries;
     struct ring_slot slot;
     ring_epoch_begin(ring);
-    ring_cut(ring, 3);
+    ring_truncate(ring, 3);
     ring_epoch_end(ring, 1, false);
     ck_assert_int_eq(copy(&view, 3, 1024, &entries), LOCKSTEP_EUNAVAILABLE);
     ck_assert_int_eq(copy(&view, 1, 1024, &entries), LOCKSTEP_EUNAVAILABLE);
@@ -595,7 +595,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, entry_across_the_end_of_memory_is_copied_in_one);
     tcase_add_test(tests, heartbeats_are_seen_and_their_rounds_end_with_the_term);
     tcase_add_test(tests, lapped_reader_is_told_so);
-    tcase_add_test(tests, cut_ends_what_was_seen_before_it);
+    tcase_add_test(tests, truncation_ends_what_was_seen_before_it);
     tcase_add_test(tests, published_again_is_found_at_its_new_place);
     tcase_add_test(tests, restart_after_a_snapshot_leaves_nothing_of_before);
     tcase_add_test(tests, epoch_that_stays_odd_holds_nobody);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ring_stress.c - a node writes, laps, cuts and changes terms at full speed while readers follow the ring. They
+/* test_ring_stress.c - a node writes, laps, truncates and changes terms at full speed while readers follow the ring. They
  * run as threads that sleep and wake each other, or as processes that are killed at any instruction.
  * Readers check that entries are whole, that the entries of an epoch form one chain, and that committed entries stay. The
  * node looks up each acknowledged entry. In one test, a hostile node writes garbage during the reads.
@@ -147,7 +147,7 @@ static bool follower_turn(struct follower *f, struct ring_view *view, bool *ret_
     case LOCKSTEP_ELAPPED:
         atomic_fetch_add(&shared->lapped, 1);
         f->after.index = 0;
-        *ret_idle = f->next == view->last_index; /* all later entries have been cut */
+        *ret_idle = f->next == view->last_index; /* all later entries have been truncated */
         f->next = view->last_index - random_below(&f->random, view->last_index - f->next + 1);
         return true;
     case LOCKSTEP_EUNAVAILABLE: return true;
@@ -212,15 +212,15 @@ static void node_publish(struct node *n, uint32_t bytes)
         }
     }
     entries_make(at, &base, n->term, 1, bytes - ENTRY_HEADER_BYTES - COMMAND_HEADER_BYTES, random_u64(&n->random),
-                &header);
+                 &header);
     ring_publish(ring, &header);
 }
 
-static void node_change(struct node *n, bool leads, raft_index cut)
+static void node_change(struct node *n, bool leads, raft_index truncate_from)
 {
     n->term++;
     ring_epoch_begin(ring);
-    if (cut != 0) ring_cut(ring, cut);
+    if (truncate_from != 0) ring_truncate(ring, truncate_from);
     ring_epoch_end(ring, n->term, leads);
 }
 

@@ -66,9 +66,9 @@ START_TEST(only_the_exact_form_of_uri_names_a_holder)
                                         "spiffe://demo/node/n1"};
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
         ck_assert_msg(holder_parse(wrong[i], strlen(wrong[i])).kind == HOLDER_NOBODY, "%s", wrong[i]);
-    static const char cut[] = "lockstep://demo/node/n1\0.evil";
-    ck_assert_int_eq(holder_parse(cut, sizeof cut - 1).kind, HOLDER_NOBODY);
-    ck_assert_int_eq(holder_parse(cut, strlen(cut)).kind, HOLDER_NODE);
+    static const char with_zero[] = "lockstep://demo/node/n1\0.evil";
+    ck_assert_int_eq(holder_parse(with_zero, sizeof with_zero - 1).kind, HOLDER_NOBODY);
+    ck_assert_int_eq(holder_parse(with_zero, strlen(with_zero)).kind, HOLDER_NODE);
 }
 END_TEST
 

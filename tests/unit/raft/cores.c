@@ -407,7 +407,7 @@ static void put_on_network(struct cores_core *core, const struct raft_send *send
 {
     struct cores *c = core->cluster;
     raft_member to = send->message.to;
-    if (to >= 1 && to <= c->count && c->cut[core->id - 1][to - 1]) return;
+    if (to >= 1 && to <= c->count && c->partitioned[core->id - 1][to - 1]) return;
     if (c->message_count == CORES_MESSAGES_MAX) return; /* lost, like any message */
     struct cores_message *m = allocate(1, sizeof *m);
     m->message = send->message;
@@ -492,9 +492,9 @@ int cores_step(struct cores_core *core, struct raft_event *event, bool merge)
     raft_step(core->raft, event, &result);
     core->last_error = result.error;
     core->last_result = result;
-    if (result.cut != 0) {
-        lk_assert(result.cut > core->commit && result.cut <= core->last);
-        lk_assert(result.accept_first == result.cut);
+    if (result.truncated_from != 0) {
+        lk_assert(result.truncated_from > core->commit && result.truncated_from <= core->last);
+        lk_assert(result.accept_first == result.truncated_from);
     }
     if (result.install) fetch_begin(core, event->as.message.message);
     if (result.accept_first != 0) {
@@ -783,9 +783,9 @@ int cores_inject(struct cores_core *core, const struct raft_message *message, co
         if (entries[i].configuration != NULL)
             number = cores_configuration_add(core->cluster, entries[i].configuration, entries[i].index, number);
         m.entries[i] = (struct cores_entry){.term = entries[i].term,
-                                           .bytes = entries[i].bytes,
-                                           .configuration = number,
-                                           .chain = mix(entries[i].index, entries[i].term)};
+                                            .bytes = entries[i].bytes,
+                                            .configuration = number,
+                                            .chain = mix(entries[i].index, entries[i].term)};
     }
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE,

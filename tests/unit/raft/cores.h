@@ -119,7 +119,7 @@ struct cores {
 
     struct cores_message *messages[CORES_MESSAGES_MAX]; /* on their way, oldest first; owned */
     uint32_t message_count;
-    bool cut[CORES_MAX][CORES_MAX]; /* [from - 1][to - 1]: messages on this link are lost */
+    bool partitioned[CORES_MAX][CORES_MAX]; /* [from - 1][to - 1]: messages on this link are lost */
 
     struct cores_entry *committed; /* [1..committed_last], each entry as it was first committed */
     raft_term *committed_in;       /* the term of the leader that committed each entry */

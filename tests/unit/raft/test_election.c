@@ -669,7 +669,7 @@ START_TEST(malformed_messages_are_refused_and_change_nothing)
 }
 END_TEST
 
-START_TEST(cores_cut_off_in_one_direction_do_not_disturb_the_others) /* T5: the partial partition */
+START_TEST(cores_partitioned_in_one_direction_do_not_disturb_the_others) /* T5: the partial partition */
 {
     open_started(5, 5);
     cores_elect(c, 1);
@@ -726,7 +726,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk);
     tcase_add_test(tests, no_election_begins_above_the_highest_term);
     tcase_add_test(tests, malformed_messages_are_refused_and_change_nothing);
-    tcase_add_test(tests, cores_cut_off_in_one_direction_do_not_disturb_the_others);
+    tcase_add_test(tests, cores_partitioned_in_one_direction_do_not_disturb_the_others);
 }
 
 int main(void)

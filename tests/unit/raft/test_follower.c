@@ -121,7 +121,8 @@ START_TEST(a_new_term_starts_with_nothing_validated) /* R2 */
 }
 END_TEST
 
-START_TEST(a_heartbeat_with_a_match_validates_and_commits_without_entries) /* R2, R3; T24: the commit hint is not lost */
+START_TEST(
+    a_heartbeat_with_a_match_validates_and_commits_without_entries) /* R2, R3; T24: the commit hint is not lost */
 {
     open_with(TERMS(1, 1, 1), 0, 1);
     c->committed[1] = core->disk[1];
@@ -193,11 +194,11 @@ START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* the refu
 }
 END_TEST
 
-START_TEST(a_late_write_of_cut_entries_is_not_acked) /* T22: etcd raft, append race */
+START_TEST(a_late_write_of_truncated_entries_is_not_acked) /* T22: etcd raft, append race */
 {
     open_with(TERMS(1), 0, 1);
     append(1, 1, 1, TERMS(1, 1), 0); /* persist 1: entries 2, 3 of term 1 */
-    append(2, 1, 1, TERMS(2, 2), 0); /* persist 2: cut, other entries 2, 3, and term 2 */
+    append(2, 1, 1, TERMS(2, 2), 0); /* persist 2: truncation, other entries 2, 3, and term 2 */
     cores_disk_done(core, false);    /* persist 1 completes */
     ck_assert_uint_eq(cores_status(c, 1).durable_index, 1);
     const struct raft_message *m = cores_sent(c, 1, 2, RAFT_APPEND_ENTRIES_RESPONSE);
@@ -357,7 +358,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_gap_is_refused_with_our_end_as_hint);
     tcase_add_test(tests, a_mismatch_is_refused_with_the_last_term_that_may_agree);
     tcase_add_test(tests, a_refusal_stands_when_its_gap_is_filled_in_the_same_turn);
-    tcase_add_test(tests, a_late_write_of_cut_entries_is_not_acked);
+    tcase_add_test(tests, a_late_write_of_truncated_entries_is_not_acked);
     tcase_add_test(tests, a_full_ring_still_hears_its_leader);
     tcase_add_test(tests, a_leader_that_contradicts_itself_is_reported);
     tcase_add_test(tests, a_leader_that_knows_of_acked_entries_that_are_gone_is_believed);

@@ -33,9 +33,9 @@ static bool is_read_at_once(void)
     return lead->reads_ready >= ticket;
 }
 
-static void isolate(raft_member id, bool cut)
+static void isolate(raft_member id, bool partitioned)
 {
-    for (uint32_t k = 0; k < c->count; k++) c->cut[id - 1][k] = c->cut[k][id - 1] = cut;
+    for (uint32_t k = 0; k < c->count; k++) c->partitioned[id - 1][k] = c->partitioned[k][id - 1] = partitioned;
 }
 
 START_TEST(a_lease_counts_from_the_begin_of_the_round_and_ends)
@@ -140,7 +140,7 @@ END_TEST
 START_TEST(no_lease_read_while_the_target_catches_up) /* T16 */
 {
     open_led(3, 0);
-    c->cut[0][1] = true;
+    c->partitioned[0][1] = true;
     cores_propose(lead, 100, false);
     cores_settle(c);
     ck_assert_int_eq(cores_transfer(lead, 2), 0);
@@ -153,7 +153,7 @@ END_TEST
 START_TEST(a_hangup_makes_no_candidate_of_who_has_promised)
 {
     open_led(3, 0);
-    c->cut[0][2] = c->cut[2][0] = true; /* core 3 is cut off, so the lease depends on core 2 alone */
+    c->partitioned[0][2] = c->partitioned[2][0] = true; /* core 3 is isolated, so the lease depends on core 2 alone */
     cores_pass(c, 700 * MS, true);
     ck_assert(is_read_at_once());
     isolate(1, true);

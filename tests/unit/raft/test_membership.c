@@ -55,7 +55,7 @@ static void add_learner(raft_member id)
 
 static void set_up(raft_member id, bool up)
 {
-    for (uint32_t i = 0; i < c->count; i++) c->cut[i][id - 1] = c->cut[id - 1][i] = !up;
+    for (uint32_t i = 0; i < c->count; i++) c->partitioned[i][id - 1] = c->partitioned[id - 1][i] = !up;
 }
 
 /* Completes all pending persists of one core. */
@@ -97,7 +97,7 @@ START_TEST(the_effects_say_that_the_configuration_changed_once)
 }
 END_TEST
 
-/* Core 1 is cut off and proposes to add learner 4. Then the other cores elect core 2. */
+/* Core 1 is isolated and proposes to add learner 4. Then the other cores elect core 2. */
 static void open_with_lost_change(void)
 {
     open_led(3, 1);
@@ -110,7 +110,7 @@ static void open_with_lost_change(void)
     cores_elect(c, 2);
 }
 
-START_TEST(a_cut_brings_the_configuration_before_back) /* R6; T31, T32 */
+START_TEST(a_truncation_brings_the_configuration_before_back) /* R6; T31, T32 */
 {
     open_with_lost_change();
     ck_assert_uint_eq(role(1, 4), RAFT_LEARNER);
@@ -122,7 +122,7 @@ START_TEST(a_cut_brings_the_configuration_before_back) /* R6; T31, T32 */
 }
 END_TEST
 
-START_TEST(a_cut_goes_back_to_a_configuration_whose_entry_is_compacted) /* T32: canonical 250, 323 */
+START_TEST(a_truncation_goes_back_to_a_configuration_whose_entry_is_compacted) /* T32: canonical 250, 323 */
 {
     open_led(3, 2);
     add_learner(5);
@@ -208,7 +208,7 @@ START_TEST(removals_at_two_leaders_at_once_never_make_two_majorities) /* T30: hy
 {
     open_led(4, 0);
     rest();
-    set_up(1, false); /* core 1 is cut off but still has the leader's role */
+    set_up(1, false); /* core 1 is isolated but still has the leader's role */
     ck_assert_int_eq(cores_change_role(lead, 2, RAFT_LEAVING), RAFT_CHANGE_MAY);
     flush(1);
     cores_drop_all(c);
@@ -305,7 +305,7 @@ START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_MAY);
     cores_settle(c);
     cores_pass(c, 200 * MS, true);
-    set_up(4, false); /* core 4 has all entries but is cut off */
+    set_up(4, false); /* core 4 has all entries but is isolated */
     cores_pass(c, 400 * MS, true);
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_LAGS);
     ck_assert_uint_eq(about, 4);
@@ -571,7 +571,7 @@ START_TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 
     set_up(1, false);
     set_up(4, true);
     set_up(5, true); /* 2 3 4 and the removed 5 see each other */
-    c->cut[0][3] = c->cut[3][0] = c->cut[0][4] = c->cut[4][0] = true;
+    c->partitioned[0][3] = c->partitioned[3][0] = c->partitioned[0][4] = c->partitioned[4][0] = true;
     cores_pass(c, 4000 * MS, true);
     raft_member leader = cores_leader(c);
     ck_assert(leader == 2 || leader == 3); /* core 4 lacks committed entries */
@@ -659,7 +659,7 @@ START_TEST(a_leader_that_skips_the_joint_configuration_is_reported) /* T34: hist
 }
 END_TEST
 
-START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* T30, T14: such a configuration is committed */
+START_TEST(a_truncation_below_a_replaced_configuration_is_reported) /* T30, T14: such a configuration is committed */
 {
     open_started(3, 0);
     struct raft_configuration first = c->configuration, second = c->configuration;
@@ -679,7 +679,7 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* T30, T14: such a
     m.as.append.last_index = 1;
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
     ck_assert_uint_eq(lead->last, 2);
-    other.index = 2; /* the newest configuration may be cut */
+    other.index = 2; /* the newest configuration may be truncated */
     m.as.append = (struct raft_append_entries){.prev_log_index = 1, .prev_log_term = 1, .last_index = 2};
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), 0);
     struct raft_configuration now;
@@ -689,7 +689,7 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* T30, T14: such a
     ck_assert_uint_eq(now.count, 3);
     ck_assert_uint_eq(now.members[0].priority, 1);
     flush(1);
-    other = (struct raft_entry){.index = 1, .term = 3, .bytes = 64}; /* a second cut must not remove entry 1 */
+    other = (struct raft_entry){.index = 1, .term = 3, .bytes = 64}; /* a second truncation must not remove entry 1 */
     m.term = 3;
     m.as.append = (struct raft_append_entries){.prev_log_index = 0, .last_index = 1};
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
@@ -712,8 +712,8 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, a_configuration_is_in_force_where_it_is_appended_and_not_when_committed);
     tcase_add_test(tests, the_effects_say_that_the_configuration_changed_once);
-    tcase_add_test(tests, a_cut_brings_the_configuration_before_back);
-    tcase_add_test(tests, a_cut_goes_back_to_a_configuration_whose_entry_is_compacted);
+    tcase_add_test(tests, a_truncation_brings_the_configuration_before_back);
+    tcase_add_test(tests, a_truncation_goes_back_to_a_configuration_whose_entry_is_compacted);
     tcase_add_test(tests, a_new_leader_counts_by_the_configuration_that_it_found_uncommitted);
     tcase_add_test(tests, no_change_before_an_entry_of_the_own_term_is_committed);
     tcase_add_test(tests, one_change_at_a_time_also_of_priorities);
@@ -738,7 +738,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_load_that_was_asked_for_a_removed_member_is_dropped);
     tcase_add_test(tests, a_configuration_passes_where_uncommitted_bytes_are_at_their_bound);
     tcase_add_test(tests, a_leader_that_skips_the_joint_configuration_is_reported);
-    tcase_add_test(tests, a_cut_below_a_replaced_configuration_is_reported);
+    tcase_add_test(tests, a_truncation_below_a_replaced_configuration_is_reported);
     tcase_add_test(tests, who_leaves_is_no_target_of_a_transfer);
 }
 

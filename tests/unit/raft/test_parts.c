@@ -44,17 +44,18 @@ START_TEST(a_log_after_a_base_knows_the_bases_term_and_nothing_before)
 }
 END_TEST
 
-START_TEST(a_cut_forgets_exactly_what_is_at_and_above_it)
+START_TEST(a_truncation_forgets_exactly_what_is_at_and_above_it)
 {
     static const raft_term terms[] = {1, 1, 2, 2, 3};
-    for (raft_index cut = 1; cut <= 5; cut++) {
+    for (raft_index truncate_from = 1; truncate_from <= 5; truncate_from++) {
         struct raft_log *log = log_of(terms, 5, 0, 0);
-        raft_log_cut(log, cut);
+        raft_log_truncate(log, truncate_from);
         raft_log_check(log);
-        ck_assert_uint_eq(log->last_index, cut - 1);
-        for (raft_index i = 1; i <= 5; i++) ck_assert_uint_eq(raft_log_term_at(log, i), i < cut ? terms[i - 1] : 0);
+        ck_assert_uint_eq(log->last_index, truncate_from - 1);
+        for (raft_index i = 1; i <= 5; i++)
+            ck_assert_uint_eq(raft_log_term_at(log, i), i < truncate_from ? terms[i - 1] : 0);
         raft_log_append(log, 9);
-        ck_assert_uint_eq(raft_log_term_at(log, cut), 9);
+        ck_assert_uint_eq(raft_log_term_at(log, truncate_from), 9);
         free(log);
     }
 }
@@ -137,11 +138,11 @@ START_TEST(a_completion_covers_all_persists_before_it_and_none_after) /* R2 */
 }
 END_TEST
 
-START_TEST(a_write_of_a_cut_entry_that_completes_late_proves_nothing) /* R2, T22: the append race */
+START_TEST(a_write_of_a_truncated_entry_that_completes_late_proves_nothing) /* R2, T22: the append race */
 {
     open_persists(0);
     hand_out(1, 0, 5); /* seq 1: entries 1..5 of an old term */
-    raft_persists_cut(&persists, 3);
+    raft_persists_truncate(&persists, 3);
     hand_out(2, 0, 4); /* seq 2: other entries 3, 4 */
     raft_persists_done(&persists, 1);
     ck_assert_uint_eq(persists.durable_index, 2);
@@ -150,23 +151,23 @@ START_TEST(a_write_of_a_cut_entry_that_completes_late_proves_nothing) /* R2, T22
 }
 END_TEST
 
-START_TEST(a_cut_lowers_the_durable_mark_too) /* R2, T21 */
+START_TEST(a_truncation_lowers_the_durable_mark_too) /* R2, T21 */
 {
     open_persists(9);
-    raft_persists_cut(&persists, 4);
+    raft_persists_truncate(&persists, 4);
     ck_assert_uint_eq(persists.durable_index, 3);
     ck_assert_uint_eq(hand_out(2, 0, 4), 1);
     ck_assert_uint_eq(effects.persist_first, 4);
 }
 END_TEST
 
-START_TEST(two_cuts_leave_the_lower_one_standing) /* R2 */
+START_TEST(two_truncations_leave_the_lower_one_standing) /* R2 */
 {
     open_persists(0);
     hand_out(1, 0, 9);
-    raft_persists_cut(&persists, 3);
+    raft_persists_truncate(&persists, 3);
     hand_out(2, 0, 9);
-    raft_persists_cut(&persists, 6);
+    raft_persists_truncate(&persists, 6);
     hand_out(3, 0, 6);
     raft_persists_done(&persists, 1);
     ck_assert_uint_eq(persists.durable_index, 2);
@@ -489,14 +490,14 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, every_index_has_its_term_and_none_outside);
     tcase_add_test(tests, a_log_after_a_base_knows_the_bases_term_and_nothing_before);
-    tcase_add_test(tests, a_cut_forgets_exactly_what_is_at_and_above_it);
+    tcase_add_test(tests, a_truncation_forgets_exactly_what_is_at_and_above_it);
     tcase_add_test(tests, term_runs_are_bounded_and_the_last_term_still_grows);
     tcase_add_test(tests, the_best_place_to_agree_skips_whole_terms);
     tcase_add_test(tests, one_persist_carries_all_that_is_new_and_nothing_else);
     tcase_add_test(tests, a_completion_covers_all_persists_before_it_and_none_after);
-    tcase_add_test(tests, a_write_of_a_cut_entry_that_completes_late_proves_nothing);
-    tcase_add_test(tests, a_cut_lowers_the_durable_mark_too);
-    tcase_add_test(tests, two_cuts_leave_the_lower_one_standing);
+    tcase_add_test(tests, a_write_of_a_truncated_entry_that_completes_late_proves_nothing);
+    tcase_add_test(tests, a_truncation_lowers_the_durable_mark_too);
+    tcase_add_test(tests, two_truncations_leave_the_lower_one_standing);
     tcase_add_test(tests, a_full_queue_keeps_what_is_due_and_hands_it_out_merged_later);
     tcase_add_test(tests, a_quorum_is_more_than_half_for_every_size);
     tcase_add_test(tests, a_quorum_takes_the_value_that_a_majority_has_reached);

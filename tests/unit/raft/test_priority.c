@@ -18,7 +18,7 @@ static void open_started(uint32_t count, uint8_t first, uint8_t second)
 
 static void set_up(raft_member id, bool up)
 {
-    for (uint32_t i = 0; i < c->count; i++) c->cut[i][id - 1] = c->cut[id - 1][i] = !up;
+    for (uint32_t i = 0; i < c->count; i++) c->partitioned[i][id - 1] = c->partitioned[id - 1][i] = !up;
 }
 
 START_TEST(the_highest_priority_campaigns_before_all_others)

@@ -2,7 +2,7 @@
 /* test_random.c - runs cores under random faults and checks progress after the faults stop. cores.c checks safety at
  * every step. Time is virtual, and reads and transfers run throughout. One seed decides all faults:
  * - Messages are lost, duplicated and reordered. Connections end, with or without a crash. Disks are slow.
- * - Cores pause, crash after any part of their pending writes, or are cut off in one or both directions.
+ * - Cores pause, crash after any part of their pending writes, or are partitioned in one or both directions.
  * - Members join as learners and are promoted, demoted, replaced and removed, also leaders and several at once.
  * - Priorities change. Removed members keep asking for votes or come back.
  * - Rings are full or have lost old entries. Logs are compacted, so that peers need snapshots.
@@ -27,7 +27,8 @@ struct profile {
     uint32_t loss_percent, double_percent, slow_percent; /* of messages */
     uint64_t delay_ns_max, slow_ns_max;
     uint64_t disk_ns_max;
-    uint32_t crash_percent, cut_percent, pause_percent, full_percent, hangup_percent, compact_percent; /* of actions */
+    uint32_t crash_percent, partition_percent, pause_percent, full_percent, hangup_percent,
+        compact_percent; /* of actions */
 };
 
 struct world {
@@ -47,10 +48,11 @@ struct world {
 
 /* Event counts over all seeds, to check that each kind of fault really happened. */
 static struct {
-    uint64_t steps, elections, commits, cuts, loads, crashes, reads, refused_reads, transfers_won, transfers_lost;
+    uint64_t steps, elections, commits, truncations, loads, crashes, reads, refused_reads, transfers_won,
+        transfers_lost;
     uint64_t full, inflight_max, hangups, compactions, installs;
     uint64_t changes[RAFT_CHANGE_LOSES_QUORUM + 1]; /* by answer */
-    uint64_t joints, joints_inherited, configurations_cut, retired, removed_prevotes;
+    uint64_t joints, joints_inherited, configurations_truncated, retired, removed_prevotes;
     uint64_t terms_refused;
 } seen;
 
@@ -74,14 +76,14 @@ static bool is_member(const struct raft_configuration *configuration, raft_membe
 static void watch(struct cores_core *core, const struct raft_result *result, const struct raft_effects *effects)
 {
     (void)core;
-    if (result->cut != 0) seen.cuts++;
+    if (result->truncated_from != 0) seen.truncations++;
     if (result->far_term) seen.terms_refused++;
     if (effects->role_changed && effects->role == RAFT_LEADER) seen.elections++;
     struct raft_configuration now;
     raft_configuration_read(core->raft, false, &now);
     bool joint = raft_configuration_is_joint(&now), member = is_member(&now, core->id);
     if (effects->configuration_changed && effects->role == RAFT_LEADER) seen.joints += joint;
-    if (effects->configuration_changed && result->cut != 0) seen.configurations_cut++;
+    if (effects->configuration_changed && result->truncated_from != 0) seen.configurations_truncated++;
     if (effects->role_changed && effects->role == RAFT_LEADER) seen.joints_inherited += joint;
     if (effects->role_changed && effects->role == RAFT_FOLLOWER && core->leads && !member) seen.retired++;
     if (effects->role_changed && effects->role == RAFT_PRECANDIDATE && !member) seen.removed_prevotes++;
@@ -145,16 +147,16 @@ static void deliver(struct world *w, uint32_t at)
     lk_assert(rc == 0); /* a core never sends an invalid message */
 }
 
-static void cut_links(struct world *w)
+static void partition_links(struct world *w)
 {
     uint32_t kind = (uint32_t)draw(w, 4);
-    memset(w->c->cut, 0, sizeof w->c->cut);
+    memset(w->c->partitioned, 0, sizeof w->c->partitioned);
     if (kind == 0) return; /* healed */
     for (uint32_t i = 0; i < w->c->count; i++)
         for (uint32_t k = 0; k < w->c->count; k++) {
-            if (kind == 1) w->c->cut[i][k] = (i == draw(w, w->c->count)) != (k == draw(w, w->c->count));
-            if (kind == 2) w->c->cut[i][k] = (i % 2) != (k % 2);
-            if (kind == 3) w->c->cut[i][k] = chance(w, 30); /* this often cuts only one direction */
+            if (kind == 1) w->c->partitioned[i][k] = (i == draw(w, w->c->count)) != (k == draw(w, w->c->count));
+            if (kind == 2) w->c->partitioned[i][k] = (i % 2) != (k % 2);
+            if (kind == 3) w->c->partitioned[i][k] = chance(w, 30); /* this often affects only one direction */
         }
 }
 
@@ -229,7 +231,7 @@ static void act(struct world *w)
         if (lead->up && !w->healed && chance(w, 2)) cores_transfer(lead, draw(w, c->count + 1));
     }
     if (w->healed) return;
-    if (chance(w, w->profile.cut_percent)) cut_links(w);
+    if (chance(w, w->profile.partition_percent)) partition_links(w);
     if (chance(w, w->profile.pause_percent)) w->paused_until_ns[place] = c->now_ns + draw(w, 1500 * MS);
     if (chance(w, w->profile.full_percent)) core->space_bytes = chance(w, 50) ? UINT64_MAX : draw(w, 2000);
     if (core->up && chance(w, 10) && core->commit > core->ring_first)
@@ -324,7 +326,7 @@ static void heal(struct world *w)
 {
     w->healed = true;
     w->profile = (struct profile){.delay_ns_max = 2 * MS, .slow_ns_max = 1, .disk_ns_max = 2 * MS};
-    memset(w->c->cut, 0, sizeof w->c->cut);
+    memset(w->c->partitioned, 0, sizeof w->c->partitioned);
     for (uint32_t i = 0; i < w->c->count; i++) {
         w->paused_until_ns[i] = 0;
         w->restart_at_ns[i] = w->c->now_ns;
@@ -417,7 +419,7 @@ static void run_seed(uint64_t seed, uint64_t steps)
         .slow_ns_max = 1 + draw(&w, 900 * MS),
         .disk_ns_max = 1 + draw(&w, chance(&w, 30) ? 200 * MS : 5 * MS),
         .crash_percent = calm ? 0 : (uint32_t)draw(&w, 4),
-        .cut_percent = calm ? 0 : (uint32_t)draw(&w, 4),
+        .partition_percent = calm ? 0 : (uint32_t)draw(&w, 4),
         .pause_percent = calm ? 0 : (uint32_t)draw(&w, 3),
         .full_percent = (uint32_t)draw(&w, 5),
         .hangup_percent = calm ? 0 : (uint32_t)draw(&w, 10),
@@ -468,27 +470,27 @@ START_TEST(cores_stay_safe_under_faults_and_go_on_after_them)
         snprintf(running, sizeof running, "replay with LOCKSTEP_SEED=0x%" PRIx64 "\n", first + i);
         run_seed(first + i, 12000);
     }
-    printf("steps %" PRIu64 ", elections %" PRIu64 ", committed %" PRIu64 ", cuts %" PRIu64 ", loads %" PRIu64
+    printf("steps %" PRIu64 ", elections %" PRIu64 ", committed %" PRIu64 ", truncations %" PRIu64 ", loads %" PRIu64
            ", crashes %" PRIu64 ", reads %" PRIu64 " + %" PRIu64 " refused, transfers %" PRIu64 " + %" PRIu64
            " failed, full %" PRIu64 ", in flight at most %" PRIu64 ", hang-ups of leaders %" PRIu64
            ", compactions %" PRIu64 ", installs %" PRIu64 ", terms refused %" PRIu64 "\n",
-           seen.steps, seen.elections, seen.commits, seen.cuts, seen.loads, seen.crashes, seen.reads,
+           seen.steps, seen.elections, seen.commits, seen.truncations, seen.loads, seen.crashes, seen.reads,
            seen.refused_reads, seen.transfers_won, seen.transfers_lost, seen.full, seen.inflight_max, seen.hangups,
            seen.compactions, seen.installs, seen.terms_refused);
-    printf("changes %" PRIu64 ", joint %" PRIu64 ", inherited %" PRIu64 ", cut %" PRIu64 ", leaders retired %" PRIu64
-           ", removed that asked %" PRIu64 "; refused: not yet %" PRIu64 ", runs %" PRIu64 ", no learner %" PRIu64
-           ", lags %" PRIu64 ", loses the quorum %" PRIu64 "\n",
-           seen.changes[RAFT_CHANGE_MAY], seen.joints, seen.joints_inherited, seen.configurations_cut, seen.retired,
-           seen.removed_prevotes, seen.changes[RAFT_CHANGE_NOT_YET], seen.changes[RAFT_CHANGE_RUNS],
+    printf("changes %" PRIu64 ", joint %" PRIu64 ", inherited %" PRIu64 ", truncated %" PRIu64
+           ", leaders retired %" PRIu64 ", removed that asked %" PRIu64 "; refused: not yet %" PRIu64 ", runs %" PRIu64
+           ", no learner %" PRIu64 ", lags %" PRIu64 ", loses the quorum %" PRIu64 "\n",
+           seen.changes[RAFT_CHANGE_MAY], seen.joints, seen.joints_inherited, seen.configurations_truncated,
+           seen.retired, seen.removed_prevotes, seen.changes[RAFT_CHANGE_NOT_YET], seen.changes[RAFT_CHANGE_RUNS],
            seen.changes[RAFT_CHANGE_NO_LEARNER], seen.changes[RAFT_CHANGE_LAGS],
            seen.changes[RAFT_CHANGE_LOSES_QUORUM]);
     if (seeds < 20) return;
-    ck_assert(seen.elections > 0 && seen.cuts > 0 && seen.loads > 0 && seen.crashes > 0);
+    ck_assert(seen.elections > 0 && seen.truncations > 0 && seen.loads > 0 && seen.crashes > 0);
     ck_assert(seen.reads > 0 && seen.refused_reads > 0 && seen.transfers_won > 0 && seen.transfers_lost > 0);
     ck_assert(seen.full > 0 && seen.inflight_max > 1 && seen.hangups > 0);
     ck_assert(seen.compactions > 0 && seen.installs > 0 && seen.terms_refused > 0);
     if (seeds < 200) return;
-    ck_assert(seen.joints > 0 && seen.joints_inherited > 0 && seen.configurations_cut > 0 && seen.retired > 0);
+    ck_assert(seen.joints > 0 && seen.joints_inherited > 0 && seen.configurations_truncated > 0 && seen.retired > 0);
     ck_assert(seen.removed_prevotes > 0);
     for (int i = 0; i <= RAFT_CHANGE_LOSES_QUORUM; i++) ck_assert(seen.changes[i] > 0);
 }

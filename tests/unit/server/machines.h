@@ -143,12 +143,12 @@ static inline void power_cut_everywhere(void)
     for (unsigned i = 0; i < node_count; i++) start_node(i);
 }
 
-static inline void isolate(unsigned i, bool cut)
+static inline void isolate(unsigned i, bool partitioned)
 {
     for (unsigned k = 0; k < node_count; k++) {
         if (k == i) continue;
-        sim_net_cut(cluster_net(cluster), i, k, cut);
-        sim_net_cut(cluster_net(cluster), k, i, cut);
+        sim_net_partition(cluster_net(cluster), i, k, partitioned);
+        sim_net_partition(cluster_net(cluster), k, i, partitioned);
     }
 }
 

@@ -236,7 +236,7 @@ START_TEST(one_emptied_node_that_hears_of_the_living_cluster_is_enough)
     for (unsigned i = 0; i < 3; i++) empty(cluster, i);
     for (unsigned hears = 0; hears < 3; hears++) {
         for (unsigned i = 0; i < 3; i++)
-            for (unsigned k = 3; k < 7; k++) sim_net_cut(cluster_net(cluster), i, k, i != hears);
+            for (unsigned k = 3; k < 7; k++) sim_net_partition(cluster_net(cluster), i, k, i != hears);
         for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
         cluster_run(cluster, 10 * SECOND);
         for (unsigned i = 0; i < 3; i++)

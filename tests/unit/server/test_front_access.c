@@ -615,7 +615,7 @@ START_TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
     ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
     int reader = open(path_of("audit.log"), O_RDWR);
     ck_assert_int_eq(unlink(path_of("audit.log")), 0);
-    unsigned written = lines_with("audit.log", "nnn...\"}"); /* the long name is cut */
+    unsigned written = lines_with("audit.log", "nnn...\"}"); /* the long name is truncated */
     ck_assert_uint_eq(written + lines_logged, served);
     close(reader);
 }

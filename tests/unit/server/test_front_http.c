@@ -66,7 +66,7 @@ START_TEST(the_page_comes_with_its_policy) /* O5 */
 }
 END_TEST
 
-START_TEST(an_answer_without_space_is_an_error_and_never_cut)
+START_TEST(an_answer_without_space_is_an_error_and_never_truncated)
 {
     ports_set_up();
     rig.front->shares.monitor.memory.bytes_max = 4096;
@@ -142,7 +142,7 @@ START_TEST(strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out) /*
 }
 END_TEST
 
-START_TEST(a_flood_from_another_host_does_not_cut_a_slow_probe) /* O6 */
+START_TEST(a_flood_from_another_host_does_not_disconnect_a_slow_probe) /* O6 */
 {
     int fds[2 * FRONT_MONITOR_CONNECTIONS_MAX];
     char answer[16] = "";
@@ -206,13 +206,13 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_connection_ends);
     tcase_add_test(tests, the_page_comes_with_its_policy);
-    tcase_add_test(tests, an_answer_without_space_is_an_error_and_never_cut);
+    tcase_add_test(tests, an_answer_without_space_is_an_error_and_never_truncated);
     tcase_add_test(tests, history_wraps_around_and_an_unknown_since_gets_all_rows);
     tcase_add_loop_test(tests, a_loopback_port_tells_a_public_name_nothing, 0, 2);
     tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);
     tcase_add_test(tests, probes_are_answered_when_clients_have_all_connections_and_memory);
     tcase_add_test(tests, strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out);
-    tcase_add_test(tests, a_flood_from_another_host_does_not_cut_a_slow_probe);
+    tcase_add_test(tests, a_flood_from_another_host_does_not_disconnect_a_slow_probe);
     tcase_add_test(tests, a_probe_on_a_full_client_port_is_answered_and_displaces_no_client);
     tcase_add_test(tests, a_link_leads_to_the_monitor_port_if_others_can_reach_it);
 }

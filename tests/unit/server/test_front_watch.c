@@ -68,7 +68,7 @@ START_TEST(wrong_request_is_refused)
 }
 END_TEST
 
-START_TEST(watcher_without_events_hears_of_progress_until_the_node_is_cut_off) /* W6 */
+START_TEST(watcher_without_events_hears_of_progress_until_the_node_is_isolated) /* W6 */
 {
     struct client_call *call = watch(client_open(&rig, 0), 0, 2, 0, 0);
     unsigned before = call->messages;
@@ -118,7 +118,7 @@ START_TEST(watchers_share_the_budget_of_a_turn) /* W5 */
 }
 END_TEST
 
-START_TEST(watcher_that_does_not_read_for_a_while_is_not_cut_off_by_other_events) /* W7 */
+START_TEST(watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events) /* W7 */
 {
     struct client *slow = client_open(&rig, 0);
     struct client_call *call = watch(slow, 0, 1, 0, 0);
@@ -150,10 +150,10 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, begin, finish);
     tcase_add_test(tests, wrong_request_is_refused);
-    tcase_add_test(tests, watcher_without_events_hears_of_progress_until_the_node_is_cut_off);
+    tcase_add_test(tests, watcher_without_events_hears_of_progress_until_the_node_is_isolated);
     tcase_add_test(tests, client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap);
     tcase_add_test(tests, watchers_share_the_budget_of_a_turn);
-    tcase_add_test(tests, watcher_that_does_not_read_for_a_while_is_not_cut_off_by_other_events);
+    tcase_add_test(tests, watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events);
     tcase_add_test(tests, old_bookmark_is_answered_only_if_no_event_was_lost);
 }
 

@@ -39,12 +39,12 @@ static void hand_over(const char *name, unsigned i)
     ck_assert_uint_eq(leader_of(cluster), i);
 }
 
-/* Cut n1 off from n2 and n3, or join them again. */
-static void cut_off(bool is_cut)
+/* Isolate n1 from n2 and n3, or join them again. */
+static void set_isolated(bool is_partitioned)
 {
     for (unsigned i = 1; i < 3; i++) {
-        sim_net_cut(cluster_net(cluster), 0, i, is_cut);
-        sim_net_cut(cluster_net(cluster), i, 0, is_cut);
+        sim_net_partition(cluster_net(cluster), 0, i, is_partitioned);
+        sim_net_partition(cluster_net(cluster), i, 0, is_partitioned);
     }
     cluster_run(cluster, 3 * SECOND);
 }
@@ -53,7 +53,7 @@ static void cut_off(bool is_cut)
 static void third_hears_only_fourth(bool only)
 {
     for (unsigned i = 0; i < 5; i++)
-        if (i != 2 && i != 3) sim_net_cut(cluster_net(cluster), i, 2, only);
+        if (i != 2 && i != 3) sim_net_partition(cluster_net(cluster), i, 2, only);
 }
 
 /* Remove n4, and return its handshake with the claim of a much newer configuration. */
@@ -82,7 +82,7 @@ START_TEST(a_removed_name_is_refused_after_compaction_and_restart_although_the_f
     struct transport_hello hello = fourth_is_removed();
     propose_some(cluster, 400);
     restart(0);
-    cut_off(true);
+    set_isolated(true);
     ck_assert_uint_gt(status_of(cluster, 0).raft.base_index, status_of(cluster, 0).configuration_index);
     ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
     hello.member_id = 0x999;
@@ -139,7 +139,7 @@ START_TEST(a_guest_may_only_lead_and_only_while_no_member_does)
     ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EUNAVAILABLE);
     cluster_run(cluster, 3 * SECOND);
     ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EUNAVAILABLE);
-    cut_off(true);
+    set_isolated(true);
     struct transport *guest = stranger_attach(cluster, 3, &hello);
     sim_net_watch_set(cluster_net(cluster), &(struct sim_net_watch){.sent = count_answers});
     const uint8_t ask[8] = {1}, forward[56] = {1, [8] = 1};
@@ -167,7 +167,7 @@ START_TEST(a_guest_may_only_lead_and_only_while_no_member_does)
 
     sim_net_detach(cluster_net(cluster), 3);
     guest = stranger_attach(cluster, 3, &hello);
-    cut_off(false);
+    set_isolated(false);
     beat.term = 100;
     ck_assert_int_eq(guest->ops->send(guest, &sends[0]), LOCKSTEP_EUNREACHABLE);
     sim_net_detach(cluster_net(cluster), 3);
@@ -180,7 +180,7 @@ START_TEST(only_a_member_confirms_a_name)
     begin(3, 3);
     struct transport_hello hello;
     node_transport_hello(cluster_node(cluster, 1), &hello);
-    cut_off(true);
+    set_isolated(true);
     struct node *node = cluster_node(cluster, 0);
     struct storage_configuration forged = *node_configuration(node);
     hello.member_id = hello.configuration_index = forged.index = 4711;
@@ -284,7 +284,7 @@ START_TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads
     struct storage_configuration forged = *node_configuration(cluster_node(cluster, 0));
     forged.index = 4711;
     snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
-    cut_off(true);
+    set_isolated(true);
     ck_assert_int_eq(greet_after_vouch(2, &forged), LOCKSTEP_EDENIED); /* this hello opens the claim */
     struct storage_configuration other_life = forged, other_cluster = forged;
     other_life.configuration.life = UINT32_MAX;
@@ -292,8 +292,8 @@ START_TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads
     ck_assert_int_eq(greet_after_vouch(2, &other_life), LOCKSTEP_EDENIED);
     ck_assert_int_eq(greet_after_vouch(2, &other_cluster), LOCKSTEP_EDENIED);
     ck_assert_int_eq(greet_after_vouch(2, &forged), 0);
-    cut_off(false);
-    cut_off(true);
+    set_isolated(false);
+    set_isolated(true);
     ck_assert_int_eq(greet_after_vouch(2, NULL), LOCKSTEP_EDENIED);
     cluster_close(cluster);
 }
@@ -304,7 +304,7 @@ START_TEST(an_empty_node_joins_a_leader_that_a_node_of_its_file_names)
     begin(5, 3);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
     hand_over("n4", 3);
-    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), i, 4, true);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, 4, true);
     restart(4);
     int number = cluster_change_kind(cluster, 3, NODE_CHANGE_ADD, 4, 20 * SECOND);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 5 * SECOND), LOCKSTEP_EINVAL);
@@ -312,7 +312,7 @@ START_TEST(an_empty_node_joins_a_leader_that_a_node_of_its_file_names)
     restart(4);
     number = cluster_change_kind(cluster, 3, NODE_CHANGE_ADD, 4, 20 * SECOND);
     cluster_run(cluster, SECOND);
-    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), i, 4, false);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, 4, false);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), 0);
     cluster_close(cluster);
 }

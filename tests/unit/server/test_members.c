@@ -291,12 +291,12 @@ START_TEST(replacement_is_answered_by_who_knows_the_joint_configuration_only) /*
         status = status_of(cluster, leader);
         ck_assert(!cluster_change_result(cluster, number)->done);
     }
-    sim_net_cut(cluster_net(cluster), leader, other, true);
-    sim_net_cut(cluster_net(cluster), victim, other, true);
+    sim_net_partition(cluster_net(cluster), leader, other, true);
+    sim_net_partition(cluster_net(cluster), victim, other, true);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), 0);
     ck_assert(status_of(cluster, other).joint);
     cluster_crash(cluster, leader);
-    sim_net_cut(cluster_net(cluster), victim, other, false);
+    sim_net_partition(cluster_net(cluster), victim, other, false);
     ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND), (int)victim);
     propose_some(cluster, 10);
     cluster_close(cluster);
@@ -432,15 +432,15 @@ START_TEST(change_in_a_partition_loses_nothing_that_was_acknowledged) /* T37 */
         for (unsigned i = 0; i < 3; i++) { /* the leader and the new node on one side, two voters on the other */
             if (i == leader) continue;
             for (int way = 0; way < 2; way++) {
-                sim_net_cut(cluster_net(cluster), way ? leader : i, way ? i : leader, true);
-                sim_net_cut(cluster_net(cluster), way ? 3 : i, way ? i : 3, true);
+                sim_net_partition(cluster_net(cluster), way ? leader : i, way ? i : leader, true);
+                sim_net_partition(cluster_net(cluster), way ? 3 : i, way ? i : 3, true);
             }
         }
         for (unsigned k = 0; k < 20; k++) cluster_propose(cluster, leader, false);
         cluster_run(cluster, 3 * SECOND);
         propose_some(cluster, 20); /* at the other side's leader */
         for (unsigned i = 0; i < 4; i++)
-            for (unsigned j = 0; j < 4; j++) sim_net_cut(cluster_net(cluster), i, j, false);
+            for (unsigned j = 0; j < 4; j++) sim_net_partition(cluster_net(cluster), i, j, false);
         (void)cluster_change_wait(cluster, number, 5 * SECOND);
         ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
         propose_some(cluster, 10);
@@ -560,9 +560,9 @@ START_TEST(birth_messages_of_any_bytes_change_nothing) /* I2: outside data is ch
         count += 8 + (uint32_t)random_below(random, 64);
         for (uint64_t flips = random_below(random, 4); flips > 0; flips--)
             bytes[random_below(random, count)] ^= (uint8_t)(1 << random_below(random, 8));
-        unsigned cut = random_chance(random, 1, 3) ? (unsigned)random_below(random, count + 1) : count;
+        unsigned length = random_chance(random, 1, 3) ? (unsigned)random_below(random, count + 1) : count;
         const struct transport_send send = {
-            .peer = k % 2 == 0 ? 0 : 3, .type = MESSAGE_BIRTH, .body = bytes, .body_bytes = cut};
+            .peer = k % 2 == 0 ? 0 : 3, .type = MESSAGE_BIRTH, .body = bytes, .body_bytes = length};
         (void)stranger->ops->send(stranger, &send);
         if (k % 16 == 0) cluster_run(cluster, CLUSTER_MS);
     }
@@ -581,7 +581,8 @@ END_TEST
 START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
 {
     struct cluster *cluster = start(4, 3, 20);
-    for (unsigned i = 0; i < 9; i++) sim_net_cut(cluster_net(cluster), i / 3, i % 3, true); /* I4: no member leads */
+    for (unsigned i = 0; i < 9; i++)
+        sim_net_partition(cluster_net(cluster), i / 3, i % 3, true); /* I4: no member leads */
     cluster_run(cluster, 3 * SECOND);
     for (unsigned i = 0; i < 3; i++) {
         struct transport_owner owner = node_transport_owner(cluster_node(cluster, i));
@@ -598,7 +599,7 @@ START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
             ck_assert_int_eq(rc, k == 0 ? LOCKSTEP_EINVAL : 0); /* each replaces an unreachable stranger */
         }
     }
-    for (unsigned i = 0; i < 9; i++) sim_net_cut(cluster_net(cluster), i / 3, i % 3, false);
+    for (unsigned i = 0; i < 9; i++) sim_net_partition(cluster_net(cluster), i / 3, i % 3, false);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0); /* every member still has a peer number for n4 */
     propose_some(cluster, 10);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
@@ -686,7 +687,7 @@ START_TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_re
     propose_some(cluster, 5);
     for (unsigned i = 0; i < 3; i++)
         for (int way = 0; way < 2 && i != lonely; way++)
-            sim_net_cut(cluster_net(cluster), way ? lonely : i, way ? i : lonely, true);
+            sim_net_partition(cluster_net(cluster), way ? lonely : i, way ? i : lonely, true);
     (void)cluster_change_kind(cluster, lonely, NODE_CHANGE_ADD, 3, SECOND);
     for (unsigned k = 0; k < 100 && status_of(cluster, lonely).configuration_index == 0; k++)
         cluster_run(cluster, CLUSTER_MS);
@@ -694,12 +695,12 @@ START_TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_re
     ck_assert_uint_gt(status.configuration_index, status.raft.commit); /* the addition of n4 is not committed */
     cluster_run(cluster, SECOND);
     ck_assert(!status_of(cluster, 3).born);
-    for (int way = 0; way < 2; way++) sim_net_cut(cluster_net(cluster), way ? lonely : 3, way ? 3 : lonely, true);
+    for (int way = 0; way < 2; way++) sim_net_partition(cluster_net(cluster), way ? lonely : 3, way ? 3 : lonely, true);
     cluster_crash(cluster, lonely);
     ck_assert(cluster_start(cluster, lonely));
     propose_some(cluster, 5); /* at the other side's leader */
     for (unsigned i = 0; i < 4; i++)
-        for (unsigned j = 0; j < 4; j++) sim_net_cut(cluster_net(cluster), i, j, false);
+        for (unsigned j = 0; j < 4; j++) sim_net_partition(cluster_net(cluster), i, j, false);
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     ck_assert_uint_eq(status_of(cluster, lonely).configuration_index, 0);
     for (unsigned k = 0; k < 30 && leader_of(cluster) != lonely; k++) { /* `lonely` must be able to lead again */
@@ -833,7 +834,7 @@ static void hurt_something(struct cluster *cluster, struct random *random, bool 
         removed[i] = false;
         (void)cluster_start(cluster, i);
         break;
-    default: sim_net_cut(cluster_net(cluster), i, j, i != j && random_chance(random, 1, 3)); break;
+    default: sim_net_partition(cluster_net(cluster), i, j, i != j && random_chance(random, 1, 3)); break;
     }
 }
 
@@ -865,7 +866,7 @@ START_TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step chec
         sim_net_faults_set(cluster_net(cluster),
                            &(struct sim_net_faults){.delay_ns_min = 20000, .delay_ns_max = 200000});
         for (unsigned i = 0; i < 6; i++) {
-            for (unsigned j = 0; j < 6; j++) sim_net_cut(cluster_net(cluster), i, j, false);
+            for (unsigned j = 0; j < 6; j++) sim_net_partition(cluster_net(cluster), i, j, false);
             if (!cluster_runs(cluster, i)) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
         }
         ck_assert_int_ge(cluster_run_until_writable(cluster, 20 * SECOND), 0);

@@ -113,7 +113,7 @@ START_TEST(a_forward_is_settled_at_once_when_the_leader_hangs_up)
 {
     struct cluster *cluster = start(3, 16);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
-    sim_net_cut(cluster_net(cluster), follower, leader, true); /* the request is lost: no answer will come */
+    sim_net_partition(cluster_net(cluster), follower, leader, true); /* the request is lost: no answer will come */
     uint32_t p = cluster_propose(cluster, follower, true);
     uint32_t q = cluster_query(cluster, follower, NODE_LINEARIZABLE, true);
     cluster_run(cluster, CLUSTER_MS);
@@ -170,11 +170,11 @@ START_TEST(a_leader_whose_process_died_is_replaced_at_once) /* closed connection
 }
 END_TEST
 
-START_TEST(a_leader_that_is_cut_off_hangs_up_on_nobody) /* only a timeout can detect a cut */
+START_TEST(a_leader_that_is_isolated_hangs_up_on_nobody) /* only a timeout can detect a partition */
 {
     struct cluster *cluster = start(3, 18);
     unsigned old = leader_of(cluster);
-    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), old, i, true);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), old, i, true);
     cluster_crash(cluster, old);
     ck_assert_int_eq(cluster_run_until_writable(cluster, 200 * CLUSTER_MS), -1);
     ck_assert_int_ge(cluster_run_until_writable(cluster, 2 * SECOND), 0);
@@ -192,7 +192,7 @@ START_TEST(a_leader_that_one_follower_lost_leads_on) /* thesis 4.2.3; T5, T12 */
         node_status_read(cluster_node(cluster, leader), &before);
         sim_net_hang_up(cluster_net(cluster), leader, alone);
         cluster_run(cluster, CLUSTER_MS);
-        sim_net_cut(cluster_net(cluster), leader, alone, true); /* until the connection is back */
+        sim_net_partition(cluster_net(cluster), leader, alone, true); /* until the connection is back */
         for (int ms = 0; ms < 1000; ms++) { /* at once, or a timeout later if the leader was heard once more */
             cluster_run(cluster, CLUSTER_MS);
             node_status_read(cluster_node(cluster, alone), &asking);
@@ -200,7 +200,7 @@ START_TEST(a_leader_that_one_follower_lost_leads_on) /* thesis 4.2.3; T5, T12 */
         }
         ck_assert_int_eq(asking.raft.role, RAFT_PRECANDIDATE);
         uint32_t meanwhile = cluster_propose(cluster, leader, false);
-        sim_net_cut(cluster_net(cluster), leader, alone, false);
+        sim_net_partition(cluster_net(cluster), leader, alone, false);
         cluster_run(cluster, 100 * CLUSTER_MS);
         node_status_read(cluster_node(cluster, leader), &after);
         ck_assert_int_eq(after.raft.role, RAFT_LEADER);
@@ -233,12 +233,12 @@ END_TEST
 
 /* The old leader holds as many uncommitted bytes as R10 allows, and an entry of the smallest size must replace them. */
 START_TEST(
-    a_leader_that_was_cut_off_with_as_much_as_it_may_append_follows_again) /* R10; found by tests/sim: seed 0xf6be5 */
+    a_leader_that_was_isolated_with_as_much_as_it_may_append_follows_again) /* R10; found by tests/sim: seed 0xf6be5 */
 {
     struct cluster *cluster = nodes_start(
         &(struct cluster_options){.nodes = 3, .seed = unit_seed(21), .ring_bytes = 1 << 19, .payload_bytes = 1000});
     unsigned old = leader_of(cluster);
-    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), old, i, i != old);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), old, i, i != old);
     uint32_t number;
     do {
         number = cluster_propose(cluster, old, false);
@@ -255,7 +255,7 @@ START_TEST(
     ck_assert_uint_eq(status.counters.rejected_full, 1);
     cluster_run(cluster, 3 * SECOND);
     ck_assert_int_ne(leader_of(cluster), (int)old);
-    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), old, i, false);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), old, i, false);
     ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
     cluster_close(cluster);
 }
@@ -276,15 +276,15 @@ START_TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
         }
     }
     unsigned leader = leader_of(cluster), lagging = (leader + 1) % 3;
-    sim_net_cut(cluster_net(cluster), leader, lagging, true);
-    sim_net_cut(cluster_net(cluster), lagging, leader, true);
+    sim_net_partition(cluster_net(cluster), leader, lagging, true);
+    sim_net_partition(cluster_net(cluster), lagging, leader, true);
     for (unsigned k = 0; k < 400; k++) { /* 1.6 MB through a ring of 512 KiB */
         cluster_propose(cluster, leader, false);
         if (k % 4 == 3) cluster_run(cluster, CLUSTER_MS);
     }
     cluster_run(cluster, SECOND);
-    sim_net_cut(cluster_net(cluster), leader, lagging, false);
-    sim_net_cut(cluster_net(cluster), lagging, leader, false);
+    sim_net_partition(cluster_net(cluster), leader, lagging, false);
+    sim_net_partition(cluster_net(cluster), lagging, leader, false);
     ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), cluster_applied_count(cluster, leader));
     cluster_close(cluster);
@@ -320,14 +320,14 @@ START_TEST(a_leader_that_cannot_read_its_log_names_the_entry_and_goes) /* J7: no
 }
 END_TEST
 
-START_TEST(a_leader_that_is_cut_off_says_unknown_and_acknowledges_nothing)
+START_TEST(a_leader_that_is_isolated_says_unknown_and_acknowledges_nothing)
 {
     struct cluster *cluster = start(3, 12);
     unsigned old = leader_of(cluster);
     for (unsigned i = 0; i < 3; i++) {
         if (i == old) continue;
-        sim_net_cut(cluster_net(cluster), old, i, true);
-        sim_net_cut(cluster_net(cluster), i, old, true);
+        sim_net_partition(cluster_net(cluster), old, i, true);
+        sim_net_partition(cluster_net(cluster), i, old, true);
     }
     uint32_t p = cluster_propose(cluster, old, false);
     cluster_run(cluster, 5 * SECOND);
@@ -336,8 +336,8 @@ START_TEST(a_leader_that_is_cut_off_says_unknown_and_acknowledges_nothing)
     ck_assert_uint_ne(new, old);
     propose_many(cluster, new, 50, 16);
     for (unsigned i = 0; i < 3; i++) {
-        sim_net_cut(cluster_net(cluster), old, i, false);
-        sim_net_cut(cluster_net(cluster), i, old, false);
+        sim_net_partition(cluster_net(cluster), old, i, false);
+        sim_net_partition(cluster_net(cluster), i, old, false);
     }
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     ck_assert_uint_eq(cluster_applied_count(cluster, old), 50);
@@ -369,7 +369,7 @@ START_TEST(a_leader_without_a_quorum_answers_no_linearizable_query) /* R5, T46 *
     struct cluster *cluster = start(3, 14);
     unsigned leader = leader_of(cluster);
     for (unsigned i = 0; i < 3; i++)
-        if (i != leader) sim_net_cut(cluster_net(cluster), leader, i, true);
+        if (i != leader) sim_net_partition(cluster_net(cluster), leader, i, true);
     uint32_t read = cluster_query(cluster, leader, NODE_LINEARIZABLE, false);
     uint32_t local = cluster_query(cluster, leader, NODE_LOCAL, false);
     cluster_run(cluster, 5 * SECOND);
@@ -404,8 +404,8 @@ END_TEST
 static void isolate(struct cluster *cluster, unsigned node)
 {
     for (unsigned i = 0; i < 3; i++) {
-        sim_net_cut(cluster_net(cluster), i, node, true);
-        sim_net_cut(cluster_net(cluster), node, i, true);
+        sim_net_partition(cluster_net(cluster), i, node, true);
+        sim_net_partition(cluster_net(cluster), node, i, true);
     }
 }
 
@@ -432,10 +432,10 @@ START_TEST(a_follower_read_whose_question_is_lost_asks_again_after_two_heartbeat
 {
     struct cluster *cluster = start(3, 36);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
-    sim_net_cut(cluster_net(cluster), follower, leader, true);
+    sim_net_partition(cluster_net(cluster), follower, leader, true);
     uint32_t q = cluster_query(cluster, follower, NODE_FOLLOWER, false);
     cluster_run(cluster, CLUSTER_MS);
-    sim_net_cut(cluster_net(cluster), follower, leader, false);
+    sim_net_partition(cluster_net(cluster), follower, leader, false);
     uint64_t heartbeat_ns = node_options_of(cluster_node(cluster, follower))->heartbeat_ns;
     cluster_run(cluster, 2 * heartbeat_ns + 10 * CLUSTER_MS);
     ck_assert(cluster_query_result(cluster, q)->done);
@@ -817,13 +817,13 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_forward_is_settled_at_once_when_the_leader_hangs_up);
     tcase_add_test(tests, a_reply_meant_for_the_process_before_a_restart_reaches_nobody);
     tcase_add_test(tests, a_leader_whose_process_died_is_replaced_at_once);
-    tcase_add_test(tests, a_leader_that_is_cut_off_hangs_up_on_nobody);
+    tcase_add_test(tests, a_leader_that_is_isolated_hangs_up_on_nobody);
     tcase_add_test(tests, a_leader_that_one_follower_lost_leads_on);
     tcase_add_test(tests, a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log);
-    tcase_add_test(tests, a_leader_that_was_cut_off_with_as_much_as_it_may_append_follows_again);
+    tcase_add_test(tests, a_leader_that_was_isolated_with_as_much_as_it_may_append_follows_again);
     tcase_add_test(tests, a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags);
     tcase_add_test(tests, a_leader_that_cannot_read_its_log_names_the_entry_and_goes);
-    tcase_add_test(tests, a_leader_that_is_cut_off_says_unknown_and_acknowledges_nothing);
+    tcase_add_test(tests, a_leader_that_is_isolated_says_unknown_and_acknowledges_nothing);
     tcase_add_test(tests, a_linearizable_query_sees_what_was_acknowledged_before_it);
     tcase_add_test(tests, a_leader_without_a_quorum_answers_no_linearizable_query);
     tcase_add_test(tests, a_follower_read_sees_what_was_acknowledged_before_it);

@@ -271,8 +271,11 @@ START_TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_
         .to = status.identity.member_id,
         .term = next.term,
         .as.append = {.prev_log_index = slot.index, .prev_log_term = slot.term, .last_index = next.index}};
-    const struct transport_send send = {
-        .peer = 0, .type = MESSAGE_RAFT, .raft = &append, .entries = entries, .entries_bytes = header.bytes + next.bytes};
+    const struct transport_send send = {.peer = 0,
+                                        .type = MESSAGE_RAFT,
+                                        .raft = &append,
+                                        .entries = entries,
+                                        .entries_bytes = header.bytes + next.bytes};
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     for (unsigned ms = 0; ms < 1000 && cluster_runs(a->cluster, 0); ms++) cluster_run(a->cluster, CLUSTER_MS);
     ck_assert(!cluster_runs(a->cluster, 0));

@@ -307,7 +307,7 @@ END_TEST
 START_TEST(member_that_hears_the_leader_but_is_not_heard_gets_no_command) /* X5 */
 {
     begin();
-    sim_net_cut(cluster_net(cluster), other, leader, true);
+    sim_net_partition(cluster_net(cluster), other, leader, true);
     cluster_run(cluster, 3 * SECOND);
     raft_index last = status_of(cluster, other).raft.last_index;
     ck_assert_int_eq(outcome_of(propose_to(0)).error, 0);
@@ -337,7 +337,7 @@ START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_entry) /* X5
 }
 END_TEST
 
-/* The member `other` gets the faulty command and is then cut off. Returns the proposal. */
+/* The member `other` gets the faulty command and is then isolated. Returns the proposal. */
 static uint32_t lose_member_after_command(void)
 {
     raft_index last = status_of(cluster, other).raft.last_index;
@@ -355,7 +355,7 @@ START_TEST(operator_may_skip_without_a_member_that_reports_but_hears_nothing) /*
 {
     begin();
     uint32_t faulty = lose_member_after_command();
-    sim_net_cut(cluster_net(cluster), other, leader, false);
+    sim_net_partition(cluster_net(cluster), other, leader, false);
     cluster_run(cluster, 8 * SECOND);
     expect_refusal(skip(2, false), "does not hear the leader");
     expect_done(skip(2, true));
@@ -483,7 +483,7 @@ START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
     run_until(stands(leader), SECOND);
     /* A follower that pledges before its second fault does not stand, so the leader must not hear of a majority yet. */
-    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), i, leader, true);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, leader, true);
     run_until(stands(follower) && stands(other), SECOND);
     isolate(leader, false);
     cluster_run(cluster, 25 * SECOND);

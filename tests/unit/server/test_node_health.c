@@ -52,8 +52,8 @@ static void harm_follower(int harm)
         start_node(follower);
     }
     for (unsigned i = 0; i < node_count; i++) {
-        if (harm == HEARS_NOBODY) sim_net_cut(cluster_net(cluster), i, follower, true);
-        if (harm == IS_NOT_HEARD) sim_net_cut(cluster_net(cluster), follower, i, true);
+        if (harm == HEARS_NOBODY) sim_net_partition(cluster_net(cluster), i, follower, true);
+        if (harm == IS_NOT_HEARD) sim_net_partition(cluster_net(cluster), follower, i, true);
         if (harm != MACHINES_WAIT || i == leader || i == other) continue;
         cluster_machine_delay(cluster, i, HOUR);
         restart_with(i, CLUSTER_V1, false);
@@ -79,14 +79,14 @@ END_TEST
 START_TEST(followers_that_do_not_hear_each_other_need_their_leader)
 {
     begin();
-    sim_net_cut(cluster_net(cluster), follower, other, true);
+    sim_net_partition(cluster_net(cluster), follower, other, true);
     trickle(6);
     for (unsigned i = 0; i < node_count; i++) ck_assert_uint_eq(view(i)->may_fail, 0);
     expect_words(shown(other, PROBLEM_MEMBER_SILENT)->advice, "Check the network between");
     cluster_crash(cluster, leader);
     ck_assert(!commands_go_on());
     expect_words(shown(other, PROBLEM_NO_LEADER)->text, "1 of 3 voters is here, 2 are needed.");
-    expect_words(view(other)->sentence, "it is cut off");
+    expect_words(view(other)->sentence, "it is isolated");
 }
 END_TEST
 
@@ -157,23 +157,23 @@ START_TEST(restarted_node_is_ready_only_when_it_has_caught_up)
 }
 END_TEST
 
-/* _i: the cut link leads 0 = to the leader, 1 = to the other follower, 2 = from the other follower */
+/* _i: the partition link leads 0 = to the leader, 1 = to the other follower, 2 = from the other follower */
 START_TEST(restarted_node_is_ready_only_when_it_is_linked_with_the_others)
 {
     begin();
     unsigned from = _i == 2 ? other : follower, to = _i == 0 ? leader : _i == 1 ? other : follower;
     cluster_kill(cluster, follower);
     cluster_run(cluster, 3 * SECOND);
-    sim_net_cut(cluster_net(cluster), from, to, true);
+    sim_net_partition(cluster_net(cluster), from, to, true);
     start_node(follower);
     for (unsigned ms = 0; ms < 6000; ms += 10) {
         cluster_run(cluster, 10 * CLUSTER_MS);
         ck_assert(!status_of(cluster, follower).ready);
     }
-    sim_net_cut(cluster_net(cluster), from, to, false);
+    sim_net_partition(cluster_net(cluster), from, to, false);
     run_until(status_of(cluster, follower).ready, 3 * SECOND);
 
-    sim_net_cut(cluster_net(cluster), from, to, true); /* later on, only the link with the leader counts */
+    sim_net_partition(cluster_net(cluster), from, to, true); /* later on, only the link with the leader counts */
     trickle(5);
     ck_assert(status_of(cluster, follower).ready == (_i != 0));
     ck_assert(status_of(cluster, other).ready);
@@ -192,11 +192,11 @@ START_TEST(harmed_member_does_not_keep_a_restarted_node_from_being_ready)
 }
 END_TEST
 
-START_TEST(cut_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready)
+START_TEST(partition_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready)
 {
     begin_with_learner();
     unsigned voter = 1 - leader, learner = 2;
-    sim_net_cut(cluster_net(cluster), voter, learner, true);
+    sim_net_partition(cluster_net(cluster), voter, learner, true);
     unsigned restarted = _i == 0 ? voter : learner;
     cluster_kill(cluster, restarted);
     start_node(restarted);
@@ -341,7 +341,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_has_caught_up, 0, 2);
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_is_linked_with_the_others, 0, 3);
     tcase_add_loop_test(tests, harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 4);
-    tcase_add_loop_test(tests, cut_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2);
+    tcase_add_loop_test(tests, partition_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2);
     tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
     tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
     tcase_add_test(tests, events_tell_why_the_leader_changed);

@@ -34,7 +34,8 @@ START_TEST(a_leader_with_a_lease_answers_reads_without_a_round)
 {
     struct cluster *cluster = start(unit_seed(1), ALL);
     unsigned leader = lead(cluster);
-    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), i, leader, true); /* no answer comes any more */
+    for (unsigned i = 0; i < 3; i++)
+        sim_net_partition(cluster_net(cluster), i, leader, true); /* no answer comes any more */
     const struct cluster_query *read = read_within_a_millisecond(cluster, leader);
     ck_assert(read->done);
     ck_assert_int_eq(read->error, 0);
@@ -68,7 +69,7 @@ START_TEST(a_leader_without_a_lease_asks_a_majority_for_every_read)
 {
     struct cluster *cluster = start(unit_seed(2), 0);
     unsigned leader = lead(cluster);
-    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), i, leader, true);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, leader, true);
     ck_assert(!read_within_a_millisecond(cluster, leader)->done);
     cluster_close(cluster);
 }
@@ -85,7 +86,7 @@ static uint64_t newest_acknowledged(const struct cluster *cluster, uint32_t *see
     return newest;
 }
 
-/* Let the clocks drift by the given percentages and delay the voters' turns. Cut the leader off; the voters see its
+/* Let the clocks drift by the given percentages and delay the voters' turns. Isolate the leader; the voters see its
  * connections close and elect a new leader. Query the old leader all the time. Returns how many of these reads
  * missed a command that the new leader had already acknowledged. */
 static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_percent, uint64_t voters_late_ns)
@@ -103,8 +104,8 @@ static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_
     for (unsigned k = 0; k < 2; k++) sim_net_hang_up(cluster_net(cluster), old, others[k]);
     cluster_run(cluster, CLUSTER_MS);
     for (unsigned k = 0; k < 2; k++) {
-        sim_net_cut(cluster_net(cluster), others[k], old, true);
-        sim_net_cut(cluster_net(cluster), old, others[k], true);
+        sim_net_partition(cluster_net(cluster), others[k], old, true);
+        sim_net_partition(cluster_net(cluster), old, others[k], true);
     }
     uint64_t acknowledged = 16;
     uint32_t seen = 16;
@@ -119,7 +120,7 @@ static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_
     return stale;
 }
 
-START_TEST(a_leader_that_was_cut_off_reads_nothing_old_by_its_lease) /* T17 */
+START_TEST(a_leader_that_was_isolated_reads_nothing_old_by_its_lease) /* T17 */
 {
     uint64_t seed = unit_seed(10);
     for (uint64_t k = 0; k < unit_rounds(4); k++) ck_assert_uint_eq(count_stale_reads(seed + k, 0, 0, 0), 0);
@@ -232,7 +233,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_leader_with_a_lease_answers_reads_without_a_round);
     tcase_add_test(tests, a_follower_reads_what_was_just_acknowledged_without_a_heartbeat);
     tcase_add_test(tests, a_leader_without_a_lease_asks_a_majority_for_every_read);
-    tcase_add_test(tests, a_leader_that_was_cut_off_reads_nothing_old_by_its_lease);
+    tcase_add_test(tests, a_leader_that_was_isolated_reads_nothing_old_by_its_lease);
     tcase_add_test(tests, no_read_is_old_though_voters_are_stopped_in_the_middle_of_a_turn);
     tcase_add_test(tests, no_read_is_old_while_clocks_drift_within_the_bound);
     tcase_add_test(tests, old_reads_are_seen_here_when_clocks_drift_beyond_the_bound);

@@ -17,7 +17,7 @@ static void change(enum node_change_kind kind)
     ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), 0);
 }
 
-static void cut_off(bool on)
+static void set_isolated(bool on)
 {
     isolate(other, on);
 }
@@ -27,9 +27,9 @@ static void stopped(bool on)
     cluster_pause(cluster, follower, on);
 }
 
-static void cut_one_way(bool on)
+static void partition_one_way(bool on)
 {
-    sim_net_cut(cluster_net(cluster), other, follower, on);
+    sim_net_partition(cluster_net(cluster), other, follower, on);
 }
 
 static void started_alone(bool on)
@@ -498,9 +498,9 @@ static const struct {
     unsigned may_fail;
     const char *words;
 } cases[PROBLEM_CODES] = {
-    [PROBLEM_NO_LEADER] = {cut_off, LEVEL_BAD, 0, "Commands are refused: "},
+    [PROBLEM_NO_LEADER] = {set_isolated, LEVEL_BAD, 0, "Commands are refused: "},
     [PROBLEM_MEMBER_SILENT] = {stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
-    [PROBLEM_LINK_CUT] = {cut_one_way, LEVEL_WARN, 0, "nF does not hear nO.|"},
+    [PROBLEM_NETWORK_PARTITION] = {partition_one_way, LEVEL_WARN, 0, "nF does not hear nO.|"},
     [PROBLEM_NOT_FOUNDED] = {started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
     [PROBLEM_NOT_ADMITTED] = {emptied, LEVEL_WARN, 0, "|lockstep member replace nF"},
     [PROBLEM_REPAIRING] = {damaged_at_start, LEVEL_WARN, 0, "nF neither votes nor leads"},

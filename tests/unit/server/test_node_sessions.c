@@ -51,11 +51,11 @@ static struct runner_status runner_of(struct cluster *cluster, unsigned i)
     return status.runner;
 }
 
-/* Cut or restore the link in both directions. */
-static void cut(struct cluster *cluster, unsigned a, unsigned b, bool is_cut)
+/* Partition or heal the link in both directions. */
+static void partition(struct cluster *cluster, unsigned a, unsigned b, bool is_partitioned)
 {
-    sim_net_cut(cluster_net(cluster), a, b, is_cut);
-    sim_net_cut(cluster_net(cluster), b, a, is_cut);
+    sim_net_partition(cluster_net(cluster), a, b, is_partitioned);
+    sim_net_partition(cluster_net(cluster), b, a, is_partitioned);
 }
 
 START_TEST(a_session_is_opened_by_a_command_and_known_to_every_replica)
@@ -348,13 +348,13 @@ START_TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: keep-
     snprintf(name, sizeof name, "n%u", target + 1);
     for (unsigned k = 0; k < 25; k++) {
         while (cluster_transfer(cluster, leader, name) != 0) cluster_run(cluster, CLUSTER_MS); /* await the target */
-        sim_net_cut(cluster_net(cluster), leader, target, true);
+        sim_net_partition(cluster_net(cluster), leader, target, true);
         cluster_run(cluster, 10 * CLUSTER_MS);
         const struct cluster_proposal *p =
             ended(cluster, cluster_propose_kind(cluster, leader, COMMAND_SESSION_KEEP, session));
         ck_assert_int_eq(p->error, LOCKSTEP_EUNAVAILABLE);
         while (cluster_transfer_result(cluster) == 1) cluster_run(cluster, CLUSTER_MS);
-        sim_net_cut(cluster_net(cluster), leader, target, false);
+        sim_net_partition(cluster_net(cluster), leader, target, false);
         ck_assert_uint_eq(leader_of(cluster), leader);
     }
     ck_assert(session_lives(cluster, session, 1));
@@ -417,14 +417,14 @@ START_TEST(log_time_that_is_ahead_is_caught_up_with) /* M8: a clock that was wro
 }
 END_TEST
 
-START_TEST(a_session_opened_by_a_leader_that_is_cut_off_never_was) /* T29 */
+START_TEST(a_session_opened_by_a_leader_that_is_isolated_never_was) /* T29 */
 {
     struct cluster *cluster = start(3, 6, 60 * SECOND);
     open_session(cluster);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     unsigned old = leader_of(cluster);
     for (unsigned i = 0; i < 3; i++)
-        if (i != old) cut(cluster, old, i, true);
+        if (i != old) partition(cluster, old, i, true);
     uint32_t lost = cluster_propose_kind(cluster, old, COMMAND_SESSION_OPEN, 0);
     cluster_run(cluster, 5 * SECOND); /* the other nodes elect a leader */
     ck_assert_int_eq(ended(cluster, lost)->state, PROPOSAL_UNKNOWN);
@@ -433,7 +433,7 @@ START_TEST(a_session_opened_by_a_leader_that_is_cut_off_never_was) /* T29 */
     uint64_t session = open_session(cluster); /* at the same position as the lost session */
     ck_assert_int_eq(ended(cluster, cluster_propose_in(cluster, leader, false, session, 1))->error, 0);
     for (unsigned i = 0; i < 3; i++)
-        if (i != old) cut(cluster, old, i, false);
+        if (i != old) partition(cluster, old, i, false);
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(runner_of(cluster, i).sessions, 2);
     struct runner_status a = runner_of(cluster, old), b = runner_of(cluster, leader);
@@ -457,7 +457,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, no_session_ends_while_its_leader_is_stopping);
     tcase_add_test(tests, wall_clocks_that_are_years_ahead_end_no_session);
     tcase_add_test(tests, log_time_that_is_ahead_is_caught_up_with);
-    tcase_add_test(tests, a_session_opened_by_a_leader_that_is_cut_off_never_was);
+    tcase_add_test(tests, a_session_opened_by_a_leader_that_is_isolated_never_was);
     tcase_add_test(tests, a_clients_sessions_count_over_all_members_and_restarts);
     tcase_add_test(tests, names_and_owners_reach_every_replica);
     tcase_add_test(tests, no_member_lets_a_client_use_the_session_of_another);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_snapshot.c - whole nodes with compacted logs, from a seed. A member that was down catches up by an install
- * while commands go on. Crashes, cuts and leader changes interrupt the install. */
+ * while commands go on. Crashes, partitions and leader changes interrupt the install. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -180,7 +180,7 @@ START_TEST(another_leader_in_the_middle_takes_the_install_over) /* T39, T63 */
 }
 END_TEST
 
-/* _i: the follower 0 = is cut off in the middle of the chunks; 1 = restores for a long time */
+/* _i: the follower 0 = is isolated in the middle of the chunks; 1 = restores for a long time */
 START_TEST(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_it) /* T63 */
 {
     struct cluster *cluster = start(3, 0x54);
@@ -231,7 +231,7 @@ START_TEST(the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it)
 }
 END_TEST
 
-START_TEST(installs_survive_loss_cuts_and_crashes_on_every_side)
+START_TEST(installs_survive_loss_partitions_and_crashes_on_every_side)
 {
     uint64_t installs = 0;
     for (uint64_t round = 0; round < unit_rounds(6); round++) {
@@ -252,14 +252,14 @@ START_TEST(installs_survive_loss_cuts_and_crashes_on_every_side)
             } else if (face < 8 && !cluster_runs(cluster, i)) {
                 ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
             } else {
-                sim_net_cut(cluster_net(cluster), i, (i + 1) % 3, random_chance(dice, 1, 2));
+                sim_net_partition(cluster_net(cluster), i, (i + 1) % 3, random_chance(dice, 1, 2));
             }
             cluster_run(cluster, random_below(dice, 60 * CLUSTER_MS));
         }
         sim_net_faults_set(cluster_net(cluster),
                            &(struct sim_net_faults){.delay_ns_min = 20000, .delay_ns_max = 200000});
         for (unsigned i = 0; i < 3; i++) {
-            sim_net_cut(cluster_net(cluster), i, (i + 1) % 3, false);
+            sim_net_partition(cluster_net(cluster), i, (i + 1) % 3, false);
             if (!cluster_runs(cluster, i)) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
         }
         check_level(cluster);
@@ -400,7 +400,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, another_leader_in_the_middle_takes_the_install_over);
     tcase_add_loop_test(tests, the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_it, 0, 2);
     tcase_add_test(tests, the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it);
-    tcase_add_test(tests, installs_survive_loss_cuts_and_crashes_on_every_side);
+    tcase_add_test(tests, installs_survive_loss_partitions_and_crashes_on_every_side);
 }
 
 int main(void)

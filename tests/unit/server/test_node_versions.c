@@ -172,7 +172,7 @@ END_TEST
 START_TEST(upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing) /* U6 */
 {
     begin();
-    sim_net_cut(cluster_net(cluster), leader, follower, true);
+    sim_net_partition(cluster_net(cluster), leader, follower, true);
     expect_done(upgrade(CLUSTER_V2));
     isolate(follower, false);
     expect_healthy(CLUSTER_V2);

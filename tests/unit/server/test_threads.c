@@ -455,7 +455,7 @@ START_TEST(line_has_time_level_node_part_and_text)
 }
 END_TEST
 
-START_TEST(long_line_is_cut_and_stays_one_line)
+START_TEST(long_line_is_truncated_and_stays_one_line)
 {
     int ends[2];
     char text[8192], line[3000];
@@ -565,7 +565,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, clocks_and_randomness_are_real);
     tcase_add_test(tests, a_pause_takes_its_time_and_says_when_the_threads_end);
     tcase_add_test(tests, line_has_time_level_node_part_and_text);
-    tcase_add_test(tests, long_line_is_cut_and_stays_one_line);
+    tcase_add_test(tests, long_line_is_truncated_and_stays_one_line);
     tcase_add_test(tests, the_last_lines_are_kept_but_none_of_the_machine);
     tcase_add_test(tests, blocked_stderr_drops_lines_counts_them_and_stalls_nobody);
     tcase_add_test(tests, closing_a_log_that_nobody_reads_does_not_hang);

@@ -465,9 +465,9 @@ static void check_damage(const struct plugin *plugin, const uint8_t *bytes, size
 {
     uint8_t *damaged = malloc(count + 1);
     ck_assert_ptr_nonnull(damaged);
-    for (size_t cut = 0; cut < count; cut++) {
+    for (size_t length = 0; length < count; length++) {
         direct_open(&other, &plugin->machine);
-        ck_assert_int_lt(direct_restore(&other, bytes, cut, 7), 0);
+        ck_assert_int_lt(direct_restore(&other, bytes, length, 7), 0);
         direct_close(&other);
     }
     for (size_t at = 0; at < count; at++) {

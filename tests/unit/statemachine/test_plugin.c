@@ -90,7 +90,7 @@ START_TEST(an_older_table_is_taken_and_what_it_lacks_is_null)
     ck_assert_int_eq(load_plugin(fixture("older"), NULL, &plugin, why, sizeof why), 0);
     ck_assert(plugin.machine.apply != NULL);
     ck_assert(plugin.machine.query == NULL); /* the member is in the file, but beyond the declared size */
-    ck_assert_int_eq(load_plugin(fixture("older_cut"), NULL, &plugin, why, sizeof why), 0);
+    ck_assert_int_eq(load_plugin(fixture("older_truncated"), NULL, &plugin, why, sizeof why), 0);
     ck_assert(plugin.machine.query == NULL); /* a partial member counts as missing */
 }
 END_TEST

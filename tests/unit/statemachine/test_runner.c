@@ -763,7 +763,7 @@ START_TEST(a_line_of_the_machine_reaches_the_log)
 }
 END_TEST
 
-START_TEST(a_long_line_is_cut_and_a_line_without_space_is_dropped)
+START_TEST(a_long_line_is_truncated_and_a_line_without_space_is_dropped)
 {
     char line[2000] = "";
     memset(line, 'x', sizeof line - 1);
@@ -812,7 +812,7 @@ static struct runner_status apply_history(uint64_t seed, struct random *way, boo
     return status;
 }
 
-START_TEST(hashes_do_not_depend_on_how_the_log_was_cut_into_runs)
+START_TEST(hashes_do_not_depend_on_how_the_log_was_split_into_runs)
 {
     uint64_t seed = unit_seed(0x68617368);
     struct random way;
@@ -1084,8 +1084,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, session_limits_out_of_range_are_refused_before_the_machine_is_opened);
     tcase_add_test(tests, the_machine_gets_the_constants_of_its_cluster);
     tcase_add_test(tests, a_line_of_the_machine_reaches_the_log);
-    tcase_add_test(tests, a_long_line_is_cut_and_a_line_without_space_is_dropped);
-    tcase_add_test(tests, hashes_do_not_depend_on_how_the_log_was_cut_into_runs);
+    tcase_add_test(tests, a_long_line_is_truncated_and_a_line_without_space_is_dropped);
+    tcase_add_test(tests, hashes_do_not_depend_on_how_the_log_was_split_into_runs);
     tcase_add_test(tests, the_reply_hash_sees_bytes_codes_and_order);
     tcase_add_test(tests, at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached);
     tcase_add_test(tests, a_replica_that_never_rests_shows_multiples_of_1024);

@@ -483,7 +483,7 @@ START_TEST(a_step_of_a_frozen_state_writes_no_more_than_was_asked_for)
     do steps++;
     while (!sessions_freeze_step(table, SESSIONS_STEP_BYTES_MIN));
     free(sessions_thaw(table, &bytes));
-    ck_assert_uint_ge(steps, bytes / (2 * SESSIONS_STEP_BYTES_MIN)); /* a reply is not cut */
+    ck_assert_uint_ge(steps, bytes / (2 * SESSIONS_STEP_BYTES_MIN)); /* a reply is not split */
     ck_assert_uint_gt(steps, 4);
     ck_assert_int_eq(sessions_freeze(table), 0);
     tear_down(); /* closing also frees the frozen state */
@@ -525,7 +525,7 @@ START_TEST(damaged_bytes_are_refused_or_make_a_table_that_works)
     uint8_t *state = written(table, &bytes);
     struct sessions *other;
     ck_assert_int_eq(sessions_open(&small, 2, &other), 0);
-    for (uint64_t cut = 0; cut < bytes; cut++) ck_assert_int_ne(sessions_read(other, state, cut), 0);
+    for (uint64_t length = 0; length < bytes; length++) ck_assert_int_ne(sessions_read(other, state, length), 0);
     ck_assert_int_eq(sessions_count(other), 0);
     sessions_close(other);
     for (unsigned round = 0; round < unit_rounds(20000); round++) {

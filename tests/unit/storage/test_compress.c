@@ -45,7 +45,7 @@ static size_t compress_in_parts(struct random *random, size_t most_in, size_t mo
     return filled;
 }
 
-START_TEST(equal_bytes_in_give_equal_bytes_out_however_they_are_cut)
+START_TEST(equal_bytes_in_give_equal_bytes_out_however_they_are_split)
 {
     struct random random;
     uint64_t seed = unit_seed(1);
@@ -96,7 +96,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, equal_bytes_in_give_equal_bytes_out_however_they_are_cut);
+    tcase_add_test(tests, equal_bytes_in_give_equal_bytes_out_however_they_are_split);
     tcase_add_test(tests, a_call_compresses_its_own_bytes_and_not_those_of_many_before);
 }
 

@@ -319,7 +319,7 @@ START_TEST(truncated_configuration_does_not_come_back) /* T31 */
     append_configuration(1, &a);
     append_configuration(1, &b);
     persist_all_from(1);
-    store_cut(&store, 2);
+    store_truncate(&store, 2);
     store_append(&store, 2, 100, 2);
     persist_all_from(2);
     reopen();
@@ -330,7 +330,8 @@ START_TEST(truncated_configuration_does_not_come_back) /* T31 */
 }
 END_TEST
 
-START_TEST(stored_configuration_stays_below_the_live_ones) /* T32: a cut can go back to a configuration in data.mdb */
+START_TEST(
+    stored_configuration_stays_below_the_live_ones) /* T32: a truncation can go back to a configuration in data.mdb */
 {
     struct configuration a = three(10), b = three(20), c = three(30);
     ck_assert_int_eq(store_open(&store), 0);
@@ -346,7 +347,7 @@ START_TEST(stored_configuration_stays_below_the_live_ones) /* T32: a cut can go 
     reopen();
     ck_assert_uint_eq(store.recovered.stored, 3);
     ck_assert_uint_eq(store.recovered.configuration_count, 2);
-    ck_assert_uint_eq(store.recovered.configurations[0].index, 2); /* b; no cut can go back to a */
+    ck_assert_uint_eq(store.recovered.configurations[0].index, 2); /* b; no truncation can go back to a */
     ck_assert(same(&store.recovered.configurations[0].configuration, &b));
     ck_assert_uint_eq(store.recovered.configurations[1].index, 4);
     ck_assert(same(&store.recovered.configurations[1].configuration, &c));

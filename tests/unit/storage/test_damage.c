@@ -401,8 +401,8 @@ START_TEST(a_start_that_misses_entries_names_the_one_before_it) /* I1: else the 
 }
 END_TEST
 
-/* Append, vote, cut, commit and pack at random; then flush everything and write a marker. Returns false if the journal
- * is full, or if a cut found no space for new entries: no node makes such a cut. */
+/* Append, vote, truncate, commit and pack at random; then flush everything and write a marker. Returns false if the journal
+ * is full, or if a truncation found no space for new entries: no node makes such a truncation. */
 static bool random_history(struct random *dice)
 {
     raft_index commit = 0;
@@ -416,7 +416,7 @@ static bool random_history(struct random *dice)
         }
         if (term && last > commit && random_chance(dice, 1, 2)) {
             first = commit + 1 + random_below(dice, last - commit);
-            store_cut(&store, first);
+            store_truncate(&store, first);
         }
         bool any = false;
         for (uint64_t n = 1 + random_below(dice, 4); n > 0 && store.hard_state.term > 0; n--)
@@ -515,7 +515,7 @@ static void fill_until_pack_is_wanted(void)
     } /* Q first advances as far as possible */
 }
 
-START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a copy of a held or stored entry cuts nothing */
+START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a copy of a held or stored entry truncates nothing */
 {
     for (uint64_t operations = 0; operations < 10; operations++) { /* covers the pack and earlier queued frames */
         open_store();
@@ -569,7 +569,7 @@ START_TEST(pack_waits_for_the_end_of_a_turn)
     fill_until_pack_is_wanted();
     storage_status_read(store.storage, &before);
     store.hard_state.term++;
-    store_cut(&store, 3);
+    store_truncate(&store, 3);
     ck_assert(store_append(&store, store.hard_state.term, 1000, 8)); /* published, not submitted */
     ck_assert(store_append(&store, store.hard_state.term, 1000, 8));
     storage_reclaim(store.storage);
@@ -700,7 +700,7 @@ START_TEST(full_map_stops_the_log_and_nothing_else) /* R8: only growing data.mdb
 }
 END_TEST
 
-START_TEST(frame_that_cuts_what_it_holds_may_be_the_first_one_read) /* J4 */
+START_TEST(frame_that_truncates_what_it_holds_may_be_the_first_one_read) /* J4 */
 {
     open_store();
     term_durable(1, 9);
@@ -710,7 +710,7 @@ START_TEST(frame_that_cuts_what_it_holds_may_be_the_first_one_read) /* J4 */
     append_durable(3, 1, 100); /* 4 to 6 */
     ck_assert(store_append(&store, 1, 100, 7));
     store_persist(&store, 7, false);
-    store_cut(&store, 4);
+    store_truncate(&store, 4);
     for (int i = 0; i < 3; i++) ck_assert(store_append(&store, 2, 100, 8));
     store.hard_state.term = 2;
     store_persist(&store, 4, true);
@@ -724,12 +724,12 @@ START_TEST(frame_that_cuts_what_it_holds_may_be_the_first_one_read) /* J4 */
 }
 END_TEST
 
-START_TEST(what_a_shorter_log_cut_does_not_come_back) /* J4, T50 */
+START_TEST(what_a_shorter_log_truncated_does_not_come_back) /* J4, T50 */
 {
     open_store();
     term_durable(1, 9);
     append_durable(6, 1, 100);
-    store_cut(&store, 4);
+    store_truncate(&store, 4);
     ck_assert(store_append(&store, 2, 100, 8));
     store.hard_state.term = 2;
     store_persist(&store, 4, true);
@@ -745,8 +745,8 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, frame_that_cuts_what_it_holds_may_be_the_first_one_read);
-    tcase_add_test(tests, what_a_shorter_log_cut_does_not_come_back);
+    tcase_add_test(tests, frame_that_truncates_what_it_holds_may_be_the_first_one_read);
+    tcase_add_test(tests, what_a_shorter_log_truncated_does_not_come_back);
     tcase_add_test(tests, last_frame_that_nobody_saw_flushed_is_a_torn_tail);
     tcase_add_test(tests, same_frame_is_damage_once_a_marker_says_it_was_flushed);
     tcase_add_test(tests, same_frame_is_damage_once_the_next_one_was_written);

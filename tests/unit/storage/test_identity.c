@@ -260,8 +260,8 @@ START_TEST(birth_record_travels_as_bytes)
     uint8_t again[BIRTH_RECORD_BYTES_MAX];
     ck_assert_uint_eq(birth_record_write(&read, again), count);
     ck_assert_mem_eq(bytes, again, count);
-    for (uint32_t cut = 0; cut < count; cut++)
-        ck_assert_int_eq(birth_record_read(bytes, cut, &read), LOCKSTEP_ECORRUPT);
+    for (uint32_t length = 0; length < count; length++)
+        ck_assert_int_eq(birth_record_read(bytes, length, &read), LOCKSTEP_ECORRUPT);
     for (uint32_t bit = 0; bit < count * 8; bit++) {
         bytes[bit / 8] ^= (uint8_t)(1u << bit % 8);
         ck_assert_int_eq(birth_record_read(bytes, count, &read), LOCKSTEP_ECORRUPT);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ring.c - the ring: claim, publish, cut, release, pins; and that readers on other threads see whole entries. */
+/* test_ring.c - the ring: claim, publish, truncate, release, pins; and that readers on other threads see whole entries. */
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
@@ -51,10 +51,10 @@ static void append_many(int count, uint32_t bytes)
     for (int i = 0; i < count; i++) ck_assert_int_eq(append(1, bytes), 0);
 }
 
-static void cut(raft_index index)
+static void truncate_from(raft_index index)
 {
     ring_epoch_begin(ring);
-    ring_cut(ring, index);
+    ring_truncate(ring, index);
     ring_epoch_end(ring, 1, false);
 }
 
@@ -172,10 +172,10 @@ START_TEST(range_of_entries_is_packed_within_the_budget)
 }
 END_TEST
 
-START_TEST(range_stops_at_the_gap_that_a_cut_left)
+START_TEST(range_stops_at_the_gap_that_a_truncation_left)
 {
     append_many(5, 1024);
-    cut(4);
+    truncate_from(4);
     append_many(2, 1024);
     raft_index last = 0;
     ck_assert_uint_eq(ring_pack(ring, 2, 5, UINT64_MAX, &last), 2 * 1024);
@@ -185,14 +185,14 @@ START_TEST(range_stops_at_the_gap_that_a_cut_left)
 }
 END_TEST
 
-START_TEST(cut_entries_are_gone_and_their_place_is_not_used_twice)
+START_TEST(truncated_entries_are_gone_and_their_place_is_not_used_twice)
 {
     append_many(5, 1024);
     struct ring_slot before, after;
     ck_assert_int_eq(ring_find(ring, 3, &before), 0);
     struct entry_header header;
     memcpy(&header, ring_at(ring, before.pos), sizeof header);
-    cut(3);
+    truncate_from(3);
     ck_assert_uint_eq(ring_last(ring).index, 2);
     ck_assert_uint_eq(ring_last(ring).crc, header.previous_crc);
     ck_assert_int_eq(ring_find(ring, 3, &after), LOCKSTEP_ENOTFOUND);
@@ -204,20 +204,20 @@ START_TEST(cut_entries_are_gone_and_their_place_is_not_used_twice)
 }
 END_TEST
 
-START_TEST(everything_uncommitted_may_be_cut_even_if_older_entries_left_the_ring)
+START_TEST(everything_uncommitted_may_be_truncated_even_if_older_entries_left_the_ring)
 {
     append_many(4, 1024);
     store_up_to(4);
     append_many(60, 1024);
     append_many(4, 1024); /* takes the place of 1..4 */
     ck_assert_uint_eq(ring_first_index(ring), 5);
-    cut(5);
+    truncate_from(5);
     ck_assert_uint_eq(ring_last(ring).index, 4);
     ck_assert_int_eq(append(2, 1024), 0); /* chains to entry 4, which is no longer here */
     struct ring_status status;
     ring_status_read(ring, &status);
     ck_assert_uint_eq(status.live_bytes, 1024);
-    ck_assert_uint_eq(status.dead_bytes, 0); /* no live entry precedes the cut bytes, so the head passed them */
+    ck_assert_uint_eq(status.dead_bytes, 0); /* no live entry precedes the truncated bytes, so the head passed them */
 }
 END_TEST
 
@@ -307,7 +307,7 @@ START_TEST(live_entries_move_after_dead_bytes) /* R10 */
             rc = append(1, 4096);
         }
         ck_assert_int_eq(rc, 0);
-        cut(9);
+        truncate_from(9);
     }
     struct ring_slot slot;
     for (raft_index i = 1; i <= 8; i++) {
@@ -418,7 +418,7 @@ START_TEST(readers_on_other_threads_see_whole_entries_or_none)
         if (append(1, bytes) != 0) full++; /* a pin is in the way; the writer does not wait */
         raft_index last = ring_last(ring).index;
         if (random_chance(&random, 1, 8) && last > atomic_load(&shared_commit) + 1) {
-            cut(last); /* uncommitted */
+            truncate_from(last); /* uncommitted */
             last--;
         }
         if (last > atomic_load(&shared_commit) + 2) {
@@ -446,9 +446,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, released_entries_stay_readable_until_the_space_is_needed);
     tcase_add_test(tests, entry_across_the_end_of_memory_is_contiguous);
     tcase_add_test(tests, range_of_entries_is_packed_within_the_budget);
-    tcase_add_test(tests, range_stops_at_the_gap_that_a_cut_left);
-    tcase_add_test(tests, cut_entries_are_gone_and_their_place_is_not_used_twice);
-    tcase_add_test(tests, everything_uncommitted_may_be_cut_even_if_older_entries_left_the_ring);
+    tcase_add_test(tests, range_stops_at_the_gap_that_a_truncation_left);
+    tcase_add_test(tests, truncated_entries_are_gone_and_their_place_is_not_used_twice);
+    tcase_add_test(tests, everything_uncommitted_may_be_truncated_even_if_older_entries_left_the_ring);
     tcase_add_test(tests, space_that_was_promised_is_there_for_entries_of_any_size);
     tcase_add_test(tests, pinned_bytes_are_not_reused);
     tcase_add_test(tests, pin_below_the_head_is_refused_and_the_old_one_stays);

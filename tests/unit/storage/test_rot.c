@@ -46,7 +46,7 @@ static void append(int count, raft_term term, uint32_t payload_bytes)
     store_run_journal(&store, 5000000);
 }
 
-/* Make two starts, two terms and a cut tail. The log has large and small entries; some are only in the journal. */
+/* Make two starts, two terms and a truncated tail. The log has large and small entries; some are only in the journal. */
 static void make(void)
 {
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);
@@ -57,7 +57,7 @@ static void make(void)
     store_run_log(&store, 1000000000);
     store_close(&store);
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);
-    store_cut(&store, 10);
+    store_truncate(&store, 10);
     append(4, 2, 200);
     archive_ring(&store, 10);
     storage_commit(store.storage, STORED);

@@ -166,7 +166,7 @@ START_TEST(truncated_entries_do_not_come_back) /* T50 */
 {
     open_store();
     append_durable(7, 1, 300);
-    store_cut(&store, 5);
+    store_truncate(&store, 5);
     append_durable(1, 2, 300); /* 5 of term 2: 5, 6, 7 of term 1 are dead */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, 5);
@@ -175,11 +175,11 @@ START_TEST(truncated_entries_do_not_come_back) /* T50 */
 END_TEST
 
 START_TEST(
-    truncated_entries_do_not_come_back_when_the_log_has_the_new_ones) /* T50: the cut is at or below LMDB's last */
+    truncated_entries_do_not_come_back_when_the_log_has_the_new_ones) /* T50: the truncation is at or below LMDB's last */
 {
     open_store();
     append_durable(7, 1, 300);
-    store_cut(&store, 5);
+    store_truncate(&store, 5);
     append_durable(1, 2, 300);
     storage_commit(store.storage, 5);
     store_run_log(&store, 1000000000);
@@ -194,13 +194,13 @@ START_TEST(
 }
 END_TEST
 
-START_TEST(truncated_entries_do_not_come_back_from_the_frame_that_cut_them) /* T50: old and new in one frame */
+START_TEST(truncated_entries_do_not_come_back_from_the_frame_that_truncated_them) /* T50: old and new in one frame */
 {
     open_store();
     append_durable(4, 1, 300);
     append(3, 1, 300); /* 5, 6, 7 of term 1 ... */
     store_persist(&store, 5, false);
-    store_cut(&store, 5);
+    store_truncate(&store, 5);
     append(2, 2, 300); /* ... and 5, 6 of term 2, flushed together */
     store_persist(&store, 5, false);
     store_run_journal(&store, 0);
@@ -214,11 +214,11 @@ START_TEST(truncated_entries_do_not_come_back_from_the_frame_that_cut_them) /* T
 }
 END_TEST
 
-START_TEST(cut_frames_are_reclaimed) /* J4: every entry is stored or dead */
+START_TEST(truncated_frames_are_reclaimed) /* J4: every entry is stored or dead */
 {
     open_store();
     append_durable(7, 1, 300);
-    store_cut(&store, 5);
+    store_truncate(&store, 5);
     append_durable(1, 2, 300);
     storage_commit(store.storage, 5);
     store_run_log(&store, 1000000000);
@@ -708,8 +708,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, entry_that_is_not_durable_here_does_not_move);
     tcase_add_test(tests, truncated_entries_do_not_come_back);
     tcase_add_test(tests, truncated_entries_do_not_come_back_when_the_log_has_the_new_ones);
-    tcase_add_test(tests, truncated_entries_do_not_come_back_from_the_frame_that_cut_them);
-    tcase_add_test(tests, cut_frames_are_reclaimed);
+    tcase_add_test(tests, truncated_entries_do_not_come_back_from_the_frame_that_truncated_them);
+    tcase_add_test(tests, truncated_frames_are_reclaimed);
     tcase_add_test(tests, full_journal_refuses_entries_and_keeps_space_for_what_it_took);
     tcase_add_test(tests, hard_states_wait_rather_than_overwrite);
     tcase_add_test(tests, nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache);

@@ -158,9 +158,9 @@ static bool has_dropped(struct ends *unused, const void *count)
     return end_status(&ends.end[0], 1).messages_dropped >= *(const unsigned *)count;
 }
 
-START_TEST(cut_loses_everything_and_is_not_noticed_by_the_sender)
+START_TEST(partition_loses_everything_and_is_not_noticed_by_the_sender)
 {
-    connect_with("peer=n2, cut");
+    connect_with("peer=n2, partition");
     beat(0, 1, 10);
     beat(1, 0, 10);
     ck_assert(ends_run(&ends, has_dropped, &(unsigned){20}));
@@ -172,9 +172,9 @@ START_TEST(cut_loses_everything_and_is_not_noticed_by_the_sender)
 }
 END_TEST
 
-START_TEST(cut_in_one_direction_is_one_direction)
+START_TEST(partition_in_one_direction_is_one_direction)
 {
-    connect_with("peer=n2, dir=in, cut");
+    connect_with("peer=n2, dir=in, partition");
     beat(1, 0, 10);
     beat(0, 1, 10);
     ck_assert(arrive(1, 10));
@@ -189,9 +189,9 @@ static bool has_lost_n2(struct ends *unused, const void *context)
     return !end_status(&ends.end[0], 1).connected_in;
 }
 
-START_TEST(cut_hides_a_hang_up)
+START_TEST(partition_hides_a_hang_up)
 {
-    connect_with("peer=n2, dir=in, cut");
+    connect_with("peer=n2, dir=in, partition");
     end_close(&ends.end[1]);
     ck_assert(ends_run(&ends, has_lost_n2, NULL));
     ends_run_ms(&ends, 20);
@@ -248,7 +248,7 @@ END_TEST
 
 START_TEST(later_rule_replaces_the_behaviour_of_what_it_names)
 {
-    connect_with("cut; peer=n2, dir=out, none");
+    connect_with("partition; peer=n2, dir=out, none");
     beat(0, 1, 5);
     beat(1, 0, 5);
     ck_assert(arrive(1, 5));
@@ -283,13 +283,13 @@ START_TEST(file_of_rules_is_read_again_when_it_changes)
     beat(0, 1, 1);
     ck_assert(arrive(1, 1));
 
-    write_file(path, "# nothing passes\npeer=n2, cut\n");
+    write_file(path, "# nothing passes\npeer=n2, partition\n");
     ck_assert(ends_run(&ends, was_reported, "read again"));
     beat(0, 1, 1);
     ends_run_ms(&ends, 30);
     ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 1);
 
-    write_file(path, "peer=n9, cut\n"); /* an invalid rule is reported and changes nothing */
+    write_file(path, "peer=n9, partition\n"); /* an invalid rule is reported and changes nothing */
     ck_assert(ends_run(&ends, was_reported, "peer=n9"));
     beat(0, 1, 1);
     ends_run_ms(&ends, 30);
@@ -307,9 +307,15 @@ END_TEST
 START_TEST(rules_with_an_error_are_refused_with_the_word)
 {
     static const char *const wrong[][2] = {
-        {"peer=n9, cut", "\"peer=n9\""},      {"delay=50", "\"delay=50\""}, {"loss=101%", "\"loss=101%\""},
-        {"loss=1.2345%", "\"loss=1.2345%\""}, {"loss=%", "\"loss=%\""},     {"dir=up, cut", "\"dir=up\""},
-        {"peer=n2", "\"peer=n2\""},           {"cut; slow", "\"slow\""},    {"loss=5", "\"loss=5\""},
+        {"peer=n9, partition", "\"peer=n9\""},
+        {"delay=50", "\"delay=50\""},
+        {"loss=101%", "\"loss=101%\""},
+        {"loss=1.2345%", "\"loss=1.2345%\""},
+        {"loss=%", "\"loss=%\""},
+        {"dir=up, partition", "\"dir=up\""},
+        {"peer=n2", "\"peer=n2\""},
+        {"partition; slow", "\"slow\""},
+        {"loss=5", "\"loss=5\""},
     };
     end_open(&ends.end[0]);
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
@@ -329,9 +335,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, delay_out_holds_messages_in_order_for_its_time);
     tcase_add_test(tests, delay_in_holds_what_comes);
     tcase_add_test(tests, delayed_entries_are_the_bytes_of_when_they_were_sent);
-    tcase_add_test(tests, cut_loses_everything_and_is_not_noticed_by_the_sender);
-    tcase_add_test(tests, cut_in_one_direction_is_one_direction);
-    tcase_add_test(tests, cut_hides_a_hang_up);
+    tcase_add_test(tests, partition_loses_everything_and_is_not_noticed_by_the_sender);
+    tcase_add_test(tests, partition_in_one_direction_is_one_direction);
+    tcase_add_test(tests, partition_hides_a_hang_up);
     tcase_add_test(tests, hang_up_waits_behind_delayed_messages);
     tcase_add_test(tests, loss_of_every_message_loses_no_hang_up);
     tcase_add_test(tests, loss_loses_about_its_share);

@@ -111,7 +111,8 @@ START_TEST(entries_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
     for (uint64_t round = 0; round < rounds; round++) {
         raft_index first = from->last_index + 1;
         uint64_t entries = random_between(&r, 1, 4);
-        for (uint64_t i = 0; i < entries; i++) ck_assert_int_eq(end_publish(from, (uint32_t)random_below(&r, 30000)), 0);
+        for (uint64_t i = 0; i < entries; i++)
+            ck_assert_int_eq(end_publish(from, (uint32_t)random_below(&r, 30000)), 0);
         ck_assert_int_eq(end_append(from, 1, first, from->last_index), 0);
         ck_assert(arrive(&ends.end[1], 1));
         const struct ends_message *f = &ends.end[1].messages[ends.end[1].message_count - 1];
