@@ -6,7 +6,7 @@
 
 #include "cli/admin.h"
 #include "cli/output.h"
-#include "storage/decision.h"
+#include "storage/machine_change.h"
 
 static int machine_show(const struct cli *cli, admin_print *print)
 {

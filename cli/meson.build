@@ -6,7 +6,7 @@ subdir('kit')
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library('cli',
   'cert.c', 'follow.c', 'explain.c', 'watch.c',
-  'ask.c', 'entity_client.c', 'entity_text.c', 'jobs.c', 'letters.c', 'list.c', 'state.c', 'work.c', 'work_program.c',
+  'ask.c', 'entity_client.c', 'entity_text.c', 'jobs.c', 'dead_letters.c', 'list.c', 'state.c', 'work.c', 'work_program.c',
   'admin.c', 'arguments.c', 'backup.c', 'backup_client.c', 'backup_continuous.c', 'backup_replay.c', 'bench.c', 'bench_load.c', 'local_cluster.c', 'demo.c', 'demo_load.c', 'help.c', 'local.c',
   'log.c', 'machine.c', 'machine_show.c', 'member.c', 'offline.c', 'output.c', 'propose.c', 'query.c', 'recover.c', 'recover_online.c', 'serve.c', 'snapshot.c', 'status.c', 'status_application.c', 'tail.c', 'top.c', 'screen.c',
   'machine_build.c', embedded_build_files,

@@ -6,7 +6,7 @@
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
  *               48 cluster_id u64   56 life u32   60 format_level u32
  *               64 first_quota_bytes u64   72 secret[32]
- *              104 members, then removed names[64], then a struct machine_record (decision.h)
+ *              104 members, then removed names[64], then a struct machine_record (machine_change.h)
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"

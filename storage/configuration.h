@@ -16,7 +16,7 @@
 
 #include "base/formats.h"
 #include "base/ids.h"
-#include "storage/decision.h"
+#include "storage/machine_change.h"
 
 enum {
     CONFIGURATION_NAME_BYTES_MAX = 64, /* with the final 0 */

@@ -323,7 +323,7 @@ uint64_t tick_timer_ns(const struct entities *e);
 void tick_rewind(struct entities *e, uint64_t old_ns);
 void tick_run(struct entities *e, bool follows_skip);
 
-/* --- letters.c --- */
+/* --- dead_letters.c --- */
 
 /* Keep a message, with the reason in `why`. message: "NAME {FIELDS}", outside e->line. Overwrites e->text. */
 void letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message);

@@ -6,7 +6,7 @@ entities_sources = files(
   'index.c',
   'jobs.c',
   'json.c',
-  'letters.c',
+  'dead_letters.c',
   'mail.c',
   'message.c',
   'notes.c',

@@ -9,7 +9,7 @@ foreach name : ['election', 'prevote_lease', 'prevote_terms', 'figure_8', 'trunc
     'late_append', 'single_voter', 'restart_commit', 'learner', 'joint', 'joint_votes', 'leader_removed',
     'removed_server', 'change_order', 'configuration_truncated', 'quorum_kept', 'readd', 'joining', 'change_partition',
     'snapshot', 'snapshot_resume', 'snapshot_late', 'snapshot_members', 'prevote_answers', 'promoted_unaware',
-    'leader_completeness', 'lease_read', 'pipelining', 'uncommitted', 'stand_back', 'far_terms', 'far_behind',
+    'leader_completeness', 'lease_read', 'pipelining', 'uncommitted', 'decline_leadership', 'far_terms', 'far_behind',
     'far_ahead']
   test('scenario_' + name, scenario_exe, args: files(name + '.txt'), suite: 'scenario', timeout: 30)
 endforeach

@@ -5,10 +5,10 @@
 #include <string.h>
 
 #include "server/node/replication/configurations.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/machine.h"
-#include "server/node/requests/pledges.h"
+#include "server/node/requests/skip_promises.h"
 #include "server/node/requests/upgrade.h"
 #include "server/node/apply/versions.h"
 #include "tests/sim/world.h"

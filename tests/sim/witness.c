@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/replays.h"
 #include "statemachine/entities/entities.h"

@@ -16,7 +16,7 @@
  *   keeper.c     a client that only keeps its session alive
  *   witness.c    sits between runner and machine, and sees every command and reply
  *   checks.c     the rules that must hold after every step
- *   decided.c    checks versions and skipped commands
+ *   machine_changes.c    checks versions and skipped commands
  *   audit.c      checks the money, the quota and the timers of machines/accounts.c
  *   leases.c     checks the promises that reads by lease rely on
  *   run.c        one seed: birth, safety phase, liveness phase, end
@@ -510,7 +510,7 @@ void admin_happen(struct member *m);
 void admin_roll_back(struct world *world, uint64_t bound_ns);
 void admin_work(struct world *world);
 
-/* decided.c */
+/* machine_changes.c */
 void decided_commit(struct member *m, const struct machine_record *record); /* the record's newest decision */
 void decided_new_life(struct world *world, raft_index kept);
 void decided_check_level(struct world *world, const struct configuration *committed);

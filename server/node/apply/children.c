@@ -17,7 +17,7 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/replays.h"
 #include "server/node/apply/snapshots.h"

@@ -16,7 +16,7 @@
 
 #include "base/text.h"
 #include "server/node/apply/answers.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/install.h"
 #include "server/node/apply/replays.h"
@@ -24,7 +24,7 @@
 #include "server/node/apply/snapshots.h"
 #include "server/node/common/telemetry.h"
 #include "server/node/requests/events.h"
-#include "server/node/requests/pledges.h"
+#include "server/node/requests/skip_promises.h"
 #include "server/node/requests/proposals.h"
 #include "server/node/requests/reads.h"
 

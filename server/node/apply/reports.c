@@ -16,7 +16,7 @@
 
 #include "base/text.h"
 #include "server/node/replication/configurations.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/machine.h"
 #include "server/node/replication/peers.h"

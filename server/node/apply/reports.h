@@ -4,8 +4,8 @@
 #define LOCKSTEP_SERVER_NODE_REPORTS_H
 
 #include "server/node/replication/clocks.h"
-#include "server/node/requests/pledges.h"
-#include "server/node/apply/trial.h"
+#include "server/node/requests/skip_promises.h"
+#include "server/node/apply/dry_run.h"
 #include "server/node/apply/verification.h"
 
 enum { REPORT_HASHES = 9 };

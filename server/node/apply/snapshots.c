@@ -15,7 +15,7 @@
 #include <sys/param.h>
 
 #include "base/crc32c.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/install.h"
 #include "server/node/apply/machine.h"

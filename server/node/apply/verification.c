@@ -15,7 +15,7 @@
 #include <string.h>
 
 #include "server/node/replication/configurations.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/reports.h"

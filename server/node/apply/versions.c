@@ -10,10 +10,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/snapshots.h"
-#include "server/node/apply/trial.h"
+#include "server/node/apply/dry_run.h"
 
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a chunk, before a file counts as missing */
 #define FILE_SEEK_NS    (500 * NODE_MS)         /* between two searches in the members' directories */

@@ -15,7 +15,7 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/common/telemetry.h"
 #include "server/node/replication/peers.h"
 

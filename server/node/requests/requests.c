@@ -7,7 +7,7 @@
 
 #include "server/node/membership/change.h"
 #include "server/node/replication/configurations.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/machine.h"
 #include "server/node/replication/peers.h"
 #include "server/node/requests/proposals.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_verification.c - which snapshots come into force (N5), and how snapshots bound a replay (N1). */
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/core.h"
 #include "server/node/requests/proposals.h"
 #include "tests/unit/server/machines.h"

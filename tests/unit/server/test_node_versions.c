@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_versions.c - U1 to U10 on whole simulated nodes. cluster_check() demands one version at each position. */
-#include "server/node/apply/trial.h"
+#include "server/node/apply/dry_run.h"
 #include "tests/unit/server/machines.h"
 
 /* The stored file of a version at node i; NULL = the node has none. */

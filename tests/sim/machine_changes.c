@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* decided.c - the committed decisions, as read from the entries, and the checks that depend on them (A14 to A17, A24, L7).
+/* machine_changes.c - the committed decisions, as read from the entries, and the checks that depend on them (A14 to A17, A24, L7).
  * A decision may be about a command that a replica has applied already, as long as no client has seen a result. The
  * truth then forgets the commands from there on. A machine is outdated until its node knows that decision: the checks
  * ignore what such a machine applies, but not what its node tells clients. */
@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/machine.h"
 #include "tests/sim/world.h"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* letters.c - keeps dead letters until a person sends them again or drops them.
+/* dead_letters.c - keeps dead letters until a person sends them again or drops them.
  *
  * A dead letter is a note: a struct letter_head, the text of envelope_spell(), a tab and the reason. If the client that caused it
  * has a name, a zero byte and the name follow. As text, a letter needs no

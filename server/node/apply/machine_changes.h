@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* decisions.h - which version applies which commands, and which commands are skipped, by the log (U1, X6).
+/* machine_changes.h - which version applies which commands, and which commands are skipped, by the log (U1, X6).
  * Only committed decisions count. Thread: loop. */
-#ifndef LOCKSTEP_SERVER_NODE_DECISIONS_H
-#define LOCKSTEP_SERVER_NODE_DECISIONS_H
+#ifndef LOCKSTEP_SERVER_NODE_MACHINE_CHANGES_H
+#define LOCKSTEP_SERVER_NODE_MACHINE_CHANGES_H
 
 #include "server/node/core.h"
 

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* decision.h - the log's record of the machine: which version applies commands, and which commands are skipped.
+/* machine_change.h - the log's record of the machine: which version applies commands, and which commands are skipped.
  * Each configuration contains this record. A decision is a configuration entry that changes
  * the record. So decisions reach snapshots, backups and new members in the same way as the list of members does.
  * The structs have no padding and are stored as they are. Pure functions; any thread. */
-#ifndef LOCKSTEP_STORAGE_DECISION_H
-#define LOCKSTEP_STORAGE_DECISION_H
+#ifndef LOCKSTEP_STORAGE_MACHINE_CHANGE_H
+#define LOCKSTEP_STORAGE_MACHINE_CHANGE_H
 
 #include <assert.h>
 #include <stdbool.h>

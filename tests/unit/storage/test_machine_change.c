@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_decision.c - places in the log, the texts of faults, and the check of the machine's record. */
+/* test_machine_change.c - places in the log, the texts of faults, and the check of the machine's record. */
 #include <signal.h>
 #include <string.h>
 
 #include "lockstep/errors.h"
-#include "storage/decision.h"
+#include "storage/machine_change.h"
 #include "tests/support/unit.h"
 
 START_TEST(the_front_of_an_entry_comes_before_its_commands)

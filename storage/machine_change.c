@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* decision.c - see decision.h. */
-#include "storage/decision.h"
+/* machine_change.c - see machine_change.h. */
+#include "storage/machine_change.h"
 
 #include <inttypes.h>
 #include <stddef.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pledges.h - X5: finds out whether anybody can have seen a result of the command before which the leader stands.
+/* skip_promises.h - X5: finds out whether anybody can have seen a result of the command before which the leader stands.
  * Thread: loop. */
-#ifndef LOCKSTEP_SERVER_NODE_PLEDGES_H
-#define LOCKSTEP_SERVER_NODE_PLEDGES_H
+#ifndef LOCKSTEP_SERVER_NODE_SKIP_PROMISES_H
+#define LOCKSTEP_SERVER_NODE_SKIP_PROMISES_H
 
 #include "server/node/core.h"
 

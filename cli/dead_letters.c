@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* letters.c - `lockstep letters`: prints the dead letters, sends them again, or drops them. */
+/* dead_letters.c - `lockstep letters`: prints the dead letters, sends them again, or drops them. */
 #include <inttypes.h>
 
 #include "base/buffer.h"

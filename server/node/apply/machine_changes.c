@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* decisions.c - see decisions.h.
+/* machine_changes.c - see machine_changes.h.
  * Owns: the committed decisions after the newest snapshot.
  * A configuration holds only the newest decision, which names the entry of the decision before. A start follows this
  * chain back to the snapshot, so the node knows every decision before the machine applies an entry (X6). */
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

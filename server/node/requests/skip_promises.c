@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* pledges.c - see pledges.h.
+/* skip_promises.c - see skip_promises.h.
  * Owns: this node's pledge, and the leader's knowledge of which entries each member can have.
  *
  *   a majority stands ──> the leader pledges ──> each member that may have the command pledges ──> decision
@@ -13,12 +13,12 @@
  *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
  * - A member that is not waited for may have an open read from before; see node_reads_era().
  * tests/explore/skip.c is a model of this file. */
-#include "server/node/requests/pledges.h"
+#include "server/node/requests/skip_promises.h"
 
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/machine.h"
 #include "server/node/replication/peers.h"
 #include "server/node/requests/proposals.h"

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* trial.h - U6: tries another version beside the running machine. No client sees the trial's state or answers.
+/* dry_run.h - U6: tries another version beside the running machine. No client sees the trial's state or answers.
  * Thread: loop. */
-#ifndef LOCKSTEP_SERVER_NODE_TRIAL_H
-#define LOCKSTEP_SERVER_NODE_TRIAL_H
+#ifndef LOCKSTEP_SERVER_NODE_DRY_RUN_H
+#define LOCKSTEP_SERVER_NODE_DRY_RUN_H
 
 #include "server/node/core.h"
 
