@@ -74,7 +74,7 @@ static int replay_plan_entry(void *context, const uint8_t *entry, const struct e
     if (header->type != ENTRY_CONFIGURATION) return 0;
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
     if (rc != 0 || record->newest.index != header->index) return rc;
-    if (record->newest.kind != DECISION_SKIP) replay_plan_version(r, record->newest.at, record->active);
+    if (record->newest.kind != MACHINE_CHANGE_SKIP) replay_plan_version(r, record->newest.at, record->active);
     for (unsigned i = 0; i < machine_record_skipped(record) && i < record->skipped_count - r->skipped_count; i++)
         kit_append(&r->skips, BYTES_OF(record->skipped[i]));
     r->skipped_count = record->skipped_count;

@@ -78,7 +78,7 @@ struct command {
     X(command_show)                                                                                                    \
     X(command_list)                                                                                                    \
     X(command_jobs)                                                                                                    \
-    X(command_letters)                                                                                                 \
+    X(command_dead_letters)                                                                                                 \
     X(command_work)                                                                                                    \
     X(command_state_usage)                                                                                             \
     X(command_state_quota)                                                                                             \

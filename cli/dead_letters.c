@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dead_letters.c - `lockstep letters`: prints the dead letters, sends them again, or drops them. */
+/* dead_letters.c - `lockstep dead-letters`: prints the dead letters, sends them again, or drops them. */
 #include <inttypes.h>
 
 #include "base/buffer.h"
@@ -16,25 +16,25 @@ static const struct cli_flag flags[] = {
     {NULL, NULL, NULL},
 };
 
-static bool letters_print_line(struct entity_list *list, struct word line)
+static bool dead_letters_print_line(struct entity_list *list, struct word line)
 {
-    struct letter_line letter;
-    if (!letter_line_read(line, &letter)) return false;
+    struct dead_letter_line dead_letter;
+    if (!dead_letter_line_read(line, &dead_letter)) return false;
     if (list->entities->cli->json) {
         struct json json = json_to(stdout);
         json_object(&json, NULL);
-        letter_line_json(&json, &letter);
+        dead_letter_line_json(&json, &dead_letter);
         json_end(&json);
     } else {
-        letter_line_print(stdout, &letter);
+        dead_letter_line_print(stdout, &dead_letter);
         putchar('\n');
     }
     return true;
 }
 
-static int letters_print(struct entity_client *entities, void *context)
+static int dead_letters_print(struct entity_client *entities, void *context)
 {
-    struct entity_list list = {.entities = entities, .query = ".letters", .visit = letters_print_line};
+    struct entity_list list = {.entities = entities, .query = ".dead-letters", .visit = dead_letters_print_line};
     (void)context;
     int rc = entity_list_read(&list);
     if (rc == EXIT_OK && list.count == 0 && !entities->cli->json) fputs("no dead letters\n", stderr);
@@ -45,7 +45,7 @@ static int letters_print(struct entity_client *entities, void *context)
 
 enum { BATCH_COMMANDS_MAX = 256 };
 
-struct noted_letter {
+struct listed_dead_letter {
     char id[24];
     uint64_t count, settled; /* copies */
     bool is_timer;           /* one `.again` settles all copies */
@@ -53,33 +53,33 @@ struct noted_letter {
 };
 
 /* The dead letters at the beginning. Later letters are left alone, so the work ends even if it causes new letters. */
-struct noted_letters {
-    struct buffer letters;   /* of struct noted_letter */
+struct listed_dead_letters {
+    struct buffer dead_letters;   /* of struct listed_dead_letter */
     uint64_t count, settled; /* copies */
     bool is_full;
 };
 
-static bool letters_note_line(struct entity_list *list, struct word line)
+static bool dead_letters_list_line(struct entity_list *list, struct word line)
 {
-    struct noted_letters *noted = list->context;
-    struct letter_line letter;
-    if (!letter_line_read(line, &letter)) return false;
-    struct noted_letter note = {.count = letter.count, .is_timer = word_is(letter.kind, "timer")};
-    snprintf(note.id, sizeof note.id, "%.*s", WORD_WHOLE(letter.id));
-    noted->is_full |= !buffer_append(&noted->letters, &note, sizeof note);
-    noted->count += letter.count;
+    struct listed_dead_letters *noted = list->context;
+    struct dead_letter_line dead_letter;
+    if (!dead_letter_line_read(line, &dead_letter)) return false;
+    struct listed_dead_letter note = {.count = dead_letter.count, .is_timer = word_is(dead_letter.kind, "timer")};
+    snprintf(note.id, sizeof note.id, "%.*s", WORD_WHOLE(dead_letter.id));
+    noted->is_full |= !buffer_append(&noted->dead_letters, &note, sizeof note);
+    noted->count += dead_letter.count;
     return true;
 }
 
 /* The commands of one round trip. */
-struct letters_batch {
+struct dead_letters_batch {
     struct entity_client *entities;
-    struct noted_letters *noted;
+    struct listed_dead_letters *noted;
     int flag, exit_code;
     struct lockstep_stream *stream;
     uint32_t count; /* 0 again when the answer has come */
-    struct letter_command {
-        struct noted_letter *note;
+    struct dead_letter_command {
+        struct listed_dead_letter *note;
         uint64_t copies;
         char text[64];
     } commands[BATCH_COMMANDS_MAX];
@@ -87,15 +87,15 @@ struct letters_batch {
 };
 
 /* A letter that fails again is passed over, also if it breaks the machine. Any other error ends the work. */
-static void letters_take_result(struct letters_batch *batch, const struct letter_command *command,
+static void dead_letters_take_result(struct dead_letters_batch *batch, const struct dead_letter_command *command,
                                 const struct lockstep_result *result)
 {
     int error = result->error;
     if (error == 0 && result->code == 0) {
         command->note->settled += command->copies;
         batch->noted->settled += command->copies;
-    } else if (error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EBARRED) {
-        if (batch->exit_code == EXIT_OK) batch->exit_code = cli_fail_result(batch->entities->cli, "letters", result);
+    } else if (error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EQUARANTINED) {
+        if (batch->exit_code == EXIT_OK) batch->exit_code = cli_fail_result(batch->entities->cli, "dead-letters", result);
     } else if (!command->note->has_failed) {
         command->note->has_failed = true;
         fprintf(stderr, "lockstep: letter %s: %s", command->note->id, error != 0 ? result->text : "");
@@ -104,16 +104,16 @@ static void letters_take_result(struct letters_batch *batch, const struct letter
     }
 }
 
-static void letters_answered(void *context, uint64_t tag, const struct lockstep_result *results, uint32_t count)
+static void dead_letters_answered(void *context, uint64_t tag, const struct lockstep_result *results, uint32_t count)
 {
-    struct letters_batch *batch = context;
+    struct dead_letters_batch *batch = context;
     (void)tag;
-    for (uint32_t i = 0; i < count; i++) letters_take_result(batch, &batch->commands[i], &results[i]);
+    for (uint32_t i = 0; i < count; i++) dead_letters_take_result(batch, &batch->commands[i], &results[i]);
     batch->count = 0;
 }
 
 /* Send the batch, and wait for its answer. */
-static void letters_flush(struct letters_batch *batch)
+static void dead_letters_flush(struct dead_letters_batch *batch)
 {
     const struct cli *cli = batch->entities->cli;
     struct lockstep_client *client = batch->entities->client;
@@ -123,21 +123,21 @@ static void letters_flush(struct letters_batch *batch)
     while (batch->count > 0 && batch->exit_code == EXIT_OK) {
         is_sent = is_sent || lockstep_stream_send(batch->stream, batch->proposals, batch->count, 0) == 0;
         if ((!is_sent && cli_now_ns() > end_ns) || lockstep_client_poll(client, 100) != 0)
-            batch->exit_code = cli_fail(cli, EXIT_NOT_READY, "letters", "'lockstep status' says what is missing",
+            batch->exit_code = cli_fail(cli, EXIT_NOT_READY, "dead-letters", "'lockstep status' says what is missing",
                                         "no leader takes the commands: %s", lockstep_client_trouble(client));
     }
 }
 
 /* All copies of a letter go before the next letter. One more is sent than have passed, so that a letter that fails is not tried
  * thousands of times. */
-static void letters_add_commands(struct letters_batch *batch, struct noted_letter *note)
+static void dead_letters_add_commands(struct dead_letters_batch *batch, struct listed_dead_letter *note)
 {
     const uint64_t step = batch->flag == DROP || note->is_timer ? note->count : 1;
     for (uint64_t sent = 0; sent < note->count; sent += step) {
-        if (batch->count == BATCH_COMMANDS_MAX || sent > 2 * note->settled) letters_flush(batch);
+        if (batch->count == BATCH_COMMANDS_MAX || sent > 2 * note->settled) dead_letters_flush(batch);
         if (batch->exit_code != EXIT_OK || note->has_failed) return;
-        struct letter_command *command = &batch->commands[batch->count];
-        *command = (struct letter_command){.note = note, .copies = step};
+        struct dead_letter_command *command = &batch->commands[batch->count];
+        *command = (struct dead_letter_command){.note = note, .copies = step};
         text_append(command->text, sizeof command->text, ".%s %s", flags[batch->flag].name, note->id);
         if (batch->flag == DROP) text_append(command->text, sizeof command->text, " {\"count\":%" PRIu64 "}", step);
         batch->proposals[batch->count++] = (struct lockstep_proposal){
@@ -145,25 +145,25 @@ static void letters_add_commands(struct letters_batch *batch, struct noted_lette
     }
 }
 
-static int letters_settle_noted(struct entity_client *entities, int flag, struct noted_letters *noted)
+static int dead_letters_settle_listed(struct entity_client *entities, int flag, struct listed_dead_letters *noted)
 {
-    static struct letters_batch batch;
-    batch = (struct letters_batch){.entities = entities, .noted = noted, .flag = flag};
+    static struct dead_letters_batch batch;
+    batch = (struct dead_letters_batch){.entities = entities, .noted = noted, .flag = flag};
     const struct lockstep_stream_options options = {.size = sizeof options,
                                                     .commands_max = BATCH_COMMANDS_MAX,
                                                     .deadline_ms = entities->cli->timeout_ms,
                                                     .context = &batch,
-                                                    .answered = letters_answered};
+                                                    .answered = dead_letters_answered};
     if (lockstep_stream_open(entities->client, &options, &batch.stream) != 0)
-        return cli_fail(entities->cli, EXIT_FAILED, "letters", "", "out of memory");
-    struct noted_letter *notes = (void *)noted->letters.memory;
-    for (size_t i = 0; i < buffer_count(&noted->letters) / sizeof *notes; i++) letters_add_commands(&batch, &notes[i]);
-    letters_flush(&batch);
+        return cli_fail(entities->cli, EXIT_FAILED, "dead-letters", "", "out of memory");
+    struct listed_dead_letter *notes = (void *)noted->dead_letters.memory;
+    for (size_t i = 0; i < buffer_count(&noted->dead_letters) / sizeof *notes; i++) dead_letters_add_commands(&batch, &notes[i]);
+    dead_letters_flush(&batch);
     lockstep_stream_close(batch.stream);
     return batch.exit_code;
 }
 
-static void letters_print_settled(const struct cli *cli, int flag, const struct noted_letters *noted)
+static void dead_letters_print_settled(const struct cli *cli, int flag, const struct listed_dead_letters *noted)
 {
     const char *outcome = flag == AGAIN ? "handled" : "dropped";
     if (cli->json) {
@@ -178,40 +178,40 @@ static void letters_print_settled(const struct cli *cli, int flag, const struct 
     }
 }
 
-static int letters_settle_all(struct entity_client *entities, void *context)
+static int dead_letters_settle_all(struct entity_client *entities, void *context)
 {
     const struct cli *cli = entities->cli;
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
-    struct noted_letters noted = {.count = 0};
+    struct listed_dead_letters noted = {.count = 0};
     struct entity_list list = {
-        .entities = entities, .query = ".letters", .visit = letters_note_line, .context = &noted};
+        .entities = entities, .query = ".dead-letters", .visit = dead_letters_list_line, .context = &noted};
     (void)context;
-    buffer_open(&noted.letters, SIZE_MAX / 4);
+    buffer_open(&noted.dead_letters, SIZE_MAX / 4);
     int rc = entity_list_read(&list);
-    if (rc == EXIT_OK && noted.is_full) rc = cli_fail(cli, EXIT_FAILED, "letters", "", "out of memory");
+    if (rc == EXIT_OK && noted.is_full) rc = cli_fail(cli, EXIT_FAILED, "dead-letters", "", "out of memory");
     if (rc == EXIT_OK && flag == DROP && noted.count > 0)
         rc = entity_confirm_drop(entities, CONFIRM, noted.count, "dead letters");
-    if (rc == EXIT_OK && noted.count > 0) rc = letters_settle_noted(entities, flag, &noted);
-    buffer_close(&noted.letters);
+    if (rc == EXIT_OK && noted.count > 0) rc = dead_letters_settle_listed(entities, flag, &noted);
+    buffer_close(&noted.dead_letters);
     if (rc != EXIT_OK) return rc;
-    letters_print_settled(cli, flag, &noted);
+    dead_letters_print_settled(cli, flag, &noted);
     return noted.settled == noted.count ? EXIT_OK : EXIT_REFUSED;
 }
 
 /* --- one dead letter --- */
 
-static int letters_settle(struct entity_client *entities, void *context)
+static int dead_letters_settle(struct entity_client *entities, void *context)
 {
     const struct cli *cli = entities->cli;
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
     const char *id = cli->values[flag];
     (void)context;
-    int rc = entity_call(entities, ENTITY_OPERATION, "letters", ".%s %s", flags[flag].name, id);
+    int rc = entity_call(entities, ENTITY_OPERATION, "dead-letters", ".%s %s", flags[flag].name, id);
     if (rc != EXIT_OK) return rc;
     if (cli->json) {
         struct json json = json_to(stdout);
         json_object(&json, NULL);
-        json_text(&json, "letter", id);
+        json_text(&json, "dead_letter", id);
         json_text(&json, "outcome", flag == AGAIN ? "handled" : "dropped");
         if (flag == AGAIN) json_word(&json, "phase", entities->reply);
         json_end(&json);
@@ -223,18 +223,18 @@ static int letters_settle(struct entity_client *entities, void *context)
     return EXIT_OK;
 }
 
-static int letters_run(struct cli *cli)
+static int dead_letters_run(struct cli *cli)
 {
     bool again = cli->values[AGAIN] != NULL, drop = cli->values[DROP] != NULL;
     if (again && drop)
-        return cli_fail(cli, EXIT_USAGE, "letters", "give one of them", "--again and --drop exclude each other");
-    if (!again && !drop) return entity_client_run(cli, letters_print, NULL);
+        return cli_fail(cli, EXIT_USAGE, "dead-letters", "give one of them", "--again and --drop exclude each other");
+    if (!again && !drop) return entity_client_run(cli, dead_letters_print, NULL);
     bool is_all = strcmp(cli->values[again ? AGAIN : DROP], "all") == 0;
-    return entity_client_run(cli, is_all ? letters_settle_all : letters_settle, NULL);
+    return entity_client_run(cli, is_all ? dead_letters_settle_all : dead_letters_settle, NULL);
 }
 
-const struct command command_letters = {
-    .name = "letters",
+const struct command command_dead_letters = {
+    .name = "dead-letters",
     .words = "",
     .text = "dead letters: messages that no entity could handle",
     .details =
@@ -244,5 +244,5 @@ const struct command command_letters = {
         "Exit: 5 where there is no such letter, a message fails again, or nobody has confirmed --drop all.\n",
     .talks = true,
     .flags = flags,
-    .run = letters_run,
+    .run = dead_letters_run,
 };

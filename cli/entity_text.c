@@ -140,7 +140,7 @@ bool entity_line_read(struct word line, struct entity_line *ret)
     return entity_line_read_event(address, line, ret);
 }
 
-bool letter_line_read(struct word line, struct letter_line *ret)
+bool dead_letter_line_read(struct word line, struct dead_letter_line *ret)
 {
     struct scan scan = word_scan(word_split(&line, '\t'));
     ret->why = line;
@@ -259,17 +259,17 @@ void job_line_print(FILE *to, const struct job_line *job)
     entity_text_print_fields(to, job->fields);
 }
 
-void letter_line_print(FILE *to, const struct letter_line *letter)
+void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter)
 {
-    word_print(to, "letter ", letter->id);
-    if (letter->count > 1) fprintf(to, ", %s times", show_count(letter->count));
+    word_print(to, "letter ", dead_letter->id);
+    if (dead_letter->count > 1) fprintf(to, ", %s times", show_count(dead_letter->count));
     fputc(':', to);
-    if (word_is(letter->kind, "returned") || word_is(letter->kind, "answer")) word_print(to, " ", letter->kind);
-    word_print(to, " ", letter->message);
-    entity_text_print_fields(to, letter->fields);
-    if (!word_is(letter->from, "-")) word_print(to, " from ", letter->from);
-    word_print(to, " to ", letter->to);
-    word_print(to, ": ", letter->why);
+    if (word_is(dead_letter->kind, "returned") || word_is(dead_letter->kind, "answer")) word_print(to, " ", dead_letter->kind);
+    word_print(to, " ", dead_letter->message);
+    entity_text_print_fields(to, dead_letter->fields);
+    if (!word_is(dead_letter->from, "-")) word_print(to, " from ", dead_letter->from);
+    word_print(to, " to ", dead_letter->to);
+    word_print(to, ": ", dead_letter->why);
 }
 
 void json_word(struct json *json, const char *key, struct word word)
@@ -295,18 +295,18 @@ void job_line_json(struct json *json, const struct job_line *job)
     json_verbatim(json, "fields", job->fields.text, job->fields.bytes);
 }
 
-void letter_line_json(struct json *json, const struct letter_line *letter)
+void dead_letter_line_json(struct json *json, const struct dead_letter_line *dead_letter)
 {
-    json_word(json, "letter", letter->id);
-    json_number(json, "count", letter->count);
-    json_word(json, "kind", letter->kind);
-    if (word_is(letter->from, "-"))
+    json_word(json, "dead_letter", dead_letter->id);
+    json_number(json, "count", dead_letter->count);
+    json_word(json, "kind", dead_letter->kind);
+    if (word_is(dead_letter->from, "-"))
         json_null(json, "from");
     else
-        json_word(json, "from", letter->from);
-    json_word(json, "to", letter->to);
-    json_word(json, "message", letter->message);
-    json_verbatim(json, "fields", letter->fields.text, letter->fields.bytes);
-    json_number(json, "code", letter->code);
-    json_word(json, "why", letter->why);
+        json_word(json, "from", dead_letter->from);
+    json_word(json, "to", dead_letter->to);
+    json_word(json, "message", dead_letter->message);
+    json_verbatim(json, "fields", dead_letter->fields.text, dead_letter->fields.bytes);
+    json_number(json, "code", dead_letter->code);
+    json_word(json, "why", dead_letter->why);
 }

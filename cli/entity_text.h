@@ -30,7 +30,7 @@ struct entity_line {
     struct word fields;    /* a JSON object */
 };
 
-struct letter_line {
+struct dead_letter_line {
     struct word id, kind, from, to, why;
     struct word message, fields; /* an answer that has not this form is all in `message`, and the fields are {} */
     uint64_t count, code;
@@ -54,7 +54,7 @@ bool entity_text_next_line(struct word *rest, struct word *ret_line);
 /* These return false if the text has another form. */
 bool entity_line_read(struct word line, struct entity_line *ret);
 bool entity_line_read_event(struct word name, struct word content, struct entity_line *ret);
-bool letter_line_read(struct word line, struct letter_line *ret);
+bool dead_letter_line_read(struct word line, struct dead_letter_line *ret);
 bool job_line_read(struct word line, struct job_line *ret);
 bool listed_job_read(struct word line, struct listed_job *ret);
 /* A word, and perhaps fields: the reply `open {"balance":70}`. Missing fields are read as {}. */
@@ -78,12 +78,12 @@ void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_
 /* job 3-1766740000000 of order/42: charge cents=1999 */
 void job_line_print(FILE *to, const struct job_line *job);
 /* letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
-void letter_line_print(FILE *to, const struct letter_line *letter);
+void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter);
 
 /* These add fields to an open object. */
 void entity_line_json(struct json *json, const struct entity_line *entity);
 void job_line_json(struct json *json, const struct job_line *job);
-void letter_line_json(struct json *json, const struct letter_line *letter);
+void dead_letter_line_json(struct json *json, const struct dead_letter_line *dead_letter);
 void json_word(struct json *json, const char *key, struct word word);
 
 #endif

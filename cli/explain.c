@@ -87,7 +87,7 @@ static const struct error_text {
     {LOCKSTEP_ESKIPPED, "The command is in the log, but the machine crashed or hung at it.",
      "Every replica leaves the command out and goes on.",
      "Read the reason in 'lockstep machine skipped', repair the machine, and run 'lockstep machine upgrade'."},
-    {LOCKSTEP_EBARRED, "An equal command was skipped lately, so this copy was not appended.",
+    {LOCKSTEP_EQUARANTINED, "An equal command was skipped lately, so this copy was not appended.",
      "The bar ends after a minute.",
      "Stop sending this command until the machine is repaired. 'lockstep machine skipped' has the reason."},
     {LOCKSTEP_EMACHINE, "The machine crashed or hung in this query.",

@@ -19,12 +19,12 @@
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };
 
-enum { NODES, DIR, MACHINE, STAND_IN_FOR, PORT, DURABILITY, TLS, NO_RESTART };
+enum { NODES, DIR, MACHINE, SUBSTITUTE_FOR, PORT, DURABILITY, TLS, NO_RESTART };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "how many, 1 to 16; 3 if not given"},
     [DIR] = {"dir", "DIR", "where data and logs live; ./lockstep-data if not given"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; kv if not given"},
-    [STAND_IN_FOR] = {"stand-in-for", "SHA256",
+    [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
                       "run the configured file in place of this broken version, also for old commands"},
     [PORT] = {"port", "BASE",
               "the first client port; 7401 if not given. Peers are 100 above; with --tls, pages 200 above"},
@@ -225,7 +225,7 @@ static int run_cluster(const struct cli *cli, struct local_cluster *cluster, int
     if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
     if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
     uint64_t took_ns = cli_now_ns() - began_ns;
-    if (cluster->was_there && cluster->stand_in_for == NULL && !cli->json) print_inactive_file(cli, cluster, leader);
+    if (cluster->was_there && cluster->substitute_for == NULL && !cli->json) print_inactive_file(cli, cluster, leader);
     print_ready(cli, cluster, leader, took_ns);
     return local_watch(cli, cluster, signals);
 }
@@ -241,7 +241,7 @@ static int local_run(struct cli *cli)
         .name = "local",
         .nodes = (uint32_t)nodes,
         .machine = cli->values[MACHINE],
-        .stand_in_for = cli->values[STAND_IN_FOR],
+        .substitute_for = cli->values[SUBSTITUTE_FOR],
         .durability = cli->values[DURABILITY],
         .port = (uint32_t)port,
         .tls = cli->values[TLS] != NULL,

@@ -316,7 +316,7 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
 int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
 {
     memset(ret, 0, sizeof *ret);
-    ret->stand_in_for = options->stand_in_for;
+    ret->substitute_for = options->substitute_for;
     bool made = mkdir(options->directory, 0777) == 0;
     if (!made && errno != EEXIST) {
         COMPLAIN("directory %s: %s; name another one with --dir", options->directory, strerror(errno));
@@ -400,9 +400,9 @@ static void become_node(const struct local_cluster *cluster, const struct cluste
         /* No earlier cluster can belong to a configuration file that this process has just written. */
         if (!cluster->was_there) setenv("LOCKSTEP_RAFT_BOOTSTRAP_WAIT", "0s", 0);
     }
-    if (cluster->stand_in_for != NULL) {
-        words[count++] = "--stand-in-for";
-        words[count++] = cluster->stand_in_for;
+    if (cluster->substitute_for != NULL) {
+        words[count++] = "--substitute-for";
+        words[count++] = cluster->substitute_for;
     }
     execv(program, (char *const *)words);
     dprintf(2, "lockstep: %s: cannot be run: %s" TEXT_ADVICE_BREAK "was it replaced since 'local' began?\n", program,

@@ -25,7 +25,7 @@ struct cluster_options {
     const char *name;           /* the cluster's name */
     uint32_t nodes;             /* 0 = not given: 3, or as many as the directory has */
     const char *machine;        /* NULL = not given: kv, or the directory's machine */
-    const char *stand_in_for;   /* for `serve --stand-in-for`; must outlive the cluster; NULL = not given */
+    const char *substitute_for;   /* for `serve --substitute-for`; must outlive the cluster; NULL = not given */
     const char *durability;     /* NULL = fsync */
     const char *snapshot_after; /* as in the configuration; NULL = not given */
     /* The first client port; peer ports are CLUSTER_PEER_PORTS above. 0 = not given: 7401, or the directory's ports. */
@@ -50,7 +50,7 @@ struct local_cluster {
     char directory[4096];
     char config[4200];
     char machine[4096];
-    const char *stand_in_for;
+    const char *substitute_for;
     bool was_there; /* the directory already had a cluster */
     bool tls;
     uint32_t count;

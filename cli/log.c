@@ -178,20 +178,20 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
 }
 
 /* Show the decision that this entry makes, if any. */
-static void decision_show(const struct cli *cli, struct json *json, const uint8_t *entry,
+static void machine_change_show(const struct cli *cli, struct json *json, const uint8_t *entry,
                           const struct entry_header *header)
 {
     static const char *const kinds[] = {
-        [DECISION_VERSION] = "version", [DECISION_RETURN] = "return", [DECISION_SKIP] = "skip"};
+        [MACHINE_CHANGE_VERSION] = "version", [MACHINE_CHANGE_ROLLBACK] = "rollback", [MACHINE_CHANGE_SKIP] = "skip"};
     struct configuration configuration;
     const struct machine_record *record = &configuration.machine;
     if (header->type != ENTRY_CONFIGURATION ||
         configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration) != 0 ||
         record->newest.index != header->index)
         return;
-    bool skips = record->newest.kind == DECISION_SKIP;
+    bool skips = record->newest.kind == MACHINE_CHANGE_SKIP;
     if (cli->json) {
-        json_object(json, "decision");
+        json_object(json, "machine_change");
         json_text(json, "kind", kinds[record->newest.kind]);
         json_number(json, "position", skips ? record->skipped[0].position : record->active_from);
         if (skips) json_number(json, "last_position", record->skipped[0].last);
@@ -201,10 +201,10 @@ static void decision_show(const struct cli *cli, struct json *json, const uint8_
             offline_version_json(json, "version", &record->active);
         json_end(json);
     } else if (skips) {
-        printf("%4sdecision: %s\n", "", skipped_text(&record->skipped[0]).text);
+        printf("%4smachine change: %s\n", "", skipped_text(&record->skipped[0]).text);
     } else {
-        printf("%4sdecision: %sversion %s (%.12s) from position %" PRIu64 " on\n", "",
-               record->newest.kind == DECISION_RETURN ? "back to " : "", record->active.text,
+        printf("%4smachine change: %sversion %s (%.12s) from position %" PRIu64 " on\n", "",
+               record->newest.kind == MACHINE_CHANGE_ROLLBACK ? "back to " : "", record->active.text,
                version_hex(&record->active.id).text, record->active_from);
     }
 }
@@ -233,7 +233,7 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
             json_number(&json, "first_position", header.first_position);
             json_number(&json, "time_ns", header.time_ns);
             json_bool(&json, "committed", index <= inspect_view(inspection)->commit);
-            decision_show(cli, &json, entry, &header);
+            machine_change_show(cli, &json, entry, &header);
             if (commands && header.type == ENTRY_COMMANDS) commands_show(cli, &json, entry, &header);
         }
         json_end(&json);
@@ -249,7 +249,7 @@ static int entry_show(const struct cli *cli, struct inspection *inspection, raft
                header.first_position, header.bytes, offline_time(header.time_ns));
         if (cli->values[INSPECT_WIDE] != NULL) printf("  %s@%" PRIu64, file, offset);
         printf("\n");
-        decision_show(cli, &json, entry, &header);
+        machine_change_show(cli, &json, entry, &header);
         if (commands && header.type == ENTRY_COMMANDS) commands_show(cli, &json, entry, &header);
     }
     return offline_exit_of(rc);

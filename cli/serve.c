@@ -5,12 +5,12 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { STAND_IN_DIGITS_MIN = 12 };
-enum { BOOTSTRAP = SERVE_FLAG_COUNT, STAND_IN_FOR };
+enum { SUBSTITUTE_DIGITS_MIN = 12 };
+enum { BOOTSTRAP = SERVE_FLAG_COUNT, SUBSTITUTE_FOR };
 static const struct cli_flag flags[] = {
     SERVE_FLAGS,
     [BOOTSTRAP] = {"bootstrap", NULL, "the cluster is new, and this node may found it; for its first start alone"},
-    [STAND_IN_FOR] = {"stand-in-for", "SHA256",
+    [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
                       "run the configured file in place of this broken version, also for old commands"},
     {NULL, NULL, NULL},
 };
@@ -38,12 +38,12 @@ static int serve_run(struct cli *cli)
     int code = serve_options_read(cli, &options);
     if (code != EXIT_OK) return code;
     options.node.bootstrap = cli->values[BOOTSTRAP] != NULL;
-    const char *broken = cli->values[STAND_IN_FOR];
+    const char *broken = cli->values[SUBSTITUTE_FOR];
     if (broken != NULL &&
-        (strlen(broken) < STAND_IN_DIGITS_MIN || strspn(broken, "0123456789abcdef") != strlen(broken)))
+        (strlen(broken) < SUBSTITUTE_DIGITS_MIN || strspn(broken, "0123456789abcdef") != strlen(broken)))
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep machine versions' shows the active version",
-                        "--stand-in-for needs at least %d digits of a SHA-256", STAND_IN_DIGITS_MIN);
-    if (broken != NULL) snprintf(options.node.stand_in_for, sizeof options.node.stand_in_for, "%s", broken);
+                        "--substitute-for needs at least %d digits of a SHA-256", SUBSTITUTE_DIGITS_MIN);
+    if (broken != NULL) snprintf(options.node.substitute_for, sizeof options.node.substitute_for, "%s", broken);
     return server_run(&options);
 }
 
@@ -58,7 +58,7 @@ const struct command command_serve = {
         "A cluster is founded once, when all nodes of the file run. Where the file lists one node, --bootstrap on its\n"
         "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"
         "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
-        "Use --stand-in-for only for a file that gives every old command the same effect, reply and hash.\n"
+        "Use --substitute-for only for a file that gives every old command the same effect, reply and hash.\n"
         "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are damaged; 1 where a "
         "later\n"
         "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",

@@ -59,13 +59,13 @@ static void watching_print_entity(const struct entity_line *entity)
 
 static void watching_show_text(const struct lockstep_event *event, const struct entity_line *entity)
 {
-    struct letter_line letter;
+    struct dead_letter_line dead_letter;
     printf("%10" PRIu64 ".%" PRIu32 "  ", event->at.position, event->at.number);
     if (entity != NULL) {
         watching_print_entity(entity);
-    } else if (word_is((struct word){(const char *)event->name, event->name_bytes}, ".letter") &&
-               letter_line_read((struct word){(const char *)event->data, event->data_bytes}, &letter)) {
-        letter_line_print(stdout, &letter);
+    } else if (word_is((struct word){(const char *)event->name, event->name_bytes}, ".dead-letter") &&
+               dead_letter_line_read((struct word){(const char *)event->data, event->data_bytes}, &dead_letter)) {
+        dead_letter_line_print(stdout, &dead_letter);
     } else {
         follow_print_bytes(event->name, event->name_bytes);
         if (event->data_bytes > 0) fputs("  ", stdout);

@@ -19,7 +19,7 @@
 enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 1000, FAIL_WHY_BYTES = 200 };
 
 /* How much of an output is kept as a dead letter. The second size fits into the lowest limits.command. */
-enum { LETTER_BYTES_MAX = 90000, LETTER_BYTES_SHORT = 640 };
+enum { DEAD_LETTER_BYTES_MAX = 90000, DEAD_LETTER_BYTES_SHORT = 640 };
 
 enum { EXEC, PARALLEL, LEASE, LIMIT, COUNT, DRAIN };
 static const struct cli_flag flags[] = {
@@ -70,7 +70,7 @@ static void work_give_up(struct work *work, int exit_code)
 static bool work_was_answered(struct work *work)
 {
     const struct lockstep_result *result = &work->entities->result;
-    bool is_final = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED ||
+    bool is_final = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
                     result->error == LOCKSTEP_EINVAL; /* such as an answer over limits.command */
     bool is_unreachable = result->error != 0 && !is_final;
     if (is_final) work->entities->reply = word_of(result->text);
@@ -143,10 +143,10 @@ static bool task_report_failure(struct work *work, const struct task *task)
 }
 
 /* The program's output after the remark in brackets, which makes it a dead letter. From malloc; NULL = out of memory. */
-static char *task_output_as_letter(const struct task *task)
+static char *task_output_as_dead_letter(const struct task *task)
 {
     const struct work_program *program = &task->program;
-    size_t bytes_max = task->refusals < 2 ? LETTER_BYTES_MAX : LETTER_BYTES_SHORT;
+    size_t bytes_max = task->refusals < 2 ? DEAD_LETTER_BYTES_MAX : DEAD_LETTER_BYTES_SHORT;
     size_t bytes = program->output_bytes < bytes_max ? program->output_bytes : bytes_max;
     char *text = malloc(strlen(task->remark) + bytes + sizeof "() ...");
     if (text == NULL) return NULL;
@@ -167,7 +167,7 @@ static char *task_answer(struct task *task)
         free(message);
         return answer;
     }
-    if (task->remark[0] != 0) return task_output_as_letter(task);
+    if (task->remark[0] != 0) return task_output_as_dead_letter(task);
     if (program->is_truncated)
         strcpy(task->remark, "too long");
     else if (strlen(program->output) != program->output_bytes)
@@ -175,7 +175,7 @@ static char *task_answer(struct task *task)
     else if ((answer = entity_text_from_line(program->output, why)) == NULL)
         strcpy(task->remark, "not NAME=VALUE");
     task->is_readable = answer != NULL;
-    return answer != NULL ? answer : task_output_as_letter(task);
+    return answer != NULL ? answer : task_output_as_dead_letter(task);
 }
 
 /* The work is done, but the cluster will not learn that. The user needs the answer to end the job by hand. */
@@ -206,7 +206,7 @@ static bool task_report_answer(struct work *work, struct task *task, const char 
         task_print_unreported(work, task, "the cluster takes no answer for this job");
         return true;
     } else if (entities->reply.bytes > 0) {
-        end.outcome = "letter";
+        end.outcome = "dead_letter";
         const struct word why = task->remark[0] != 0 ? word_of(task->remark) : entities->reply;
         snprintf(end.why, sizeof end.why, "a dead letter: %.*s", WORD_WHOLE(why));
     }

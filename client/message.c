@@ -105,7 +105,7 @@ static int refusal_of(const struct propose_result *result)
     int error = attempt_error((enum grpc_status)result->status);
     if (result->outcome == PROPOSE_REPLY_DROPPED) return LOCKSTEP_EREPLIED;
     if (result->outcome == PROPOSE_SKIPPED) return LOCKSTEP_ESKIPPED;
-    if (result->barred) return LOCKSTEP_EBARRED;
+    if (result->quarantined) return LOCKSTEP_EQUARANTINED;
     if (result->outcome == PROPOSE_NOT_APPENDED) return error != 0 ? error : LOCKSTEP_EUNAVAILABLE;
     return error == LOCKSTEP_ENOTFOUND || error == LOCKSTEP_EWINDOW ? error : LOCKSTEP_EUNKNOWN;
 }

@@ -503,7 +503,7 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
     if (result->status == GRPC_FAILED_PRECONDITION && !not_leader) ret->error = LOCKSTEP_EINVAL;
     if (result->status == GRPC_RESOURCE_EXHAUSTED && !retry_after) ret->error = LOCKSTEP_ETOOBIG;
     if (result->status == GRPC_ABORTED && skipped) ret->error = LOCKSTEP_ESKIPPED;
-    if (result->status == GRPC_INVALID_ARGUMENT && by_machine) ret->error = LOCKSTEP_EBARRED;
+    if (result->status == GRPC_INVALID_ARGUMENT && by_machine) ret->error = LOCKSTEP_EQUARANTINED;
     if (result->status == GRPC_INTERNAL && by_machine) ret->error = LOCKSTEP_EMACHINE;
     if (ret->error == 0) return;
     if (result->message.bytes > 0)

@@ -373,7 +373,7 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
     for (uint32_t i = 0; i < message.count; i++) {
         stream->results[i].endpoint = stream->at->address;
         /* C1: the cluster may have applied an earlier copy, before it barred these bytes. */
-        if (stream->results[i].error == LOCKSTEP_EBARRED && message.attempts > 1)
+        if (stream->results[i].error == LOCKSTEP_EQUARANTINED && message.attempts > 1)
             stream->results[i].fate = LOCKSTEP_UNKNOWN;
         if (open == NULL && is_open(&stream->results[i])) open = &stream->results[i];
         gone = gone || stream->results[i].error == LOCKSTEP_ENOTFOUND;

@@ -67,7 +67,7 @@ groups:
         {{- else if eq $code "behind" -}} If the lag does not end, lower the load, or look at processor, disk and network.
         {{- else if eq $code "snapshot_refused" -}} See the log lines of {{ $node }} for the reason.
         {{- else if eq $code "machine_slow" -}} {{ $node }} starts the machine again after runner.call_timeout.
-        {{- else if eq $code "machine_stands" -}} Mend the cause that `lockstep status` names, or upgrade to a repaired machine.
+        {{- else if eq $code "machine_halted" -}} Mend the cause that `lockstep status` names, or upgrade to a repaired machine.
         {{- else if eq $code "machine_delayed" -}} Give {{ $node }} more memory, or set runner.memory.
         {{- else if eq $code "machine_impaired" -}} Upgrade to a repaired machine.
         {{- else if eq $code "memory_low" -}} Raise runner.memory, or make the state smaller.

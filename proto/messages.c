@@ -146,7 +146,7 @@ int propose_result_read(const uint8_t *bytes, size_t count, struct propose_resul
             ret->error_bytes = field.count;
             break;
         case FIELD(4, WIRE_VARINT): ret->status = (uint32_t)field.value; break;
-        case FIELD(5, WIRE_VARINT): ret->barred = field.value != 0; break;
+        case FIELD(5, WIRE_VARINT): ret->quarantined = field.value != 0; break;
         default: break;
         }
     }
@@ -165,7 +165,7 @@ int propose_stream_response_next(struct wire *wire, struct propose_result *ret)
 size_t propose_result_bytes(const struct propose_result *result)
 {
     size_t bytes = wire_uint_bytes(result->outcome) + wire_bytes_bytes(result->error_bytes) +
-                   wire_uint_bytes(result->status) + wire_uint_bytes(result->barred);
+                   wire_uint_bytes(result->status) + wire_uint_bytes(result->quarantined);
     if (result->outcome != PROPOSE_APPLIED && result->outcome != PROPOSE_SKIPPED) return bytes;
     size_t response = propose_response_bytes(&result->response);
     return bytes + wire_head_bytes(response) + response;
@@ -186,7 +186,7 @@ uint8_t *propose_result_put(uint8_t *to, const struct propose_result *result)
     }
     to = wire_put_bytes(to, 3, result->error, result->error_bytes);
     to = wire_put_uint(to, 4, result->status);
-    return wire_put_uint(to, 5, result->barred);
+    return wire_put_uint(to, 5, result->quarantined);
 }
 
 uint8_t *propose_stream_response_item_put(uint8_t *to, const struct propose_result *result)

@@ -56,7 +56,7 @@ struct propose_result {
     const char *error;                /* for other outcomes; not terminated */
     size_t error_bytes;
     uint32_t status; /* gRPC status of the error; 0 if the server does not send it */
-    bool barred;
+    bool quarantined;
 };
 int propose_result_read(const uint8_t *bytes, size_t count, struct propose_result *ret);
 size_t propose_result_bytes(const struct propose_result *result);

@@ -99,7 +99,7 @@ bool raft_may_campaign(const struct raft *r)
         (!raft_membership_is_committed(r) && raft_configuration_is_voter(&r->configuration_before, r->options.self));
     /* A leader needs a free term run for the first entry of its term. */
     return r->installing == 0 && /* T13, T40 */
-           !r->abstains && !r->stands_back && voter && raft_log_has_space(&r->log, r->hard_state.term + 1);
+           !r->abstains && !r->declines_leadership && voter && raft_log_has_space(&r->log, r->hard_state.term + 1);
 }
 
 static void ask_all_voters(struct raft *r)

@@ -138,7 +138,7 @@ enum raft_event_type {
     RAFT_EVENT_INSTALL,   /* the incoming snapshot is complete, checked and restorable; result.error: still needed? */
     RAFT_EVENT_INSTALLED, /* the snapshot is durable as the beginning of the log, and no entries follow */
     RAFT_EVENT_ABSTAIN,   /* J7, J8: whether this node may lead, campaign and grant votes; it always follows and acks */
-    RAFT_EVENT_STAND_BACK, /* M5: whether this node may lead and campaign; it always votes. A leader hands over */
+    RAFT_EVENT_DECLINE_LEADERSHIP, /* M5: whether this node may lead and campaign; it always votes. A leader hands over */
     RAFT_EVENT_AVOID, /* the members that a leader does not choose for a transfer; the caller may still name them */
     RAFT_EVENT_DISK_FAILED, /* R8: until the process ends, this node neither leads nor grants votes nor sends acks */
 };
@@ -190,8 +190,8 @@ struct raft_event {
             bool abstains;
         } abstain;
         struct {
-            bool stands_back;
-        } stand_back;
+            bool declines_leadership;
+        } decline_leadership;
         struct {
             const raft_member *members; /* RAFT_MEMBERS_MAX of them, copied; 0 = a free place */
         } avoid;

@@ -115,7 +115,7 @@ void raft_transfer_lead_start(struct raft *r)
 bool raft_transfer_is_retired(const struct raft *r)
 {
     if (r->role != RAFT_LEADER) return false;
-    return r->stands_back ||
+    return r->declines_leadership ||
            (raft_membership_is_committed(r) && !raft_configuration_is_voter(&r->configuration, r->options.self));
 }
 

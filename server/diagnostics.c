@@ -114,7 +114,7 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
         (size_t)snprintf(line->text + at, sizeof line->text - at, ".%03ldZ %s ", now.tv_nsec / 1000000, levels[level]);
     line->node_at = (uint16_t)at;
     line->level = level;
-    line->is_of_machine = strcmp(part, NODE_PART_MACHINE) == 0 || strcmp(part, NODE_PART_TRIAL) == 0;
+    line->is_of_machine = strcmp(part, NODE_PART_MACHINE) == 0 || strcmp(part, NODE_PART_DRY_RUN) == 0;
     int more = snprintf(line->text + at, sizeof line->text - at, "%s %s: %s", log->node, part, text);
     size_t bytes = at + (size_t)more;
     if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = DIAGNOSTICS_LINE_BYTES_MAX;

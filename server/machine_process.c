@@ -108,7 +108,7 @@ static void machine_process_isolate(pid_t node)
 }
 
 /* The memory killer takes a trial first, then the running machine, and the node last. */
-static void machine_process_rank(bool is_trial)
+static void machine_process_rank(bool is_dry_run)
 {
     enum { SCORE_MAX = 1000 };
     int node_score = 0;
@@ -116,7 +116,7 @@ static void machine_process_rank(bool is_trial)
     if (score == NULL) return;
     (void)!fscanf(score, "%d", &node_score);
     rewind(score);
-    (void)fprintf(score, "%d", is_trial ? SCORE_MAX : (node_score + SCORE_MAX) / 2);
+    (void)fprintf(score, "%d", is_dry_run ? SCORE_MAX : (node_score + SCORE_MAX) / 2);
     (void)fclose(score);
 }
 
@@ -211,7 +211,7 @@ void machine_process_main(int argc, char **argv)
     struct channel_board *board = page_board();
 
     machine_process_watch_crashes();
-    machine_process_rank(board->setup.is_trial);
+    machine_process_rank(board->setup.is_dry_run);
     (void)prctl(PR_SET_NAME, board->setup.verifies ? "ls-verifier" : "ls-machine");
     if (board->setup.verifies) (void)!nice(10);
     channel_protect(board);

@@ -63,7 +63,7 @@ struct runner_setup {
     bool keeps_events;      /* otherwise `events` stays empty */
     bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
     bool without_hash;      /* X8: hash() is never called */
-    bool is_trial;          /* answers carry the beginning of their command, and every run wakes the node */
+    bool is_dry_run;          /* answers carry the beginning of their command, and every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool checks_libraries;  /* U6 */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */
@@ -99,7 +99,7 @@ enum runner_flag {
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
-enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STATE_FOR_TRIAL, STATE_FOR_SUCCESSOR };
+enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STATE_FOR_DRY_RUN, STATE_FOR_SUCCESSOR };
 
 /* O8: the node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN. */
 enum application_step { APPLICATION_NEVER_WANTED, APPLICATION_WANTED, APPLICATION_READY, APPLICATION_TAKEN };

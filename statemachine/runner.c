@@ -270,7 +270,7 @@ static size_t answer_write(const struct runner *runner, uint8_t *place, const st
                                    .error = (int16_t)reply->error};
     uint8_t *body = place + sizeof record;
     if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);
-    if (command != NULL && runner->setup.is_trial) {
+    if (command != NULL && runner->setup.is_dry_run) {
         record.echo_bytes = (uint16_t)(command->payload_bytes < CHANNEL_ECHO_BYTES_MAX ? command->payload_bytes
                                                                                        : CHANNEL_ECHO_BYTES_MAX);
         memcpy(body + reply->body_bytes, command->payload, record.echo_bytes);
@@ -410,7 +410,7 @@ static bool apply_in_runner(struct runner *runner)
         return true;
     }
     /* A trial compares only the answers that a version could give. */
-    if (runner->setup.is_trial && !command_is_tick(command->kind)) runner->run.answer = NULL;
+    if (runner->setup.is_dry_run && !command_is_tick(command->kind)) runner->run.answer = NULL;
     answer_command(runner, &answer);
     pass_command(runner);
     return true;
@@ -528,7 +528,7 @@ static void apply_run(struct runner *runner)
         board_count(&runner->board->batches);
     }
     if (runner->stopped) return;
-    if (mailbox_release(&runner->channel.inbox) || runner->setup.is_trial || runner->board->watched)
+    if (mailbox_release(&runner->channel.inbox) || runner->setup.is_dry_run || runner->board->watched)
         runner->unannounced++;
     runner_publish_applied(runner);
     bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_entries(runner);

@@ -149,7 +149,7 @@ int archive_change_add(struct archive *a, const uint8_t *entry, const struct ent
         return LOCKSTEP_ECORRUPT;
     if (r->newest.index != header->index) return 0;
     struct archive_change change = {r->newest, r->previous, r->active, r->active_from, .group = header->group};
-    if (r->newest.kind == DECISION_SKIP) change.skipped = r->skipped[0];
+    if (r->newest.kind == MACHINE_CHANGE_SKIP) change.skipped = r->skipped[0];
     return buffer_append(&a->changes, &change, sizeof change) ? 0 : LOCKSTEP_ENOMEM;
 }
 
@@ -431,7 +431,7 @@ int archive_verify(struct archive *a, char *why, size_t why_capacity)
         struct version_file file = {.bytes = NULL};
         struct archive_path path = a->folder;
         text_append(path.text, sizeof path.text, "/" VERSION_FOLDER "/%s.so", version_hex(&change->active.id).text);
-        if (change->is.kind != DECISION_SKIP)
+        if (change->is.kind != MACHINE_CHANGE_SKIP)
             rc = version_file_read(a->disk, a->folder.text, &change->active.id, &file);
         free(file.bytes);
         if (rc != 0) rc = archive_fail(rc, path.text, why, why_capacity);

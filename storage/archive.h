@@ -44,7 +44,7 @@ struct archive_log {
 
 /* A machine-change entry, with the parts of its record that it has set. */
 struct archive_change {
-    struct decision is;
+    struct machine_change is;
     struct machine_version previous, active;
     log_position active_from;
     struct skipped_command skipped;

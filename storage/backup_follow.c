@@ -236,7 +236,7 @@ static int follow_store_version(struct backup_follow *f, const uint8_t *entry, c
     struct version_file file;
     if (header->type != ENTRY_CONFIGURATION) return 0;
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
-    if (rc != 0 || record->newest.index != header->index || record->newest.kind == DECISION_SKIP) return 0;
+    if (rc != 0 || record->newest.index != header->index || record->newest.kind == MACHINE_CHANGE_SKIP) return 0;
     rc = backup_fetch_file(&f->fetch, &record->active.id, &file);
     if (rc != 0) return rc;
     rc = version_file_store(f->options.disk, f->folder.path.text, &file);

@@ -123,8 +123,8 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
     struct machine_record *record = &next.machine;
     uint8_t entry[ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX];
     configuration_end_joint(&next); /* R6: no other step may follow a joint configuration */
-    record->newest = (struct decision){change->is.kind, base->index + 1, record->newest.index, change->is.at};
-    if (change->is.kind == DECISION_SKIP) {
+    record->newest = (struct machine_change){change->is.kind, base->index + 1, record->newest.index, change->is.at};
+    if (change->is.kind == MACHINE_CHANGE_SKIP) {
         memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
         record->skipped[0] = change->skipped;
         record->skipped[0].last =
@@ -192,7 +192,7 @@ static int plan_give_all(struct plan_reading *r)
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, plan->archive.changes)[i];
         /* U6: an upgrade of a machine without snapshots counts from the log's beginning, but has changed no answer. So it
          * is undone, if the backup has the old version. */
-        bool is_undone = plan->is_folder && change->is.kind == DECISION_VERSION &&
+        bool is_undone = plan->is_folder && change->is.kind == MACHINE_CHANGE_VERSION &&
                          log_point_compare(change->is.at, (struct log_point){1, 0}) == 0;
         if (change->is.index > end.index && log_point_compare(change->is.at, end) <= 0 && !is_undone)
             rc = plan_give_change(r, change);

@@ -125,9 +125,9 @@ static bool version_text_valid(const struct machine_version *version)
 
 bool machine_record_valid(const struct machine_record *record)
 {
-    const struct decision *d = &record->newest;
+    const struct machine_change *d = &record->newest;
     if (!version_text_valid(&record->previous) || !version_text_valid(&record->active)) return false;
-    if (d->kind == DECISION_NONE) return d->index == 0;
-    if (d->kind == DECISION_SKIP && (record->skipped_count == 0 || d->at.position == 0)) return false;
-    return d->kind <= DECISION_SKIP && d->previous < d->index && d->at.index != 0 && d->at.index <= d->index;
+    if (d->kind == MACHINE_CHANGE_NONE) return d->index == 0;
+    if (d->kind == MACHINE_CHANGE_SKIP && (record->skipped_count == 0 || d->at.position == 0)) return false;
+    return d->kind <= MACHINE_CHANGE_SKIP && d->previous < d->index && d->at.index != 0 && d->at.index <= d->index;
 }

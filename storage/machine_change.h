@@ -109,15 +109,15 @@ struct skipped_text {
 };
 struct skipped_text skipped_text(const struct skipped_command *command);
 
-enum decision_kind {
-    DECISION_NONE,
-    DECISION_VERSION, /* another version applies the log from `at` on */
-    DECISION_RETURN,  /* as VERSION: the previous version takes over again, because the active one starts nowhere */
-    DECISION_SKIP,    /* the command at `at` is not applied */
+enum machine_change_kind {
+    MACHINE_CHANGE_NONE,
+    MACHINE_CHANGE_VERSION, /* another version applies the log from `at` on */
+    MACHINE_CHANGE_ROLLBACK,  /* as VERSION: the previous version takes over again, because the active one starts nowhere */
+    MACHINE_CHANGE_SKIP,    /* the command at `at` is not applied */
 };
 
-struct decision {
-    uint64_t kind;       /* enum decision_kind */
+struct machine_change {
+    uint64_t kind;       /* enum machine_change_kind */
     raft_index index;    /* the decision's own entry */
     raft_index previous; /* the entry of the decision before; 0 = none */
     struct log_point at; /* not after the decision's own entry */
@@ -129,7 +129,7 @@ struct machine_record {
     struct machine_version previous, active;
     raft_index active_index;  /* the decision that named the active version; 0 = the birth record */
     log_position active_from; /* the first command of the active version */
-    struct decision newest;
+    struct machine_change newest;
     uint64_t skipped_count; /* decisions to skip, since the cluster's birth */
     /* Newest first. Only the elements in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];

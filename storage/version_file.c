@@ -26,12 +26,12 @@ static struct version_path version_path(const char *directory, const struct vers
 void version_needs_follow(struct version_needs *needs, const struct storage_configuration *next)
 {
     const struct machine_record *record = &next->configuration.machine;
-    const struct decision *d = &record->newest;
+    const struct machine_change *d = &record->newest;
     bool is_after = next->index > needs->base;
     if (needs->count == 0) needs->of[needs->count++] = (struct version_need){{needs->base + 1, 0}, record->active};
     if (!is_after || d->index != next->index) return;
     if (d->at.index <= needs->base) needs->outdated = d->index;
-    if (d->kind == DECISION_SKIP) return;
+    if (d->kind == MACHINE_CHANGE_SKIP) return;
     /* A version that is replaced at its own beginning applies nothing. */
     while (needs->count > 0 && log_point_compare(needs->of[needs->count - 1].from, d->at) >= 0) needs->count--;
     for (unsigned i = 0; i < needs->count; i++)

@@ -31,11 +31,11 @@ class Dev(unittest.TestCase):
         for tool in REAL_TOOLS:
             (self.tree / "bin" / tool).symlink_to(shutil.which(tool))
         for tool in re.findall(r"(?m) command ([\w.+-]+)$", DEV.read_text()):
-            self.stand_in(tool, "")
-        self.stand_in("python3", f'exec {sys.executable} "$@"')
-        self.stand_in("meson", MESON)
+            self.fake_tool(tool, "")
+        self.fake_tool("python3", f'exec {sys.executable} "$@"')
+        self.fake_tool("meson", MESON)
 
-    def stand_in(self, tool, script):
+    def fake_tool(self, tool, script):
         path = self.tree / "bin" / tool
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
@@ -47,7 +47,7 @@ class Dev(unittest.TestCase):
         return done.returncode, done.stdout
 
     def test_a_missing_library_is_named_and_nothing_is_built(self):
-        self.stand_in("pkg-config", '[ "$2" != lmdb ]')
+        self.fake_tool("pkg-config", '[ "$2" != lmdb ]')
         code, output = self.dev("build")
         self.assertEqual((code, output.splitlines()[1:]), (2, ["  library  lmdb                 (in Debian: liblmdb-dev)"]))
 
@@ -68,7 +68,7 @@ class Dev(unittest.TestCase):
     def test_a_failed_test_a_failed_build_and_a_run_without_tests_all_fail(self):
         self.assertEqual(self.dev("test", results=[PASSED, {"name": "two", "result": "TIMEOUT"}])[0], 1)
         self.assertEqual(self.dev("test", results=[])[0], 1)
-        self.stand_in("ninja", "exit 1")
+        self.fake_tool("ninja", "exit 1")
         self.assertEqual(self.dev("test", results=[PASSED])[0], 1)
 
 

@@ -36,11 +36,11 @@ static bool limits_fail(struct limits_run *run, const char *text)
 static uint64_t limits_count(struct limits_run *run, const char *query, const char *fields)
 {
     struct buffer lines = {0};
-    struct letter_line letter;
+    struct dead_letter_line dead_letter;
     uint64_t count = 0;
     (void)guest_list(&run->player.guest, query, fields, &lines);
     for (struct word rest = word_of_buffer(&lines), line; entity_text_next_line(&rest, &line);)
-        count += strcmp(query, ".letters") == 0 && letter_line_read(line, &letter) ? letter.count : 1;
+        count += strcmp(query, ".dead-letters") == 0 && dead_letter_line_read(line, &dead_letter) ? dead_letter.count : 1;
     buffer_close(&lines);
     return count;
 }
@@ -77,7 +77,7 @@ static bool limits_check_lists(struct limits_run *run)
     uint64_t waiting = limits_count(run, ".waiting", "");
     *listed = (struct limits_counts){.caused = guest_usage(guest, "caused"),
                                      .settled = guest_usage(guest, "settled"),
-                                     .dead_letters = limits_count(run, ".letters", "")};
+                                     .dead_letters = limits_count(run, ".dead-letters", "")};
     limits_visit_queues(run, limits_count_jobs);
     if (guest->pid == 0) return false;
     if (listed->caused == listed->settled + waiting + listed->jobs + listed->failed_jobs + listed->dead_letters)

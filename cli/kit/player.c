@@ -101,11 +101,11 @@ struct parcel entry_result(const struct entry *entry)
     return parcel_first(word_of_buffer(&entry->result));
 }
 
-bool entry_find_circle(const struct entry *entry, struct letter_line *ret)
+bool entry_find_circle(const struct entry *entry, struct dead_letter_line *ret)
 {
     struct word events = entry_result(entry).body;
     for (struct parcel event; parcel_take(&events, &event);)
-        if (word_is(event.head, ".letter") && letter_line_read(event.body, ret) &&
+        if (word_is(event.head, ".dead-letter") && dead_letter_line_read(event.body, ret) &&
             memmem(ret->why.text, ret->why.bytes, "look for a circle", strlen("look for a circle")) != NULL)
             return true;
     return false;
@@ -126,7 +126,7 @@ static bool player_enter_for(struct player *player, int32_t kind, uint64_t entit
     kit_append(&entry.result, player->guest.answer);
     entry.state = player->guest.state;
     kit_append(&player->history, BYTES_OF(entry));
-    if (player->subject->facts.type_count > 0 && entry_find_circle(&entry, &(struct letter_line){0})) {
+    if (player->subject->facts.type_count > 0 && entry_find_circle(&entry, &(struct dead_letter_line){0})) {
         player->has_circle = true;
         player->ticks_left = 0; /* a timer may begin the circle again and again */
     }

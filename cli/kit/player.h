@@ -11,7 +11,7 @@
     "  COMMAND            for entities: ADDRESS MESSAGE NAME=VALUE...\n"                                               \
     "  ! COMMAND          as an operator; for entities: .limits quota=BYTES\n"                                         \
     "  @NAME LINE         a command or a query of the client with this name\n"                                         \
-    "  ? QUERY            for entities: ADDRESS .list .letters .jobs QUEUE .usage\n"                                   \
+    "  ? QUERY            for entities: ADDRESS .list .dead-letters .jobs QUEUE .usage\n"                                   \
     "  + 15m              let this time pass; each timer goes off at its moment\n"                                     \
     "  ++ 15m             jump over this time, as in an outage; timers go off late\n"                                  \
     "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"                                          \
@@ -65,6 +65,6 @@ bool entries_send(struct guest *guest, const struct entry *first, size_t count);
 /* The code, the reply as head, and the events as body. */
 struct parcel entry_result(const struct entry *entry);
 /* Find a dead letter that has ended a circle. */
-bool entry_find_circle(const struct entry *entry, struct letter_line *ret);
+bool entry_find_circle(const struct entry *entry, struct dead_letter_line *ret);
 
 #endif

@@ -259,10 +259,10 @@ static bool rerun_omits(const struct rerun *r, size_t at)
 static bool rerun_report_fault(struct rerun *r, size_t at, const char *type, struct parcel result)
 {
     struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("its message went back to the sender");
-    struct letter_line letter;
+    struct dead_letter_line dead_letter;
     char text[2 * WHY_BYTES];
     for (struct parcel event; result.number == 0 && parcel_take(&result.body, &event);)
-        if (letter_line_read(event.body, &letter) && letter.code == LOCKSTEP_FAULTED) why = letter.why;
+        if (dead_letter_line_read(event.body, &dead_letter) && dead_letter.code == LOCKSTEP_FAULTED) why = dead_letter.why;
     snprintf(text, sizeof text, "a handler of %s has a fault: %.*s", type, WORD_WHOLE(why));
     return rerun_report(r, at, text);
 }
@@ -287,13 +287,13 @@ static bool probe_addresses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
         struct word events = entry_result(&r->entries[at]).body;
-        struct letter_line letter;
+        struct dead_letter_line dead_letter;
         char text[2 * WHY_BYTES];
         for (struct parcel event; parcel_take(&events, &event);) {
-            if (!word_is(event.head, ".letter") || !letter_line_read(event.body, &letter)) continue;
-            if (letter.code != LOCKSTEP_MALFORMED || word_is(letter.from, "-")) continue;
-            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_WHOLE(letter.from),
-                     WORD_WHOLE(letter.why));
+            if (!word_is(event.head, ".dead-letter") || !dead_letter_line_read(event.body, &dead_letter)) continue;
+            if (dead_letter.code != LOCKSTEP_MALFORMED || word_is(dead_letter.from, "-")) continue;
+            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_WHOLE(dead_letter.from),
+                     WORD_WHOLE(dead_letter.why));
             return rerun_report(r, at, text);
         }
     }
@@ -303,11 +303,11 @@ static bool probe_addresses(struct rerun *r)
 static bool probe_circles(struct rerun *r)
 {
     for (size_t at = 0; r->recording->player.has_circle && at < r->count; at++) {
-        struct letter_line letter;
+        struct dead_letter_line dead_letter;
         char text[3 * WHY_BYTES];
-        if (!entry_find_circle(&r->entries[at], &letter)) continue;
-        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_WHOLE(letter.from),
-                 WORD_WHOLE(letter.message), WORD_WHOLE(letter.to), WORD_WHOLE(letter.why));
+        if (!entry_find_circle(&r->entries[at], &dead_letter)) continue;
+        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_WHOLE(dead_letter.from),
+                 WORD_WHOLE(dead_letter.message), WORD_WHOLE(dead_letter.to), WORD_WHOLE(dead_letter.why));
         return rerun_report(r, at, text);
     }
     return true;

@@ -27,11 +27,11 @@ static void prompt_print_waiting(struct word line)
     printf(" from %.*s to %.*s", WORD_WHOLE(words[2]), WORD_WHOLE(words[3]));
 }
 
-/* Print a line of the entities' text as `show`, `letters`, `work` and `ask` do. */
+/* Print a line of the entities' text as `show`, `dead-letters`, `work` and `ask` do. */
 static void prompt_print_entities(struct word verb, struct word line, uint64_t now_ns)
 {
     struct entity_line entity;
-    struct letter_line letter;
+    struct dead_letter_line dead_letter;
     struct job_line job;
     struct listed_job listed;
     struct word phase, fields;
@@ -43,8 +43,8 @@ static void prompt_print_entities(struct word verb, struct word line, uint64_t n
         prompt_print_bytes(listed.why);
     } else if (entity_line_read(line, &entity)) {
         entity_line_print(stdout, &entity, now_ns);
-    } else if (letter_line_read(line, &letter)) {
-        letter_line_print(stdout, &letter);
+    } else if (dead_letter_line_read(line, &dead_letter)) {
+        dead_letter_line_print(stdout, &dead_letter);
     } else if (job_line_read(line, &job)) {
         job_line_print(stdout, &job);
     } else if (entity_text_read_reply(line, &phase, &fields) && phase.bytes > 0) {
@@ -59,13 +59,13 @@ static void prompt_print_entities(struct word verb, struct word line, uint64_t n
 static void prompt_print_event(struct parcel event, bool has_entities, uint64_t now_ns)
 {
     struct entity_line entity;
-    struct letter_line letter;
+    struct dead_letter_line dead_letter;
     struct word queue = event.head;
     fputs("  * ", stdout);
     if (has_entities && entity_line_read_event(event.head, event.body, &entity)) {
         entity_line_print(stdout, &entity, now_ns);
-    } else if (has_entities && letter_line_read(event.body, &letter)) {
-        letter_line_print(stdout, &letter);
+    } else if (has_entities && dead_letter_line_read(event.body, &dead_letter)) {
+        dead_letter_line_print(stdout, &dead_letter);
     } else if (has_entities && word_is(word_split(&queue, '/'), ".queue")) {
         printf("a job waits in the queue %.*s", WORD_WHOLE(queue));
     } else {

@@ -24,9 +24,9 @@ struct exam {
     /* Results. */
     struct failure failure;
     const char *simulator_failure;
-    uint64_t commands, refusals, ticks, queries, letters;
+    uint64_t commands, refusals, ticks, queries, dead_letters;
     struct limits_counts limits;
-    struct buffer first_letter;
+    struct buffer first_dead_letter;
     uint64_t phases_seen[LOCKSTEP_TYPES_MAX]; /* a bit for each phase */
 };
 
@@ -93,7 +93,7 @@ static int exam_open(struct exam *exam, const struct cli *cli)
 
 static void exam_close(struct exam *exam)
 {
-    buffer_close(&exam->first_letter);
+    buffer_close(&exam->first_dead_letter);
     buffer_close(&exam->failure.lines);
     script_close(&exam->script);
     script_close(&exam->patterns);
@@ -116,11 +116,11 @@ static void exam_record(struct exam *exam, const struct subject *recorded, bool 
 }
 
 /* An invented answer often does not fit its job. That says nothing about the machine. */
-static bool exam_counts_letter(const struct exam *exam, struct parcel event)
+static bool exam_counts_dead_letter(const struct exam *exam, struct parcel event)
 {
-    struct letter_line letter;
-    return word_is(event.head, ".letter") && letter_line_read(event.body, &letter) &&
-           (SCRIPT_COUNT(exam->patterns) > 0 || !word_is(letter.kind, "answer"));
+    struct dead_letter_line dead_letter;
+    return word_is(event.head, ".dead-letter") && dead_letter_line_read(event.body, &dead_letter) &&
+           (SCRIPT_COUNT(exam->patterns) > 0 || !word_is(dead_letter.kind, "answer"));
 }
 
 /* These numbers tell the author how much a passed test is worth. */
@@ -134,7 +134,7 @@ static void exam_count(struct exam *exam, const struct entry *entry)
     exam->ticks += entry->kind == LOCKSTEP_TICK;
     exam->queries += entry->kind == ENTRY_QUERY;
     for (struct parcel event; parcel_take(&result.body, &event);) {
-        if (exam_counts_letter(exam, event) && exam->letters++ == 0) kit_append(&exam->first_letter, event.body);
+        if (exam_counts_dead_letter(exam, event) && exam->dead_letters++ == 0) kit_append(&exam->first_dead_letter, event.body);
         if (entity_line_read_event(event.head, event.body, &entity) &&
             subject_locate(&exam->subject, &entity, &type, &phase))
             exam->phases_seen[type] |= UINT64_C(1) << phase;
@@ -228,10 +228,10 @@ static void exam_print_success(const struct exam *exam)
     printf("%s ticks, %s queries\n", show_count(exam->ticks), show_count(exam->queries));
     exam_print_limits(&exam->limits);
     if (exam->refusals == exam->commands) puts("warning: the machine accepted no command, so this test shows little");
-    struct letter_line letter;
-    if (letter_line_read(word_of_buffer(&exam->first_letter), &letter)) {
-        printf("warning: %s dead letters, such as ", show_count(exam->letters));
-        letter_line_print(stdout, &letter);
+    struct dead_letter_line dead_letter;
+    if (dead_letter_line_read(word_of_buffer(&exam->first_dead_letter), &dead_letter)) {
+        printf("warning: %s dead letters, such as ", show_count(exam->dead_letters));
+        dead_letter_line_print(stdout, &dead_letter);
         putchar('\n');
     }
     exam_print_unreached(exam, NULL);
@@ -274,7 +274,7 @@ static void exam_json(const struct exam *exam, struct json *json)
     json_number(json, "refused", exam->refusals);
     json_number(json, "ticks", exam->ticks);
     json_number(json, "queries", exam->queries);
-    json_number(json, "dead_letters", exam->letters);
+    json_number(json, "dead_letters", exam->dead_letters);
     if (exam->subject.facts.type_count > 0) exam_json_limits(&exam->limits, json);
     json_array(json, "unreached");
     exam_print_unreached(exam, json);

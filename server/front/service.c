@@ -206,7 +206,7 @@ bool error_is_not_appended(int error)
     case LOCKSTEP_EFULL:
     case LOCKSTEP_EUNAVAILABLE:
     case LOCKSTEP_ETOOBIG:
-    case LOCKSTEP_EBARRED:
+    case LOCKSTEP_EQUARANTINED:
     case LOCKSTEP_EDENIED:
     case LOCKSTEP_EINVAL: return true;
     default: return false;
@@ -275,7 +275,7 @@ static const char *error_text(struct front *front, int error, const char *what,
         return "the seq is below the session's window: the client had already confirmed this command's reply";
     case LOCKSTEP_EDENIED: return "the client lacks a permission for this request; the node's refusals.log names it";
     case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
-    case LOCKSTEP_EBARRED:
+    case LOCKSTEP_EQUARANTINED:
         return "a command of this client with the same bytes broke the machine less than a minute ago";
     case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";
     default:
@@ -323,7 +323,7 @@ struct propose_result outcome_result(struct front *front, const struct reply *ou
     result.error = reply_error_text(front, outcome, "the command", scratch);
     result.error_bytes = strlen(result.error);
     result.status = error_status(front, outcome->error);
-    result.barred = outcome->error == LOCKSTEP_EBARRED;
+    result.quarantined = outcome->error == LOCKSTEP_EQUARANTINED;
     return result;
 }
 
@@ -348,7 +348,7 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
     }
     if (error_is_not_appended(error))
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("not-appended")};
-    if (error == LOCKSTEP_EBARRED || error == LOCKSTEP_EMACHINE)
+    if (error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE)
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-cause"), grpc_text("machine")};
     if (error == LOCKSTEP_ESKIPPED) {
         snprintf(position, sizeof position, "%" PRIu64, reply->position);

@@ -221,7 +221,7 @@ static void completed(struct batch *batch)
 static bool stream_waits_for_answers(const struct batch *batch, int error)
 {
     const struct call *call = batch->call;
-    if (error == LOCKSTEP_EBARRED) return batch->outstanding > 0;
+    if (error == LOCKSTEP_EQUARANTINED) return batch->outstanding > 0;
     return error == LOCKSTEP_EUNAVAILABLE && call->ending == 0 && call->outstanding > 0 &&
            node_machine_refuses(front_of(call)->node);
 }
@@ -249,7 +249,7 @@ static int stream_propose_batch(struct batch *batch, struct wire wire)
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
         if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest);
         if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(front_of(call)->node)) return batch_postpone(batch, rest);
-        if (rc == LOCKSTEP_EBARRED) {
+        if (rc == LOCKSTEP_EQUARANTINED) {
             if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
         } else if (rc != 0) {
             refuse_rest(batch, rest, rc);
@@ -392,7 +392,7 @@ void stream_answered(struct front *front, uint32_t work, const struct reply *out
     }
     call->outstanding--;
     bool is_lost = error_is_not_appended(outcome->error) || outcome->error == LOCKSTEP_EUNKNOWN;
-    if (is_lost && outcome->error != LOCKSTEP_EBARRED && call->ending == 0) call->ending = LOCKSTEP_EUNAVAILABLE;
+    if (is_lost && outcome->error != LOCKSTEP_EQUARANTINED && call->ending == 0) call->ending = LOCKSTEP_EUNAVAILABLE;
     if (!outcome_add(batch, outcome)) {
         no_memory(call);
         return;

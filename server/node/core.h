@@ -85,7 +85,7 @@ struct node {
     struct node_clocks *clocks;
     struct node_cluster_health *cluster_health;
     struct node_configurations *configurations;
-    struct node_decisions *decisions;
+    struct node_machine_changes *machine_changes;
     struct node_disk *disk;
     struct node_divergence *divergence;
     struct node_events *events;
@@ -103,7 +103,7 @@ struct node {
     struct node_observers *observers;
     struct node_overview *overview;
     struct node_peers *peers;
-    struct node_pledges *pledges;
+    struct node_skip_promises *skip_promises;
     struct node_promise *promise;
     struct node_proposals *proposals;
     struct node_reads *reads;
@@ -114,7 +114,7 @@ struct node {
     struct node_stop *stop;
     struct node_telemetry *telemetry;
     struct node_ticks *ticks;
-    struct node_trial *trial;
+    struct node_dry_run *dry_run;
     struct node_upgrade *upgrade;
     struct node_verification *verification;
     struct node_versions *versions;
@@ -147,13 +147,13 @@ struct node_part {
 
 extern const struct node_part node_alerts_part, node_answers_part, node_backups_part, node_birth_part,
     node_change_begin_part, node_change_part, node_children_part, node_clock_part, node_clocks_part,
-    node_cluster_health_part, node_configurations_part, node_decisions_part, node_disk_part, node_divergence_part,
+    node_cluster_health_part, node_configurations_part, node_machine_changes_part, node_disk_part, node_divergence_part,
     node_effects_part, node_events_part, node_fetch_part, node_forwards_part, node_hello_part, node_holds_part,
     node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
     node_member_health_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part,
-    node_pledges_part, node_progress_part, node_promise_part, node_proposals_part, node_read_round_part,
+    node_skip_promises_part, node_progress_part, node_promise_part, node_proposals_part, node_read_round_part,
     node_reads_part, node_repair_part, node_replays_part, node_reports_part, node_snapshots_part, node_stop_part,
-    node_telemetry_part, node_ticks_part, node_trial_part, node_upgrade_part, node_verification_part,
+    node_telemetry_part, node_ticks_part, node_dry_run_part, node_upgrade_part, node_verification_part,
     node_versions_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)

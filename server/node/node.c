@@ -30,7 +30,7 @@ static const struct node_part *const parts[] = {
     &node_birth_part,          /* founds or joins a cluster */
     &node_repair_part,         /* gets damaged data back at a start */
     &node_leadership_part,     /* follows the leader; transfers */
-    &node_decisions_part,      /* the versions and the skipped commands, by the log */
+    &node_machine_changes_part,      /* the versions and the skipped commands, by the log */
     &node_clocks_part,         /* the time by the members' wall clocks */
     &node_telemetry_part,      /* the event log, durations, and the facts of the host */
     &node_alerts_part,         /* the problems of all members */
@@ -66,10 +66,10 @@ static const struct node_part *const parts[] = {
     &node_events_part,       /* keep the machine's events for watchers */
     &node_replays_part,      /* compare a machine that has started again with the machine before */
     &node_machine_part,      /* start the machine, again after a fault, and at a new version */
-    &node_pledges_part,      /* decide about a command that no replica can apply */
+    &node_skip_promises_part,      /* decide about a command that no replica can apply */
     &node_divergence_part,   /* stop a replica that differs */
     &node_verification_part, /* put a written snapshot into force */
-    &node_trial_part,        /* try another version */
+    &node_dry_run_part,        /* try another version */
     &node_versions_part,     /* fetch and store the files of versions */
 
     /* 5. Answer the callers, and tidy up. */

@@ -99,7 +99,7 @@ struct node_options {
     uint32_t format_level_max; /* U9: the highest level that this node reads, for tests; 0 = FORMAT_LEVEL */
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
-    char stand_in_for[65]; /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */
+    char substitute_for[65]; /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */
     bool names_are_proven; /* I4: every peer has shown a certificate with its name */
     bool files_travel;     /* U8: versions' files may be sent to peers and taken from them */
     /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
@@ -160,7 +160,7 @@ struct node_owner {
      * 0                        applied
      * EUNKNOWN                 appended, but whether it is committed is not known
      * ESKIPPED                 X7: committed, but never applied; the body is the reason, as a text
-     * ENOTLEADER, EFULL, EUNAVAILABLE, ETOOBIG, EINVAL, EBARRED
+     * ENOTLEADER, EFULL, EUNAVAILABLE, ETOOBIG, EINVAL, EQUARANTINED
      *                          surely not applied
      * ENOTFOUND, EWINDOW, EREPLIED
      *                          the session refused this copy of the command (sessions_judge()). An earlier copy may
@@ -234,7 +234,7 @@ struct node_command {
  * ENOTLEADER    node_leader() returns the leader
  * EFULL         wait, then try again
  * EUNAVAILABLE  no leader is known, this node starts or stops, or it hands leadership over (node_hands_over())
- * EBARRED       X7: a command of this client with the same bytes was skipped within the last minute
+ * EQUARANTINED       X7: a command of this client with the same bytes was skipped within the last minute
  * EEXIST        the command rewinds, but log time is not ahead
  * ETOOBIG, EINVAL */
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag);
@@ -407,7 +407,7 @@ struct node_counters {
     uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */
     uint64_t machine_starts;   /* X1: processes that were started, also for trials and upgrades */
     uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */
-    uint64_t states_taken;     /* D3: states of other members that replaced this node's state */
+    uint64_t state_transfers;     /* D3: states of other members that replaced this node's state */
     uint64_t snapshots_restored, snapshots_rejected; /* N5: own snapshots that a child began to verify; that failed */
     uint32_t append_entries_inflight_max;
 };
@@ -420,7 +420,7 @@ struct node_status {
     bool ready;                     /* /readyz: the cluster serves commands, and this node works and has caught up */
     const char *not_ready;          /* the reason if ready is false; owned by the node */
     bool machine_is_slow;           /* X9: a call into the machine has lasted 5 s */
-    bool machine_stands;            /* X4 */
+    bool machine_halted;            /* X4 */
     bool may_upgrade;               /* U1: all members are configured with one file, which is not the active version */
     bool state_differs;             /* D2: this replica is stopped, because a majority has other hashes */
     struct machine_version version; /* the version that runs; the active version if none runs */

@@ -18,7 +18,7 @@ enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEB
 /* A machine's own words may quote commands or state. So problems and events leave them out, and a support bundle must
  * recognise them in the log. They are whole log lines of these two parts, or all that follows NODE_MACHINE_SAYS. */
 #define NODE_PART_MACHINE "machine"
-#define NODE_PART_TRIAL   "trial"
+#define NODE_PART_DRY_RUN "dry-run"
 #define NODE_MACHINE_SAYS ", saying: "
 
 /* X1: a child process with a runner in it. Thread: loop. The env wakes the loop for the runner, and when the process

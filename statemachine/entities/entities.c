@@ -24,7 +24,7 @@ static int32_t entities_refuse_to_client(struct entities *e, struct word name)
 {
     return REFUSE(
         e, LOCKSTEP_NO_RULE,
-        "only an operator sends `%.*s`; use `lockstep ask`, `jobs`, `letters` or `state`, or the entity 2^64 - 1",
+        "only an operator sends `%.*s`; use `lockstep ask`, `jobs`, `dead-letters` or `state`, or the entity 2^64 - 1",
         WORD_SHOWN(name));
 }
 
@@ -63,8 +63,8 @@ static const struct verb command_verbs[] = {
     {".retry",     jobs_retry,       REACH_ALL,     true,  VERB_PASSES},
     {".discard",   jobs_discard,     REACH_ALL,     true,  VERB_PASSES},
     {".configure", queues_configure, REACH_ALL,     true,  VERB_REFUSED_ABOVE_QUOTA},
-    {".again",     letters_again,    REACH_ALL,     true,  VERB_REFUSED_ABOVE_QUOTA},
-    {".drop",      letters_drop,     REACH_ALL,     true,  VERB_PASSES},
+    {".again",     dead_letters_again,    REACH_ALL,     true,  VERB_REFUSED_ABOVE_QUOTA},
+    {".drop",      dead_letters_drop,     REACH_ALL,     true,  VERB_PASSES},
     {".limits",    usage_set_limits, REACH_ALL,     true,  VERB_PASSES},
     {NULL,         entities_ask,     REACH_TYPE,    false, VERB_REFUSED_ABOVE_QUOTA},
 };
@@ -75,7 +75,7 @@ static const struct verb query_verbs[] = {
     {".queue",     queues_describe,  REACH_QUEUE,   false, VERB_PASSES},
     {".queues",    queues_list,      REACH_ALL,     false, VERB_PASSES},
     {".jobs",      jobs_list,        REACH_QUEUE,   false, VERB_PASSES},
-    {".letters",   letters_list,     REACH_ALL,     false, VERB_PASSES},
+    {".dead-letters",   dead_letters_list,     REACH_ALL,     false, VERB_PASSES},
     {".waiting",   waiting_list,     REACH_ALL,     false, VERB_PASSES},
     {".usage",     usage_describe,   REACH_ALL,     false, VERB_PASSES},
     {".engine",    entities_identify, REACH_NOTHING, false, VERB_PASSES},

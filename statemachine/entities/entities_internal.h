@@ -26,8 +26,8 @@ enum {
     NOTE_JOB = NOTE_FIRST,
     NOTE_QUEUE,
     NOTE_QUEUE_NAME,
-    NOTE_LETTER,
-    NOTE_LETTER_HASH,
+    NOTE_DEAD_LETTER,
+    NOTE_DEAD_LETTER_HASH,
     NOTE_WAITING,
     NOTE_CAUSE,
     NOTE_SENDER,
@@ -122,8 +122,8 @@ struct ledger {
         uint64_t turns, messages;
     } limits;
     uint64_t last_numbers[TYPE_UNKNOWN - NOTE_FIRST]; /* by the type of note */
-    struct list queues, letters, waiting;
-    uint64_t failed_jobs, letter_copies, configured_queues;
+    struct list queues, dead_letters, waiting;
+    uint64_t failed_jobs, dead_letter_copies, configured_queues;
     uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
     uint64_t waiting_due_ns;  /* Y26: no waiting message is tried before this time */
     struct search {
@@ -148,7 +148,7 @@ struct entities {
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */
     const char *client;
-    char letter_client[CLIENT_NAME_BYTES]; /* `client` points here during .again */
+    char dead_letter_client[CLIENT_NAME_BYTES]; /* `client` points here during .again */
     struct mail mail;
     bool is_for_operator;  /* the command names LOCKSTEP_ENTITY_OPERATOR */
     bool defers_answer;    /* Y26: a worker's answer becomes a waiting message */
@@ -326,8 +326,8 @@ void tick_run(struct entities *e, bool follows_skip);
 /* --- dead_letters.c --- */
 
 /* Keep a message, with the reason in `why`. message: "NAME {FIELDS}", outside e->line. Overwrites e->text. */
-void letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message);
-verb_function letters_again, letters_drop, letters_list;
+void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message);
+verb_function dead_letters_again, dead_letters_drop, dead_letters_list;
 
 /* --- queues.c --- */
 
@@ -383,7 +383,7 @@ bool usage_has_budget(const struct entities *e);
 /* Y26: whether the waiting messages of a single cause have filled the state by themselves. */
 bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes);
 /* Y26: whether more waiting messages may become dead letters, which are larger. */
-bool usage_can_take_letters(const struct entities *e);
+bool usage_can_take_dead_letters(const struct entities *e);
 int32_t usage_refuse(struct entities *e);
 verb_function usage_describe, usage_set_limits;
 

@@ -394,11 +394,11 @@ int32_t jobs_done(struct entities *e, struct scan *scan)
     }
     code = job_answer_is_remarked(e, &answer) ? LOCKSTEP_MALFORMED : message_read_kept(e, answer, &envelope);
     if (code != 0)
-        letters_add(e, &envelope, code, job_spell_answer(e, answer));
+        dead_letters_add(e, &envelope, code, job_spell_answer(e, answer));
     else if (e->defers_answer)
         waiting_add(e, &envelope, message_spell(e, envelope.layout));
     else if ((code = turn_take(e, &envelope)) != 0)
-        letters_add(e, &envelope, code, message_spell(e, envelope.layout));
+        dead_letters_add(e, &envelope, code, message_spell(e, envelope.layout));
     else
         mail_settle(e, &envelope, 1);
     if (code != 0) e->reply_end = stpcpy(e->reply_end, e->why[0] != 0 ? e->why : "kept");

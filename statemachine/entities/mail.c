@@ -138,7 +138,7 @@ static void mail_deliver(struct entities *e, const struct envelope *envelope)
     else if (mail_turn_back(e, envelope, code, &back))
         (void)mail_post(e, &back, &e->message);
     else
-        letters_add(e, envelope, code, message_spell(e, envelope->layout));
+        dead_letters_add(e, envelope, code, message_spell(e, envelope->layout));
 }
 
 /* Y7: choose a pair of entities at random, and move the pair's first message to the front. */
@@ -168,7 +168,7 @@ void mail_drain(struct entities *e, bool may_deliver)
         if (envelope.kind == MAIL_JOB)
             jobs_add(e, &envelope);
         else if (mail_check_total(e) != 0)
-            letters_add(e, &envelope, LOCKSTEP_TOO_MANY, message_spell(e, envelope.layout));
+            dead_letters_add(e, &envelope, LOCKSTEP_TOO_MANY, message_spell(e, envelope.layout));
         else if (!may_deliver || !mail_has_budget(e) || sender_has_waiting(e, &envelope.from))
             waiting_add(e, &envelope, message_spell(e, envelope.layout));
         else

@@ -61,7 +61,7 @@ static void tick_keep_timer(struct entities *e, struct envelope *envelope, int32
 {
     e->ledger.caused++;
     if (envelope->incarnation == 0) envelope->incarnation = sender_hold(e, &envelope->to, 1);
-    letters_add(e, envelope, code, message_spell(e, envelope->layout));
+    dead_letters_add(e, envelope, code, message_spell(e, envelope->layout));
 }
 
 static void tick_entity(struct entities *e, const struct cell *cell, bool is_blamed)
@@ -101,7 +101,7 @@ static bool tick_holds_message(struct entities *e)
 {
     const bool is_blamed = false;
     if (e->ledger.search.ticks_left != 0 || !usage_is_above_twice(e)) return false;
-    if (usage_can_take_letters(e) && waiting_ends_first_cause(e)) return false;
+    if (usage_can_take_dead_letters(e) && waiting_ends_first_cause(e)) return false;
     return waiting_first_is_answer(e) || usage_would_grow(e, tick_deliver, &is_blamed);
 }
 

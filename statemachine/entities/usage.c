@@ -71,7 +71,7 @@ bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes)
     return bytes > BYTES_SMALL && bytes > usage_quota_bytes(e) / 2;
 }
 
-bool usage_can_take_letters(const struct entities *e)
+bool usage_can_take_dead_letters(const struct entities *e)
 {
     return usage_bytes(e) < BYTES_SMALL || usage_bytes(e) / 3 < usage_quota_bytes(e);
 }
@@ -93,7 +93,7 @@ struct usage usage_read(const struct entities *e)
         .entities = cells_total(e->cells),
         .jobs = cells_count(e->notes, NOTE_JOB) - ledger->failed_jobs,
         .failed_jobs = ledger->failed_jobs,
-        .dead_letters = ledger->letter_copies,
+        .dead_letters = ledger->dead_letter_copies,
         .waiting_messages = cells_count(e->notes, NOTE_WAITING),
         .turns = ledger->limits.turns,
         .messages = ledger->limits.messages,

@@ -116,7 +116,7 @@ static void waiting_deliver(struct entities *e, struct envelope *envelope, struc
     else if (mail_turn_back(e, envelope, code, &back))
         waiting_add(e, &back, message);
     else
-        letters_add(e, envelope, code, message);
+        dead_letters_add(e, envelope, code, message);
 }
 
 void waiting_deliver_first(struct entities *e, bool is_blamed)
@@ -128,7 +128,7 @@ void waiting_deliver_first(struct entities *e, bool is_blamed)
                        ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skipped`")
                        : mail_check_total(e);
     if (code != 0)
-        letters_add(e, &envelope, code, message);
+        dead_letters_add(e, &envelope, code, message);
     else
         waiting_deliver(e, &envelope, message);
 }

@@ -170,7 +170,7 @@ START_TEST(however_a_handshake_breaks_no_side_is_left_with_half_of_it)
 }
 END_TEST
 
-START_TEST(a_bell_waits_for_a_process_that_stands_still)
+START_TEST(a_bell_waits_for_a_paused_process)
 {
     unsigned connection;
     faults_begin(1, &(struct sim_link_faults){.delay_ns_max = TURN_NS});
@@ -226,7 +226,7 @@ END_TEST
 static void add_faults(TCase *tests)
 {
     tcase_add_test(tests, however_a_handshake_breaks_no_side_is_left_with_half_of_it);
-    tcase_add_test(tests, a_bell_waits_for_a_process_that_stands_still);
+    tcase_add_test(tests, a_bell_waits_for_a_paused_process);
     tcase_add_test(tests, memory_that_is_taken_away_ends_connections_and_can_be_given_back);
     tcase_add_test(tests, who_lives_on_another_host_is_not_found);
 }

@@ -111,7 +111,7 @@ static uint64_t count_listed(const char *query, const char *arguments)
         lk_assert(direct_ask(machine, text) == 0);
         const char *line = (const char *)machine->reply;
         for (; line[0] != '{'; line = strchr(line, '\n') + 1)
-            count += strcmp(query, ".letters") == 0 ? strtoull(strchr(line, ' '), NULL, 10) : 1;
+            count += strcmp(query, ".dead-letters") == 0 ? strtoull(strchr(line, ' '), NULL, 10) : 1;
         from = strtoull(strchr(line, ':') + 1, NULL, 10);
     } while (from != 0);
     return count;
@@ -122,12 +122,12 @@ static void check_conservation(void)
 {
     lk_assert(direct_ask(machine, ".usage") == 0);
     uint64_t open = reply_number("caused") - reply_number("settled"), jobs = reply_number("jobs"),
-             failed = reply_number("failed_jobs"), letters = reply_number("dead_letters"),
+             failed = reply_number("failed_jobs"), dead_letters = reply_number("dead_letters"),
              waiting = reply_number("waiting_messages");
-    lk_assert(open == jobs + failed + letters + waiting);
+    lk_assert(open == jobs + failed + dead_letters + waiting);
     lk_assert(count_listed(".jobs keepers", "") + count_listed(".jobs printer", "") == jobs);
     lk_assert(count_listed(".jobs keepers", "\"failed\":1,") == failed);
-    lk_assert(count_listed(".letters", "") == letters);
+    lk_assert(count_listed(".dead-letters", "") == dead_letters);
     lk_assert(count_listed(".waiting", "") == waiting);
 }
 

@@ -17,27 +17,27 @@ enum kind { KIND_TERM, KIND_COMMAND, KIND_SKIP, KIND_SILENCE, KINDS };
 /* The read index of a member's open read: before the command, or not. */
 enum read { READ_NONE, READ_EARLY, READ_LATE };
 /* What a leader knows of a member. */
-enum { IS_EXPOSED = 1, IS_DOUBTED = 2, IS_STANDING = 4, IS_PLEDGED = 8 };
+enum { IS_EXPOSED = 1, IS_DOUBTED = 2, IS_HALTED = 4, HAS_PROMISED = 8 };
 
-struct pledge {
+struct skip_promise {
     uint8_t term, round;
     bool holds;
 };
 
 struct report {
     uint8_t from, to;
-    bool decided, stands, reached, restarted;
-    struct pledge pledge;
+    bool has_skip, halted, reached, restarted;
+    struct skip_promise skip_promise;
 };
 
 struct member {
     uint8_t term, last, commit, log[ENTRIES_MAX + 1];
     bool leads;
     bool has_effect; /* the running machine has applied the command */
-    bool stands, reached;
+    bool halted, reached;
     bool restarted; /* since the command was appended */
     uint8_t read;
-    struct pledge pledge;
+    struct skip_promise skip_promise;
     uint8_t knows[MEMBERS];
     bool mutes; /* this leader counts the member world.frozen as disconnected */
 };
@@ -63,7 +63,7 @@ enum plant {
     PLANT_NONE,
     PLANT_MAJORITY,
     PLANT_RESTARTED,
-    PLANT_STANDING_INDEX,
+    PLANT_HALTED_INDEX,
     PLANT_NEW_TERM,
     PLANT_EARLIER_TERM,
     PLANT_ANY_ROUND,
@@ -96,7 +96,7 @@ static const struct search {
     /* Weaker forms, which must break the rule. */
     {"skip-by-majority", {0}, PLANT_MAJORITY, false},
     {"restarted-process-counts", {.restarts = 1}, PLANT_RESTARTED, false},
-    {"standing-leader-gives-index", {.restarts = 1}, PLANT_STANDING_INDEX, false},
+    {"standing-leader-gives-index", {.restarts = 1}, PLANT_HALTED_INDEX, false},
     {"new-term-ends-pledge", {.elections = 1}, PLANT_NEW_TERM, false},
     {"command-of-earlier-term", {.elections = 1, .partitions = 1}, PLANT_EARLIER_TERM, false},
     {"pledge-of-any-round", {.delays = 1, .silences = 1}, PLANT_ANY_ROUND, false},
@@ -159,12 +159,12 @@ static void term_enter(struct member *m, uint8_t term)
     m->leads = m->mutes = false;
     memset(m->knows, 0, sizeof m->knows);
     if (m->read == READ_EARLY && plant != PLANT_READ_TERM) m->read = READ_NONE; /* node_reads_era() */
-    if (plant == PLANT_NEW_TERM) m->pledge.holds = false;
+    if (plant == PLANT_NEW_TERM) m->skip_promise.holds = false;
 }
 
 /* --- what follows from every event ------------------------------------------------------------------------------ */
 
-/* The doubts of pledges_collect() that last for the rest of the term. */
+/* The doubts of skip_promises_collect() that last for the rest of the term. */
 static bool leader_may_skip(const struct member *m)
 {
     unsigned command = index_of(m, KIND_COMMAND);
@@ -172,23 +172,23 @@ static bool leader_may_skip(const struct member *m)
            (term_at(m, command) == m->term || plant == PLANT_EARLIER_TERM);
 }
 
-/* pledges_collect() and pledges_lead() */
+/* skip_promises_collect() and skip_promises_lead() */
 static void leader_judge(struct member *m)
 {
-    unsigned standing = 1;
-    if (m->pledge.holds && m->pledge.term != m->term) return;
+    unsigned halted = 1;
+    if (m->skip_promise.holds && m->skip_promise.term != m->term) return;
     bool doubts = !leader_may_skip(m);
-    bool complete = m->pledge.holds;
+    bool complete = m->skip_promise.holds;
     for (unsigned i = 0; i < MEMBERS; i++) {
-        standing += (m->knows[i] & IS_STANDING) != 0;
+        halted += (m->knows[i] & IS_HALTED) != 0;
         if ((m->knows[i] & IS_EXPOSED) == 0 || plant == PLANT_MAJORITY) continue;
         doubts |= (m->knows[i] & IS_DOUBTED) != 0;
-        complete &= (m->knows[i] & IS_PLEDGED) != 0;
+        complete &= (m->knows[i] & HAS_PROMISED) != 0;
     }
-    bool wants = m->stands && !doubts && standing > MEMBERS / 2;
-    if (wants != m->pledge.holds) {
-        m->pledge = (struct pledge){m->term, (uint8_t)(m->pledge.round + 1), wants};
-        for (unsigned i = 0; i < MEMBERS; i++) m->knows[i] &= (uint8_t)~IS_PLEDGED;
+    bool wants = m->halted && !doubts && halted > MEMBERS / 2;
+    if (wants != m->skip_promise.holds) {
+        m->skip_promise = (struct skip_promise){m->term, (uint8_t)(m->skip_promise.round + 1), wants};
+        for (unsigned i = 0; i < MEMBERS; i++) m->knows[i] &= (uint8_t)~HAS_PROMISED;
     } else if (wants && complete && term_at(m, m->commit) == m->term) {
         entry_append(m, KIND_SKIP);
     }
@@ -202,7 +202,7 @@ static void leader_give_indexes(struct world *w, unsigned a)
     unsigned confirming = 0;
     for (unsigned i = 0; i < MEMBERS; i++) confirming += w->members[i].term <= m->term;
     if (confirming <= MEMBERS / 2 || term_at(m, m->commit) != m->term || has_committed(m, KIND_SKIP)) return;
-    if (m->stands && plant != PLANT_STANDING_INDEX) return;
+    if (m->halted && plant != PLANT_HALTED_INDEX) return;
     for (unsigned i = 0; i < MEMBERS; i++) {
         if (is_muted(w, a, i) && plant != PLANT_SILENT_INDEX) continue; /* a request is a sign of life */
         if (is_linked(w, a, i) && w->members[i].term == m->term && w->members[i].read < read) w->members[i].read = read;
@@ -213,11 +213,11 @@ static void world_settle(struct world *w)
 {
     for (unsigned a = 0; a < MEMBERS; a++) {
         struct member *m = &w->members[a];
-        if (index_of(m, KIND_SKIP) != 0) m->has_effect = false;              /* child_follow_decisions() */
-        if (term_at(m, m->commit) > m->pledge.term) m->pledge.holds = false; /* pledge_expire() */
+        if (index_of(m, KIND_SKIP) != 0) m->has_effect = false;              /* child_follow_machine_changes() */
+        if (term_at(m, m->commit) > m->skip_promise.term) m->skip_promise.holds = false; /* skip_promise_expire() */
         if (has_committed(m, KIND_SKIP)) {
             w->skipped = true;
-            m->stands = m->pledge.holds = false;
+            m->halted = m->skip_promise.holds = false;
         }
         if (!m->leads) continue;
         leader_give_indexes(w, a);
@@ -243,10 +243,10 @@ static void world_forget(struct world *w)
     }
     if (may_skip) return;
     w->left.silences = 0;
-    w->delayed.stands = w->delayed.reached = w->delayed.restarted = false;
+    w->delayed.halted = w->delayed.reached = w->delayed.restarted = false;
     for (struct member *m = w->members; m < w->members + MEMBERS; m++) {
         m->restarted = true;
-        if (has_committed(m, KIND_SKIP)) m->read = m->pledge.round = m->pledge.term = m->reached = 0;
+        if (has_committed(m, KIND_SKIP)) m->read = m->skip_promise.round = m->skip_promise.term = m->reached = 0;
     }
     w->is_over = !has_skip;
 }
@@ -264,14 +264,14 @@ static bool event_propose(struct world *w, struct member *m)
 /* node_machine_limit() */
 static bool machine_may_try(const struct member *m)
 {
-    return has_committed(m, KIND_COMMAND) && !m->pledge.holds && index_of(m, KIND_SKIP) == 0;
+    return has_committed(m, KIND_COMMAND) && !m->skip_promise.holds && index_of(m, KIND_SKIP) == 0;
 }
 
 static bool event_apply(struct world *w, struct member *m)
 {
     (void)w;
     m->has_effect = m->reached = true;
-    m->stands = false;
+    m->halted = false;
     return machine_may_try(m);
 }
 
@@ -280,7 +280,7 @@ static bool event_fail(struct world *w, struct member *m)
 {
     (void)w;
     m->has_effect = false;
-    m->stands = true;
+    m->halted = true;
     return machine_may_try(m);
 }
 
@@ -394,27 +394,27 @@ static bool event_connect(struct world *w, unsigned a, unsigned b)
 static struct report report_from(const struct world *w, unsigned a, unsigned b)
 {
     const struct member *m = &w->members[a];
-    return (struct report){(uint8_t)a,   (uint8_t)b, has_committed(m, KIND_SKIP), m->stands, m->reached,
-                           m->restarted, m->pledge};
+    return (struct report){(uint8_t)a,   (uint8_t)b, has_committed(m, KIND_SKIP), m->halted, m->reached,
+                           m->restarted, m->skip_promise};
 }
 
-/* node_report_message(), pledge_follow_leader() and pledge_set() */
+/* node_report_message(), skip_promise_follow_leader() and skip_promise_set() */
 static void report_take(struct world *w, struct report r)
 {
     struct member *m = &w->members[r.to];
     if (is_muted(w, r.to, r.from)) m->mutes = false;
-    if (r.decided || has_committed(m, KIND_SKIP)) return;
+    if (r.has_skip || has_committed(m, KIND_SKIP)) return;
     if (leader_may_skip(m)) {
         bool doubted = r.reached || (r.restarted && plant != PLANT_RESTARTED);
-        bool pledged = r.pledge.holds && r.pledge.term == m->pledge.term &&
-                       (r.pledge.round == m->pledge.round || plant == PLANT_ANY_ROUND);
+        bool promised = r.skip_promise.holds && r.skip_promise.term == m->skip_promise.term &&
+                       (r.skip_promise.round == m->skip_promise.round || plant == PLANT_ANY_ROUND);
         m->knows[r.from] = (uint8_t)((m->knows[r.from] & IS_EXPOSED) | (doubted ? IS_DOUBTED : 0) |
-                                     (r.stands ? IS_STANDING : 0) | (pledged ? IS_PLEDGED : 0));
+                                     (r.halted ? IS_HALTED : 0) | (promised ? HAS_PROMISED : 0));
     }
-    if (w->leaders[m->term] != r.from || r.pledge.term != m->term) return;
-    if (r.pledge.term == m->pledge.term ? r.pledge.round <= m->pledge.round : m->pledge.holds) return;
-    m->pledge = r.pledge;
-    m->pledge.holds &= !m->reached;
+    if (w->leaders[m->term] != r.from || r.skip_promise.term != m->term) return;
+    if (r.skip_promise.term == m->skip_promise.term ? r.skip_promise.round <= m->skip_promise.round : m->skip_promise.holds) return;
+    m->skip_promise = r.skip_promise;
+    m->skip_promise.holds &= !m->reached;
 }
 
 static bool event_report(struct world *w, unsigned a, unsigned b)
@@ -429,8 +429,8 @@ static bool event_report_leaves(struct world *w, unsigned a, unsigned b)
 {
     w->delayed = report_from(w, a, b);
     bool has_news = w->members[a].leads
-                        ? w->delayed.pledge.term != 0
-                        : leader_may_skip(&w->members[b]) && (w->delayed.stands || w->delayed.pledge.holds);
+                        ? w->delayed.skip_promise.term != 0
+                        : leader_may_skip(&w->members[b]) && (w->delayed.halted || w->delayed.skip_promise.holds);
     return has_news && is_linked(w, a, b) && w->left.delays-- > 0;
 }
 
@@ -447,7 +447,7 @@ static bool event_silence(struct world *w, unsigned a, unsigned b)
 {
     struct member *m = &w->members[a];
     m->knows[b] = (m->knows[b] & IS_EXPOSED) | IS_DOUBTED;
-    return m->leads && m->pledge.holds && index_of(m, KIND_SKIP) == 0 && w->left.silences-- > 0;
+    return m->leads && m->skip_promise.holds && index_of(m, KIND_SKIP) == 0 && w->left.silences-- > 0;
 }
 
 static const struct event {
@@ -494,8 +494,8 @@ static bool world_step(const struct world *from, unsigned step, bool prints, str
     if (a != b) printf(" n%u", b + 1);
     for (unsigned i = 0; i < MEMBERS; i++) {
         const struct member *before = &from->members[i], *m = &w->members[i];
-        if (m->pledge.holds != before->pledge.holds)
-            printf("; n%u %s", i + 1, m->pledge.holds ? "pledges" : "is free again");
+        if (m->skip_promise.holds != before->skip_promise.holds)
+            printf("; n%u %s", i + 1, m->skip_promise.holds ? "pledges" : "is free again");
         if (index_of(m, KIND_SKIP) > index_of(before, KIND_SKIP)) printf("; n%u appends the skip", i + 1);
     }
     printf("%s%s\n", w->seen > from->seen ? "; a client sees the effect" : "",

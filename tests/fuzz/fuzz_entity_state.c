@@ -54,7 +54,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         direct_tick(&machine, LOCKSTEP_TICK);
         run_commands();
         (void)direct_ask(&machine, ".list");
-        (void)direct_ask(&machine, ".letters");
+        (void)direct_ask(&machine, ".dead-letters");
         (void)direct_ask(&machine, ".waiting");
         (void)direct_ask(&machine, ".queues");
         (void)direct_ask(&machine, ".jobs keepers");

@@ -24,7 +24,7 @@
  *   read ID | transfer ID TARGET | crash ID [PERSISTS DONE] | space ID BYTES | ring ID FIRST | fail-disk ID
  *   contact ID LEADER TERM          the header of a large AppendEntries arrives
  *   hangup ID FROM                  the connection from FROM ends
- *   stand-back ID on|off            the core cannot apply more entries, or can again (M5)
+ *   decline-leadership ID on|off            the core cannot apply more entries, or can again (M5)
  *   change ID LETTERS [forced]      changes the configuration; a letter for each core: V voter, L learner, - no member
  *   leave at-once|later | leave ID  whether leaders end joint configurations by themselves; ends one now
  *   compact ID INDEX                removes the log up to INDEX; only the snapshot has it
@@ -456,10 +456,10 @@ static void transcript_command(void)
         struct cores_core *core = next_running_core();
         struct raft_event event = {.type = RAFT_EVENT_HANGUP, .as.hangup = {.from = next_number()}};
         cores_step(core, &event, false);
-    } else if (strcmp(verb, "stand-back") == 0) {
+    } else if (strcmp(verb, "decline-leadership") == 0) {
         struct cores_core *core = next_running_core();
-        struct raft_event event = {.type = RAFT_EVENT_STAND_BACK, .as.stand_back = {.stands_back = is_next("on")}};
-        if (!event.as.stand_back.stands_back && !is_next("off")) wrong("on or off?");
+        struct raft_event event = {.type = RAFT_EVENT_DECLINE_LEADERSHIP, .as.decline_leadership = {.declines_leadership = is_next("on")}};
+        if (!event.as.decline_leadership.declines_leadership && !is_next("off")) wrong("on or off?");
         cores_step(core, &event, false);
     } else if (strcmp(verb, "change") == 0) {
         plan_change();

@@ -27,12 +27,12 @@ static struct member *admin_leader(struct world *world)
 
 static bool admin_may_confirm(const struct member *m)
 {
-    const struct machine_stand *stand = node_machine_stand(m->host.node);
+    const struct machine_halt *halt = node_machine_halt(m->host.node);
     const struct machine_record *record = node_record(m->host.node);
-    if (stand->at.index == 0) return false;
-    if (stand->fault.call == CALL_APPLY) return defects_stop_everybody(m->world, stand->at.position);
-    return version_same(&record->active.id, &m->world->files[SIM_VERSION_PASSES_TRIALS].file.id) &&
-           node_upgrade_begins_at(m->host.node, stand->at);
+    if (halt->at.index == 0) return false;
+    if (halt->fault.call == CALL_APPLY) return defects_stop_everybody(m->world, halt->at.position);
+    return version_same(&record->active.id, &m->world->files[SIM_VERSION_PASSES_DRY_RUNS].file.id) &&
+           node_upgrade_begins_at(m->host.node, halt->at);
 }
 
 static void admin_ask(struct member *m, const struct node_machine_request *request, unsigned version,
@@ -75,7 +75,7 @@ static void admin_repeat(struct world *world)
     if (world->now_ns >= admin->give_up_ns) admin->asked = NULL;
     if (m == NULL || !world_serves(m)) return;
     unsigned version = witness_version(world, &admin->request.id);
-    admin->request.position = node_machine_stand(m->host.node)->at.position;
+    admin->request.position = node_machine_halt(m->host.node)->at.position;
     admin->request.confirmed = admin_may_confirm(m);
     admin_ask(m, &admin->request, version, &result);
     if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
@@ -108,7 +108,7 @@ void admin_happen(struct member *m)
         admin_begin(m, NODE_MACHINE_RAISE, 0);
     else if (pick == 0)
         world->admin.configured = version;
-    else if (pick == 2 && world->admin.configured != decided_version(world, UINT64_MAX))
+    else if (pick == 2 && world->admin.configured != machine_changes_version(world, UINT64_MAX))
         admin_begin(m, NODE_MACHINE_CONFIGURED, world->admin.configured);
     else
         admin_begin(m, pick == 1 ? NODE_MACHINE_TRY : NODE_MACHINE_UPGRADE, version);
@@ -132,10 +132,10 @@ static void admin_help_leader(struct world *world)
 {
     struct member *m = admin_leader(world);
     const char *why;
-    if (m == NULL || node_verdict(m->host.node, &why) < VERDICT_DOUBT) return;
-    bool skips = node_machine_stand(m->host.node)->fault.call == CALL_APPLY &&
+    if (m == NULL || node_skip_safety(m->host.node, &why) < SKIP_IN_DOUBT) return;
+    bool skips = node_machine_halt(m->host.node)->fault.call == CALL_APPLY &&
                  (!world->faults_on || random_chance(&world->random, 2, 3));
-    unsigned other = decided_version(world, UINT64_MAX) + 1 + (unsigned)random_below(&world->random, 2);
+    unsigned other = machine_changes_version(world, UINT64_MAX) + 1 + (unsigned)random_below(&world->random, 2);
     admin_begin(m, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
 }
 
@@ -220,7 +220,7 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
 
 void admin_roll_back(struct world *world, uint64_t bound_ns)
 {
-    unsigned good = decided_version(world, UINT64_MAX) % SIM_VERSIONS_SOUND, bad = (good + 1) % SIM_VERSIONS_SOUND;
+    unsigned good = machine_changes_version(world, UINT64_MAX) % SIM_VERSIONS_SOUND, bad = (good + 1) % SIM_VERSIONS_SOUND;
     world->admin.asked = NULL;
     world->admin.due_ns = SIM_NEVER;
     memset(world->defects, 0, sizeof world->defects);

@@ -45,14 +45,14 @@ static bool has_start(const char *text, const char *start)
 
 /* --- the lists --- */
 
-enum audit_list { LIST_ENTITIES, LIST_WAITING, LIST_LETTERS, LIST_OPEN_JOBS, LIST_FAILED_JOBS, LISTS };
+enum audit_list { LIST_ENTITIES, LIST_WAITING, LIST_DEAD_LETTERS, LIST_OPEN_JOBS, LIST_FAILED_JOBS, LISTS };
 static const struct {
     const char *query; /* without the end */
     const char *label; /* of the list's length in `.usage` */
 } audit_lists[LISTS] = {
     [LIST_ENTITIES] = {".list {", "\"entities\":"},
     [LIST_WAITING] = {".waiting {", "\"waiting_messages\":"},
-    [LIST_LETTERS] = {".letters {", "\"dead_letters\":"},
+    [LIST_DEAD_LETTERS] = {".dead-letters {", "\"dead_letters\":"},
     [LIST_OPEN_JOBS] = {".jobs statements {", "\"jobs\":"},
     [LIST_FAILED_JOBS] = {".jobs statements {\"failed\":1,", "\"failed_jobs\":"},
 };
@@ -83,7 +83,7 @@ static void audit_entity(const struct audit *audit, const char *line)
 static void audit_add_line(struct audit_sum *sum, enum audit_list list, char *line)
 {
     line[strcspn(line, "\t")] = 0; /* a reason may quote fields */
-    int64_t copies = list == LIST_LETTERS ? number_after(line, " ") : 1;
+    int64_t copies = list == LIST_DEAD_LETTERS ? number_after(line, " ") : 1;
     sum->items += copies;
     if (list >= LIST_OPEN_JOBS || strstr(line, " answer - ") != NULL)
         sum->cents += copies;
@@ -153,7 +153,7 @@ static struct audit_usage audit_read_usage(const struct audit *audit)
 static struct audit_sum audit_find_dropped(const struct audit *audit, const char *text)
 {
     const char *id = strchr(text, ' ') + 1;
-    if (has_start(text, ".drop ")) return audit_add_up(audit, LIST_LETTERS, id);
+    if (has_start(text, ".drop ")) return audit_add_up(audit, LIST_DEAD_LETTERS, id);
     if (!has_start(text, ".discard ")) return (struct audit_sum){0};
     if (has_start(id, "statements ")) return audit_add_up(audit, LIST_FAILED_JOBS, "");
     struct audit_sum open = audit_add_up(audit, LIST_OPEN_JOBS, id);
@@ -197,7 +197,7 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
     uint64_t *counts = audit->m->world->counts;
     char line[512];
     audit->command.events++;
-    if (!audit->command.is_first || name.count != strlen(".letter") || memcmp(name.bytes, ".letter", name.count) != 0)
+    if (!audit->command.is_first || name.count != strlen(".dead-letter") || memcmp(name.bytes, ".dead-letter", name.count) != 0)
         return;
     snprintf(line, sizeof line, "%.*s", (int)content.count, (const char *)content.bytes);
     counts[COUNT_BEYOND_TOTAL] += strstr(line, "circle") != NULL;

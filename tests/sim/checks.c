@@ -246,7 +246,7 @@ const uint8_t *checks_entry(const struct member *m, raft_index index, struct ent
     return entry;
 }
 
-static void note_decision(struct member *m, raft_index index)
+static void note_machine_change(struct member *m, raft_index index)
 {
     struct entry_header header;
     struct configuration configuration;
@@ -254,8 +254,8 @@ static void note_decision(struct member *m, raft_index index)
     if (header.type != ENTRY_CONFIGURATION) return;
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
-    decided_check_level(m->world, &configuration);
-    if (configuration.machine.newest.index == index) decided_commit(m, &configuration.machine);
+    machine_changes_check_level(m->world, &configuration);
+    if (configuration.machine.newest.index == index) machine_changes_commit(m, &configuration.machine);
 }
 
 static void note_commit(struct member *m, raft_index index)
@@ -291,7 +291,7 @@ static void note_commit(struct member *m, raft_index index)
     *committed =
         (struct entry_committed){.term = term, .leader_term = raft_current_term(m->host.node->raft), .crc = crc};
     trace_event(&world->trace, world->now_ns, m->i, TRACE_COMMIT, index, term, crc);
-    note_decision(m, index);
+    note_machine_change(m, index);
 }
 
 /* --- configurations ------------------------------------------------------------------------------------------- */
@@ -483,7 +483,7 @@ void checks_dies(struct member *m)
     raft_status_read(m->host.node->raft, &status);
     note_log(m); /* record the node's last entries in chain[] */
     m->died_term = status.term;
-    m->lost_pledge |= node_pledge(m->host.node)->at.index != 0;
+    m->lost_skip_promise |= node_skip_promise(m->host.node)->at.index != 0;
     m->died_durable = status.durable_index;
     raft_configuration_read(m->host.node->raft, false, &m->died_configuration);
     struct raft_configuration committed;
@@ -556,7 +556,7 @@ void checks_new_life(struct member *m)
         if (applied->there && applied->index <= kept) break;
     }
     checks_forget_from(m->world, last + 1);
-    decided_new_life(m->world, kept);
+    machine_changes_new_life(m->world, kept);
     struct array *forgotten[] = {&truth->leaders, &truth->votes[m->i]};
     for (unsigned i = 0; i < 2; i++) {
         free(forgotten[i]->items);
@@ -624,10 +624,10 @@ void checks_turned(struct member *m)
     note_log(m);
     note_role(m);
     note_commits(m);
-    if (m->host.node->counters.state_differs != 0) decided_check_alarm(m);
-    decided_check_replay(m);
-    m->world->counts[COUNT_TAKEOVERS] += m->host.node->counters.states_taken - m->seen.states_taken;
-    m->seen.states_taken = m->host.node->counters.states_taken;
+    if (m->host.node->counters.state_differs != 0) machine_changes_check_alarm(m);
+    machine_changes_check_replay(m);
+    m->world->counts[COUNT_STATE_TRANSFERS] += m->host.node->counters.state_transfers - m->seen.state_transfers;
+    m->seen.state_transfers = m->host.node->counters.state_transfers;
     if (truth->turns++ % CORE_CHECK_EVERY == 0) raft_check(m->host.node->raft);
 }
 
@@ -895,7 +895,7 @@ static void check_tick(struct world *world, const struct lockstep_command *tick)
 {
     world->counts[tick->kind == LOCKSTEP_TICK ? COUNT_TICKS : COUNT_TICKS_AFTER_SKIP]++;
     if (tick->kind == LOCKSTEP_TICK) return;
-    for (log_position position = tick->position - 1; !decided_skips(world, position); position--)
+    for (log_position position = tick->position - 1; !machine_changes_skip_position(world, position); position--)
         if (position == 0 || ITEM(world->truth->applied, position, struct command_applied)->is_tick)
             world_violated(world, "A18: the tick at position %llu tells of a skip, and the tick before was not skipped",
                            (unsigned long long)tick->position);

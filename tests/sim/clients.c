@@ -421,7 +421,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
         return;
     }
     struct operation *operation = &world->operations[world->calls[tag].operation];
-    decided_check_answer(world, operation->session, operation->seq, outcome);
+    machine_changes_check_answer(world, operation->session, operation->seq, outcome);
     if (outcome->error == 0) {
         if (operation->kind == COMMAND_MACHINE)
             checks_told(world, outcome->position, outcome->index, operation->command_hash, outcome->code, outcome->body,
@@ -453,7 +453,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     const struct call *c = &world->calls[tag];
     const struct operation *operation = &world->operations[c->operation];
     if (c->outcome) {
-        decided_check_answer(world, operation->session, operation->seq, answer);
+        machine_changes_check_answer(world, operation->session, operation->seq, answer);
         bool known = answer->error == 0 && answer->position != 0;
         if (known)
             checks_told(world, answer->position, answer->index, operation->command_hash, answer->code, answer->body,
@@ -476,7 +476,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
                        (unsigned long long)answer->index);
     /* X5: a pledge is not stored. So a member that restarts before it has the decision may apply the command, and show
      * that to a LOCAL read, which asks no leader. */
-    bool counts = operation->what.consistency != NODE_LOCAL || !m->lost_pledge;
+    bool counts = operation->what.consistency != NODE_LOCAL || !m->lost_skip_promise;
     if (answer->error == 0 && counts && world->shown.index < answer->index) world->shown.index = answer->index;
     check_life(world, c, tag, answer->error);
     answered(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->body,

@@ -32,8 +32,8 @@ void defects_break_call(struct member *m, uint64_t until_ns)
     defect.at_replay = defect.call == CALL_APPLY && random_chance(r, 1, 2);
     defect.until_ns = defect.once ? until_ns + 10 * SIM_S : until_ns;
     if (defect.call <= CALL_RESTORE && random_chance(r, 1, 2)) { /* the next version will not start */
-        defect.versions &= ~(1u << decided_version(m->world, UINT64_MAX));
-        defect.spares_trials = true;
+        defect.versions &= ~(1u << machine_changes_version(m->world, UINT64_MAX));
+        defect.spares_dry_runs = true;
         defect.until_ns += 5 * SIM_S;
     }
     defect_add(m->world, defect);
@@ -44,7 +44,7 @@ void defects_break_release(struct world *world, uint64_t until_ns)
     defect_add(world, (struct defect){.until_ns = until_ns,
                                       .call = CALL_APPLY,
                                       .nodes = EVERY,
-                                      .versions = 1u << decided_version(world, UINT64_MAX),
+                                      .versions = 1u << machine_changes_version(world, UINT64_MAX),
                                       .position = world->given_last + 1,
                                       .every = (unsigned)random_between(&world->random, 1, 8)});
 }
@@ -66,7 +66,7 @@ void defects_break_command(struct member *m, uint64_t until_ns)
     case 0: defect.nodes = 1u << m->i; break;
     case 1: defect.nodes &= ~(1u << m->i); break;
     case 2:
-        defect.versions = 1u << decided_version(world, UINT64_MAX);
+        defect.versions = 1u << machine_changes_version(world, UINT64_MAX);
         /* Without snapshots this version may come back and meet the command again, after it was answered. */
         if (!world->files[0].can_snapshot) defect.until_ns = until_ns + 10 * SIM_S;
         break;
@@ -99,7 +99,7 @@ bool defects_file_is_intact(const struct member *m, unsigned version)
 void defects_break_file(struct member *m)
 {
     struct world *world = m->world;
-    unsigned version = decided_version(world, UINT64_MAX);
+    unsigned version = machine_changes_version(world, UINT64_MAX);
     uint64_t count;
     char directory[16];
     if (random_chance(&world->random, 1, 3)) version = (unsigned)random_below(&world->random, SIM_VERSIONS);
@@ -113,12 +113,12 @@ void defects_break_file(struct member *m)
     (void)version_file_remove(sim_disk(m->host.disk), directory, &world->files[version].file.id);
 }
 
-enum failure defects_failure(const struct member *m, unsigned version, bool is_trial, enum machine_call call,
+enum failure defects_failure(const struct member *m, unsigned version, bool is_dry_run, enum machine_call call,
                              const struct lockstep_command *command)
 {
     log_position position = command != NULL ? command->position : 0;
     struct world *world = m->world;
-    if (version == SIM_VERSION_BROKEN || (version == SIM_VERSION_PASSES_TRIALS && !is_trial)) return FAILURE_CRASH;
+    if (version == SIM_VERSION_BROKEN || (version == SIM_VERSION_PASSES_DRY_RUNS && !is_dry_run)) return FAILURE_CRASH;
     enum failure failure = FAILURE_NONE;
     bool is_new = position > world->given_last;
     if (is_new) world->given_last = position;
@@ -127,7 +127,7 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_t
         if (d->awaits_tick && !command_is_tick(command->kind)) continue;
         if (d->awaits_command) d->position = position;
         d->awaits_command = false;
-        if ((d->nodes >> m->i & 1) == 0 || (d->versions >> version & 1) == 0 || (is_trial && d->spares_trials))
+        if ((d->nodes >> m->i & 1) == 0 || (d->versions >> version & 1) == 0 || (is_dry_run && d->spares_dry_runs))
             continue;
         if ((d->position != 0 && !defect_meets(d, position)) || (d->at_replay && position > m->applied_last)) continue;
         /* A snapshot has three calls, and each of them must get its turn. */
@@ -143,7 +143,7 @@ bool defects_stop_everybody(const struct world *world, log_position position)
 {
     for (const struct defect *d = world->defects; d < world->defects + SIM_DEFECTS_MAX; d++)
         if (defect_meets(d, position) && d->until_ns == SIM_NEVER && d->failure != FAILURE_SLOW && d->nodes == EVERY &&
-            (d->versions >> decided_version(world, position) & 1) != 0)
+            (d->versions >> machine_changes_version(world, position) & 1) != 0)
             return true;
     return false;
 }

@@ -112,7 +112,7 @@ static void stop_turns(struct world *world, unsigned i, uint64_t ns)
         if ((k == i) != all_others) world->members[k].turn_stops_ns = ns;
 }
 
-static bool anybody_stands_still(const struct world *world)
+static bool anybody_is_paused(const struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++)
         if (world->members[i].host.node != NULL && world_paused(&world->members[i])) return true;
@@ -273,7 +273,7 @@ static void happen(struct world *world, enum plan_fault kind)
     case FAULT_PAUSE:
         if (!world->plan.laps)
             pause_node(world, i, length(world));
-        else if (!anybody_stands_still(world)) /* a second pause could stop progress, and so prevent a lap */
+        else if (!anybody_is_paused(world)) /* a second pause could stop progress, and so prevent a lap */
             pause_node(world, other, length(world));
         break;
     case FAULT_TURN: stop_turns(world, i, length(world)); break;

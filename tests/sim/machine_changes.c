@@ -12,8 +12,8 @@
 #include "server/node/apply/machine.h"
 #include "tests/sim/world.h"
 
-struct decided {
-    struct decision is;
+struct known_change {
+    struct machine_change is;
     log_position position; /* the skipped command, or the version's first command */
     bool reaches_back;
     unsigned version;
@@ -22,7 +22,7 @@ struct decided {
 };
 
 /* U10 */
-void decided_check_level(struct world *world, const struct configuration *committed)
+void machine_changes_check_level(struct world *world, const struct configuration *committed)
 {
     bool is_raised = committed->format_level > FORMAT_LEVEL;
     world->counts[COUNT_RAISES] += is_raised && !world->admin.is_raised;
@@ -33,37 +33,37 @@ void decided_check_level(struct world *world, const struct configuration *commit
             world_violated(world, "U10: the log has a format level that n%u cannot read", m->i + 1);
 }
 
-unsigned decided_version(const struct world *world, log_position position)
+unsigned machine_changes_version(const struct world *world, log_position position)
 {
-    for (unsigned i = world->decided_count; i-- > 0;)
-        if (world->decided[i].is.kind != DECISION_SKIP && world->decided[i].position <= position)
-            return world->decided[i].version;
+    for (unsigned i = world->machine_change_count; i-- > 0;)
+        if (world->machine_changes[i].is.kind != MACHINE_CHANGE_SKIP && world->machine_changes[i].position <= position)
+            return world->machine_changes[i].version;
     return 0;
 }
 
 /* The decision that skips this position, or this command of a session; NULL = none. A command that only repeats an
  * applied command keeps that command's answer. */
-static const struct decided *decided_skip(const struct world *world, log_position position, uint64_t session,
+static const struct known_change *machine_changes_find_skip(const struct world *world, log_position position, uint64_t session,
                                           uint64_t seq)
 {
-    for (unsigned i = 0; i < world->decided_count; i++) {
-        const struct decided *d = &world->decided[i];
+    for (unsigned i = 0; i < world->machine_change_count; i++) {
+        const struct known_change *d = &world->machine_changes[i];
         bool is_copy = session != 0 && d->mark.session == session && d->mark.seq == seq;
-        if (d->is.kind != DECISION_SKIP || (d->position != position && !is_copy)) continue;
+        if (d->is.kind != MACHINE_CHANGE_SKIP || (d->position != position && !is_copy)) continue;
         if (d->copy_hash == 0 || d->mark.session == 0 || !checks_was_applied(world, d->copy_hash, d->position))
             return d;
     }
     return NULL;
 }
 
-bool decided_skips(const struct world *world, log_position position)
+bool machine_changes_skip_position(const struct world *world, log_position position)
 {
-    const struct decided *d = decided_skip(world, position, 0, 0);
+    const struct known_change *d = machine_changes_find_skip(world, position, 0, 0);
     return d != NULL && (d->copy_hash == 0 || d->mark.session == 0); /* the session of a copy may have ended */
 }
 
 /* U2, in the seeds that take no file and no member away. */
-static void decided_check_stored(struct world *world, unsigned version)
+static void machine_changes_check_stored(struct world *world, unsigned version)
 {
     unsigned stored = 0;
     if (world->plan.fault_ns[FAULT_VERSION_FILE] != 0 || world->plan.fault_ns[FAULT_MEMBERS] != 0) return;
@@ -72,15 +72,15 @@ static void decided_check_stored(struct world *world, unsigned version)
         world_violated(world, "U2: the log names version %u, which no majority has stored", version + 1);
 }
 
-static void decided_add(struct world *world, struct decided d)
+static void machine_changes_add(struct world *world, struct known_change d)
 {
-    world->decided = realloc(world->decided, (world->decided_count + 1) * sizeof d);
-    lk_assert(world->decided != NULL);
-    world->decided[world->decided_count++] = d;
+    world->machine_changes = realloc(world->machine_changes, (world->machine_change_count + 1) * sizeof d);
+    lk_assert(world->machine_changes != NULL);
+    world->machine_changes[world->machine_change_count++] = d;
 }
 
 /* X7: add the later commands with the bytes of the skipped command, up to the decision or to the next version. */
-static void decided_add_copies(struct member *m, const struct machine_record *record, struct decided d)
+static void machine_changes_add_copies(struct member *m, const struct machine_record *record, struct known_change d)
 {
     struct command_view skipped = {.position = 0}, view;
     d.reaches_back = false;
@@ -99,22 +99,22 @@ static void decided_add_copies(struct member *m, const struct machine_record *re
             d.position = view.position;
             d.mark = (struct command_mark){.session = view.header.session, .seq = view.header.seq};
             d.copy_hash = checks_command_hash(d.mark.session, d.mark.seq, view.payload, view.header.bytes);
-            decided_add(m->world, d);
+            machine_changes_add(m->world, d);
         }
     }
 }
 
-void decided_commit(struct member *m, const struct machine_record *record)
+void machine_changes_commit(struct member *m, const struct machine_record *record)
 {
     struct world *world = m->world;
-    bool skips = record->newest.kind == DECISION_SKIP;
-    struct decided d = {.is = record->newest,
+    bool skips = record->newest.kind == MACHINE_CHANGE_SKIP;
+    struct known_change d = {.is = record->newest,
                         .position = skips ? record->newest.at.position : record->active_from,
                         .version = witness_version(world, &record->active.id),
                         .mark = record->skipped[0].mark};
     /* U6: the versions of a machine without snapshots give the same answers, so they change no result. */
     d.reaches_back = d.is.at.index < d.is.index && (skips || world->files[0].can_snapshot);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_DECISION, d.is.kind, d.is.index, d.is.at.index, d.position,
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_MACHINE_CHANGE, d.is.kind, d.is.index, d.is.at.index, d.position,
                 d.version + 1);
     if (skips && !world->plan.troubles_machine)
         world_violated(world, "the machine fails at position %" PRIu64 ": %s", d.position,
@@ -125,53 +125,53 @@ void decided_commit(struct member *m, const struct machine_record *record)
                        " on, and a client has seen a result",
                        d.is.index, d.position);
     if (d.reaches_back) checks_forget_from(world, d.position);
-    if (d.is.kind == DECISION_VERSION) decided_check_stored(world, d.version);
+    if (d.is.kind == MACHINE_CHANGE_VERSION) machine_changes_check_stored(world, d.version);
     world->counts[skips                          ? COUNT_SKIPS
-                  : d.is.kind == DECISION_RETURN ? COUNT_RETURNS
+                  : d.is.kind == MACHINE_CHANGE_ROLLBACK ? COUNT_VERSION_ROLLBACKS
                   : d.reaches_back               ? COUNT_REPAIRS
                                                  : COUNT_UPGRADES]++;
-    decided_add(world, d);
-    if (skips) decided_add_copies(m, record, d);
+    machine_changes_add(world, d);
+    if (skips) machine_changes_add_copies(m, record, d);
 }
 
-void decided_new_life(struct world *world, raft_index kept)
+void machine_changes_new_life(struct world *world, raft_index kept)
 {
     if (world->shown.index > kept) world->shown.index = kept;
-    while (world->decided_count > 0 && world->decided[world->decided_count - 1].is.index > kept) {
-        const struct decided *d = &world->decided[--world->decided_count];
+    while (world->machine_change_count > 0 && world->machine_changes[world->machine_change_count - 1].is.index > kept) {
+        const struct known_change *d = &world->machine_changes[--world->machine_change_count];
         if (d->reaches_back) checks_forget_from(world, d->position);
         if (world->shown.index >= d->is.at.index) world->shown.index = d->is.at.index - 1;
     }
     if (world->shown.position > checks_applied_last(world)) world->shown.position = checks_applied_last(world);
 }
 
-bool decided_outdates(const struct member *m, log_position position)
+bool machine_changes_outdate(const struct member *m, log_position position)
 {
-    for (unsigned i = m->world->decided_count; i-- > 0;) {
-        const struct decided *d = &m->world->decided[i];
+    for (unsigned i = m->world->machine_change_count; i-- > 0;) {
+        const struct known_change *d = &m->world->machine_changes[i];
         if (!d->reaches_back || d->position > position) continue;
         const struct child *child = node_machine_child(m->host.node);
-        return node_decided(m->host.node) < d->is.index || child == NULL || child_has_ended(child) ||
+        return node_machine_change_index(m->host.node) < d->is.index || child == NULL || child_has_ended(child) ||
                child->process != sim_process_self();
     }
     return false;
 }
 
-void decided_check_given(const struct member *m, unsigned version, const struct lockstep_command *command)
+void machine_changes_check_given(const struct member *m, unsigned version, const struct lockstep_command *command)
 {
     struct world *world = m->world;
-    unsigned named = decided_version(world, command->position);
+    unsigned named = machine_changes_version(world, command->position);
     if (version != named && world->files[0].can_snapshot)
         world_violated(world, "A14: n%u gives position %" PRIu64 " to version %u, and the log names version %u",
                        m->i + 1, command->position, version + 1, named + 1);
-    if (decided_skip(world, command->position, command->session, command->seq) != NULL)
+    if (machine_changes_find_skip(world, command->position, command->session, command->seq) != NULL)
         world_violated(world, "A16: n%u gives its machine a skipped command at position %" PRIu64, m->i + 1,
                        command->position);
 }
 
-void decided_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer)
+void machine_changes_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer)
 {
-    const struct decided *d = decided_skip(world, answer->position, session, seq);
+    const struct known_change *d = machine_changes_find_skip(world, answer->position, session, seq);
     if (answer->error == LOCKSTEP_ESKIPPED &&
         (d == NULL || (answer->position != 0 && d->position != answer->position) || d->mark.session != session ||
          d->mark.seq != seq))
@@ -183,7 +183,7 @@ void decided_check_answer(struct world *world, uint64_t session, uint64_t seq, c
     if (answer->error == 0 && world->shown.position < answer->position) world->shown.position = answer->position;
 }
 
-void decided_check_alarm(struct member *m)
+void machine_changes_check_alarm(struct member *m)
 {
     struct world *world = m->world;
     if (world->tainted == 0) world_violated(world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
@@ -195,12 +195,12 @@ void decided_check_alarm(struct member *m)
         world_violated(world, "A17: n%u is stopped, though another replica differs", m->i + 1);
 }
 
-void decided_check_replay(struct member *m)
+void machine_changes_check_replay(struct member *m)
 {
     const struct node *node = m->host.node;
     const struct tainted_replay *replay = &m->replay;
     if (replay->goal != 0 && replay->starts == m->starts && replay->machine_starts == node->counters.machine_starts &&
-        replay->decided == node_decided(node) && node_machine_status(node)->hash_index >= replay->goal &&
+        replay->change_index == node_machine_change_index(node) && node_machine_status(node)->hash_index >= replay->goal &&
         node_machine_child(node)->base.index == replay->base && node->counters.state_differs == 0)
         world_violated(m->world, "A24: n%u's replay differs, and the node raises no alarm", m->i + 1);
 }

@@ -22,7 +22,7 @@ struct observer {
     struct world *world;
     unsigned k, host;
     enum observer_state state;
-    uint64_t due_ns, stands_until_ns;
+    uint64_t due_ns, paused_until_ns;
     uint64_t slow_ns_max; /* between two looks */
     struct local_link *link;
     unsigned connection;
@@ -170,11 +170,11 @@ static void die(struct observer *o)
     o->due_ns = o->world->now_ns + random_below(random, SIM_S);
 }
 
-static void stand_still(struct observer *o)
+static void observer_pause(struct observer *o)
 {
     uint64_t ns = random_between(&o->world->random, SIM_MS, o->world->plan.fault_length_ns_max);
     note(o, TRACE_OBSERVER_PAUSE, ns / SIM_MS);
-    o->stands_until_ns = o->due_ns = o->world->now_ns + ns;
+    o->paused_until_ns = o->due_ns = o->world->now_ns + ns;
 }
 
 /* Sometimes inject a fault. Returns true if the observer was killed or paused. */
@@ -185,7 +185,7 @@ static bool something_happens(struct observer *o)
     switch (random_below(&world->random, 4)) {
     case 0: die(o); return true;
     case 1: sim_link_hang_up(world->links, end_of(o), o->node); return false;
-    default: stand_still(o); return true;
+    default: observer_pause(o); return true;
     }
 }
 
@@ -338,7 +338,7 @@ static uint64_t next_ns(const struct observer *o)
 {
     uint64_t news_ns = sim_link_first_ns(o->world->links, end_of(o));
     uint64_t due_ns = news_ns < o->due_ns ? news_ns : o->due_ns;
-    return due_ns < o->stands_until_ns ? o->stands_until_ns : due_ns;
+    return due_ns < o->paused_until_ns ? o->paused_until_ns : due_ns;
 }
 
 uint64_t observers_next_ns(const struct world *world)

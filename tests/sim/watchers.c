@@ -68,7 +68,7 @@ static void watcher_check_command(struct world *world, const struct history_item
     log_position position = record->head.position;
     bool is_applied = record->error == 0 && (record->kind == COMMAND_MACHINE || command_is_tick(record->kind));
     if (is_applied != (checks_events_of(world, position) != NULL) ||
-        (decided_skips(world, position) && record->error != LOCKSTEP_ESKIPPED))
+        (machine_changes_skip_position(world, position) && record->error != LOCKSTEP_ESKIPPED))
         world_violated(world, "A21: a watcher is told the wrong outcome %d of position %" PRIu64, record->error,
                        position);
     if (is_applied)

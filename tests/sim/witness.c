@@ -30,7 +30,7 @@ struct witness {
     const struct lockstep_machine *inner_table;
     void *inner;
     unsigned copy;
-    bool is_trial, is_frozen;
+    bool is_dry_run, is_frozen;
     struct lockstep_host host;
     struct witness_state state;
     struct audit audit;
@@ -58,7 +58,7 @@ static struct witness *of_replies(struct lockstep_replies *replies)
 /* Whether this machine must agree with the truth, up to this position. */
 static bool witness_counts(const struct witness *w, log_position position)
 {
-    return !w->is_trial && !decided_outdates(w->m, position);
+    return !w->is_dry_run && !machine_changes_outdate(w->m, position);
 }
 
 static struct copies *witness_copies(const struct world *world, unsigned version)
@@ -128,10 +128,10 @@ static enum failure witness_failure(const struct witness *w, enum machine_call c
 {
     struct world *world = w->m->world;
     if (!world->plan.troubles_machine || sim_process_self() == NULL) return FAILURE_NONE;
-    enum failure failure = defects_failure(w->m, w->state.version, w->is_trial, call, command);
+    enum failure failure = defects_failure(w->m, w->state.version, w->is_dry_run, call, command);
     if (failure == FAILURE_NONE) return failure;
     trace_event(&world->trace, world->now_ns, w->m->i, TRACE_FAILURE, call, failure,
-                command != NULL ? command->position : 0, w->state.version + 1, w->is_trial);
+                command != NULL ? command->position : 0, w->state.version + 1, w->is_dry_run);
     world->counts[COUNT_FAILURES]++;
     if (failure != FAILURE_SLOW) return failure;
     sim_host_block(&w->m->host, NODE_MACHINE, random_below(&world->random, world->plan.call_timeout_ns));
@@ -177,7 +177,7 @@ static void witness_advance(struct witness *w, log_position position)
     w->state.position = position;
     w->state.conversions = 0;
     w->state.lineage = trace_hash(w->state.lineage, step, sizeof step);
-    if (w->is_trial) return;
+    if (w->is_dry_run) return;
     if (w->m->applied_last < position) w->m->applied_last = position;
     if (world->to_taint != w->m || world->tainted != 0) return;
     trace_event(&world->trace, world->now_ns, w->m->i, TRACE_TAINT, position);
@@ -200,7 +200,7 @@ static void witness_taint_replay(struct witness *w, const struct lockstep_comman
     m->world->has_tainted_replay = true;
     if ((m->world->tainted >> m->i & 1) == 0) /* otherwise the earlier hashes may be tainted, too */
         m->replay =
-            (struct tainted_replay){node_replay_goal(node), node_decided(node), node_machine_child(node)->base.index,
+            (struct tainted_replay){node_replay_goal(node), node_machine_change_index(node), node_machine_child(node)->base.index,
                                     m->starts, node->counters.machine_starts};
     m->world->tainted |= 1u << m->i;
     w->state.taint = 1;
@@ -219,7 +219,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     if (command == NULL) return NULL;
     bool counts = witness_counts(w, command->position);
     if (counts) checks_skipped(w->m, w->state.position, command->position);
-    if (counts) decided_check_given(w->m, w->state.version, command);
+    if (counts) machine_changes_check_given(w->m, w->state.version, command);
     w->failure = witness_failure(w, CALL_APPLY, command);
     if (w->failure != FAILURE_NONE) return NULL;
     if (counts) w->command = command;
@@ -390,7 +390,7 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
     struct copies *written_by = witness_copies(world, state.version);
     bool converts = written_by != witness_copies(world, w->state.version);
     if (converts) state.conversions++;
-    world->counts[COUNT_CONVERSIONS] += converts && !w->is_trial;
+    world->counts[COUNT_CONVERSIONS] += converts && !w->is_dry_run;
     state.version = w->state.version;
     w->state = state;
     world->taint_has_spread |= state.taint != 0 && node_replay_differs(w->m->host.node) == 0;
@@ -409,7 +409,7 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
     struct member *m = (struct member *)sim_host_working;
     struct world *world = m->world;
     struct witness w = {
-        .m = m, .is_trial = board->setup.is_trial, .state.version = witness_version(world, &board->setup.file)};
+        .m = m, .is_dry_run = board->setup.is_dry_run, .state.version = witness_version(world, &board->setup.file)};
     m->has_lacked_hash |= board->setup.without_hash || world->tables[0].hash == NULL;
     if (witness_fails(&w, CALL_OPEN)) return -1;
     while (w.copy < SIM_COPIES && world->copy_is_used[w.copy]) w.copy++;

@@ -78,8 +78,8 @@ static const char *const accounts_queries[] = {".show account/{1..6}",
                                                ".list vault",
                                                ".queues",
                                                ".jobs statements {\"failed\":{0..1}}",
-                                               ".letters",
-                                               ".letters",
+                                               ".dead-letters",
+                                               ".dead-letters",
                                                ".usage",
                                                NULL};
 

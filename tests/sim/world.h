@@ -42,7 +42,7 @@ enum { SIM_COPIES = 8 * SIM_NODES_MAX }; /* a node has up to eight processes */
 /* The versions of the machine, counted from 0. Their texts and the trace count from 1. */
 enum {
     SIM_VERSIONS_SOUND = 3,
-    SIM_VERSION_PASSES_TRIALS = SIM_VERSIONS_SOUND, /* starts only in a trial */
+    SIM_VERSION_PASSES_DRY_RUNS = SIM_VERSIONS_SOUND, /* starts only in a trial */
     SIM_VERSION_BROKEN,                             /* never starts */
     SIM_VERSIONS,
 };
@@ -58,7 +58,7 @@ struct seen {
     enum raft_role role;
     raft_index last, commit;
     uint32_t last_crc;
-    uint64_t states_taken;
+    uint64_t state_transfers;
     bool alive; /* the node's log is open */
 };
 
@@ -100,11 +100,11 @@ struct member {
     bool died_alone_on_disk; /* it was the only member, and the entry that adds another was not durable yet */
     /* The first tainted replay: where its node must notice, and the counts by which the same process is recognised. */
     struct tainted_replay {
-        raft_index goal, decided, base;
+        raft_index goal, change_index, base;
         uint64_t starts, machine_starts;
     } replay;
     bool has_lacked_hash; /* a machine has run without hash() on this host (X8) */
-    bool lost_pledge;     /* a process of this node has died while it held a pledge */
+    bool lost_skip_promise;     /* a process of this node has died while it held a pledge */
     uint64_t starts;
 
     raft_member id;         /* the id that the directory has had since it was first opened */
@@ -231,7 +231,7 @@ struct defect {
     bool awaits_command;      /* `position` will be the next command that no machine was given before */
     bool awaits_tick;         /* that command must be a tick */
     bool at_replay;           /* only for commands that the host has applied before */
-    bool once, spares_trials;
+    bool once, spares_dry_runs;
 };
 
 /* The operator who looks after the machine. */
@@ -250,13 +250,13 @@ enum count {
     COUNT_RAISES,
     COUNT_UPGRADES,
     COUNT_REPAIRS,
-    COUNT_RETURNS,
+    COUNT_VERSION_ROLLBACKS,
     COUNT_ROLLBACKS,
     COUNT_SKIPS,
     COUNT_TAINTS,
     COUNT_TAINTED_REPLAYS,
     COUNT_WRONG_SNAPSHOTS,
-    COUNT_TAKEOVERS,
+    COUNT_STATE_TRANSFERS,
     COUNT_CONVERSIONS,
     COUNT_TICKS,
     COUNT_TICKS_AFTER_SKIP,
@@ -331,8 +331,8 @@ struct world {
     bool taint_has_spread; /* a snapshot has tainted a replica that counts for a majority */
     unsigned tainted;      /* a bit for each node that has ever had a tainted state */
     struct admin admin;
-    struct decided *decided;
-    unsigned decided_count;
+    struct known_change *machine_changes;
+    unsigned machine_change_count;
     struct log_point shown; /* the furthest entry that a read has shown, and the furthest command that was answered */
     uint64_t counts[COUNTS];
 
@@ -497,7 +497,7 @@ void defects_break_release(struct world *world, uint64_t until_ns);
 void defects_break_file(struct member *m);
 bool defects_file_is_intact(const struct member *m, unsigned version);
 /* How this call fails. The command is NULL outside apply(). */
-enum failure defects_failure(const struct member *m, unsigned version, bool is_trial, enum machine_call call,
+enum failure defects_failure(const struct member *m, unsigned version, bool is_dry_run, enum machine_call call,
                              const struct lockstep_command *command);
 /* Whether no replica has applied this command, and none will without a decision. */
 bool defects_stop_everybody(const struct world *world, log_position position);
@@ -511,17 +511,17 @@ void admin_roll_back(struct world *world, uint64_t bound_ns);
 void admin_work(struct world *world);
 
 /* machine_changes.c */
-void decided_commit(struct member *m, const struct machine_record *record); /* the record's newest decision */
-void decided_new_life(struct world *world, raft_index kept);
-void decided_check_level(struct world *world, const struct configuration *committed);
-bool decided_skips(const struct world *world, log_position position);
-unsigned decided_version(const struct world *world, log_position position);
+void machine_changes_commit(struct member *m, const struct machine_record *record); /* the record's newest decision */
+void machine_changes_new_life(struct world *world, raft_index kept);
+void machine_changes_check_level(struct world *world, const struct configuration *committed);
+bool machine_changes_skip_position(const struct world *world, log_position position);
+unsigned machine_changes_version(const struct world *world, log_position position);
 /* Whether the machine that is working may not know of a decision about this position or an earlier one. */
-bool decided_outdates(const struct member *m, log_position position);
-void decided_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
-void decided_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
-void decided_check_alarm(struct member *m);  /* the node has reported that replicas differ */
-void decided_check_replay(struct member *m); /* A24, after each turn */
+bool machine_changes_outdate(const struct member *m, log_position position);
+void machine_changes_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
+void machine_changes_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
+void machine_changes_check_alarm(struct member *m);  /* the node has reported that replicas differ */
+void machine_changes_check_replay(struct member *m); /* A24, after each turn */
 
 /* checks.c */
 struct truth *truth_open(void);

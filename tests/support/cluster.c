@@ -333,7 +333,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
     const char *default_peers = cluster->options.trusts_file_only ? "" : "n1,n2,n3,n4,n5,n6,n7,n8";
     snprintf(options.trusted_peers, sizeof options.trusted_peers, "%s",
              m->trusted_peers != NULL ? m->trusted_peers : default_peers);
-    if (m->stands_in) memcpy(options.stand_in_for, version_hex(&cluster->files[CLUSTER_V1].file.id).text, 12);
+    if (m->substitutes) memcpy(options.substitute_for, version_hex(&cluster->files[CLUSTER_V1].file.id).text, 12);
     options.files_travel = !cluster->options.files_stay;
     for (unsigned k = 0; k < cluster->options.listed; k++)
         if (cluster->members[k].port_listed) sim_host_describe(k, cluster->members[k].port, &options.members[k]);
@@ -585,10 +585,10 @@ void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_
     cluster->members[i].format_level_max = format_level;
 }
 
-void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool stands_in)
+void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool substitutes)
 {
     cluster->members[i].configured = version;
-    cluster->members[i].stands_in = stands_in;
+    cluster->members[i].substitutes = substitutes;
 }
 
 const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version)

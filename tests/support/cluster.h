@@ -199,7 +199,7 @@ struct cluster_fault {
     enum cluster_version version; /* 0 = every version has the fault */
     unsigned times;               /* 0 = always */
     bool in_writer;               /* CALL_SNAPSHOT: in snapshot_write(), and not in snapshot_begin() */
-    bool spares_trials;
+    bool spares_dry_runs;
     bool spares_conversions; /* not in a process that starts from the snapshot of another version */
 };
 /* Set the fault of all present and future machines of node i. */
@@ -209,7 +209,7 @@ void cluster_machine_kill(struct cluster *cluster, unsigned i);
 /* Let node i read the format levels up to this one, from its next start on; 0 = as this build. */
 void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_level);
 /* Set the configured file of node i from its next start on, and whether that file stands in for CLUSTER_V1 (U7). */
-void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool stands_in);
+void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool substitutes);
 const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version);
 /* The text of the newest answer with ESKIPPED or EMACHINE. */
 const char *cluster_reason(const struct cluster *cluster);

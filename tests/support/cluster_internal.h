@@ -43,7 +43,7 @@ struct member {
     uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */
     uint32_t turns;
     enum cluster_version configured;
-    bool stands_in;
+    bool substitutes;
     uint32_t format_level_max;
     struct cluster_fault fault;
     uint64_t flush_ns;

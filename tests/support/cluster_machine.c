@@ -47,7 +47,7 @@ static int machine_misbehave(struct member *m, enum machine_call call)
     if (fault->call != call) return 0;
     struct channel_board *board = sim_process_self()->memory;
     if (fault->version != 0 && fault->version != version_with(m->cluster, &board->setup.file)) return 0;
-    if (fault->spares_trials && board->setup.is_trial) return 0;
+    if (fault->spares_dry_runs && board->setup.is_dry_run) return 0;
     if (fault->spares_conversions && board->setup.converts) return 0;
     if (fault->times != 0 && --fault->times == 0) fault->call = CALL_NONE;
     switch (fault->how) {

@@ -38,8 +38,8 @@ class EntityCase(MachineCase):
     def propose_all(self, commands, *flags):
         self.lockstep("propose", "-", *flags, stdin="\n".join(commands).encode())
 
-    def letters_to(self, address):
-        return [letter for letter in self.objects("letters") if letter["to"] == address]
+    def dead_letters_to(self, address):
+        return [letter for letter in self.objects("dead-letters") if letter["to"] == address]
 
     def held_worker(self, queue, *flags, jobs=1):
         """Start a worker, and wait until its jobs have begun."""
@@ -108,7 +108,7 @@ class Commands(EntityCase):
     def test_wrong_arguments_are_named(self):
         for words, text in (("ask .take q", "not TYPE/KEY"), ("ask pump/1 set 5", "not NAME=VALUE"), ("show pump", "not TYPE/KEY"),
                             ("list pump --types", "leave the other"), ('list --phase a"', "no name"), ("work q", "--exec"),
-                            ("work a/b --exec true", "no queue"), ("letters --again 1 --drop 1", "exclude"),
+                            ("work a/b --exec true", "no queue"), ("dead-letters --again 1 --drop 1", "exclude"),
                             ("jobs --failed", "QUEUE is missing"), ("jobs a/b", "no queue"), ("jobs --retry a-b", "no job and no queue"),
                             ("jobs q --drop q", "no further word"), ("jobs q --failed --attempts 1", "exclude"),
                             ("jobs q --attempts 0", "--attempts"), ("state quota 4", "no size")):
@@ -129,17 +129,17 @@ class Commands(EntityCase):
             self.assertIn("it leaks (code 1002)", self.lockstep("ask", f"pump/{key}", "set", FAULT, code=5))
             self.assertIn(f"  idle  level={level} ", self.lockstep("show", f"pump/{key}"))
 
-    def test_a_person_resumes_a_stopped_entity_and_settles_its_letters(self):  # Y14
+    def test_a_person_resumes_a_stopped_entity_and_settles_its_dead_letters(self):  # Y14
         for words in (("station", STOP), ("set", FAULT), ("set", "level=6")):
             self.lockstep("ask", "station/stop", *words)
         self.assertEqual([entity["address"] for entity in self.objects("list", "--stopped")], ["pump/stop"])
-        first, second = (letter["letter"] for letter in self.letters_to("pump/stop"))
-        self.assertIn(f"letter {first}: set {FAULT} from station/stop to pump/stop: it leaks\n", self.lockstep("letters"))
-        self.assertIn("stopped", self.lockstep("letters", "--again", second, code=5))
+        first, second = (letter["dead_letter"] for letter in self.dead_letters_to("pump/stop"))
+        self.assertIn(f"letter {first}: set {FAULT} from station/stop to pump/stop: it leaks\n", self.lockstep("dead-letters"))
+        self.assertIn("stopped", self.lockstep("dead-letters", "--again", second, code=5))
         self.lockstep("ask", "pump/stop", ".resume")
-        self.assertEqual(self.json("letters", "--again", second)["phase"], "idle")
-        self.lockstep("letters", "--drop", first)
-        self.assertEqual((self.letters_to("pump/stop"), self.fields("pump/stop")["level"]), ([], 6))
+        self.assertEqual(self.json("dead-letters", "--again", second)["phase"], "idle")
+        self.lockstep("dead-letters", "--drop", first)
+        self.assertEqual((self.dead_letters_to("pump/stop"), self.fields("pump/stop")["level"]), ([], 6))
 
     def test_a_program_gets_its_job_as_input_and_as_variables(self):
         self.lockstep("ask", "pump/input", "service", "parts=1,2", 'note=$(x) "y"')
@@ -155,18 +155,18 @@ class Commands(EntityCase):
                          r"^lockstep: work: the queue mial has no jobs, but these queues have: .*\bmail\b.*\n$")
 
     def test_each_end_of_a_program_is_reported(self):
-        ends = {"true": ("done", ""), f"echo set {REFUSED}": ("letter", "too low"), "echo hello": ("letter", "no message `hello`"),
-                "echo set level=1 new=2": ("letter", "new"), "yes | head -c 999999": ("letter", "too long"),
-                r"printf '\0set'": ("letter", "zero byte"), "echo set level=1 2": ("letter", "not NAME=VALUE"),
-                "printf 'set new=%099000d' 0": ("letter", "no field `new`"),
+        ends = {"true": ("done", ""), f"echo set {REFUSED}": ("dead_letter", "too low"), "echo hello": ("dead_letter", "no message `hello`"),
+                "echo set level=1 new=2": ("dead_letter", "new"), "yes | head -c 999999": ("dead_letter", "too long"),
+                r"printf '\0set'": ("dead_letter", "zero byte"), "echo set level=1 2": ("dead_letter", "not NAME=VALUE"),
+                "printf 'set new=%099000d' 0": ("dead_letter", "no field `new`"),
                 "echo set; exit 3": ("failed", "exit code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15")}
         self.propose_all(f"pump/ends service {json.dumps({'note': program})}" for program in ends)
         jobs = self.objects("work", "ends", "--exec", 'eval "$FIELD_note"', "--count", len(ends))
         self.assertEqual([job["outcome"] for job in jobs], [outcome for outcome, _ in ends.values()])
         for job, (_, why) in zip(jobs, ends.values()):
             self.assertIn(why, job["why"])
-        self.assertEqual(len(self.letters_to("pump/ends")), 7)
-        self.assertIn(": answer set level=1 2 to pump/ends: not NAME=VALUE\n", self.lockstep("letters"))
+        self.assertEqual(len(self.dead_letters_to("pump/ends")), 7)
+        self.assertIn(": answer set level=1 2 to pump/ends: not NAME=VALUE\n", self.lockstep("dead-letters"))
         self.assertCountEqual([job["job"] for job in self.objects("jobs", "ends")], [job["job"] for job in jobs[-2:]])
         self.assertIn("--limit", self.json("work", "ends", "--exec", "yes; true", "--limit", "50ms", "--count", 1)["why"])
         self.assertIn("cannot be run", self.lockstep("work", "ends", "--exec", "./missing", code=1))
@@ -257,8 +257,8 @@ class Faults(EntityCase):
         self.start(nodes=1, sections={"limits": {"command": "1KiB"}})
         self.lockstep("ask", "pump/1", "service")
         job = self.json("work", "1", "--exec", "printf 'service note=x%02000d' 0", "--count", "1")
-        self.assertEqual(job["outcome"], "letter")
-        letter = self.json("letters")
+        self.assertEqual(job["outcome"], "dead_letter")
+        letter = self.json("dead-letters")
         self.assertRegex(letter["message"], r"^service note=x0+\.\.\.$")
         self.assertIn("over the limit", letter["why"])
         self.assertEqual(self.lockstep("work", "1", "--exec", "true", "--drain"), "the queue 1 has no jobs\n")
@@ -280,13 +280,13 @@ class Faults(EntityCase):
         self.propose_all(f'pump/{key} run {{"ms":{300 + key}}}' for key in (1, 2, 3))
         self.wait_done("pump/1")
         self.wait_done("pump/3")
-        answer, letter = self.objects("letters")
+        answer, letter = self.objects("dead-letters")
         self.assertEqual((answer["message"], answer["fields"]), ("set", {"level": "-3"}))
         self.assertEqual((letter["kind"], letter["to"]), ("timer", "pump/2"))
         self.wait_level()
         self.lockstep("machine", "upgrade", pumps(self.directory, 2))
-        self.assertEqual(self.json("letters", "--again", letter["letter"])["phase"], "done")
-        self.lockstep("letters", "--again", answer["letter"])
+        self.assertEqual(self.json("dead-letters", "--again", letter["dead_letter"])["phase"], "done")
+        self.lockstep("dead-letters", "--again", answer["dead_letter"])
         self.wait_level()
 
     def test_an_upgrade_matches_names_and_keeps_timers_and_jobs(self):  # Y24

@@ -62,15 +62,15 @@ class Operator(LimitCase):
         self.start()
         for words in (("station", STOP), ("set", FAULT), ("set", REFUSED), *[("set", "level=6")] * 3, ("set", "level=7")):
             self.lockstep("ask", "station/1", *words)
-        self.assertEqual([letter["count"] for letter in self.objects("letters")], [1, 1, 3, 1])
-        self.assertIn(", 3 times: set level=6 from station/1 to pump/1: ", self.lockstep("letters"))
-        self.lockstep("letters", "--drop", self.objects("letters")[0]["letter"])
+        self.assertEqual([letter["count"] for letter in self.objects("dead-letters")], [1, 1, 3, 1])
+        self.assertIn(", 3 times: set level=6 from station/1 to pump/1: ", self.lockstep("dead-letters"))
+        self.lockstep("dead-letters", "--drop", self.objects("dead-letters")[0]["dead_letter"])
         self.lockstep("ask", "pump/1", ".resume")
-        self.assertEqual(self.json("letters", "--again", "all", code=5), {"outcome": "handled", "count": 4, "left": 1})
+        self.assertEqual(self.json("dead-letters", "--again", "all", code=5), {"outcome": "handled", "count": 4, "left": 1})
         self.assertEqual(self.fields("pump/1")["level"], 7, "all copies of a letter go before the next letter")
-        self.assertIn("nobody confirmed", self.lockstep("letters", "--drop", "all", code=5))
-        self.assertEqual(self.lockstep("letters", "--drop", "all", "--confirm", self.nodes.name), "dead letters dropped: 1 of 1\n")
-        self.assertEqual(self.lockstep("letters"), "no dead letters\n")
+        self.assertIn("nobody confirmed", self.lockstep("dead-letters", "--drop", "all", code=5))
+        self.assertEqual(self.lockstep("dead-letters", "--drop", "all", "--confirm", self.nodes.name), "dead letters dropped: 1 of 1\n")
+        self.assertEqual(self.lockstep("dead-letters"), "no dead letters\n")
 
     def test_the_first_quota_fits_the_memory_and_an_operator_changes_it(self):  # M10, Y26
         node = self.start(sections={"runner": {"memory": "16MiB"}})
@@ -134,7 +134,7 @@ class Operator(LimitCase):
         self.assertIn("pump/mechanics", run(app, "list", "pump"))
         phase = json.loads(run(app, "show", "pump/mechanics", "-o", "json"))["phase"]
         run(app, "watch", "pump/mechanics", "--until", phase)
-        for words, lacks in ((["ask", "pump/1", "set"], "write:pump"), (["show", "pump/1"], "read:pump"), (["letters"], "read"),
+        for words, lacks in ((["ask", "pump/1", "set"], "write:pump"), (["show", "pump/1"], "read:pump"), (["dead-letters"], "read"),
                              (["watch", "pump/"], "read:pump"), (["work", "mechanics", "--exec", "true"], "work:mechanics"),
                              (["tail", "--results"], "tail"), (["ask", "valve/1", ".restart"], "operate")):
             self.assertIn(f'lacks the right "{lacks}"', run(stranger, *words, code=5))

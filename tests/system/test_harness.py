@@ -78,14 +78,14 @@ class Offices(Case):
     def test_a_leader_that_stays_has_kept_it(self):
         self.office(STEADY_SECONDS)[0].check_kept()
 
-    def test_a_leader_that_was_deposed_is_an_error_that_says_how_long_the_host_stood_still(self):
+    def test_a_leader_that_was_deposed_is_an_error_that_says_how_long_the_host_was_paused(self):
         for role, term in (("follower", 1), ("leader", 2), ("follower", 2)):
             office, status = self.office(STEADY_SECONDS + 0.5)
             status.role, status.term = role, term
             with self.assertRaisesRegex(AssertionError, rf"stood still for {STEADY_SECONDS}\.5 s"):
                 office.check_kept()
 
-    def test_a_process_knows_how_long_it_stood_still(self):
+    def test_a_process_knows_how_long_it_was_paused(self):
         stillness = Stillness()
         subprocess.run(["sh", "-c", f"kill -STOP {os.getpid()}; sleep 1; kill -CONT {os.getpid()}"], check=True, timeout=60)
         self.assertGreater(stillness.end(), 0.8)

@@ -28,7 +28,7 @@ from harness.cluster import Cluster, until
 
 BANK, FAULTY = settings.SOURCE / "examples/own-machine/bank.c", settings.SOURCE / "tests/system/faulty.c"
 SEGV = "ended with signal 11"
-STANDS = 'problem{code="machine_stands"}'
+HALTED = 'problem{code="machine_halted"}'
 
 
 def build(source, file, *flags):
@@ -190,7 +190,7 @@ class Crash(SharedFaulty):
         advice = self.lockstep("machine", "skipped").rpartition("\n  lockstep ")[2].split()
         self.assertIn("null at fsync", self.lockstep(*advice, to=self.leader.client_endpoint))
 
-    def test_a_repetition_is_skipped_again_and_the_same_bytes_are_barred(self):  # X7
+    def test_a_repetition_is_skipped_again_and_the_same_bytes_are_quarantined(self):  # X7
         stub = self.leader.client.lockstep
         session = stub.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session
         errors = [self.failure(n.client.propose, b"null again", session=session, seq=1) for n in (self.leader, self.follower)]
@@ -199,8 +199,8 @@ class Crash(SharedFaulty):
         for error in errors:
             self.assertEqual((error.code(), error.details()), (grpc.StatusCode.ABORTED, outcome.error))
             self.assertEqual(trailers(error), {"lockstep-outcome": "skipped", "lockstep-position": str(outcome.response.position)})
-        barred = self.failure(self.follower.client.propose, b"null again", session=session, seq=2)
-        self.assertEqual(trailers(barred), {"lockstep-outcome": "not-appended", "lockstep-cause": "machine"})
+        quarantined = self.failure(self.follower.client.propose, b"null again", session=session, seq=2)
+        self.assertEqual(trailers(quarantined), {"lockstep-outcome": "not-appended", "lockstep-cause": "machine"})
         self.leader.client.propose(b"add", session=session, seq=3)
 
         out = self.lockstep("propose", "-", "--no-session", "--timeout", "60s", code=5,
@@ -336,7 +336,7 @@ class FaultyCommands(SharedFaulty):
         with switched_on("fragile", *self.nodes.nodes):
             for pid in [pid for node in self.nodes.nodes for pid in machines_of(node)]:
                 os.kill(pid, signal.SIGKILL)
-            self.wait(lambda: all(metric(node, STANDS) == 1 for node in self.nodes.nodes))
+            self.wait(lambda: all(metric(node, HALTED) == 1 for node in self.nodes.nodes))
             self.assertIn(f"lockstep machine skip {position}", self.lockstep("status"))
             self.assertRegex(self.lockstep("machine", "skip", position, code=5), "(?s)may have seen.*nobody confirmed")
             say(self.lockstep("machine", "skip", position, "--confirm", self.nodes.name))
@@ -362,13 +362,13 @@ class OneReplica(SharedFaulty):
             self.kill_machine(self.leader)
             self.count()
 
-    def test_a_replica_that_crashes_while_it_starts_stands_and_the_others_go_on(self):  # X3, X4
+    def test_a_replica_that_crashes_while_it_starts_halts_and_the_others_go_on(self):  # X3, X4
         self.wait(lambda: self.leader.write(b"add") and self.follower.status_now().snapshot_index > 0)
         for call in ("open", "restore"):
             with switched_on(call, self.follower):
                 self.kill_machine(self.follower)
                 self.wait_warning(self.follower, f"{call}() {SEGV}")
-                self.wait(lambda: (metric(self.follower, STANDS), self.follower.readyz()[0]) == (1, 503))
+                self.wait(lambda: (metric(self.follower, HALTED), self.follower.readyz()[0]) == (1, 503))
                 self.follower.write(b"add")
                 self.wait(lambda: [node.get("same") for node in self.json("status")["nodes"]] == [True] * 3)
             self.wait_level()
@@ -390,10 +390,10 @@ class OneReplica(SharedFaulty):
         self.restart(self.follower)
 
     def test_a_replica_that_differs_keeps_its_evidence_and_is_repaired(self):  # D1 to D3
-        before, began = metric(self.other, "states_taken_total"), time.monotonic()
+        before, began = metric(self.other, "state_transfers_total"), time.monotonic()
         with switched_on("differ", self.other):
             self.leader.write(b"differ")
-            self.wait(lambda: metric(self.other, "states_taken_total") == before + 1)
+            self.wait(lambda: metric(self.other, "state_transfers_total") == before + 1)
         say(f"repaired after {time.monotonic() - began:.1f} s")
         self.wait_level()
         self.assertTrue(list(self.other.data.glob("divergence-*/hashes.txt")))
@@ -485,7 +485,7 @@ class Backups(MachineCase):
             stream = self.background(self.command("propose", "-", "--timeout", "60s"), stderr=subprocess.STDOUT)
             stream.stdin.write(f"add\n{command}\nadd\n")
             stream.stdin.close()
-            self.wait(lambda: all(metric(node, STANDS) == 1 for node in self.nodes.running()))
+            self.wait(lambda: all(metric(node, HALTED) == 1 for node in self.nodes.running()))
             position = re.search(r"machine skip (\d+)", str(self.nodes.leader().status_now().warnings))[1]
             self.lockstep("machine", *(("upgrade", cure) if cure else ("skip", position, "--confirm", self.nodes.name)))
             stream.wait(settings.timeout(60))
@@ -602,15 +602,15 @@ class Versions(BankCase):
         for words in ([], ["--configured", self.second]):
             self.assertIn("either a file or --configured", self.lockstep("machine", "upgrade", *words, code=2))
 
-    def test_repaired_file_stands_in_for_the_named_version(self):  # U7
+    def test_repaired_file_substitutes_for_the_named_version(self):  # U7
         self.start_bank(nodes=1)
         node, repaired = self.nodes["n1"], pathlib.Path(self.directory, "repaired.so")
         repaired.write_bytes(pathlib.Path(self.first).read_bytes() + b"repaired")
         self.nodes.stop()
         (node.data / "plugins" / f"{sha256(self.first)}.so").unlink()
-        node.start(["--machine", repaired, "--stand-in-for", sha256(self.first)[:4]])
+        node.start(["--machine", repaired, "--substitute-for", sha256(self.first)[:4]])
         self.assertEqual(node.wait_exit(), 2, node.tail())
-        node.start(["--machine", repaired, "--stand-in-for", sha256(self.first)[:12]])
+        node.start(["--machine", repaired, "--substitute-for", sha256(self.first)[:12]])
         self.check_replicas("1", b"0")
         self.assertIn(sha256(repaired)[:12], self.lockstep("machine", "upgrade", "--configured"))
 

@@ -299,8 +299,8 @@ class Epochs(Offline):
         strict, version = self.bank("strict.so", LACK_OF_FUNDS)
         code, out, errors = lockstep("machine", "upgrade", strict, *to)
         self.assertEqual(code, 0, out + errors)
-        decision = cluster.leader().status_now().configuration_index
-        until(lambda: all(n.status_now().snapshot_index >= decision for n in cluster.nodes), settings.timeout(30),
+        change = cluster.leader().status_now().configuration_index
+        until(lambda: all(n.status_now().snapshot_index >= change for n in cluster.nodes), settings.timeout(30),
               "the snapshots of the new version")
         self.assertEqual(cluster.leader().write(b"transfer alice bob 500").code, 4)
         cluster.wait_equal()
@@ -310,8 +310,8 @@ class Epochs(Offline):
         self.bank("bank.so", ";")  # this version would carry out the transfer after the snapshot
 
         entries = as_json("log", "inspect", three.data, "--from", "1")[1]
-        self.assertEqual([b["decision"]["kind"] for b in entries if "decision" in b], ["skip", "version"])
-        self.assertRegex(lockstep("log", "inspect", three.data, "--from", "1")[1], r"decision: command \d+ is skipped: apply")
+        self.assertEqual([b["machine_change"]["kind"] for b in entries if "machine_change" in b], ["skip", "version"])
+        self.assertRegex(lockstep("log", "inspect", three.data, "--from", "1")[1], r"machine change: command \d+ is skipped: apply")
         self.assertIn(version[:12], lockstep("snapshot", "list", three.data)[1])
         backup = cluster.directory / "backup"
         (one.data / "plugins" / f"{version}.so").unlink()

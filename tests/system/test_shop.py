@@ -136,7 +136,7 @@ class Shop(EntityCase):
             if phase == "shipped":
                 bought[f"customer/{fields['customer']}"].update(orders=1, cents=fields["cents"])
         self.assertEqual({customer["address"]: customer["fields"] for customer in self.objects("list", "customer")}, bought)
-        self.assertEqual(self.objects("letters"), [])
+        self.assertEqual(self.objects("dead-letters"), [])
         self.assertGreaterEqual(len(attempts) - len(jobs), len(WORKERS))
         say(f"orders {dict(collections.Counter(order['phase'] for order in orders))}; {len(jobs)} payments and refunds in "
             f"{len(attempts)} attempts {dict(collections.Counter(attempt[3] for attempt in attempts))}")
@@ -150,7 +150,7 @@ class Shop(EntityCase):
             self.wait(lambda: self.json("jobs")["jobs"] == 0, 60)
             process.end(worker)
         self.assertEqual(self.json("jobs")["failed"], 0)
-        self.assertEqual([letter["kind"] for letter in self.objects("letters")], ["answer"] * 8)
+        self.assertEqual([letter["kind"] for letter in self.objects("dead-letters")], ["answer"] * 8)
 
     def test_each_order_has_one_right_end_and_one_payment(self):  # Y11, Y16, Y17
         self.start(sections={"storage": {"snapshot_after": "4MiB"}})

@@ -121,7 +121,7 @@ class Following(TailCase):
         say(f"{len(tails)} tails saw {len(applied)} acknowledged commands, each once; {last} positions")
         self.judge(cluster, load)
 
-    def test_an_observer_that_stood_still_while_the_ring_went_round_goes_on_from_the_log(self):
+    def test_an_observer_that_was_paused_while_the_ring_went_round_goes_on_from_the_log(self):
         cluster = self.make(nodes=1, ring=8 << 20, journal=32 << 20)
         node = cluster.leader()
         tail = self.tail(node, "stopped", "--from", "1")
@@ -339,7 +339,7 @@ class Ends(TailCase):
         with program.stderr:
             self.check_got_over(program.stderr.read().decode())
 
-    def test_a_signal_ends_it_while_its_reader_stands_still(self):
+    def test_a_signal_ends_it_while_its_reader_is_stalled(self):
         node = self.make_full()
         readers = [(number, *self.piped(node)) for number in (signal.SIGINT, signal.SIGTERM)]
         for number, program, _ in readers:

@@ -17,14 +17,14 @@ enum {
     /* Answers of the machine handled in one turn; one answer is always handled. */
     ANSWERS_BYTES_MAX = 1 << 20,
     ANSWER_BYTES_MIN = 64, /* a shorter answer counts as this many bytes */
-    BARRED_MAX = 64,
+    QUARANTINE_MAX = 64,
 };
-#define BARRED_NS (60000 * NODE_MS)
+#define QUARANTINE_NS (60000 * NODE_MS)
 
 /* The newest requests that broke the machine. */
-struct barred {
-    struct command_mark marks[BARRED_MAX];
-    uint64_t until_ns[BARRED_MAX];
+struct quarantine {
+    struct command_mark marks[QUARANTINE_MAX];
+    uint64_t until_ns[QUARANTINE_MAX];
     unsigned newest;
 };
 
@@ -32,45 +32,45 @@ struct node_answers {
     /* Three views of one mailbox: open <= given <= added. A record's type is the query's tag. */
     struct mailbox_counters counters;
     struct mailbox added, given, open;
-    struct barred commands, queries;
+    struct quarantine commands, queries;
 };
 
-static void barred_add(const struct node *node, struct barred *barred, struct command_mark mark)
+static void quarantine_add(const struct node *node, struct quarantine *quarantine, struct command_mark mark)
 {
-    barred->newest = (barred->newest + 1) % BARRED_MAX;
-    barred->marks[barred->newest] = mark;
-    barred->until_ns[barred->newest] = node->now_ns + BARRED_NS;
+    quarantine->newest = (quarantine->newest + 1) % QUARANTINE_MAX;
+    quarantine->marks[quarantine->newest] = mark;
+    quarantine->until_ns[quarantine->newest] = node->now_ns + QUARANTINE_NS;
 }
 
 /* A repetition of the skipped command itself is not barred: its session knows the answer. */
-static bool barred_has(const struct node *node, const struct barred *barred, const struct node_command *request)
+static bool quarantine_has(const struct node *node, const struct quarantine *quarantine, const struct node_command *request)
 {
-    if (node->now_ns >= barred->until_ns[barred->newest]) return false;
+    if (node->now_ns >= quarantine->until_ns[quarantine->newest]) return false;
     uint64_t hash = channel_request_hash(request->entity, request->client != NULL ? request->client : "",
                                          request->payload, request->payload_bytes);
     bool found = false;
-    for (unsigned i = 0; i < BARRED_MAX; i++) {
-        const struct command_mark *mark = &barred->marks[i];
+    for (unsigned i = 0; i < QUARANTINE_MAX; i++) {
+        const struct command_mark *mark = &quarantine->marks[i];
         if (mark->hash != hash) continue;
         if (request->session != 0 && mark->session == request->session && mark->seq == request->seq) return false;
-        found |= node->now_ns < barred->until_ns[i];
+        found |= node->now_ns < quarantine->until_ns[i];
     }
     return found;
 }
 
-void node_bar_command(struct node *node, const struct command_mark *mark)
+void node_quarantine_command(struct node *node, const struct command_mark *mark)
 {
-    barred_add(node, &node->answers->commands, *mark);
+    quarantine_add(node, &node->answers->commands, *mark);
 }
 
-void node_bars_lift(struct node *node)
+void node_quarantine_lift(struct node *node)
 {
-    node->answers->commands = node->answers->queries = (struct barred){.newest = 0};
+    node->answers->commands = node->answers->queries = (struct quarantine){.newest = 0};
 }
 
-bool node_command_is_barred(const struct node *node, const struct node_command *command)
+bool node_command_is_quarantined(const struct node *node, const struct node_command *command)
 {
-    return command->kind == COMMAND_MACHINE && barred_has(node, &node->answers->commands, command);
+    return command->kind == COMMAND_MACHINE && quarantine_has(node, &node->answers->commands, command);
 }
 
 /* --- queries ---------------------------------------------------------------------------------------------------- */
@@ -102,7 +102,7 @@ int node_queries_add(struct node *node, uint32_t tag, const struct query_record 
     struct node_answers *a = node->answers;
     const struct node_command request = {
         .entity = record->entity, .client = record->client, .payload = bytes, .payload_bytes = count};
-    if (record->session == 0 && barred_has(node, &a->queries, &request)) return LOCKSTEP_EMACHINE;
+    if (record->session == 0 && quarantine_has(node, &a->queries, &request)) return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
     uint8_t *place = mailbox_claim(&a->added, sizeof *record + count);
     if (place == NULL) return LOCKSTEP_EFULL;
@@ -136,7 +136,7 @@ bool node_queries_blame(struct node *node, struct machine_fault fault)
     struct query_record query;
     if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return false;
     memcpy(&query, record.bytes, sizeof query);
-    barred_add(
+    quarantine_add(
         node, &a->queries,
         (struct command_mark){.hash = channel_request_hash(query.entity, query.client, record.bytes + sizeof query,
                                                            record.count - sizeof query)});

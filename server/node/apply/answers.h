@@ -18,9 +18,9 @@ bool node_queries_blame(struct node *node, struct machine_fault fault);
 bool node_answers_wait(struct node *node);
 
 /* X7: refuse other commands with the bytes of this skipped command, for a minute. */
-void node_bar_command(struct node *node, const struct command_mark *mark);
+void node_quarantine_command(struct node *node, const struct command_mark *mark);
 /* Another version may have repaired the fault, so refuse nothing any more. */
-void node_bars_lift(struct node *node);
-bool node_command_is_barred(const struct node *node, const struct node_command *command);
+void node_quarantine_lift(struct node *node);
+bool node_command_is_quarantined(const struct node *node, const struct node_command *command);
 
 #endif

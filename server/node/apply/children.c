@@ -44,7 +44,7 @@ struct child_private {
     enum child_step step;
     bool closed;
     uint64_t opened_ns;
-    raft_index decided;            /* the newest decision that this child respects */
+    raft_index change_index;            /* the newest decision that this child respects */
     struct machine_version writer; /* the version that wrote the snapshot */
     struct skipped_command *skips;
     size_t skip_count;
@@ -197,7 +197,7 @@ static void child_blame(struct node *node, struct child *child, struct machine_f
         node_version_lost(node, &child->version);
     child->memory_fault = child_memory_fault(child, fault);
     child_end(node, child, fault, details);
-    if (child->plan.is_trial) return;
+    if (child->plan.is_dry_run) return;
     if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;
     all->faulty = child->version.id;
     /* Earlier faults are forgiven when a snapshot has worked, but snapshot_end() fails after the snapshot is whole. */
@@ -299,7 +299,7 @@ static void child_judge(struct node *node, struct child_private *c, bool had_sta
         child_blame(node, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
     } else if (child->stuck_ns >= node->options.call_timeout_ns) {
         child_blame(node, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
-    } else if (node_child_writes_slowly(node, child) && (child->status.at_end || child->plan.is_trial)) {
+    } else if (node_child_writes_slowly(node, child) && (child->status.at_end || child->plan.is_dry_run)) {
         /* X9: a slow snapshot is a fault only while a successor or the end of a trial waits for that snapshot. */
         child_blame(node, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_CALL_TIMEOUT, 0}, "");
     }
@@ -316,7 +316,7 @@ static void child_log_lines(struct node *node, struct child *child)
         memcpy(line, record.bytes, bytes);
         line[bytes] = 0;
         node->env.log(node->env.context, child->plan.source == CHILD_FROM_WRITTEN ? NODE_LOG_DEBUG : NODE_LOG_INFO,
-                      child->plan.is_trial ? NODE_PART_TRIAL : NODE_PART_MACHINE, line);
+                      child->plan.is_dry_run ? NODE_PART_DRY_RUN : NODE_PART_MACHINE, line);
         mailbox_pass(&child->channel.lines);
         (void)mailbox_release(&child->channel.lines);
     }
@@ -335,7 +335,7 @@ void child_want_state(struct child *child, enum state_purpose purpose)
 
 static enum state_purpose heir_purpose(const struct child_private *heir)
 {
-    return heir->child.plan.is_trial ? STATE_FOR_TRIAL : STATE_FOR_SUCCESSOR;
+    return heir->child.plan.is_dry_run ? STATE_FOR_DRY_RUN : STATE_FOR_SUCCESSOR;
 }
 
 /* Let restore() begin. */
@@ -362,9 +362,9 @@ static bool stream_begin(struct node *node, struct child_private *c, const struc
                                     begin.base_crc != channel_base_crc(&begin.base);
     /* X1: a child cannot be ahead of the entries that it has got, and a dry run stores nothing. */
     c->child.channel.state.broken |=
-        begin.base.index > c->child.granted || (c->child.plan.is_trial && begin.purpose < STATE_FOR_TRIAL);
+        begin.base.index > c->child.granted || (c->child.plan.is_dry_run && begin.purpose < STATE_FOR_DRY_RUN);
     if (c->child.channel.state.broken) return false;
-    if (begin.purpose < STATE_FOR_TRIAL && !node_snapshots_begin(node, &begin, &c->sink)) return false;
+    if (begin.purpose < STATE_FOR_DRY_RUN && !node_snapshots_begin(node, &begin, &c->sink)) return false;
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {
         struct child_private *heir = node->children->of[i];
         if (heir == NULL || heir->child.plan.parent != &c->child || heir->step != STEP_STATE ||
@@ -442,14 +442,14 @@ static void child_choose_version(struct node *node, struct child_private *c)
         c->writer = configuration.machine.active;
         child->start = (struct log_point){child->base.index + 1, 0};
         child->granted = c->given = child->base.index;
-        if (node_decisions_reach_back(node, child->base.index, child->base.index))
+        if (node_machine_changes_reach_back(node, child->base.index, child->base.index))
             child_give_up(node, child, CAUSE_STATE, LOCKSTEP_EINVAL, "a later decision has changed a command in it");
     }
     child->version = c->writer;
     if (child->plan.source != CHILD_FROM_WRITTEN)
         node_version_at(node, child->base.index, child->start, &child->version);
     if (child->plan.runs_candidate) child->version = (struct machine_version){.id = child->plan.candidate};
-    if (node_decisions_skips(node, child->base.index, &c->skips, &c->skip_count) != 0)
+    if (node_machine_changes_skips(node, child->base.index, &c->skips, &c->skip_count) != 0)
         child_give_up(node, child, CAUSE_PROCESS, LOCKSTEP_ENOMEM, "");
     c->step = STEP_FILE;
 }
@@ -471,12 +471,12 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
     const struct version_id *writer = child->plan.parent != NULL ? node_version_file(node, &c->writer) : &c->writer.id;
     raft_index before = child->plan.suspect_index - 1;
     bool saves_replay = child->plan.suspect_index != 0 && !node_child_fails_snapshots(node, child) &&
-                        !node_decisions_reach_back(node, before, before);
+                        !node_machine_changes_reach_back(node, before, before);
     struct runner_setup setup = {
         .file = *file,
         .memory_bytes = o->memory_bytes,
         .is_unconfined = o->confinement == CONFINEMENT_OFF,
-        .has_reserve = child->plan.follows_fault || child->plan.is_trial,
+        .has_reserve = child->plan.follows_fault || child->plan.is_dry_run,
         .replies_bytes = o->replies_bytes,
         .queries_bytes = o->queries_bytes,
         .sessions = *node_sessions(node),
@@ -484,7 +484,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .cluster_id = node->identity.birth.cluster_id,
         .restores = c->content != NULL || child->plan.parent != NULL,
         .converts = !verifies && !version_same(writer, file),
-        .first_position = child->plan.is_trial ? 0 : child->start.position,
+        .first_position = child->plan.is_dry_run ? 0 : child->start.position,
         .snapshot_after_bytes = o->snapshot_after_bytes,
         .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,
         .snapshot_age_ns = o->snapshot_age_ns,
@@ -494,9 +494,9 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .suspects_first = child->plan.suspects_first,
         .suspects_last = child->plan.suspects_last,
         .replay_goal = node_replay_goal(node),
-        .keeps_events = !child->plan.is_trial,
+        .keeps_events = !child->plan.is_dry_run,
         .without_hash = child_fails_hash(node, child),
-        .is_trial = child->plan.is_trial,
+        .is_dry_run = child->plan.is_dry_run,
         .checks_libraries = child->plan.runs_candidate,
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);
@@ -546,7 +546,7 @@ static enum child_job child_send_state(struct child_private *c)
 /* The last entry that this child may get. No client sees the answers of a trial, so a pledge does not bind a trial. */
 static raft_index child_limit(const struct node *node, const struct child *child)
 {
-    return child->plan.is_trial && !node_decision_is_open(node) ? node->effects.commit : node_machine_limit(node);
+    return child->plan.is_dry_run && !node_machine_change_is_pending(node) ? node->effects.commit : node_machine_limit(node);
 }
 
 /* Copy committed entries from the ring. The ring drops an entry only after the log has stored it. */
@@ -595,22 +595,22 @@ static enum child_job child_advance(struct node *node, struct child_private *c)
 }
 
 /* X6: a child must not go on with a history that a decision has changed, or is about to change. */
-static void child_follow_decisions(struct node *node, struct child_private *c)
+static void child_follow_machine_changes(struct node *node, struct child_private *c)
 {
     struct child *child = &c->child;
     if (c->step != STEP_HEAD && child->plan.source != CHILD_FROM_WRITTEN) {
-        raft_index known = c->decided > child->base.index ? c->decided : child->base.index;
+        raft_index known = c->change_index > child->base.index ? c->change_index : child->base.index;
         bool is_ahead = child->granted > child->base.index && child->granted > child_limit(node, child);
-        bool has_news = c->decided != node_decided(node);
+        bool has_news = c->change_index != node_machine_change_index(node);
         struct machine_version version = child->version;
         if (has_news && !child->plan.runs_candidate) node_version_at(node, known, child->start, &version);
-        if (is_ahead || (has_news && node_decisions_reach_back(node, known, UINT64_MAX)) ||
+        if (is_ahead || (has_news && node_machine_changes_reach_back(node, known, UINT64_MAX)) ||
             !version_same(&version.id, &child->version.id))
             child_give_up(node, child, CAUSE_OUTDATED, 0, "");
         else if (has_news && child->process != NULL)
             child_set_end(node, child);
     }
-    c->decided = node_decided(node);
+    c->change_index = node_machine_change_index(node);
 }
 
 /* --- the part ------------------------------------------------------------------------------------------------- */
@@ -655,7 +655,7 @@ static void children_turn(struct node *node)
         bool is_idle = atomic_load_explicit(&all->jobs[i], memory_order_acquire) == JOB_NONE;
         if (c->closed && is_idle) child_free(&all->of[i]);
         if (all->of[i] == NULL || c->closed || child_has_ended(&c->child)) continue;
-        child_follow_decisions(node, c);
+        child_follow_machine_changes(node, c);
         if (c->child.process != NULL && !child_has_ended(&c->child)) {
             bool had_started = c->child.status.started;
             child_look(node, c);
@@ -727,12 +727,12 @@ static void children_status(const struct node *node, struct node_status *ret)
     if (node_child_writes_slowly(node, child))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "
-                  "hangs, restart this node; if it hangs again, " NODE_STAND_IN,
+                  "hangs, restart this node; if it hangs again, " NODE_SUBSTITUTE_ADVICE,
                   text_about_duration(child->writer_stuck_ns / NODE_MS).text, version_hex(&child->version.id).text);
     if (node_child_fails_snapshots(node, child))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine has failed twice in a snapshot call, so it takes no snapshots and the log "
-                  "grows; " NODE_STAND_IN,
+                  "grows; " NODE_SUBSTITUTE_ADVICE,
                   version_hex(&child->version.id).text);
 }
 

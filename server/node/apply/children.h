@@ -18,7 +18,7 @@ struct child_plan {
     enum child_source source;
     struct child *parent; /* FROM_PARENT. Unless this is a trial, the parent must have reached its end. */
     bool applies;         /* false: the child only starts, and gets no entries */
-    bool is_trial;
+    bool is_dry_run;
     bool runs_candidate; /* in a trial: run this file in place of the version that the log names */
     struct version_id candidate;
     struct log_point end;     /* in a trial: stop here; index 0 = nowhere */

@@ -17,16 +17,16 @@
 #include "server/node/apply/versions.h"
 
 enum {
-    TRIAL_TURN_BYTES_MAX = 256 << 10,
-    TRIAL_ANSWER_BYTES_MIN = 64,
-    TRIAL_LINE_BYTES = 512,
-    TRIAL_LINES_BYTES = 4000,
-    TRIAL_STARTS_MAX = 3
+    DRY_RUN_TURN_BYTES_MAX = 256 << 10,
+    DRY_RUN_ANSWER_BYTES_MIN = 64,
+    DRY_RUN_LINE_BYTES = 512,
+    DRY_RUN_LINES_BYTES = 4000,
+    DRY_RUN_STARTS_MAX = 3
 };
-#define TRIAL_UNASKED_NS (5000 * NODE_MS) /* `machine try` ends when nobody has asked for so long */
+#define DRY_RUN_UNASKED_NS (5000 * NODE_MS) /* `machine try` ends when nobody has asked for so long */
 
-struct node_trial {
-    struct trial_report is;
+struct node_dry_run {
+    struct dry_run_report is;
     bool is_own;       /* this node asks the others for the trial */
     bool is_try;       /* `machine try` runs, and is.number is its ticket */
     uint64_t asked_ns; /* when its result was last asked for */
@@ -38,74 +38,74 @@ struct node_trial {
     struct machine_version version;
     raft_index compared;
     uint64_t commands, differences;
-    char lines[TRIAL_LINES_BYTES]; /* the differences that nobody has been told yet, as far as they fit */
+    char lines[DRY_RUN_LINES_BYTES]; /* the differences that nobody has been told yet, as far as they fit */
 };
 
-const struct trial_report *node_trial_report(const struct node *node)
+const struct dry_run_report *node_dry_run_report(const struct node *node)
 {
-    static const struct trial_report none;
-    return node->trial->is_try ? &none : &node->trial->is;
+    static const struct dry_run_report none;
+    return node->dry_run->is_try ? &none : &node->dry_run->is;
 }
 
-struct machine_version node_trial_version(const struct node *node)
+struct machine_version node_dry_run_version(const struct node *node)
 {
-    return node->trial->version;
+    return node->dry_run->version;
 }
 
-raft_index node_trial_compared(const struct node *node)
+raft_index node_dry_run_compared(const struct node *node)
 {
-    return node->trial->compared;
+    return node->dry_run->compared;
 }
 
-static void trial_close_children(struct node *node)
+static void dry_run_close_children(struct node *node)
 {
-    node_child_close(node, &node->trial->reader);
-    node_child_close(node, &node->trial->candidate);
-    node_child_close(node, &node->trial->active);
+    node_child_close(node, &node->dry_run->reader);
+    node_child_close(node, &node->dry_run->candidate);
+    node_child_close(node, &node->dry_run->active);
 }
 
-void node_trial_end(struct node *node)
+void node_dry_run_end(struct node *node)
 {
-    trial_close_children(node);
-    *node->trial = (struct node_trial){.is.number = 0};
+    dry_run_close_children(node);
+    *node->dry_run = (struct node_dry_run){.is.number = 0};
     node_reports_soon(node);
 }
 
-static void trial_set(struct node *node, uint64_t number, const struct version_id *id)
+static void dry_run_set(struct node *node, uint64_t number, const struct version_id *id)
 {
-    node_trial_end(node);
-    node->trial->is = (struct trial_report){.number = number, .id = *id};
+    node_dry_run_end(node);
+    node->dry_run->is = (struct dry_run_report){.number = number, .id = *id};
 }
 
-void node_trial_begin(struct node *node, const struct version_id *id, bool compares, struct log_point end)
+void node_dry_run_begin(struct node *node, const struct version_id *id, bool compares, struct log_point end)
 {
-    trial_set(node, node->env.random(node->env.context) | 1, id);
-    node->trial->is_own = true;
-    node->trial->compares = compares;
-    node->trial->end = end;
+    dry_run_set(node, node->env.random(node->env.context) | 1, id);
+    node->dry_run->is_own = true;
+    node->dry_run->compares = compares;
+    node->dry_run->end = end;
 }
 
-static void trial_fail(struct node *node, const char *prefix, const char *why)
+static void dry_run_fail(struct node *node, const char *prefix, const char *why)
 {
-    struct trial_report *is = &node->trial->is;
-    is->state = TRIAL_FAILED;
+    struct dry_run_report *is = &node->dry_run->is;
+    is->state = DRY_RUN_FAILED;
     text_append(is->why, sizeof is->why, "%s%s", prefix, why);
-    trial_close_children(node);
+    dry_run_close_children(node);
     node_reports_soon(node);
 }
 
-static void trial_fail_active(struct node *node, const char *why)
+static void dry_run_fail_active(struct node *node, const char *why)
 {
-    trial_fail(node, "the active version ", why);
-    text_append(node->trial->is.why, sizeof node->trial->is.why, "; " NODE_STAND_IN,
+    dry_run_fail(node, "the active version ", why);
+    text_append(node->dry_run->is.why, sizeof node->dry_run->is.why, "; " NODE_SUBSTITUTE_ADVICE,
                 version_hex(&node_record(node)->active.id).text);
 }
 
-static void trial_start(struct node *node)
+static void dry_run_start(struct node *node)
 {
-    struct node_trial *t = node->trial;
+    struct node_dry_run *t = node->dry_run;
     const struct runner_status *running = node_machine_status(node);
-    struct child_plan plan = {.is_trial = true, .applies = t->compares, .end = t->end};
+    struct child_plan plan = {.is_dry_run = true, .applies = t->compares, .end = t->end};
     /* The upgrade will need a snapshot of the running machine, so a trial without that snapshot would prove less.
      * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
     if (!t->compares && !running->started && !node_machine_fails(node)) return;
@@ -116,8 +116,8 @@ static void trial_start(struct node *node)
     bool loses = is_verified ? child_found_state_wrong(t->active)
                              : !writes && !t->compares && node_snapshot_flaw(node) == FLAW_LOSES_STATE;
     node_child_close(node, &t->active);
-    if (loses || (!is_verified && t->starts++ == TRIAL_STARTS_MAX)) {
-        trial_fail_active(node, loses
+    if (loses || (!is_verified && t->starts++ == DRY_RUN_STARTS_MAX)) {
+        dry_run_fail_active(node, loses
                                     ? "cannot write its whole state (if it only forgets to freeze it, try without load)"
                                     : "has ended in each try, perhaps in a snapshot");
         return;
@@ -135,85 +135,85 @@ static void trial_start(struct node *node)
     plan.runs_candidate = true;
     plan.candidate = t->is.id;
     t->candidate = node_child_open(node, &plan);
-    if (t->candidate == NULL || (t->compares && t->active == NULL)) trial_close_children(node);
+    if (t->candidate == NULL || (t->compares && t->active == NULL)) dry_run_close_children(node);
 }
 
 /* Whether the candidate has restored a snapshot of its own, or has nothing to write. */
-static bool trial_reads_own_snapshot(struct node *node)
+static bool dry_run_reads_own_snapshot(struct node *node)
 {
-    struct node_trial *t = node->trial;
+    struct node_dry_run *t = node->dry_run;
     const struct runner_status *status = &t->candidate->status;
     if (!status->can_snapshot || status->at_end || child_runs(t->reader)) return true;
     if (status->applied_index == 0) return !t->compares;
     struct child_plan plan = {.source = CHILD_FROM_PARENT,
                               .parent = t->candidate,
-                              .is_trial = true,
+                              .is_dry_run = true,
                               .runs_candidate = true,
                               .candidate = t->is.id};
     if (t->reader == NULL) t->reader = node_child_open(node, &plan);
     return false;
 }
 
-static void trial_pass(struct node *node)
+static void dry_run_pass(struct node *node)
 {
-    struct node_trial *t = node->trial;
+    struct node_dry_run *t = node->dry_run;
     t->version = t->candidate->version;
-    t->is.state = TRIAL_PASSED;
+    t->is.state = DRY_RUN_PASSED;
     t->is.start_ns = t->candidate->start_ns;
     t->is.resident_bytes = t->candidate->process->resident_bytes(t->candidate->process);
     t->is.state_bytes = t->candidate->state_bytes;
     node_child_close(node, &t->reader);
-    if (!t->compares) trial_close_children(node);
+    if (!t->compares) dry_run_close_children(node);
     node_reports_soon(node);
 }
 
 /* --- comparing ---------------------------------------------------------------------------------------------------- */
 
-static void trial_describe(const struct node *node, const struct child *child, const struct reply *reply,
-                           char line[TRIAL_LINE_BYTES])
+static void dry_run_describe(const struct node *node, const struct child *child, const struct reply *reply,
+                           char line[DRY_RUN_LINE_BYTES])
 {
     char body[48];
     text_printable(body, sizeof body, reply->body, reply->body_bytes);
-    text_append(line, TRIAL_LINE_BYTES, "%s %s ", node->options.plugin->name, child->version.text);
+    text_append(line, DRY_RUN_LINE_BYTES, "%s %s ", node->options.plugin->name, child->version.text);
     if (reply->error != 0)
-        text_append(line, TRIAL_LINE_BYTES, "says: %s", lockstep_error_text(reply->error));
+        text_append(line, DRY_RUN_LINE_BYTES, "says: %s", lockstep_error_text(reply->error));
     else if (reply->code != 0)
-        text_append(line, TRIAL_LINE_BYTES, "refuses it (%d: %s)", reply->code, body);
+        text_append(line, DRY_RUN_LINE_BYTES, "refuses it (%d: %s)", reply->code, body);
     else
-        text_append(line, TRIAL_LINE_BYTES, "answers \"%s\"%s", body, reply->body_bytes >= sizeof body ? "..." : "");
+        text_append(line, DRY_RUN_LINE_BYTES, "answers \"%s\"%s", body, reply->body_bytes >= sizeof body ? "..." : "");
 }
 
-static void trial_note_difference(struct node *node, const struct runner_answer *old, const struct runner_answer *newer)
+static void dry_run_note_difference(struct node *node, const struct runner_answer *old, const struct runner_answer *newer)
 {
-    struct node_trial *t = node->trial;
-    char line[TRIAL_LINE_BYTES], command[CHANNEL_ECHO_BYTES_MAX + 1];
+    struct node_dry_run *t = node->dry_run;
+    char line[DRY_RUN_LINE_BYTES], command[CHANNEL_ECHO_BYTES_MAX + 1];
     t->differences++;
     if (strlen(t->lines) + sizeof line >= sizeof t->lines) return;
     text_printable(command, sizeof command, old->echo, old->echo_bytes);
     snprintf(line, sizeof line, "position %" PRIu64 " \"%s\": ", old->position, command);
-    trial_describe(node, t->active, &old->reply, line);
+    dry_run_describe(node, t->active, &old->reply, line);
     text_append(line, sizeof line, ", ");
-    trial_describe(node, t->candidate, &newer->reply, line);
+    dry_run_describe(node, t->candidate, &newer->reply, line);
     text_append(t->lines, sizeof t->lines, "%s\n", line);
 }
 
-static bool trial_replies_equal(const struct reply *a, const struct reply *b)
+static bool dry_run_replies_equal(const struct reply *a, const struct reply *b)
 {
     return a->error == b->error && a->code == b->code && a->body_bytes == b->body_bytes &&
            memcmp(a->body, b->body, a->body_bytes) == 0;
 }
 
-static void trial_compare(struct node *node)
+static void dry_run_compare(struct node *node)
 {
-    struct node_trial *t = node->trial;
+    struct node_dry_run *t = node->dry_run;
     struct child *a = t->active, *b = t->candidate;
     struct runner_answer old, newer;
     size_t bytes = 0;
-    while (bytes < TRIAL_TURN_BYTES_MAX && channel_peek_answer(&a->channel, &old) &&
+    while (bytes < DRY_RUN_TURN_BYTES_MAX && channel_peek_answer(&a->channel, &old) &&
            channel_peek_answer(&b->channel, &newer)) {
-        bytes += TRIAL_ANSWER_BYTES_MIN + old.reply.body_bytes;
+        bytes += DRY_RUN_ANSWER_BYTES_MIN + old.reply.body_bytes;
         t->commands++;
-        if (!trial_replies_equal(&old.reply, &newer.reply)) trial_note_difference(node, &old, &newer);
+        if (!dry_run_replies_equal(&old.reply, &newer.reply)) dry_run_note_difference(node, &old, &newer);
         mailbox_pass(&a->channel.answers);
         mailbox_pass(&b->channel.answers);
     }
@@ -223,27 +223,27 @@ static void trial_compare(struct node *node)
     raft_index applied =
         a->status.applied_index < b->status.applied_index ? a->status.applied_index : b->status.applied_index;
     if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;
-    if (bytes >= TRIAL_TURN_BYTES_MAX || applied != t->compared) node_wake(node, NODE_LOOP);
-    if (bytes < TRIAL_TURN_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken) t->compared = applied;
+    if (bytes >= DRY_RUN_TURN_BYTES_MAX || applied != t->compared) node_wake(node, NODE_LOOP);
+    if (bytes < DRY_RUN_TURN_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken) t->compared = applied;
 
     if (t->differences > 0 && !t->is_try) {
         t->lines[strcspn(t->lines, "\n")] = 0;
-        trial_fail(node,
+        dry_run_fail(node,
                    "a machine without snapshots must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS,
                    t->lines);
     } else if (a->status.at_end && log_point_compare(a->end, t->end) != 0) {
-        trial_fail(node, "", "the active version has changed since the newest snapshot; try again in a moment");
+        dry_run_fail(node, "", "the active version has changed since the newest snapshot; try again in a moment");
     }
 }
 
 /* --- the turn ----------------------------------------------------------------------------------------------------- */
 
-static void trial_child_ended(struct node *node, const struct child *child)
+static void dry_run_child_ended(struct node *node, const struct child *child)
 {
     char prefix[80] = "";
-    if (child == node->trial->active)
+    if (child == node->dry_run->active)
         text_append(prefix, sizeof prefix, "the active version: ");
-    else if (child == node->trial->reader)
+    else if (child == node->dry_run->reader)
         text_append(prefix, sizeof prefix, "the file cannot read its own snapshot: ");
     else if (child->fault.call == CALL_RESTORE)
         text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
@@ -251,54 +251,54 @@ static void trial_child_ended(struct node *node, const struct child *child)
         text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
     /* Two faults deserve another start. If the active version fails at a command, the running machine will soon be
      * halted there, and the upgrade then compares up to that command. A file that was corrupt is fetched again (U5). */
-    struct node_trial *t = node->trial;
+    struct node_dry_run *t = node->dry_run;
     bool may_pass = child == t->active ? child->fault.call == CALL_APPLY && t->is_own
                                        : child->process != NULL && !node_version_is_stored(node, &t->is.id);
-    may_pass &= t->starts < TRIAL_STARTS_MAX;
-    if (may_pass) t->is.state = TRIAL_RUNS;
-    if (may_pass || (child->fault.cause == CAUSE_OUTDATED && t->is.state == TRIAL_RUNS))
-        trial_close_children(node);
+    may_pass &= t->starts < DRY_RUN_STARTS_MAX;
+    if (may_pass) t->is.state = DRY_RUN_RUNS;
+    if (may_pass || (child->fault.cause == CAUSE_OUTDATED && t->is.state == DRY_RUN_RUNS))
+        dry_run_close_children(node);
     else
-        trial_fail(node, prefix, child->why);
+        dry_run_fail(node, prefix, child->why);
 }
 
 /* A member runs the trial that its leader reports. That trial comes before `machine try`. */
-static void trial_follow_leader(struct node *node)
+static void dry_run_follow_leader(struct node *node)
 {
-    struct node_trial *t = node->trial;
+    struct node_dry_run *t = node->dry_run;
     const struct report *leader =
         node->leader != 0 && !raft_is_leader(node->raft) ? node_report_of(node, node->leader) : NULL;
-    uint64_t asked = leader != NULL ? leader->trial.number : 0;
+    uint64_t asked = leader != NULL ? leader->dry_run.number : 0;
     if (asked != 0 && asked != t->is.number)
-        trial_set(node, asked, &leader->trial.id);
-    else if (asked != t->is.number && (!t->is_try || node->now_ns - t->asked_ns > TRIAL_UNASKED_NS))
-        node_trial_end(node);
+        dry_run_set(node, asked, &leader->dry_run.id);
+    else if (asked != t->is.number && (!t->is_try || node->now_ns - t->asked_ns > DRY_RUN_UNASKED_NS))
+        node_dry_run_end(node);
 }
 
-static void trial_turn(struct node *node)
+static void dry_run_turn(struct node *node)
 {
-    struct node_trial *t = node->trial;
-    if (!t->is_own) trial_follow_leader(node);
-    if (t->is.number != 0 && t->is.state == TRIAL_RUNS && t->candidate == NULL) trial_start(node);
-    if (child_has_ended(t->candidate)) trial_child_ended(node, t->candidate);
-    if (child_has_ended(t->reader)) trial_child_ended(node, t->reader);
-    if (child_has_ended(t->active) && t->compares) trial_child_ended(node, t->active);
+    struct node_dry_run *t = node->dry_run;
+    if (!t->is_own) dry_run_follow_leader(node);
+    if (t->is.number != 0 && t->is.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(node);
+    if (child_has_ended(t->candidate)) dry_run_child_ended(node, t->candidate);
+    if (child_has_ended(t->reader)) dry_run_child_ended(node, t->reader);
+    if (child_has_ended(t->active) && t->compares) dry_run_child_ended(node, t->active);
     const struct child *heir = t->candidate != NULL ? t->candidate : t->active;
     if (heir != NULL && heir->plan.parent != NULL && node_child_writes_slowly(node, heir->plan.parent))
-        trial_fail_active(node,
+        dry_run_fail_active(node,
                           "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
     if (t->compares && t->active->base.index != t->candidate->base.index) {
-        trial_close_children(node); /* a new snapshot came between the two starts */
+        dry_run_close_children(node); /* a new snapshot came between the two starts */
         return;
     }
-    if (t->is.state == TRIAL_RUNS && trial_reads_own_snapshot(node)) trial_pass(node);
-    if (t->compares) trial_compare(node);
+    if (t->is.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(node)) dry_run_pass(node);
+    if (t->compares) dry_run_compare(node);
 }
 
-void node_trial_request(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret)
+void node_dry_run_request(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret)
 {
-    struct node_trial *t = node->trial;
+    struct node_dry_run *t = node->dry_run;
     if (t->is.number != 0 && (!t->is_try || t->is.number != request->ticket)) {
         ret->error = LOCKSTEP_EINVAL;
         snprintf(ret->text, sizeof ret->text, "%s is trying another version; try again in a few seconds",
@@ -306,19 +306,19 @@ void node_trial_request(struct node *node, const struct node_machine_request *re
         return;
     }
     if (t->is.number == 0) {
-        trial_set(node, request->ticket, &request->id);
+        dry_run_set(node, request->ticket, &request->id);
         t->is_try = t->compares = true;
-        t->end = node_machine_stand(node)->at;
+        t->end = node_machine_halt(node)->at;
         t->try_to = node_machine_limit(node);
     }
     t->asked_ns = node->now_ns;
     ret->commands = t->commands;
     ret->differences = t->differences;
     snprintf(ret->text, sizeof ret->text, "%s", t->lines[0] != 0 ? t->lines : t->is.why);
-    if (t->is.state == TRIAL_FAILED && t->lines[0] == 0) ret->error = LOCKSTEP_EINVAL;
+    if (t->is.state == DRY_RUN_FAILED && t->lines[0] == 0) ret->error = LOCKSTEP_EINVAL;
     t->lines[0] = 0;
-    ret->done = t->is.state == TRIAL_PASSED && t->compared >= (request->follows ? UINT64_MAX : t->try_to);
-    if (ret->done || ret->error != 0) node_trial_end(node);
+    ret->done = t->is.state == DRY_RUN_PASSED && t->compared >= (request->follows ? UINT64_MAX : t->try_to);
+    if (ret->done || ret->error != 0) node_dry_run_end(node);
 }
 
-const struct node_part node_trial_part = {.state = NODE_STATE(trial), .turn = trial_turn};
+const struct node_part node_dry_run_part = {.state = NODE_STATE(dry_run), .turn = dry_run_turn};

@@ -58,12 +58,12 @@ static bool install_log_lags(const struct node *node)
 /* D3: the entry that another member's snapshot must contain; 0 = this replica needs no other state, or may take none. */
 static raft_index install_state_needed(const struct node *node)
 {
-    raft_index needed = node_state_differs(node) ? node_divergence_index(node) : node_machine_stand(node)->at.index;
+    raft_index needed = node_state_differs(node) ? node_divergence_index(node) : node_machine_halt(node)->at.index;
     if (needed == 0 || (node_state_differs(node) && !node_divergence_wants_state(node))) return 0;
-    if (node_pledge(node)->at.index != 0 || node_decision_is_open(node) || node->options.snapshot_after_bytes == 0)
+    if (node_skip_promise(node)->at.index != 0 || node_machine_change_is_pending(node) || node->options.snapshot_after_bytes == 0)
         return 0;
     if (needed > node->effects.commit) needed = node->effects.commit;
-    if (needed < node_decided(node)) needed = node_decided(node);
+    if (needed < node_machine_change_index(node)) needed = node_machine_change_index(node);
     return needed > node_snapshot_index(node) ? needed : node_snapshot_index(node);
 }
 
@@ -191,7 +191,7 @@ static void install_placed(struct node *node, const struct storage_status *statu
     } else {
         node_log(node, NODE_LOG_INFO, "the state of another member is taken over: member=%016" PRIx64 " index=%" PRIu64,
                  in->giver, in->snapshot.base.index);
-        node->counters.states_taken++;
+        node->counters.state_transfers++;
     }
     node_machine_adopt(node, &in->child);
     in->step = INSTALL_IDLE;

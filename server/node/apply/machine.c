@@ -41,7 +41,7 @@ struct node_machine {
     struct log_point reached; /* see node_machine_reached() */
     uint64_t skipped;         /* see node_machine_skipped() */
     raft_index replay_index;  /* the commit index at the node's start */
-    raft_index decided;       /* the newest decision that this part has seen */
+    raft_index change_index;       /* the newest decision that this part has seen */
     bool snapshot_owed;       /* a snapshot would spare the next start a fault or an old version */
 
     /* The faults since the machine last made progress. */
@@ -50,7 +50,7 @@ struct node_machine {
     log_position suspects_first, suspects_last;
     raft_index suspect_index;    /* the entry of the suspect command, or the first entry after the suspect query */
     uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
-    struct machine_stand stand;
+    struct machine_halt halt;
     char advice[NODE_WHY_BYTES_MAX];
 };
 
@@ -71,16 +71,16 @@ void node_machine_status_read(const struct node *node, struct runner_status *ret
     if (ret->started) channel_status_read(&node->machine->child->channel, ret);
 }
 
-const struct machine_stand *node_machine_stand(const struct node *node)
+const struct machine_halt *node_machine_halt(const struct node *node)
 {
-    return &node->machine->stand;
+    return &node->machine->halt;
 }
 
 bool node_machine_lacks_memory(const struct node *node)
 {
-    const struct machine_stand *stand = &node->machine->stand;
-    return stand->at.index != 0 &&
-           (stand->memory_fault == MEMORY_FAULT_FULL || stand->memory_fault == MEMORY_FAULT_KILLED);
+    const struct machine_halt *halt = &node->machine->halt;
+    return halt->at.index != 0 &&
+           (halt->memory_fault == MEMORY_FAULT_FULL || halt->memory_fault == MEMORY_FAULT_KILLED);
 }
 
 struct log_point node_machine_reached(const struct node *node)
@@ -90,13 +90,13 @@ struct log_point node_machine_reached(const struct node *node)
 
 uint64_t node_machine_skipped(const struct node *node)
 {
-    uint64_t decisions = node_record(node)->skipped_count;
-    return node->machine->skipped > decisions ? node->machine->skipped : decisions;
+    uint64_t skips = node_record(node)->skipped_count;
+    return node->machine->skipped > skips ? node->machine->skipped : skips;
 }
 
 bool node_machine_refuses(const struct node *node)
 {
-    return node->machine->stand.at.index != 0 || node_state_differs(node);
+    return node->machine->halt.at.index != 0 || node_state_differs(node);
 }
 
 enum node_machine_kind node_machine_kind_of(const struct node *node)
@@ -125,14 +125,14 @@ bool node_machine_may_snapshot(const struct node *node)
 {
     const struct node_machine *m = node->machine;
     return child_runs(m->child) && m->child->status.can_snapshot && !node_child_fails_snapshots(node, m->child) &&
-           !node_state_differs(node) && !node_decision_is_open(node) && m->faults == 0 &&
-           m->child->status.applied_index >= node_decided(node); /* X6 */
+           !node_state_differs(node) && !node_machine_change_is_pending(node) && m->faults == 0 &&
+           m->child->status.applied_index >= node_machine_change_index(node); /* X6 */
 }
 
 raft_index node_machine_limit(const struct node *node)
 {
-    raft_index limit = node->effects.commit, pledged = node_pledge(node)->at.index, open = node_decisions_limit(node);
-    if (pledged != 0 && pledged <= limit) limit = pledged - 1;
+    raft_index limit = node->effects.commit, promised = node_skip_promise(node)->at.index, open = node_machine_changes_limit(node);
+    if (promised != 0 && promised <= limit) limit = promised - 1;
     return open < limit ? open : limit;
 }
 
@@ -204,9 +204,9 @@ static void machine_replace(struct node *node, struct child **by)
 static void machine_forget_faults(struct node *node)
 {
     struct node_machine *m = node->machine;
-    if (m->stand.at.index != 0) node_log(node, NODE_LOG_INFO, "the machine no longer stands");
+    if (m->halt.at.index != 0) node_log(node, NODE_LOG_INFO, "the machine no longer stands");
     if (m->faults > 0) m->retry_ns = 0;
-    m->stand.at = m->fault_at = (struct log_point){0, 0};
+    m->halt.at = m->fault_at = (struct log_point){0, 0};
     m->faults = 0;
     m->pause_ns = m->suspects_first = m->suspects_last = m->suspect_index = 0;
     node_reports_soon(node);
@@ -215,7 +215,7 @@ static void machine_forget_faults(struct node *node)
 
 void node_machine_adopt(struct node *node, struct child **child)
 {
-    node_decisions_forget(node, (*child)->base.index);
+    node_machine_changes_forget(node, (*child)->base.index);
     node_proposals_give_up(node, (*child)->base.next_position);
     machine_replace(node, child);
     machine_forget_faults(node);
@@ -248,12 +248,12 @@ static void machine_advise_memory(struct node *node)
         [MEMORY_FAULT_COMMAND] = "needs far more memory than its whole state",
     };
     struct node_machine *m = node->machine;
-    const struct machine_stand *stand = &m->stand;
-    bool has_command = stand->fault.call == CALL_APPLY;
+    const struct machine_halt *halt = &m->halt;
+    bool has_command = halt->fault.call == CALL_APPLY;
     snprintf(m->advice, sizeof m->advice, "%s's machine %s at %s %" PRIu64 ", and tries again; ", node->identity.name,
-             facts[stand->memory_fault], has_command ? "command" : "log entry",
-             has_command ? stand->at.position : stand->at.index);
-    if (stand->memory_fault != MEMORY_FAULT_KILLED && node->options.memory_bytes < node_host_of(node)->memory_bytes_max)
+             facts[halt->memory_fault], has_command ? "command" : "log entry",
+             has_command ? halt->at.position : halt->at.index);
+    if (halt->memory_fault != MEMORY_FAULT_KILLED && node->options.memory_bytes < node_host_of(node)->memory_bytes_max)
         text_append(m->advice, sizeof m->advice, "raise runner.memory, which is %s, and restart the node",
                     text_about_bytes(node->options.memory_bytes).text);
     else
@@ -261,16 +261,16 @@ static void machine_advise_memory(struct node *node)
     text_append(m->advice, sizeof m->advice, ". No command is lost by waiting");
 }
 
-static void machine_stand_at(struct node *node, const struct child *child, struct log_point at)
+static void machine_halt_at(struct node *node, const struct child *child, struct log_point at)
 {
     struct node_machine *m = node->machine;
-    bool is_new = log_point_compare(m->stand.at, at) != 0;
-    m->stand = (struct machine_stand){.at = at,
+    bool is_new = log_point_compare(m->halt.at, at) != 0;
+    m->halt = (struct machine_halt){.at = at,
                                       .fault = child->fault,
                                       .memory_fault = child->memory_fault,
                                       .version = child->version,
                                       .mark = child->status.call.suspect};
-    memcpy(m->stand.why, child->why, sizeof m->stand.why);
+    memcpy(m->halt.why, child->why, sizeof m->halt.why);
     if (child->memory_fault != MEMORY_FAULT_NONE)
         machine_advise_memory(node);
     else if (child->fault.call != CALL_APPLY)
@@ -294,13 +294,13 @@ static void machine_count_fault(struct node *node, const struct child *child)
     bool is_optional = child->fault.call == CALL_HASH || (child->fault.call == CALL_SNAPSHOT && !child->status.at_end);
     /* A new version may have failed to start at this very command. That fault does not count against the command. */
     bool is_first = child->fault.call == CALL_APPLY && at.position != child->plan.suspects_last;
-    if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_stand_at(node, child, at);
+    if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_halt_at(node, child, at);
     m->fault_at = at;
     if (child->fault.call == CALL_APPLY) {
         m->suspects_first = child->status.call.batch_position;
         m->suspects_last = at.position;
     }
-    if (++m->faults < MACHINE_QUICK_TRIES && m->stand.at.index == 0) return;
+    if (++m->faults < MACHINE_QUICK_TRIES && m->halt.at.index == 0) return;
     m->pause_ns = m->pause_ns == 0 ? MACHINE_RETRY_NS_MIN : 2 * m->pause_ns;
     if (m->pause_ns > MACHINE_RETRY_NS_MAX) m->pause_ns = MACHINE_RETRY_NS_MAX;
     m->retry_ns = node->now_ns + m->pause_ns;
@@ -344,7 +344,7 @@ static struct child *machine_open_child(struct node *node, struct child *parent)
     if (node->now_ns < m->retry_ns || node_state_differs(node) || node_install_replaces_log(node)) return NULL;
     if (parent == NULL && node_verification_is_awaited(node)) return NULL;
     /* A standing machine does not try again while a decision is being made, or another state needs the memory. */
-    if (m->stand.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_install_restores(node)))
+    if (m->halt.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_install_restores(node)))
         return NULL;
     return node_child_open(node, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
                                                       .parent = parent,
@@ -361,7 +361,7 @@ static void machine_succeed(struct node *node)
     if (child_has_ended(m->successor)) {
         machine_child_ended(node, m->successor);
         node_child_close(node, &m->successor);
-        if (m->stand.at.index != 0) node_machine_end(node);
+        if (m->halt.at.index != 0) node_machine_end(node);
     } else if (m->successor == NULL) {
         m->successor = machine_open_child(node, m->child);
     } else if (child_runs(m->successor) && !node_answers_wait(node) && !node_events_wait(node)) {
@@ -379,7 +379,7 @@ static void machine_follow_child(struct node *node)
     const struct runner_status *status = &m->child->status;
     machine_note_progress(m, status);
     if (!node_machine_is_starting(node)) m->skipped = status->skipped;
-    if (m->faults > 0 && machine_has_passed(node, m->fault_at) && machine_has_passed(node, m->stand.at)) {
+    if (m->faults > 0 && machine_has_passed(node, m->fault_at) && machine_has_passed(node, m->halt.at)) {
         machine_forget_faults(node);
         m->snapshot_owed = true;
     }
@@ -390,13 +390,13 @@ static void machine_follow_child(struct node *node)
 static void machine_turn(struct node *node)
 {
     struct node_machine *m = node->machine;
-    if (m->decided != node_decided(node)) {
-        if (node_decisions_reach_back(node, m->decided, UINT64_MAX)) machine_forget_faults(node);
+    if (m->change_index != node_machine_change_index(node)) {
+        if (node_machine_changes_reach_back(node, m->change_index, UINT64_MAX)) machine_forget_faults(node);
         /* X5: a skip has taken back all that a machine had applied from there on. */
-        const struct decision *newest = &node_record(node)->newest;
-        if (newest->kind == DECISION_SKIP && m->reached.position >= newest->at.position)
+        const struct machine_change *newest = &node_record(node)->newest;
+        if (newest->kind == MACHINE_CHANGE_SKIP && m->reached.position >= newest->at.position)
             m->reached = (struct log_point){newest->at.index - 1, newest->at.position - 1};
-        m->decided = node_decided(node);
+        m->change_index = node_machine_change_index(node);
         m->snapshot_owed = true;
         node_reports_soon(node);
     }
@@ -424,8 +424,8 @@ void node_machine_start(struct node *node, raft_index commit)
                                           .replies_bytes = first->session_replies_bytes,
                                           .expiry_ns = first->session_expiry_ms * NODE_MS};
     m->replay_index = commit;
-    m->decided = node_decided(node);
-    m->snapshot_owed = m->decided > node_snapshot_index(node);
+    m->change_index = node_machine_change_index(node);
+    m->snapshot_owed = m->change_index > node_snapshot_index(node);
     m->retry_ns = node->now_ns + node->options.machine_delay_ns;
 }
 
@@ -435,9 +435,9 @@ static void machine_status(const struct node *node, struct node_status *ret)
     ret->version.id = node->options.plugin->file.id;
     snprintf(ret->version.text, sizeof ret->version.text, "%s", node->options.plugin->version);
     if (ret->born) ret->version = child_runs(m->child) ? m->child->version : node_record(node)->active;
-    ret->machine_stands = m->stand.at.index != 0;
-    if (ret->machine_stands)
-        node_warn(ret, m->stand.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_STANDS,
+    ret->machine_halted = m->halt.at.index != 0;
+    if (ret->machine_halted)
+        node_warn(ret, m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED,
                   "%s", m->advice);
     else if (m->faults == 0 && m->child == NULL && node->now_ns < m->retry_ns)
         node_warn(ret, PROBLEM_MACHINE_DELAYED,

@@ -6,10 +6,10 @@
 #include "server/node/apply/children.h"
 
 /* U7: the advice when the active version cannot hand its state over. The argument is the version_hex(). */
-#define NODE_STAND_IN "start the nodes with a repaired file and --stand-in-for %.12s"
+#define NODE_SUBSTITUTE_ADVICE "start the nodes with a repaired file and --substitute-for %.12s"
 
 /* X4: the place that the machine could not pass twice. */
-struct machine_stand {
+struct machine_halt {
     struct log_point at; /* index 0 = the machine does not stand */
     struct machine_fault fault;
     enum memory_fault memory_fault;
@@ -25,7 +25,7 @@ struct child *node_machine_child(const struct node *node);
 /* That child's status as of this turn, and as of this moment. Both are zero unless the child runs. */
 const struct runner_status *node_machine_status(const struct node *node);
 void node_machine_status_read(const struct node *node, struct runner_status *ret);
-const struct machine_stand *node_machine_stand(const struct node *node);
+const struct machine_halt *node_machine_halt(const struct node *node);
 /* X11: whether the machine is halted for a lack of memory for which no command is to blame. */
 bool node_machine_lacks_memory(const struct node *node);
 /* Whether the machine has failed at a command that it has not passed since, or refuses requests. */

@@ -9,9 +9,9 @@
 /* The committed record. Valid until the configurations change. */
 const struct machine_record *node_record(const struct node *node);
 /* The entry of the newest committed decision; 0 = none. */
-raft_index node_decided(const struct node *node);
+raft_index node_machine_change_index(const struct node *node);
 /* Whether the log holds a decision that is not committed yet. */
-bool node_decision_is_open(const struct node *node);
+bool node_machine_change_is_pending(const struct node *node);
 /* U9: the format level, by the newest configuration that this node knows. */
 uint32_t node_format_level(const struct node *node);
 
@@ -25,26 +25,26 @@ void node_version_at(const struct node *node, raft_index base, struct log_point 
 /* The first place after `start` at which another version than `id` takes over; index 0 = none. */
 struct log_point node_version_end(const struct node *node, struct log_point start, const struct version_id *id);
 /* Whether one of those decisions is about an entry up to `index`, and not just about its own entry. */
-bool node_decisions_reach_back(const struct node *node, raft_index base, raft_index index);
+bool node_machine_changes_reach_back(const struct node *node, raft_index base, raft_index index);
 /* The skipped commands. The caller frees *ret. Returns 0 or ENOMEM. */
-int node_decisions_skips(const struct node *node, raft_index base, struct skipped_command **ret, size_t *ret_count);
+int node_machine_changes_skips(const struct node *node, raft_index base, struct skipped_command **ret, size_t *ret_count);
 /* The last entry that may be applied before the open decisions are committed or truncated; UINT64_MAX = any. */
-raft_index node_decisions_limit(const struct node *node);
+raft_index node_machine_changes_limit(const struct node *node);
 
 /* Read the decisions after the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
-int node_decisions_recover(struct node *node, raft_index snapshot);
+int node_machine_changes_recover(struct node *node, raft_index snapshot);
 /* This configuration is committed now. */
-void node_decisions_commit(struct node *node, const struct storage_configuration *configuration);
+void node_machine_changes_commit(struct node *node, const struct storage_configuration *configuration);
 /* No machine will apply the entries up to this index again. */
-void node_decisions_forget(struct node *node, raft_index index);
+void node_machine_changes_forget(struct node *node, raft_index index);
 
 /* Append a decision, as the leader.
  * at    index 0 = the decision counts from its own entry on
  * from  the first command of the version; ignored if at.index is 0
  * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */
-int node_decide_version(struct node *node, enum decision_kind kind, struct machine_version version, struct log_point at,
+int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version, struct log_point at,
                         log_position from);
 /* Like that, for the command at which the machine is halted, and for later commands with the same bytes (X7). */
-int node_decide_skip(struct node *node);
+int node_append_skip(struct node *node);
 
 #endif

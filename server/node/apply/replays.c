@@ -61,7 +61,7 @@ static void replays_follow(struct node *node, const struct runner_status *status
         node_log(node, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
         node_reports_forget(node);
     }
-    if (status->hash_index >= node_decided(node))
+    if (status->hash_index >= node_machine_change_index(node))
         r->is.newest = (struct runner_hashes){status->hash_index, status->state_hash, status->reply_hash};
 }
 
@@ -70,7 +70,7 @@ static void replays_turn(struct node *node)
     struct node_replays *r = node->replays;
     if (r->is.cluster_id != node_cluster_id(node)) r->is = (struct replay_record){.cluster_id = node_cluster_id(node)};
     /* D2, X6: these hashes are wrong, or of a history that a decision has changed. */
-    if (node_state_differs(node) || node_decisions_reach_back(node, r->is.newest.index, r->is.newest.index))
+    if (node_state_differs(node) || node_machine_changes_reach_back(node, r->is.newest.index, r->is.newest.index))
         r->is.newest.index = 0;
     else if (node_machine_child(node) != NULL)
         replays_follow(node, &node_machine_child(node)->status);

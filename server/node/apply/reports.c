@@ -63,7 +63,7 @@ static bool report_comes_too_early(const struct node *node, const struct report 
 {
     const struct runner_hashes *own = node->reports->own.hashes;
     raft_index reached = own[0].index > own[1].index ? own[0].index : own[1].index;
-    return newer->boot == old->boot && newer->decided == old->decided &&
+    return newer->boot == old->boot && newer->change_index == old->change_index &&
            reached < newer->hashes[REPORT_HASHES - 1].index && reached < old->hashes[1].index;
 }
 
@@ -76,13 +76,13 @@ bool node_report_take(struct node *node, const struct transport_message *message
     if (node_clock_take(node, message, &report.clock)) node_reports_soon(node);
     if (report.boot != peer->report.boot) peer->known_since = raft_last_index(node->raft);
     /* A new process has heard nothing yet, and a member that stands needs to know how far this node is. */
-    if (report.boot != peer->report.boot || log_point_compare(report.stands, peer->report.stands) != 0)
+    if (report.boot != peer->report.boot || log_point_compare(report.halted_at, peer->report.halted_at) != 0)
         node_reports_soon(node);
     /* D2: this node's next hashes may decide a difference between two other members. */
     if ((report.flags & REPORT_ALARM) != 0 && node->reports->due_ns > node->now_ns + REPORT_URGENT_NS)
         node->reports->due_ns = node->now_ns + REPORT_URGENT_NS;
-    text_printable(report.trial.why, sizeof report.trial.why, report.trial.why,
-                   strnlen(report.trial.why, sizeof report.trial.why));
+    text_printable(report.dry_run.why, sizeof report.dry_run.why, report.dry_run.why,
+                   strnlen(report.dry_run.why, sizeof report.dry_run.why));
     if (report_comes_too_early(node, &peer->report, &report))
         memcpy(report.hashes, peer->report.hashes, sizeof report.hashes);
     peer->report = report;
@@ -185,7 +185,7 @@ raft_member node_member_past(struct node *node, struct log_point point, bool to_
         if (member == NULL || (to_lead && member->role != CONFIGURATION_VOTER) ||
             node_report_of(node, member->id) != &peer->report)
             continue;
-        if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.decided < node_decided(node)) continue;
+        if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.change_index < node_machine_change_index(node)) continue;
         if (report_is_outvoted(peer)) continue;
         if (node_state_differs(node) && (r->own.flags & peer->report.flags & REPORT_REPLAY_DIFFERS) != 0) continue;
         if (to_lead && !node_lag_is_worse(node, node_lag_as_leader_ns(node), peer->report.lag_ns)) continue;
@@ -341,9 +341,9 @@ static void report_make(struct node *node, struct report *own)
     /* A replica that differs keeps showing the hashes by which the others can name it. */
     if (runner->started && !node_state_differs(node))
         own->hashes[0] = (struct runner_hashes){runner->hash_index, runner->state_hash, runner->reply_hash};
-    own->decided = node_decided(node);
+    own->change_index = node_machine_change_index(node);
     for (unsigned i = 0; i < REPORT_HASHES; i++)
-        if (own->hashes[i].index < own->decided || node_replay_goal(node) != 0)
+        if (own->hashes[i].index < own->change_index || node_replay_goal(node) != 0)
             own->hashes[i] = (struct runner_hashes){.index = 0};
     own->applied_position = runner->applied_position;
     own->applied_index = runner->applied_index;
@@ -359,11 +359,11 @@ static void report_make(struct node *node, struct report *own)
     own->boot = node->boot;
     own->number++;
     own->reached = node_machine_reached(node);
-    own->stands = node_machine_stand(node)->at;
-    own->pledge = *node_pledge(node);
+    own->halted_at = node_machine_halt(node)->at;
+    own->skip_promise = *node_skip_promise(node);
     own->configured = node->options.plugin->file.id;
     own->snapshot = *node_verification_report(node);
-    own->trial = *node_trial_report(node);
+    own->dry_run = *node_dry_run_report(node);
 }
 
 void node_reports_send(struct node *node, void (*send)(struct node *node, unsigned peer, const struct report *report))
@@ -376,7 +376,7 @@ void node_reports_send(struct node *node, void (*send)(struct node *node, unsign
     }
     if (!node_report_is_due(node)) return; /* peers.c asks for several turns a second */
     report_make(node, &r->own);
-    r->due_ns = node->now_ns + (r->own.stands.index != 0 || r->differing != 0 ? REPORT_URGENT_NS : REPORT_NS);
+    r->due_ns = node->now_ns + (r->own.halted_at.index != 0 || r->differing != 0 ? REPORT_URGENT_NS : REPORT_NS);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
         r->own.clock = node_clock_report(node, peer);

@@ -28,17 +28,17 @@ struct report {
     uint32_t format_level;                      /* the highest level that the member's build reads */
     uint32_t flags;                             /* enum report_flag */
     uint64_t boot, number;                      /* the member's process, and the count of its reports */
-    raft_index applied_index, decided;
+    raft_index applied_index, change_index;
     uint64_t lag_ns; /* node_lag_as_leader_ns() */
     struct clock_report clock;
-    struct log_point reached, stands;
-    struct pledge pledge;
+    struct log_point reached, halted_at;
+    struct skip_promise skip_promise;
     struct version_id configured;
     struct snapshot_report snapshot;
-    struct trial_report trial;
+    struct dry_run_report dry_run;
 };
 static_assert(sizeof(struct report) ==
-                  8 + REPORT_HASHES * 40 + 168 + sizeof(struct snapshot_report) + sizeof(struct trial_report),
+                  8 + REPORT_HASHES * 40 + 168 + sizeof(struct snapshot_report) + sizeof(struct dry_run_report),
               "no padding on the wire");
 
 /* Returns false, and ignores the report, if a newer report of the same process has come before. */

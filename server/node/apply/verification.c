@@ -143,7 +143,7 @@ static void verification_turn(struct node *node)
     enum verification_state elsewhere = verification_elsewhere(node);
     bool is_provable = v->has_hash || v->was_paused;
     bool is_urgent = node->stopping || !node_machine_status(node)->started;
-    if (node_state_differs(node) || node_decisions_reach_back(node, index, index)) { /* D2, X6 */
+    if (node_state_differs(node) || node_machine_changes_reach_back(node, index, index)) { /* D2, X6 */
         verification_set(node, SNAPSHOT_REJECTED);
     } else if (node_snapshot_contradicts_log(node)) { /* X1: no word of the machine or of a member outweighs this */
         strcpy(v->why, "its last log entry or its members differ from the log, so the machine is faulty or hostile");
@@ -157,7 +157,7 @@ static void verification_turn(struct node *node)
         if (is_alone && v->has_rival) {
             strcpy(v->why, "the machine has no hash(), and another member has written other bytes for the same state");
             verification_set(node, SNAPSHOT_REJECTED);
-        } else if (index <= node_decisions_limit(node)) {
+        } else if (index <= node_machine_changes_limit(node)) {
             verification_pass(node);
         }
     } else if (child_has_ended(v->child)) {
@@ -170,7 +170,7 @@ static void verification_turn(struct node *node)
         verification_set(node, SNAPSHOT_REJECTED);
     } else if (v->child == NULL) {
         verification_set(node, SNAPSHOT_VERIFYING);
-        v->child = node_child_open(node, &(struct child_plan){.source = CHILD_FROM_WRITTEN, .is_trial = true});
+        v->child = node_child_open(node, &(struct child_plan){.source = CHILD_FROM_WRITTEN, .is_dry_run = true});
     }
 }
 
@@ -178,7 +178,7 @@ static void verification_status(const struct node *node, struct node_status *ret
 {
     const struct node_verification *v = node->verification;
     if (node_snapshot_flaw(node) == FLAW_LOSES_STATE)
-        node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the machine's snapshots lose state, so the log grows; " NODE_STAND_IN,
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the machine's snapshots lose state, so the log grows; " NODE_SUBSTITUTE_ADVICE,
                   version_hex(&v->version).text);
     else if (v->flaw == FLAW_NOT_FROZEN)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,

@@ -79,8 +79,8 @@ static void stored_add(struct version_list *stored, struct version_id id)
 const struct version_id *node_version_file(const struct node *node, const struct machine_version *version)
 {
     const struct node_options *o = &node->options;
-    size_t digits = strlen(o->stand_in_for);
-    bool is_named = digits > 0 && strncmp(o->stand_in_for, version_hex(&version->id).text, digits) == 0;
+    size_t digits = strlen(o->substitute_for);
+    bool is_named = digits > 0 && strncmp(o->substitute_for, version_hex(&version->id).text, digits) == 0;
     return is_named && strcmp(version->text, o->plugin->version) == 0 ? &o->plugin->file.id : &version->id;
 }
 
@@ -102,8 +102,8 @@ int node_versions_start(struct node *node, char *why, size_t why_capacity)
                  "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
                  o->data_directory, lockstep_error_text(rc));
     const struct machine_version *active = &node_record(node)->active;
-    if (o->stand_in_for[0] != 0 && !version_same(node_version_file(node, active), &configured->id))
-        node_log(node, NODE_LOG_WARN, "--stand-in-for does not replace the active version, %.12s with the text \"%s\"",
+    if (o->substitute_for[0] != 0 && !version_same(node_version_file(node, active), &configured->id))
+        node_log(node, NODE_LOG_WARN, "--substitute-for does not replace the active version, %.12s with the text \"%s\"",
                  version_hex(&active->id).text, active->text);
     v->used_ns = node->now_ns;
     return rc;
@@ -284,7 +284,7 @@ static const struct version_id *versions_unused(const struct node *node)
     const struct node_versions *v = node->versions;
     const struct machine_record *record = node_record(node);
     if (v->stored.count < 2 || node->now_ns - v->used_ns < FILE_UNUSED_NS || node->leader == 0) return NULL;
-    if (node_decision_is_open(node) || node_machine_status(node)->applied_index < record->newest.index) return NULL;
+    if (node_machine_change_is_pending(node) || node_machine_status(node)->applied_index < record->newest.index) return NULL;
     if (node_machine_can_snapshot(node) && node_snapshot_index(node) < record->active_index) return NULL;
     for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
         if (!version_same(id, &record->active.id) && !version_same(id, &record->previous.id) &&
@@ -296,7 +296,7 @@ static const struct version_id *versions_unused(const struct node *node)
 static void versions_turn(struct node *node)
 {
     struct node_versions *v = node->versions;
-    if (node_trial_report(node)->number != 0) v->used_ns = node->now_ns;
+    if (node_dry_run_report(node)->number != 0) v->used_ns = node->now_ns;
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(node);

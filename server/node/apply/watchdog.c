@@ -20,7 +20,7 @@
 #define WATCHDOG_OFFER_NS (1000 * NODE_MS) /* between two offers of leadership */
 
 struct node_watchdog {
-    bool stands_back;                      /* the core was told not to lead */
+    bool declines_leadership;                      /* the core was told not to lead */
     raft_member avoided[RAFT_MEMBERS_MAX]; /* as told to the core */
     uint64_t leader_ns;                    /* when a leader was last known */
     uint64_t offer_ns;                     /* leadership is not offered before then */
@@ -66,9 +66,9 @@ bool node_member_lags(const struct node *node, raft_member id)
     return false;
 }
 
-bool node_machine_stands_back(const struct node *node)
+bool node_declines_leadership(const struct node *node)
 {
-    return node->watchdog->stands_back;
+    return node->watchdog->declines_leadership;
 }
 
 static void watchdog_alarm(struct node *node)
@@ -99,7 +99,7 @@ static struct log_point watchdog_trouble(const struct node *node)
     const struct runner_status *status = node_machine_status(node);
     raft_index next = node_machine_reached(node).index + 1, commit = raft_commit_index(node->raft);
     if (node_state_differs(node)) return (struct log_point){node_divergence_index(node), 0};
-    if (node_machine_stand(node)->at.position != 0) return node_machine_stand(node)->at;
+    if (node_machine_halt(node)->at.position != 0) return node_machine_halt(node)->at;
     if (node->watchdog->why[0] != 0 && status->call.kind == CALL_APPLY) return status->call.at;
     if (status->call.kind == CALL_QUERY && watchdog_stuck_ns(node) > node->options.election_timeout_ns)
         return (struct log_point){0, 0};
@@ -109,11 +109,11 @@ static struct log_point watchdog_trouble(const struct node *node)
 }
 
 /* Whether both members stand, and the first at a later command. Only that member could decide about its command. */
-static bool watchdog_stands_further(const struct node *node, raft_member id, raft_member other_id)
+static bool watchdog_halted_later(const struct node *node, raft_member id, raft_member other_id)
 {
     const struct report *a = node_report_of(node, id), *b = node_report_of(node, other_id);
-    return a != NULL && b != NULL && a->decided == b->decided && a->stands.position != 0 && b->stands.index != 0 &&
-           log_point_compare(a->stands, b->stands) > 0;
+    return a != NULL && b != NULL && a->change_index == b->change_index && a->halted_at.position != 0 && b->halted_at.index != 0 &&
+           log_point_compare(a->halted_at, b->halted_at) > 0;
 }
 
 /* A voter that would be a better leader; 0 = none. */
@@ -123,7 +123,7 @@ static raft_member watchdog_better_leader(struct node *node, struct log_point tr
     raft_member healthy = node_member_past(node, trouble, true);
     for (uint32_t i = 0; i < c->member_count && healthy == 0; i++)
         if (c->members[i].role == CONFIGURATION_VOTER &&
-            watchdog_stands_further(node, c->members[i].id, node->identity.member_id))
+            watchdog_halted_later(node, c->members[i].id, node->identity.member_id))
             return c->members[i].id;
     return healthy;
 }
@@ -144,16 +144,16 @@ static void watchdog_hand_over(struct node *node, struct log_point trouble)
 
 /* X4, X10: a node in trouble declines a transfer, and campaigns an election timeout later than the others. M5: a parked
  * machine never goes on, so its node does not lead at all. */
-static void watchdog_stand_back(struct node *node, bool in_trouble)
+static void watchdog_decline_leadership(struct node *node, bool in_trouble)
 {
     struct node_watchdog *w = node->watchdog;
     if (node->leader != 0 || w->leader_ns == 0) w->leader_ns = node->now_ns;
     bool waits = node->effects.role == RAFT_FOLLOWER && node->now_ns - w->leader_ns < node->options.election_timeout_ns;
-    bool stands_back = node_machine_status(node)->parked ||
-                       (in_trouble && waits && !watchdog_stands_further(node, node->identity.member_id, node->leader));
-    if (stands_back == w->stands_back) return;
-    w->stands_back = stands_back;
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_STAND_BACK, .as.stand_back.stands_back = stands_back});
+    bool declines_leadership = node_machine_status(node)->parked ||
+                       (in_trouble && waits && !watchdog_halted_later(node, node->identity.member_id, node->leader));
+    if (declines_leadership == w->declines_leadership) return;
+    w->declines_leadership = declines_leadership;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP, .as.decline_leadership.declines_leadership = declines_leadership});
     node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
     node->changed = true;
 }
@@ -175,7 +175,7 @@ static void watchdog_turn(struct node *node)
     watchdog_alarm(node);
     watchdog_avoid(node);
     watchdog_hand_over(node, watchdog_trouble(node));
-    watchdog_stand_back(node, node_machine_refuses(node) || node_member_lags(node, node->identity.member_id));
+    watchdog_decline_leadership(node, node_machine_refuses(node) || node_member_lags(node, node->identity.member_id));
 }
 
 static void watchdog_status(const struct node *node, struct node_status *ret)

@@ -12,6 +12,6 @@ bool node_lag_is_worse(const struct node *node, uint64_t lag_ns, uint64_t other_
 /* Whether the lag of this member, which may be this node, is worse than the lag of a voter. */
 bool node_member_lags(const struct node *node, raft_member id);
 /* Whether this node declines to lead because of its machine (M5, X4, X10). */
-bool node_machine_stands_back(const struct node *node);
+bool node_declines_leadership(const struct node *node);
 
 #endif

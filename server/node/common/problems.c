@@ -208,9 +208,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Look for an endless loop in the machine. If the call is meant to take so long, raise "
                      "runner.call_timeout.",
         },
-    [PROBLEM_MACHINE_STANDS] =
+    [PROBLEM_MACHINE_HALTED] =
         {
-            .code = "machine_stands",
+            .code = "machine_halted",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "machine stands",
@@ -634,12 +634,12 @@ const struct problem_kind problem_kinds[] = {
             .cell = "dead letters",
             .sentence = "Messages have become dead letters.",
             .advice = "Read the reasons, then deliver each dead letter again, or drop it.",
-            .command = "lockstep letters",
+            .command = "lockstep dead-letters",
             .meaning =
                 "An entity could not take a message, a timer or the answer to a job, and no rule has handled that.",
             .by_itself = "A dead letter is kept until an operator delivers or drops it.",
-            .to_do = "Read the reasons in `lockstep letters`, and mend the cause. Then run `lockstep letters --again "
-                     "ID` or `lockstep letters --drop ID`.",
+            .to_do = "Read the reasons in `lockstep dead-letters`, and mend the cause. Then run `lockstep dead-letters --again "
+                     "ID` or `lockstep dead-letters --drop ID`.",
         },
     [PROBLEM_ENTITIES_STOPPED] =
         {

@@ -131,9 +131,9 @@ static void alerts_show(struct node *node, unsigned peer, unsigned reporter, con
     struct overview_problem p = {
         .code = reported->code, .level = reported->level, .node = peer, .age_ms = reported->age_ms};
     alerts_format(node, reported->line, reporter, &p);
-    log_position stands = peer != OVERVIEW_NOBODY ? node_view_of(node, peer)->latest.report.stands.position : 0;
-    if (p.code == PROBLEM_MACHINE_STANDS && stands != 0)
-        snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, stands);
+    log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(node, peer)->latest.report.halted_at.position : 0;
+    if (p.code == PROBLEM_MACHINE_HALTED && halted_at != 0)
+        snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, halted_at);
     if (p.code == PROBLEM_CLIENTS_FULL && p.command[0] != 0 &&
         alerts_is_plain_command(node->options.members[peer].client))
         text_append(p.command, sizeof p.command, " --to %s", node->options.members[peer].client);

@@ -155,7 +155,7 @@ int node_come_alive(struct node *node, char *why, size_t why_capacity)
     if (rc == 0) rc = storage_reader_open(node->storage, &node->snapshot_reader);
     if (rc == 0) rc = storage_reader_open(node->storage, &node->machine_reader);
     if (rc == 0) rc = node_configurations_recover(node, &recovered);
-    if (rc == 0) rc = node_decisions_recover(node, recovered.snapshot.base.index);
+    if (rc == 0) rc = node_machine_changes_recover(node, recovered.snapshot.base.index);
     if (rc != 0)
         return text_fail(rc, why, why_capacity, "%s: the log cannot be read: %s; check the disk and its permissions",
                          o->data_directory, lockstep_error_text(rc));

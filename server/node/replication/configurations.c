@@ -147,7 +147,7 @@ void node_configurations_commit(struct node *node, raft_index commit)
 {
     struct node_configurations *c = node->configurations;
     uint32_t old = 0;
-    while (old + 1 < c->count && c->list[old + 1].index <= commit) node_decisions_commit(node, &c->list[++old]);
+    while (old + 1 < c->count && c->list[old + 1].index <= commit) node_machine_changes_commit(node, &c->list[++old]);
     if (old == 0) return;
     if (node_is_alive(node)) configurations_log_events(node, &c->list[0].configuration, &c->list[old].configuration);
     memmove(c->list, c->list + old, (c->count - old) * sizeof *c->list);

@@ -40,7 +40,7 @@ static const char *leader_end(const struct node *node, const struct raft_effects
     if (node->leader == node->identity.member_id) {
         if (effects->transfer_done > 0) return "handed leadership over";
         if (node->failed != 0 || node_disk_abstains(node)) return "cannot write to its disk";
-        if (node_machine_stands_back(node)) return "cannot apply what is committed";
+        if (node_declines_leadership(node)) return "cannot apply what is committed";
         return higher_term ? "gave way to a higher term" : "heard no majority of the voters for an election timeout";
     }
     if (effects->role == RAFT_CANDIDATE) return "handed leadership over";

@@ -260,7 +260,7 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS && !command->rewinds)
         return LOCKSTEP_EINVAL;
     if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
-    if (node_command_is_barred(node, command)) return LOCKSTEP_EBARRED;
+    if (node_command_is_quarantined(node, command)) return LOCKSTEP_EQUARANTINED;
     struct command_header header = node_command_header(command);
     if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))
         return LOCKSTEP_EINVAL;

@@ -28,48 +28,48 @@ __attribute__((format(printf, 3, 4))) static void request_end(struct node_machin
 }
 
 /* Whether this node leads and has no open decision. Otherwise the caller must ask the leader, or ask again. */
-static bool request_may_decide(const struct node *node, struct node_machine_result *ret)
+static bool request_may_change_machine(const struct node *node, struct node_machine_result *ret)
 {
     if (!raft_is_leader(node->raft)) ret->error = node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     snprintf(ret->text, sizeof ret->text, "waiting for the other members");
-    return ret->error == 0 && !node_decision_is_open(node);
+    return ret->error == 0 && !node_machine_change_is_pending(node);
 }
 
 static void request_skip(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret)
 {
     const struct machine_record *record = node_record(node);
-    const struct machine_stand *stand = node_machine_stand(node);
+    const struct machine_halt *halt = node_machine_halt(node);
     for (unsigned i = 0; i < machine_record_skipped(record); i++)
         if (record->skipped[i].position == request->position)
             request_end(ret, 0, "%s", skipped_text(&record->skipped[i]).text);
-    if (ret->done || !request_may_decide(node, ret)) return;
+    if (ret->done || !request_may_change_machine(node, ret)) return;
     const char *why;
-    enum pledge_verdict verdict = node_verdict(node, &why);
-    if (stand->at.index == 0 || stand->at.position != request->position || stand->fault.call != CALL_APPLY) {
+    enum skip_safety safety = node_skip_safety(node, &why);
+    if (halt->at.index == 0 || halt->at.position != request->position || halt->fault.call != CALL_APPLY) {
         request_end(ret, LOCKSTEP_EINVAL,
                     "the leader does not stand before command %" PRIu64
                     "; `lockstep status` says where a machine stands",
                     request->position);
-    } else if (node_member_past(node, stand->at, false) != 0 && node_machine_can_snapshot(node)) {
+    } else if (node_member_past(node, halt->at, false) != 0 && node_machine_can_snapshot(node)) {
         request_end(ret, LOCKSTEP_EINVAL,
                     "another member has applied command %" PRIu64 "; wait until the others have taken its state",
                     request->position);
-    } else if (stand->memory_fault != MEMORY_FAULT_NONE && !request->confirmed) {
+    } else if (halt->memory_fault != MEMORY_FAULT_NONE && !request->confirmed) {
         ret->needs_confirmation = true;
         request_end(ret, LOCKSTEP_EINVAL,
                     "the machine has run out of memory, and more memory lets it go on without a loss; a skip erases "
                     "command %" PRIu64
                     " even if it was acknowledged, and helps only if that command allocates without end",
                     request->position);
-    } else if (verdict == VERDICT_DOUBT && !request->confirmed) {
+    } else if (safety == SKIP_IN_DOUBT && !request->confirmed) {
         ret->needs_confirmation = true;
         request_end(ret, LOCKSTEP_EINVAL,
                     "a client may have seen the result of command %" PRIu64
                     " and of later commands: %s; your confirmation "
                     "also covers the other commands up to position %" PRIu64 " that fail",
                     request->position, why, ring_last(node->ring).next_position - 1);
-    } else if (verdict == VERDICT_DOUBT || verdict == VERDICT_CLEAR) {
-        (void)node_skip_stand(node);
+    } else if (safety == SKIP_IN_DOUBT || safety == SKIP_SAFE) {
+        (void)node_skip_halting_command(node);
     }
 }
 
@@ -81,7 +81,7 @@ static void request_raise(struct node *node, struct node_machine_result *ret)
     struct configuration next;
     if (node_configuration_committed(node)->configuration.format_level >= level)
         request_end(ret, 0, "the cluster writes format level %u", level);
-    if (ret->done || !request_may_decide(node, ret) || c->format_level >= level) return;
+    if (ret->done || !request_may_change_machine(node, ret) || c->format_level >= level) return;
     if (node_change_runs(node)) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
     for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
         const struct report *report = node_report_of(node, c->members[i].id);
@@ -120,7 +120,7 @@ void node_machine_request(struct node *node, const struct node_machine_request *
     else if (!node_version_is_stored(node, &request->id))
         ret->error = LOCKSTEP_ENOTFOUND;
     else
-        node_trial_request(node, request, ret);
+        node_dry_run_request(node, request, ret);
 }
 
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret)

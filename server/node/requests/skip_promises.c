@@ -25,10 +25,10 @@
 #include "server/node/apply/reports.h"
 #include "server/node/requests/upgrade.h"
 
-#define PLEDGES_LOOK_NS   (100 * NODE_MS)
-#define PLEDGES_ALONE_NS  (5000 * NODE_MS) /* the operator may decide when a majority has not joined for so long */
-#define PLEDGES_ANSWER_NS (5000 * NODE_MS) /* a member that hears the leader pledges within this time */
-#define PLEDGES_SILENT_NS (2000 * NODE_MS) /* a member that runs sends at least a report a second */
+#define SKIP_PROMISES_LOOK_NS   (100 * NODE_MS)
+#define SKIP_PROMISES_ALONE_NS  (5000 * NODE_MS) /* the operator may decide when a majority has not joined for so long */
+#define SKIP_PROMISES_ANSWER_NS (5000 * NODE_MS) /* a member that hears the leader pledges within this time */
+#define SKIP_PROMISES_SILENT_NS (2000 * NODE_MS) /* a member that runs sends at least a report a second */
 
 struct exposure {
     raft_member id;
@@ -39,28 +39,28 @@ struct exposure {
     uint64_t read_to;      /* the member's position in the ring when it fell silent */
 };
 
-struct node_pledges {
-    struct pledge own;
+struct node_skip_promises {
+    struct skip_promise own;
     uint64_t own_ns;                             /* when this node last pledged a place */
-    raft_index decided;                          /* the newest decision when the pledge was made */
+    raft_index change_index;                          /* the newest decision when the pledge was made */
     struct exposure exposures[RAFT_MEMBERS_MAX]; /* by peer number */
     raft_index removed_index;                    /* the highest exposure of all former members */
     log_position unanswered; /* the first command without an answer when this leader last appended a skip */
     uint64_t look_ns;
-    uint64_t stands_ns; /* since when this leader has stood */
-    enum pledge_verdict verdict;
+    uint64_t halted_ns; /* since when this leader has stood */
+    enum skip_safety safety;
     char why[NODE_WHY_BYTES_MAX];
 };
 
-const struct pledge *node_pledge(const struct node *node)
+const struct skip_promise *node_skip_promise(const struct node *node)
 {
-    return &node->pledges->own;
+    return &node->skip_promises->own;
 }
 
-enum pledge_verdict node_verdict(const struct node *node, const char **ret_why)
+enum skip_safety node_skip_safety(const struct node *node, const char **ret_why)
 {
-    *ret_why = node->pledges->why;
-    return raft_is_leader(node->raft) ? node->pledges->verdict : VERDICT_NONE;
+    *ret_why = node->skip_promises->why;
+    return raft_is_leader(node->raft) ? node->skip_promises->safety : SKIP_NOT_NEEDED;
 }
 
 static bool reach_passes(struct log_point reached, struct log_point at)
@@ -68,56 +68,56 @@ static bool reach_passes(struct log_point reached, struct log_point at)
     return log_point_is_passed(at, reached.index, reached.position);
 }
 
-static void pledge_set(struct node *node, struct pledge pledge)
+static void skip_promise_set(struct node *node, struct skip_promise promise)
 {
     const struct child *child = node_machine_child(node);
     /* A machine that already has the entry could apply the command at any moment. */
-    if (pledge.at.index != 0 && child != NULL && child->granted >= pledge.at.index &&
-        !reach_passes(node_machine_reached(node), pledge.at))
+    if (promise.at.index != 0 && child != NULL && child->granted >= promise.at.index &&
+        !reach_passes(node_machine_reached(node), promise.at))
         node_machine_end(node);
-    if (reach_passes(node_machine_reached(node), pledge.at)) pledge.at = (struct log_point){0, 0};
-    node->pledges->own = pledge;
-    if (pledge.at.index != 0) node->pledges->own_ns = node->now_ns;
-    node->pledges->decided = node_decided(node);
+    if (reach_passes(node_machine_reached(node), promise.at)) promise.at = (struct log_point){0, 0};
+    node->skip_promises->own = promise;
+    if (promise.at.index != 0) node->skip_promises->own_ns = node->now_ns;
+    node->skip_promises->change_index = node_machine_change_index(node);
     node_reports_soon(node);
 }
 
-static void pledge_expire(struct node *node)
+static void skip_promise_expire(struct node *node)
 {
-    struct node_pledges *p = node->pledges;
+    struct node_skip_promises *p = node->skip_promises;
     if (p->own.at.index == 0) return;
-    if (p->decided != node_decided(node) || raft_term_at(node->raft, node->effects.commit) > p->own.term)
-        pledge_set(node, (struct pledge){.term = p->own.term, .round = p->own.round});
+    if (p->change_index != node_machine_change_index(node) || raft_term_at(node->raft, node->effects.commit) > p->own.term)
+        skip_promise_set(node, (struct skip_promise){.term = p->own.term, .round = p->own.round});
 }
 
-static void pledge_follow_leader(struct node *node)
+static void skip_promise_follow_leader(struct node *node)
 {
-    const struct pledge *own = &node->pledges->own;
+    const struct skip_promise *own = &node->skip_promises->own;
     const struct report *leader = node_report_of(node, node->leader);
-    if (leader == NULL || leader->pledge.term != raft_current_term(node->raft) || leader->decided != node_decided(node))
+    if (leader == NULL || leader->skip_promise.term != raft_current_term(node->raft) || leader->change_index != node_machine_change_index(node))
         return;
-    if (leader->pledge.term == own->term ? leader->pledge.round > own->round : own->at.index == 0)
-        pledge_set(node, leader->pledge);
+    if (leader->skip_promise.term == own->term ? leader->skip_promise.round > own->round : own->at.index == 0)
+        skip_promise_set(node, leader->skip_promise);
 }
 
 /* --- the leader ------------------------------------------------------------------------------------------------- */
 
 void node_member_heard(struct node *node, unsigned peer)
 {
-    node->pledges->exposures[peer].heard_ns = node->now_ns;
-    node->pledges->exposures[peer].silent_term = 0;
+    node->skip_promises->exposures[peer].heard_ns = node->now_ns;
+    node->skip_promises->exposures[peer].silent_term = 0;
 }
 
 bool node_member_is_silent(const struct node *node, unsigned peer)
 {
-    return node->pledges->exposures[peer].silent_term == raft_current_term(node->raft);
+    return node->skip_promises->exposures[peer].silent_term == raft_current_term(node->raft);
 }
 
 static void exposures_update(struct node *node)
 {
-    struct node_pledges *p = node->pledges;
+    struct node_skip_promises *p = node->skip_promises;
     bool is_due = node->now_ns >= p->look_ns;
-    if (is_due) p->look_ns = node->now_ns + PLEDGES_LOOK_NS;
+    if (is_due) p->look_ns = node->now_ns + SKIP_PROMISES_LOOK_NS;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct exposure *e = &p->exposures[peer];
         struct transport_peer_status status;
@@ -135,7 +135,7 @@ static void exposures_update(struct node *node)
         bool has_read = is_silent && status.read_to != e->read_to;
         if (has_read) node_member_heard(node, peer);
         if (!has_read && (!e->connected || node_member_is_silent(node, peer))) continue;
-        if (node->now_ns - e->heard_ns > PLEDGES_SILENT_NS && node_propose_silence(node, id)) {
+        if (node->now_ns - e->heard_ns > SKIP_PROMISES_SILENT_NS && node_propose_silence(node, id)) {
             e->silent_term = raft_current_term(node->raft);
             e->read_to = status.read_to;
         }
@@ -144,123 +144,123 @@ static void exposures_update(struct node *node)
 }
 
 /* Whether the machine stands because the newest version does not start. */
-static bool pledges_stand_at_version(const struct node *node)
+static bool skip_promises_halted_at_version(const struct node *node)
 {
     const struct machine_record *record = node_record(node);
-    const struct machine_stand *stand = node_machine_stand(node);
-    return stand->fault.call != CALL_APPLY && node_upgrade_begins_at(node, stand->at) &&
+    const struct machine_halt *halt = node_machine_halt(node);
+    return halt->fault.call != CALL_APPLY && node_upgrade_begins_at(node, halt->at) &&
            !version_same(&record->previous.id, &record->active.id);
 }
 
 /* X11: a lack of memory is no reason for a skip. Another version may still take over, or be taken back. */
-static bool pledges_are_for_skip(const struct node *node)
+static bool skip_promises_are_for_skip(const struct node *node)
 {
-    return node_machine_stand(node)->fault.call == CALL_APPLY && !node_upgrade_has_priority(node);
+    return node_machine_halt(node)->fault.call == CALL_APPLY && !node_upgrade_has_priority(node);
 }
 
-static bool report_stands_here(const struct node *node, const struct report *report)
+static bool report_is_halted_here(const struct node *node, const struct report *report)
 {
-    if ((report->flags & REPORT_LACKS_MEMORY) != 0 && pledges_are_for_skip(node)) return false;
-    return report->decided == node_decided(node) &&
-           log_point_compare(report->stands, node_machine_stand(node)->at) == 0;
+    if ((report->flags & REPORT_LACKS_MEMORY) != 0 && skip_promises_are_for_skip(node)) return false;
+    return report->change_index == node_machine_change_index(node) &&
+           log_point_compare(report->halted_at, node_machine_halt(node)->at) == 0;
 }
 
-static void pledges_doubt(struct node_pledges *p, const char *name, const char *reason)
+static void skip_promises_doubt(struct node_skip_promises *p, const char *name, const char *reason)
 {
     text_append(p->why, sizeof p->why, "%s%s %s", p->why[0] != 0 ? ", " : "", name, reason);
 }
 
 /* Returns whether all members that can have the command have pledged. Names those that never will. */
-static bool pledges_collect(struct node *node, struct log_point at)
+static bool skip_promises_collect(struct node *node, struct log_point at)
 {
-    struct node_pledges *p = node->pledges;
+    struct node_skip_promises *p = node->skip_promises;
     /* Over a link that works one way, a member reports but follows neither a request nor its withdrawal. */
-    bool is_overdue = p->own.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > PLEDGES_ANSWER_NS;
+    bool is_overdue = p->own.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
     bool complete = p->own.term == raft_current_term(node->raft) && log_point_compare(p->own.at, at) == 0;
     /* The skip of an earlier command has taken all results of this command back. A new result needs that decision. */
-    const struct decision *d = &node_record(node)->newest;
-    bool follows_skip = d->kind == DECISION_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
+    const struct machine_change *d = &node_record(node)->newest;
+    bool follows_skip = d->kind == MACHINE_CHANGE_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
     raft_index since = follows_skip ? d->index : at.index;
     log_position unanswered = follows_skip && p->unanswered > at.position ? p->unanswered : at.position;
     if (raft_term_at(node->raft, since) != raft_current_term(node->raft))
-        pledges_doubt(p, "a leader of an earlier term", "accepted the command");
+        skip_promises_doubt(p, "a leader of an earlier term", "accepted the command");
     else if (reach_passes(node_machine_reached(node), at) ||
              (at.position != 0 && node_proposals_unanswered(node) > unanswered))
-        pledges_doubt(p, node->identity.name, "has applied it before");
-    if (p->removed_index >= since) pledges_doubt(p, "a member", "was removed since");
+        skip_promises_doubt(p, node->identity.name, "has applied it before");
+    if (p->removed_index >= since) skip_promises_doubt(p, "a member", "was removed since");
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct exposure *e = &p->exposures[peer];
         const char *name = node->options.members[peer].name;
         if (e->index < since) continue;
         const struct report *report = node_report_of(node, e->id);
         if (report == NULL)
-            pledges_doubt(p, name, "does not answer");
+            skip_promises_doubt(p, name, "does not answer");
         else if (node_report_known_since(node, peer) >= since)
-            pledges_doubt(p, name, "was restarted since");
+            skip_promises_doubt(p, name, "was restarted since");
         else if (reach_passes(report->reached, at))
-            pledges_doubt(p, name, "has applied it");
-        else if (is_overdue && (report->pledge.term != p->own.term || report->pledge.round != p->own.round))
-            pledges_doubt(p, name, "does not hear the leader");
-        else if (memcmp(&report->pledge, &p->own, sizeof p->own) != 0)
+            skip_promises_doubt(p, name, "has applied it");
+        else if (is_overdue && (report->skip_promise.term != p->own.term || report->skip_promise.round != p->own.round))
+            skip_promises_doubt(p, name, "does not hear the leader");
+        else if (memcmp(&report->skip_promise, &p->own, sizeof p->own) != 0)
             complete = false;
     }
     return complete;
 }
 
-int node_skip_stand(struct node *node)
+int node_skip_halting_command(struct node *node)
 {
-    int rc = node_decide_skip(node);
-    if (rc == 0) node->pledges->unanswered = node_proposals_unanswered(node);
+    int rc = node_append_skip(node);
+    if (rc == 0) node->skip_promises->unanswered = node_proposals_unanswered(node);
     return rc;
 }
 
-static void pledges_lead(struct node *node)
+static void skip_promises_lead(struct node *node)
 {
-    struct node_pledges *p = node->pledges;
-    const struct machine_stand *stand = node_machine_stand(node);
-    struct pledge wanted = {.term = raft_current_term(node->raft), .round = p->own.round + 1};
-    if (node_decision_is_open(node) || (p->own.at.index != 0 && p->own.term != wanted.term)) return;
-    if (stand->at.index != 0 && (stand->fault.call == CALL_APPLY || pledges_stand_at_version(node))) {
-        bool complete = pledges_collect(node, stand->at);
-        bool has_majority = node_reports_majority(node, report_stands_here);
+    struct node_skip_promises *p = node->skip_promises;
+    const struct machine_halt *halt = node_machine_halt(node);
+    struct skip_promise wanted = {.term = raft_current_term(node->raft), .round = p->own.round + 1};
+    if (node_machine_change_is_pending(node) || (p->own.at.index != 0 && p->own.term != wanted.term)) return;
+    if (halt->at.index != 0 && (halt->fault.call == CALL_APPLY || skip_promises_halted_at_version(node))) {
+        bool complete = skip_promises_collect(node, halt->at);
+        bool has_majority = node_reports_majority(node, report_is_halted_here);
         /* Without a pledge the members keep trying, so they go on when memory is free again. */
-        if (node_machine_lacks_memory(node) && pledges_are_for_skip(node))
-            pledges_doubt(p, node->identity.name, "only lacks memory");
-        else if (!has_majority && node->now_ns - p->stands_ns > PLEDGES_ALONE_NS)
-            pledges_doubt(p, "most voters", "have not failed there yet");
-        if (p->why[0] == 0 && has_majority) wanted.at = stand->at;
-        p->verdict = p->why[0] != 0 ? VERDICT_DOUBT : complete && wanted.at.index != 0 ? VERDICT_CLEAR : VERDICT_WAIT;
+        if (node_machine_lacks_memory(node) && skip_promises_are_for_skip(node))
+            skip_promises_doubt(p, node->identity.name, "only lacks memory");
+        else if (!has_majority && node->now_ns - p->halted_ns > SKIP_PROMISES_ALONE_NS)
+            skip_promises_doubt(p, "most voters", "have not failed there yet");
+        if (p->why[0] == 0 && has_majority) wanted.at = halt->at;
+        p->safety = p->why[0] != 0 ? SKIP_IN_DOUBT : complete && wanted.at.index != 0 ? SKIP_SAFE : SKIP_PENDING;
     }
-    if (log_point_compare(wanted.at, p->own.at) != 0) pledge_set(node, wanted);
-    if (p->verdict != VERDICT_CLEAR || node->options.stops_on_fault || node_upgrade_has_priority(node)) return;
-    if (stand->fault.call == CALL_APPLY)
-        (void)node_skip_stand(node); /* if this fails, the next turn tries again */
+    if (log_point_compare(wanted.at, p->own.at) != 0) skip_promise_set(node, wanted);
+    if (p->safety != SKIP_SAFE || node->options.stops_on_fault || node_upgrade_has_priority(node)) return;
+    if (halt->fault.call == CALL_APPLY)
+        (void)node_skip_halting_command(node); /* if this fails, the next turn tries again */
     else
-        (void)node_decide_version(node, DECISION_RETURN, node_record(node)->previous, stand->at,
+        (void)node_append_version_change(node, MACHINE_CHANGE_ROLLBACK, node_record(node)->previous, halt->at,
                                   node_record(node)->active_from);
 }
 
-static void pledges_turn(struct node *node)
+static void skip_promises_turn(struct node *node)
 {
-    if (node->pledges->verdict == VERDICT_NONE) node->pledges->stands_ns = node->now_ns;
-    node->pledges->verdict = VERDICT_NONE;
-    node->pledges->why[0] = 0;
-    pledge_expire(node);
+    if (node->skip_promises->safety == SKIP_NOT_NEEDED) node->skip_promises->halted_ns = node->now_ns;
+    node->skip_promises->safety = SKIP_NOT_NEEDED;
+    node->skip_promises->why[0] = 0;
+    skip_promise_expire(node);
     if (raft_is_leader(node->raft)) {
         exposures_update(node);
-        pledges_lead(node);
+        skip_promises_lead(node);
     } else if (node->leader != 0) {
-        pledge_follow_leader(node);
+        skip_promise_follow_leader(node);
     }
 }
 
-static void pledges_status(const struct node *node, struct node_status *ret)
+static void skip_promises_status(const struct node *node, struct node_status *ret)
 {
-    if (node->pledges->verdict == VERDICT_DOUBT && node_machine_stand(node)->memory_fault == MEMORY_FAULT_NONE)
+    if (node->skip_promises->safety == SKIP_IN_DOUBT && node_machine_halt(node)->memory_fault == MEMORY_FAULT_NONE)
         node_warn(ret, PROBLEM_SKIP_IN_DOUBT,
                   "the leader does not decide by itself, because a client may have seen a result: %s",
-                  node->pledges->why);
+                  node->skip_promises->why);
 }
 
-const struct node_part node_pledges_part = {
-    .state = NODE_STATE(pledges), .turn = pledges_turn, .status = pledges_status};
+const struct node_part node_skip_promises_part = {
+    .state = NODE_STATE(skip_promises), .turn = skip_promises_turn, .status = skip_promises_status};

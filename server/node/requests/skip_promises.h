@@ -7,27 +7,27 @@
 #include "server/node/core.h"
 
 /* A member does not apply the log from `at` on. The leader's own pledge asks all members for the same pledge. */
-struct pledge {
+struct skip_promise {
     raft_term term;
     uint64_t round;      /* rises whenever the leader asks or takes its request back */
     struct log_point at; /* index 0 = nothing is pledged */
 };
 
-enum pledge_verdict {
-    VERDICT_NONE,  /* this node does not lead, or does not stand before a command or a new version */
-    VERDICT_WAIT,  /* some members have still to fail or to pledge */
-    VERDICT_DOUBT, /* an answer may exist, so only the operator can decide */
-    VERDICT_CLEAR, /* nobody has seen a result, and nobody will before a decision */
+enum skip_safety {
+    SKIP_NOT_NEEDED,  /* this node does not lead, or does not stand before a command or a new version */
+    SKIP_PENDING,  /* some members have still to fail or to pledge */
+    SKIP_IN_DOUBT, /* an answer may exist, so only the operator can decide */
+    SKIP_SAFE, /* nobody has seen a result, and nobody will before a decision */
 };
 
-const struct pledge *node_pledge(const struct node *node);
+const struct skip_promise *node_skip_promise(const struct node *node);
 /* The verdict of this turn. With DOUBT, *ret_why names the members that may have answered. */
-enum pledge_verdict node_verdict(const struct node *node, const char **ret_why);
+enum skip_safety node_skip_safety(const struct node *node, const char **ret_why);
 /* A message of this peer has arrived. */
 void node_member_heard(struct node *node, unsigned peer);
 /* Whether this leader counts the peer as disconnected. The peer must get no log entries until it is heard again. */
 bool node_member_is_silent(const struct node *node, unsigned peer);
-/* Append the decision to skip the command before which this leader stands. Errors as node_decide_skip(). */
-int node_skip_stand(struct node *node);
+/* Append the decision to skip the command before which this leader stands. Errors as node_append_skip(). */
+int node_skip_halting_command(struct node *node);
 
 #endif

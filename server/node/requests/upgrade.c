@@ -25,7 +25,7 @@
 
 #define UPGRADE_JOIN_NS (5000 * NODE_MS) /* a member that hears the leader begins the trial within this time */
 
-enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_TRIAL, UPGRADE_DECIDE, UPGRADE_SWITCH };
+enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_DRY_RUN, UPGRADE_APPEND, UPGRADE_SWITCH };
 
 struct node_upgrade {
     enum upgrade_step step;
@@ -33,7 +33,7 @@ struct node_upgrade {
     struct node_machine_result result;
     raft_term term;
     uint64_t began_ns;
-    struct log_point stands;        /* where the machine is halted; index 0 = nowhere */
+    struct log_point halted_at;        /* where the machine is halted; index 0 = nowhere */
     struct log_point confirmed_at;  /* where it was halted when the operator confirmed */
     bool replays;                   /* the active version has no snapshots */
     raft_index index;               /* TRIAL: compare up to this entry before commands are held; SWITCH: the decision */
@@ -42,31 +42,31 @@ struct node_upgrade {
 
 bool node_upgrade_holds_commands(const struct node *node)
 {
-    return node->upgrade->step == UPGRADE_DECIDE && node->upgrade->replays;
+    return node->upgrade->step == UPGRADE_APPEND && node->upgrade->replays;
 }
 
-static bool upgrade_is_on_trial(const struct node_upgrade *u)
+static bool upgrade_is_in_dry_run(const struct node_upgrade *u)
 {
-    return u->step == UPGRADE_TRIAL || u->step == UPGRADE_DECIDE;
+    return u->step == UPGRADE_DRY_RUN || u->step == UPGRADE_APPEND;
 }
 
 bool node_upgrade_has_priority(const struct node *node)
 {
-    return node->upgrade->step == UPGRADE_WAIT || upgrade_is_on_trial(node->upgrade);
+    return node->upgrade->step == UPGRADE_WAIT || upgrade_is_in_dry_run(node->upgrade);
 }
 
 /* Whether an earlier version is halted at a command, and so never reaches the place where the active version begins. */
 static bool upgrade_is_blocked(const struct node *node)
 {
-    const struct machine_stand *stand = node_machine_stand(node);
-    return stand->at.index != 0 && stand->fault.call == CALL_APPLY && !node_decision_is_open(node) &&
-           !version_same(&stand->version.id, &node_record(node)->active.id);
+    const struct machine_halt *halt = node_machine_halt(node);
+    return halt->at.index != 0 && halt->fault.call == CALL_APPLY && !node_machine_change_is_pending(node) &&
+           !version_same(&halt->version.id, &node_record(node)->active.id);
 }
 
 static void upgrade_wait(struct node *node)
 {
     struct node_upgrade *u = node->upgrade;
-    if (upgrade_is_on_trial(u)) node_trial_end(node);
+    if (upgrade_is_in_dry_run(u)) node_dry_run_end(node);
     u->step = UPGRADE_WAIT;
     u->term = raft_current_term(node->raft);
     u->result = (struct node_machine_result){.text = "waiting for the leader's machine to start"};
@@ -81,7 +81,7 @@ __attribute__((format(printf, 3, 4))) static void upgrade_end(struct node *node,
     va_end(arguments);
     u->result.error = error;
     u->result.done = error == 0;
-    if (upgrade_is_on_trial(u)) node_trial_end(node);
+    if (upgrade_is_in_dry_run(u)) node_dry_run_end(node);
     u->step = UPGRADE_NONE;
     node_log(node, error == 0 ? NODE_LOG_INFO : NODE_LOG_WARN, "upgrade to %.12s: %s", version_hex(&u->request.id).text,
              u->result.text);
@@ -95,92 +95,92 @@ static void upgrade_begin(struct node *node, const struct node_machine_request *
                                .request = *request,
                                .began_ns = node->now_ns,
                                .term = raft_current_term(node->raft),
-                               .stands = node_machine_stand(node)->at,
+                               .halted_at = node_machine_halt(node)->at,
                                .confirmed_at = u->confirmed_at,
                                .index = newest->active_index};
     if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(node)) return;
-    u->step = UPGRADE_TRIAL;
+    u->step = UPGRADE_DRY_RUN;
     u->replays = !node_machine_can_snapshot(node) && node_snapshot_index(node) == 0;
     u->index = node_machine_limit(node);
-    node_trial_begin(node, &request->id, u->replays, u->stands);
+    node_dry_run_begin(node, &request->id, u->replays, u->halted_at);
 }
 
-static bool report_passed_trial(const struct node *node, const struct report *report)
+static bool report_passed_dry_run(const struct node *node, const struct report *report)
 {
-    return report->trial.number == node_trial_report(node)->number && report->trial.state == TRIAL_PASSED;
+    return report->dry_run.number == node_dry_run_report(node)->number && report->dry_run.state == DRY_RUN_PASSED;
 }
 
 static void upgrade_collect(struct node *node)
 {
     struct node_upgrade *u = node->upgrade;
     const struct configuration *c = &node_configuration(node)->configuration;
-    const struct trial_report *own = node_trial_report(node);
+    const struct dry_run_report *own = node_dry_run_report(node);
     uint64_t start_ns = 0, resident_bytes = 0;
     char names[512] = "";
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(node, member->id);
         if (report == NULL) continue;
         /* Over a link that works one way, a member reports but never learns of the trial. */
-        if (report->trial.number != own->number && node->now_ns - u->began_ns > UPGRADE_JOIN_NS) continue;
-        if (report->trial.number == own->number && report->trial.state == TRIAL_FAILED) {
+        if (report->dry_run.number != own->number && node->now_ns - u->began_ns > UPGRADE_JOIN_NS) continue;
+        if (report->dry_run.number == own->number && report->dry_run.state == DRY_RUN_FAILED) {
             upgrade_end(node, LOCKSTEP_EINVAL, "the trial failed on %s, so nothing has changed: %s", member->name,
-                        report->trial.why);
+                        report->dry_run.why);
             return;
         }
         snprintf(u->result.text, sizeof u->result.text, "trying the new version on %s", member->name);
-        if (!report_passed_trial(node, report)) return;
+        if (!report_passed_dry_run(node, report)) return;
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", member->name);
-        if (start_ns < report->trial.start_ns) start_ns = report->trial.start_ns;
-        if (resident_bytes < report->trial.resident_bytes) resident_bytes = report->trial.resident_bytes;
+        if (start_ns < report->dry_run.start_ns) start_ns = report->dry_run.start_ns;
+        if (resident_bytes < report->dry_run.resident_bytes) resident_bytes = report->dry_run.resident_bytes;
     }
-    if (u->replays && node_trial_compared(node) < u->index) return;
+    if (u->replays && node_dry_run_compared(node) < u->index) return;
     snprintf(u->tried, sizeof u->tried,
              "starts on %s in %" PRIu64 " ms with %" PRIu64 " MiB of memory, from %" PRIu64 " KiB of state; ", names,
              start_ns / NODE_MS, (resident_bytes + (1 << 20) - 1) >> 20, (own->state_bytes + 1023) >> 10);
-    u->step = UPGRADE_DECIDE;
+    u->step = UPGRADE_APPEND;
 }
 
 /* X5: a version that counts from the place where the machine stands needs the same care as a skip. */
-static bool upgrade_may_pass_stand(struct node *node)
+static bool upgrade_may_pass_halt(struct node *node)
 {
     const char *why;
-    enum pledge_verdict verdict = node_verdict(node, &why);
+    enum skip_safety safety = node_skip_safety(node, &why);
     /* D3: another member has come further, and this node is about to take its state. */
-    if (node_machine_can_snapshot(node) && node_member_past(node, node->upgrade->stands, false) != 0) return false;
+    if (node_machine_can_snapshot(node) && node_member_past(node, node->upgrade->halted_at, false) != 0) return false;
     bool is_confirmed =
-        node->upgrade->request.confirmed && log_point_compare(node->upgrade->confirmed_at, node->upgrade->stands) == 0;
-    if (verdict == VERDICT_CLEAR || (verdict == VERDICT_DOUBT && is_confirmed)) return true;
-    node->upgrade->result.needs_confirmation = verdict == VERDICT_DOUBT;
-    if (verdict == VERDICT_DOUBT)
+        node->upgrade->request.confirmed && log_point_compare(node->upgrade->confirmed_at, node->upgrade->halted_at) == 0;
+    if (safety == SKIP_SAFE || (safety == SKIP_IN_DOUBT && is_confirmed)) return true;
+    node->upgrade->result.needs_confirmation = safety == SKIP_IN_DOUBT;
+    if (safety == SKIP_IN_DOUBT)
         upgrade_end(node, LOCKSTEP_EINVAL,
                     "the new version would apply the log from entry %" PRIu64
                     " on, and a client may have seen results from there: %s",
-                    node->upgrade->stands.index, why);
-    if (verdict == VERDICT_NONE && !node_decision_is_open(node))
+                    node->upgrade->halted_at.index, why);
+    if (safety == SKIP_NOT_NEEDED && !node_machine_change_is_pending(node))
         upgrade_end(node, LOCKSTEP_EINVAL,
                     "the active version cannot hand its state over: %s; if the new file gives the same answers, start "
-                    "the nodes with it and --stand-in-for %.12s",
-                    node_machine_stand(node)->why, version_hex(&node_machine_stand(node)->version.id).text);
+                    "the nodes with it and --substitute-for %.12s",
+                    node_machine_halt(node)->why, version_hex(&node_machine_halt(node)->version.id).text);
     return false;
 }
 
-static void upgrade_decide(struct node *node)
+static void upgrade_append_change(struct node *node)
 {
     struct node_upgrade *u = node->upgrade;
-    struct log_point at = u->stands;
+    struct log_point at = u->halted_at;
     log_position from = at.position != 0 ? at.position : node_record(node)->active_from;
     snprintf(u->result.text, sizeof u->result.text, "waiting for the other members");
-    if (!node_reports_majority(node, report_passed_trial)) return; /* U2 */
-    if (at.index != 0 && !upgrade_may_pass_stand(node)) return;
+    if (!node_reports_majority(node, report_passed_dry_run)) return; /* U2 */
+    if (at.index != 0 && !upgrade_may_pass_halt(node)) return;
     /* The version before must have started here, or a fault of that version would be blamed on this one. */
-    if (at.index == 0 && node_machine_status(node)->applied_index < node_decided(node)) return;
+    if (at.index == 0 && node_machine_status(node)->applied_index < node_machine_change_index(node)) return;
     if (u->replays) {
-        if (node_proposals_clear(node) != 0 || node_trial_compared(node) < raft_last_index(node->raft)) return;
+        if (node_proposals_clear(node) != 0 || node_dry_run_compared(node) < raft_last_index(node->raft)) return;
         at = (struct log_point){1, 0};
         from = 1;
     }
-    if (node_decide_version(node, DECISION_VERSION, node_trial_version(node), at, from) != 0) return;
-    node_trial_end(node);
+    if (node_append_version_change(node, MACHINE_CHANGE_VERSION, node_dry_run_version(node), at, from) != 0) return;
+    node_dry_run_end(node);
     u->index = raft_last_index(node->raft);
     u->step = UPGRADE_SWITCH;
 }
@@ -189,9 +189,9 @@ static void upgrade_switch(struct node *node)
 {
     struct node_upgrade *u = node->upgrade;
     const struct machine_record *record = node_record(node);
-    const struct machine_stand *stand = node_machine_stand(node);
+    const struct machine_halt *halt = node_machine_halt(node);
     snprintf(u->result.text, sizeof u->result.text, "switching to the new version%s%s",
-             stand->at.index != 0 ? ": " : "", stand->at.index != 0 ? stand->why : "");
+             halt->at.index != 0 ? ": " : "", halt->at.index != 0 ? halt->why : "");
     if (node->effects.commit < u->index) return;
     if (version_same(&record->active.id, &u->request.id)) {
         if (node_machine_status(node)->applied_index >= record->active_index)
@@ -200,14 +200,14 @@ static void upgrade_switch(struct node *node)
                         u->tried[0] != 0 ? u->tried : "is already ", record->active_from);
         else if (raft_is_leader(node->raft) && upgrade_is_blocked(node))
             upgrade_wait(node); /* a second decision lets the version begin at that command */
-        else if (stand->at.index != 0 && !raft_is_leader(node->raft))
+        else if (halt->at.index != 0 && !raft_is_leader(node->raft))
             upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the machine stands here, so the next leader tells the result");
     } else if (record->active_index <= u->index) {
         upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "leadership changed before the decision was committed");
-    } else if (record->newest.kind == DECISION_RETURN) {
+    } else if (record->newest.kind == MACHINE_CHANGE_ROLLBACK) {
         upgrade_end(node, LOCKSTEP_EINVAL,
                     "the new version passed its trial but then started on no member, so %s %s goes on: %s",
-                    node->options.plugin->name, record->active.text, stand->why);
+                    node->options.plugin->name, record->active.text, halt->why);
     } else {
         upgrade_end(node, LOCKSTEP_EINVAL,
                     "another version has become active meanwhile; look at `lockstep machine versions`");
@@ -237,10 +237,10 @@ static const struct configuration_member *upgrade_member_without_file(const stru
 static bool upgrade_may_begin(const struct node *node)
 {
     const struct runner_status *status = node_machine_status(node);
-    return raft_is_leader(node->raft) && !node_decision_is_open(node) &&
+    return raft_is_leader(node->raft) && !node_machine_change_is_pending(node) &&
            raft_term_at(node->raft, node->effects.commit) == raft_current_term(node->raft) &&
-           (node_machine_stand(node)->at.index != 0 ||
-            (status->started && status->applied_index >= node_decided(node) && !node_machine_fails(node)));
+           (node_machine_halt(node)->at.index != 0 ||
+            (status->started && status->applied_index >= node_machine_change_index(node) && !node_machine_fails(node)));
 }
 
 static void upgrade_turn(struct node *node)
@@ -248,18 +248,18 @@ static void upgrade_turn(struct node *node)
     struct node_upgrade *u = node->upgrade;
     if (node_upgrade_has_priority(node) && (!raft_is_leader(node->raft) || raft_current_term(node->raft) != u->term))
         upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the trial");
-    bool has_moved = log_point_compare(u->stands, node_machine_stand(node)->at) != 0;
-    u->stands = node_machine_stand(node)->at;
-    if (upgrade_is_on_trial(u)) {
+    bool has_moved = log_point_compare(u->halted_at, node_machine_halt(node)->at) != 0;
+    u->halted_at = node_machine_halt(node)->at;
+    if (upgrade_is_in_dry_run(u)) {
         if (u->replays && (has_moved || !upgrade_may_begin(node)))
             upgrade_wait(node); /* a comparison must end where the machine is halted */
-        else if (node_trial_report(node)->state == TRIAL_FAILED)
+        else if (node_dry_run_report(node)->state == DRY_RUN_FAILED)
             upgrade_end(node, LOCKSTEP_EINVAL, "the trial failed on %s, so nothing has changed: %s",
-                        node->identity.name, node_trial_report(node)->why);
+                        node->identity.name, node_dry_run_report(node)->why);
     }
     if (u->step == UPGRADE_WAIT && upgrade_may_begin(node)) upgrade_begin(node, &u->request);
-    if (u->step == UPGRADE_TRIAL && node_trial_report(node)->state == TRIAL_PASSED) upgrade_collect(node);
-    if (u->step == UPGRADE_DECIDE) upgrade_decide(node);
+    if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(node)->state == DRY_RUN_PASSED) upgrade_collect(node);
+    if (u->step == UPGRADE_APPEND) upgrade_append_change(node);
     if (u->step == UPGRADE_SWITCH) upgrade_switch(node);
 }
 
@@ -267,7 +267,7 @@ static void upgrade_turn(struct node *node)
 static void upgrade_take(struct node *node, const struct node_machine_request *request)
 {
     struct node_upgrade *u = node->upgrade;
-    if (!u->request.confirmed || u->request.ticket != request->ticket) u->confirmed_at = node_machine_stand(node)->at;
+    if (!u->request.confirmed || u->request.ticket != request->ticket) u->confirmed_at = node_machine_halt(node)->at;
     u->request = *request;
 }
 

@@ -28,7 +28,7 @@ static struct config *parse(const char *text)
     return config;
 }
 
-START_TEST(values_stand_in_the_tree_in_the_order_in_which_they_were_written)
+START_TEST(the_tree_keeps_values_in_the_order_in_which_they_were_written)
 {
     struct config *config = parse(sample);
     const struct config_value *root = config_root(config);
@@ -166,7 +166,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, values_stand_in_the_tree_in_the_order_in_which_they_were_written);
+    tcase_add_test(tests, the_tree_keeps_values_in_the_order_in_which_they_were_written);
     tcase_add_test(tests, every_value_knows_its_line_and_column);
     tcase_add_test(tests, reader_of_the_tree_complains_in_the_same_form);
     tcase_add_test(tests, file_is_read_and_one_that_cannot_be_read_is_named);

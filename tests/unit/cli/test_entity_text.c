@@ -61,16 +61,16 @@ START_TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text
         {"8 1200 timer - b/2 1002 .timer {}\tno", "letter 8, 1,200 times: .timer to b/2: no"},
         {"9 1 answer - b/2 1001 paid {\"n\": \x1b\tno", "letter 9: answer paid {\"n\": \\x1b to b/2: no"},
     };
-    struct letter_line letter;
+    struct dead_letter_line dead_letter;
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         char printed[100];
         FILE *to = fmemopen(printed, sizeof printed, "w");
-        ck_assert(letter_line_read(word_of(cases[i][0]), &letter));
-        letter_line_print(to, &letter);
+        ck_assert(dead_letter_line_read(word_of(cases[i][0]), &dead_letter));
+        dead_letter_line_print(to, &dead_letter);
         fclose(to);
         ck_assert_str_eq(printed, cases[i][1]);
     }
-    ck_assert(!letter_line_read(word_of("9 1 message - b/2 1001 paid {\tno"), &letter));
+    ck_assert(!dead_letter_line_read(word_of("9 1 message - b/2 1001 paid {\tno"), &dead_letter));
 }
 END_TEST
 

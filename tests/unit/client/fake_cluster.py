@@ -26,7 +26,7 @@ The first word of a command selects the outcome:
     hang             appended, never answered
     invalid          INVALID_ARGUMENT, surely not appended
     skipped          the first copy is answered ABORTED; the second is skipped at position 5,000,000,000
-    barred           INVALID_ARGUMENT because of the machine, surely not appended
+    quarantined      INVALID_ARGUMENT because of the machine, surely not appended
 and in a session, where a command is applied once,
     lost1 X          applied; the first copy is answered ABORTED
     gone1 X          the first copy is not appended, and answered ABORTED
@@ -187,7 +187,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         if word == b"skipped" and before > 0:
             self.refuse(context, grpc.StatusCode.ABORTED, "a crash", ("lockstep-outcome", "skipped"),
                         ("lockstep-position", "5000000000"))
-        if word == b"barred":
+        if word == b"quarantined":
             self.refuse(context, grpc.StatusCode.INVALID_ARGUMENT, "the same bytes", NOT_APPENDED, BY_MACHINE)
         if word in (b"lost", b"skipped"):
             self.refuse(context, grpc.StatusCode.ABORTED, "leadership was lost")
@@ -287,8 +287,8 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
                     self.hang(context)
                 if word == b"unavailable":
                     results.append(pb.ProposeResult(outcome=pb.OUTCOME_NOT_APPENDED, error="draining"))
-                elif word == b"barred":
-                    results.append(pb.ProposeResult(outcome=pb.OUTCOME_NOT_APPENDED, barred=True))
+                elif word == b"quarantined":
+                    results.append(pb.ProposeResult(outcome=pb.OUTCOME_NOT_APPENDED, quarantined=True))
                 elif word == b"lost":
                     results.append(pb.ProposeResult(outcome=pb.OUTCOME_UNKNOWN, error="leadership was lost"))
                 elif word != b"short":

@@ -427,25 +427,25 @@ START_TEST(requests_that_break_the_machine_are_not_repeated_and_free_the_window)
     ck_assert_uint_eq(result.position, 5000000000);
     ck_assert_str_eq(result.text, "a crash");
     ck_assert_int_eq(seen("skipped"), 2);
-    for (int i = 0; i <= WINDOW; i++) result = propose(client, "barred", 0);
-    ck_assert_int_eq(result.error, LOCKSTEP_EBARRED);
+    for (int i = 0; i <= WINDOW; i++) result = propose(client, "quarantined", 0);
+    ck_assert_int_eq(result.error, LOCKSTEP_EQUARANTINED);
     ck_assert_int_eq(result.fate, LOCKSTEP_NOT_APPENDED);
-    ck_assert_int_eq(seen("barred"), WINDOW + 1);
+    ck_assert_int_eq(seen("quarantined"), WINDOW + 1);
     ck_assert_int_eq(query(client, "fault", LOCKSTEP_LOCAL).error, LOCKSTEP_EMACHINE);
     ck_assert_int_eq(seen("fault"), 1);
 }
 END_TEST
 
-START_TEST(a_streams_barred_command_is_not_appended_unless_it_was_sent_before) /* C1 */
+START_TEST(a_streams_quarantined_command_is_not_appended_unless_it_was_sent_before) /* C1 */
 {
     struct stream_test t;
     stream_open(&t, 0);
-    send_two(&t, 0, "echo b1", "barred b2");
-    send_two(&t, 1, "lost1 b3", "barred b4");
+    send_two(&t, 0, "echo b1", "quarantined b2");
+    send_two(&t, 1, "lost1 b3", "quarantined b4");
     POLL_UNTIL(client, t.next_tag == 2);
     ck_assert_int_eq(t.applied, 2);
     ck_assert_int_eq(t.not_appended, 1);
-    ck_assert_int_eq(t.last_error, LOCKSTEP_EBARRED);
+    ck_assert_int_eq(t.last_error, LOCKSTEP_EQUARANTINED);
     lockstep_stream_close(t.stream);
 }
 END_TEST
@@ -474,7 +474,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_closed_stream_says_goodbye);
     tcase_add_test(tests, a_stream_keeps_to_its_sessions_window);
     tcase_add_test(tests, requests_that_break_the_machine_are_not_repeated_and_free_the_window);
-    tcase_add_test(tests, a_streams_barred_command_is_not_appended_unless_it_was_sent_before);
+    tcase_add_test(tests, a_streams_quarantined_command_is_not_appended_unless_it_was_sent_before);
 }
 
 int main(int argc, char **argv)

@@ -595,21 +595,21 @@ START_TEST(who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk) 
 }
 END_TEST
 
-static void stand_back(struct cores_core *core, bool stands_back)
+static void decline_leadership(struct cores_core *core, bool declines_leadership)
 {
-    struct raft_event event = {.type = RAFT_EVENT_STAND_BACK, .as.stand_back.stands_back = stands_back};
+    struct raft_event event = {.type = RAFT_EVENT_DECLINE_LEADERSHIP, .as.decline_leadership.declines_leadership = declines_leadership};
     cores_step(core, &event, false);
 }
 
-START_TEST(who_stands_back_and_finds_no_successor_stops_leading_all_the_same) /* M5 */
+START_TEST(a_leader_that_declines_leadership_steps_down_even_without_a_successor) /* M5 */
 {
     open_started(3, 3);
     cores_elect(c, 1);
     cores_pass(c, 100 * MS, true);
-    for (raft_member id = 1; id <= 3; id++) stand_back(cores_core(c, id), true);
+    for (raft_member id = 1; id <= 3; id++) decline_leadership(cores_core(c, id), true);
     cores_pass(c, 5000 * MS, true);
     ck_assert_uint_eq(cores_leader(c), 0);
-    stand_back(cores_core(c, 1), false);
+    decline_leadership(cores_core(c, 1), false);
     cores_pass(c, 5000 * MS, true);
     ck_assert_uint_eq(cores_leader(c), 1);
     cores_close(c);
@@ -722,7 +722,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, nothing_is_promised_once_the_disk_has_failed);
     tcase_add_test(tests, a_disk_that_fails_under_a_grant_keeps_it_for_ever);
     tcase_add_test(tests, who_abstains_stops_leading_and_the_others_elect_another);
-    tcase_add_test(tests, who_stands_back_and_finds_no_successor_stops_leading_all_the_same);
+    tcase_add_test(tests, a_leader_that_declines_leadership_steps_down_even_without_a_successor);
     tcase_add_test(tests, who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk);
     tcase_add_test(tests, no_election_begins_above_the_highest_term);
     tcase_add_test(tests, malformed_messages_are_refused_and_change_nothing);

@@ -172,7 +172,7 @@ START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.
 }
 END_TEST
 
-START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* the refused entry is still missing */
+START_TEST(a_refusal_holds_when_its_gap_is_filled_in_the_same_turn) /* the refused entry is still missing */
 {
     open_with(TERMS(1), 0, 2);
     heartbeat(2, 0, 0, 0, 1);
@@ -357,7 +357,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, commit_never_passes_what_this_message_showed);
     tcase_add_test(tests, a_gap_is_refused_with_our_end_as_hint);
     tcase_add_test(tests, a_mismatch_is_refused_with_the_last_term_that_may_agree);
-    tcase_add_test(tests, a_refusal_stands_when_its_gap_is_filled_in_the_same_turn);
+    tcase_add_test(tests, a_refusal_holds_when_its_gap_is_filled_in_the_same_turn);
     tcase_add_test(tests, a_late_write_of_truncated_entries_is_not_acked);
     tcase_add_test(tests, a_full_ring_still_hears_its_leader);
     tcase_add_test(tests, a_leader_that_contradicts_itself_is_reported);

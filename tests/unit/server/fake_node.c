@@ -55,7 +55,7 @@ int node_propose(struct node *node, const struct node_command *command, bool may
 {
     struct fake_asked *asked;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
-    if (node->barred_seq != 0 && command->seq == node->barred_seq) return LOCKSTEP_EBARRED;
+    if (node->quarantined_seq != 0 && command->seq == node->quarantined_seq) return LOCKSTEP_EQUARANTINED;
     if (node->refuse == 0 && node->capacity == 0) return LOCKSTEP_EFULL;
     int rc = ask(node, tag, &asked);
     if (rc != 0) return rc;
@@ -135,7 +135,7 @@ enum node_machine_kind node_machine_kind_of(const struct node *node)
 
 bool node_machine_refuses(const struct node *node)
 {
-    return node->status.machine_stands;
+    return node->status.machine_halted;
 }
 
 const char *const node_queue_names[NODE_QUEUES] = {"a", "b", "c", "d", "e", "f", "g", "h"};

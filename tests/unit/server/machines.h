@@ -43,9 +43,9 @@ static inline const char *warnings_of(unsigned i)
     return text;
 }
 
-static inline bool stands(unsigned i)
+static inline bool is_halted(unsigned i)
 {
-    return status_of(cluster, i).machine_stands;
+    return status_of(cluster, i).machine_halted;
 }
 
 /* Wait for the outcome of a proposal, or for the error of a query. */
@@ -129,10 +129,10 @@ static inline void start_node(unsigned i)
     ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
 }
 
-static inline void restart_with(unsigned i, enum cluster_version version, bool stands_in)
+static inline void restart_with(unsigned i, enum cluster_version version, bool substitutes)
 {
     cluster_kill(cluster, i);
-    cluster_machine_configure(cluster, i, version, stands_in);
+    cluster_machine_configure(cluster, i, version, substitutes);
     start_node(i);
     cluster_run(cluster, 2 * SECOND);
 }

@@ -99,7 +99,7 @@ static const struct {
     {LOCKSTEP_EWINDOW, GRPC_OUT_OF_RANGE, "", "", ""},
     {LOCKSTEP_EREPLIED, GRPC_ALREADY_EXISTS, "", "", ""},
     {LOCKSTEP_ESKIPPED, GRPC_ABORTED, "", "", "skipped"},
-    {LOCKSTEP_EBARRED, GRPC_INVALID_ARGUMENT, "", "", "not-appended"},
+    {LOCKSTEP_EQUARANTINED, GRPC_INVALID_ARGUMENT, "", "", "not-appended"},
     {LOCKSTEP_EMACHINE, GRPC_INTERNAL, "", "", ""},
 };
 
@@ -837,7 +837,7 @@ START_TEST(http_paths_are_served)
 }
 END_TEST
 
-START_TEST(no_name_ends_the_label_that_it_stands_in)
+START_TEST(no_name_ends_the_label_that_contains_it)
 {
     set_up();
     snprintf(rig.node.options.members[1].name, sizeof rig.node.options.members[1].name, "%s", "x\"} 1\\");
@@ -1166,7 +1166,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, proposals_are_bounded);
     tcase_add_test(tests, a_stopping_front_finishes_what_runs_and_says_goaway);
     tcase_add_test(tests, http_paths_are_served);
-    tcase_add_test(tests, no_name_ends_the_label_that_it_stands_in);
+    tcase_add_test(tests, no_name_ends_the_label_that_contains_it);
     tcase_add_test(tests, a_client_that_closes_its_side_after_the_request_gets_its_answer);
     tcase_add_test(tests, garbage_is_refused_and_counted_and_nobody_else_notices);
     tcase_add_test(tests, connections_over_the_limit_are_closed_and_counted);

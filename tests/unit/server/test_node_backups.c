@@ -331,7 +331,7 @@ START_TEST(a_repaired_version_that_took_over_at_a_command_applies_it_again)
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
     propose_to(CLUSTER_FAULTY);
     propose_to(0);
-    run_until(stands(leader), 10 * SECOND);
+    run_until(is_halted(leader), 10 * SECOND);
     expect_done(upgrade(CLUSTER_V2));
     expect_healthy(CLUSTER_V2);
     expect_ok(follow_round());

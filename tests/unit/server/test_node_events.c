@@ -177,7 +177,7 @@ START_TEST(replica_that_differed_forgets_its_events) /* W4 */
     begin_watching((struct cluster_options){.nodes = 3});
     cluster_machine_skew(cluster, other, 1);
     propose_to(0);
-    run_until(status_of(cluster, other).counters.states_taken == 1, MINUTE);
+    run_until(status_of(cluster, other).counters.state_transfers == 1, MINUTE);
     watchers[other] = (struct watcher){.cursor.position = 2};
     watch_for(SECOND);
     ck_assert_int_eq(watchers[other].error, LOCKSTEP_EGONE);

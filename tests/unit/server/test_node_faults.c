@@ -110,7 +110,7 @@ START_TEST(start_knows_more_skipped_commands_than_the_record_keeps) /* X6 */
 END_TEST
 
 /* A second faulty command halts the replay before the first command's decision. */
-START_TEST(no_snapshot_lies_between_a_command_and_its_decision) /* X6 */
+START_TEST(no_snapshot_lies_between_a_command_and_its_machine_change) /* X6 */
 {
     begin_with((struct cluster_options){.nodes = 1});
     cluster_files_full(cluster, 0, true); /* so that the log grows without a snapshot */
@@ -120,7 +120,7 @@ START_TEST(no_snapshot_lies_between_a_command_and_its_decision) /* X6 */
     ck_assert_uint_eq(outcome_of(propose_to(CLUSTER_FAULTY)).position, 3003);
     fault_everywhere(apply_crashes);
     cluster_machine_kill(cluster, 0);
-    run_until(stands(0), SECOND);
+    run_until(is_halted(0), SECOND);
     cluster_files_full(cluster, 0, false);
 
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .times = 1});
@@ -148,7 +148,7 @@ START_TEST(repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_m
     ck_assert_uint_eq(skipped_count(), 2);
     sleep_through(55 * SECOND);
     for (unsigned i = 0; i < 3; i++)
-        ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, plain, i, true)).error, LOCKSTEP_EBARRED);
+        ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, plain, i, true)).error, LOCKSTEP_EQUARANTINED);
     cluster_run(cluster, 3 * SECOND);
     ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, plain, leader, true)).error, LOCKSTEP_ESKIPPED);
 }
@@ -161,7 +161,7 @@ START_TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /
     uint32_t command =
         cluster_propose_as(cluster, leader, (struct node_command){.entity = CLUSTER_FAULTY, .client = "mallory"});
     ck_assert_int_eq(outcome_of(command).error, LOCKSTEP_ESKIPPED);
-    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, command, leader, false)).error, LOCKSTEP_EBARRED);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, command, leader, false)).error, LOCKSTEP_EQUARANTINED);
     fault_everywhere((struct cluster_fault){.call = CALL_QUERY, .times = 1});
     ck_assert_int_eq(outcome_of(cluster_propose_again_as(cluster, command, leader, "billing")).error, 0);
 
@@ -179,7 +179,7 @@ START_TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
     uint32_t command = propose_to(CLUSTER_FAULTY);
     ck_assert_int_eq(outcome_of(command).state, PROPOSAL_SKIPPED);
-    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, command, leader, false)).error, LOCKSTEP_EBARRED);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, command, leader, false)).error, LOCKSTEP_EQUARANTINED);
     expect_done(upgrade(CLUSTER_V2));
     ck_assert_int_eq(cluster_proposal(cluster, cluster_propose_again(cluster, command, leader, false))->state,
                      PROPOSAL_WAITING);
@@ -229,7 +229,7 @@ START_TEST(full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_b
     if (_i < 2) expect_advice_of_memory();
     fault_everywhere(no_fault);
     run_until(cluster_proposal(cluster, command)->state != PROPOSAL_WAITING, MINUTE);
-    run_until(!stands(0) && !stands(1) && !stands(2), MINUTE);
+    run_until(!is_halted(0) && !is_halted(1) && !is_halted(2), MINUTE);
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(skipped_count(), 0);
 }
@@ -376,7 +376,7 @@ START_TEST(member_that_is_lost_after_the_command_is_waited_for) /* X5 */
 END_TEST
 
 /* The old life may have skipped or answered the command; the survivor cannot know. */
-START_TEST(survivor_whose_log_ends_before_the_decision_waits_for_the_operator) /* X5 */
+START_TEST(survivor_whose_log_ends_before_the_machine_change_waits_for_the_operator) /* X5 */
 {
     begin();
     (void)lose_member_after_command();
@@ -470,7 +470,7 @@ START_TEST(replica_that_has_applied_a_skipped_command_gives_its_state_up) /* X6 
     isolate(other, false);
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_eq(cluster_applied(cluster, other, 2), CLUSTER_NOTHING);
-    ck_assert_int_eq((int)status_of(cluster, other).counters.states_taken, _i);
+    ck_assert_int_eq((int)status_of(cluster, other).counters.state_transfers, _i);
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).counters.state_differs, 0);
 }
 END_TEST
@@ -481,10 +481,10 @@ START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_
     uint64_t session = session_open();
     fault_everywhere(apply_crashes);
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
-    run_until(stands(leader), SECOND);
+    run_until(is_halted(leader), SECOND);
     /* A follower that pledges before its second fault does not stand, so the leader must not hear of a majority yet. */
     for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, leader, true);
-    run_until(stands(follower) && stands(other), SECOND);
+    run_until(is_halted(follower) && is_halted(other), SECOND);
     isolate(leader, false);
     cluster_run(cluster, 25 * SECOND);
     for (unsigned i = 0; i < 3; i++) {
@@ -503,13 +503,13 @@ START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_
 }
 END_TEST
 
-START_TEST(leader_whose_machine_does_not_start_gives_way_to_a_voter_that_stands_at_the_command) /* X4 */
+START_TEST(leader_whose_machine_does_not_start_gives_way_to_a_voter_that_is_halted_at_the_command) /* X4 */
 {
     begin();
     fault_everywhere(apply_crashes);
     propose_to(CLUSTER_FAULTY);
     cluster_machine_fault(cluster, leader, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
-    run_until(stands(follower) && stands(other), SECOND);
+    run_until(is_halted(follower) && is_halted(other), SECOND);
     cluster_machine_fault(cluster, leader, (struct cluster_fault){.call = CALL_OPEN});
     cluster_machine_kill(cluster, leader);
     cluster_run(cluster, 3 * SECOND);
@@ -525,7 +525,7 @@ START_TEST(operator_may_skip_when_the_other_voters_never_reach_the_command) /* X
     cluster_machine_kill(cluster, follower);
     cluster_machine_kill(cluster, other);
     uint32_t command = propose_to(CLUSTER_FAULTY);
-    run_until(stands(leader), SECOND);
+    run_until(is_halted(leader), SECOND);
     expect_refusal(skip(2, false), "most voters have not failed there yet");
     expect_done(skip(2, true));
     ck_assert_int_eq(outcome_of(command).state, PROPOSAL_SKIPPED);
@@ -545,7 +545,7 @@ START_TEST(machine_that_starts_again_and_meets_a_damaged_entry_gets_it_back_at_t
 }
 END_TEST
 
-START_TEST(standing_leader_gives_no_read_index) /* X4 */
+START_TEST(halted_leader_gives_no_read_index) /* X4 */
 {
     begin();
     cluster_machine_fault(cluster, leader, apply_crashes);
@@ -553,7 +553,7 @@ START_TEST(standing_leader_gives_no_read_index) /* X4 */
     cluster_machine_fault(cluster, other, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
     cluster_pause(cluster, follower, true); /* so that no decision comes */
     propose_to(CLUSTER_FAULTY);
-    run_until(stands(leader), SECOND);
+    run_until(is_halted(leader), SECOND);
     uint32_t query = cluster_query(cluster, other, NODE_FOLLOWER, false);
     run_until(cluster_query_result(cluster, query)->done, SECOND);
     ck_assert_int_eq(answer_of(query), LOCKSTEP_EUNAVAILABLE);
@@ -566,7 +566,7 @@ START_TEST(repaired_version_takes_over_within_the_entry) /* X5 */
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
     uint32_t before = propose_to(CLUSTER_OVERDRAFT), faulty = propose_to(CLUSTER_FAULTY);
     ck_assert_int_eq(outcome_of(before).code, 4);
-    run_until(stands(leader), SECOND);
+    run_until(is_halted(leader), SECOND);
     expect_done(upgrade(CLUSTER_V2));
     expect_words(result.text, "active from position 3 on");
     ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_APPLIED);
@@ -612,7 +612,7 @@ START_TEST(bad_release_is_replaced_under_load_without_a_further_skip) /* U6 */
 }
 END_TEST
 
-START_TEST(trial_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command) /* U6 */
+START_TEST(dry_run_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command) /* U6 */
 {
     begin();
     cluster_machine_fault(cluster, other,
@@ -634,7 +634,7 @@ START_TEST(comparison_begins_again_if_the_active_version_fails_there_first) /* U
 }
 END_TEST
 
-START_TEST(upgrade_that_is_decided_after_a_faulty_command_begins_at_that_command) /* U6 */
+START_TEST(upgrade_that_is_appended_after_a_faulty_command_begins_at_that_command) /* U6 */
 {
     begin();
     struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
@@ -655,7 +655,7 @@ START_TEST(upgrade_that_is_decided_after_a_faulty_command_begins_at_that_command
 }
 END_TEST
 
-START_TEST(repaired_version_replaces_a_standing_machine_without_snapshots) /* U6, X5 */
+START_TEST(repaired_version_replaces_a_halted_machine_without_snapshots) /* U6, X5 */
 {
     begin_with((struct cluster_options){.stops_on_fault = true, .version = CLUSTER_V1_PLAIN});
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1_PLAIN});
@@ -678,7 +678,7 @@ START_TEST(client_does_not_notice_a_single_crash) /* X3 */
         ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).state, PROPOSAL_APPLIED);
         expect_healthy(CLUSTER_V1);
         ck_assert_uint_eq(status_of(cluster, victim).counters.machine_faults, 1 + round / 3);
-        ck_assert_uint_eq(status_of(cluster, victim).counters.states_taken, 0);
+        ck_assert_uint_eq(status_of(cluster, victim).counters.state_transfers, 0);
     }
 }
 END_TEST
@@ -697,21 +697,21 @@ START_TEST(replica_that_always_crashes_takes_the_state_of_a_member_that_has_appl
     cluster_run(cluster, 3 * SECOND);
     expect_healthy(CLUSTER_V1);
     ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, faulty, leader, true)).state, PROPOSAL_APPLIED);
-    ck_assert_int_eq((int)status_of(cluster, leader).counters.states_taken, _i & 1);
-    ck_assert_int_eq((int)status_of(cluster, follower).counters.states_taken, _i >> 1);
+    ck_assert_int_eq((int)status_of(cluster, leader).counters.state_transfers, _i & 1);
+    ck_assert_int_eq((int)status_of(cluster, follower).counters.state_transfers, _i >> 1);
     power_cut_everywhere();
     expect_healthy(CLUSTER_V1);
 }
 END_TEST
 
 /* _i: the takeover 0 = finds the disk full; 1 = hangs while it reads the state */
-START_TEST(install_of_the_leader_replaces_a_takeover) /* D3 */
+START_TEST(install_of_the_leader_replaces_a_state_transfer) /* D3 */
 {
     begin();
     cluster_machine_fault(cluster, follower, apply_crashes);
     cluster_files_full(cluster, follower, true);
     propose_to(CLUSTER_FAULTY);
-    run_until(stands(follower), SECOND);
+    run_until(is_halted(follower), SECOND);
     cluster_run(cluster, 4 * SECOND);
     if (_i)
         cluster_machine_fault(cluster, follower,
@@ -722,19 +722,19 @@ START_TEST(install_of_the_leader_replaces_a_takeover) /* D3 */
     isolate(follower, true);
     cluster_run(cluster, SECOND);
     fill_log();
-    ck_assert(stands(follower));
+    ck_assert(is_halted(follower));
 
     cluster_files_full(cluster, follower, false);
     isolate(follower, false);
     expect_healthy(CLUSTER_V1);
-    ck_assert_uint_eq(status_of(cluster, follower).counters.states_taken, 0);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 0);
 }
 END_TEST
 
 /* --- other calls --- */
 
 /* _i: bit 0 = restore(), and not open(); bit 1 = on all replicas */
-START_TEST(replica_whose_machine_does_not_start_stands_and_votes) /* X3, X4 */
+START_TEST(replica_whose_machine_does_not_start_halts_and_votes) /* X3, X4 */
 {
     struct cluster_fault fault = {.call = _i & 1 ? CALL_RESTORE : CALL_OPEN};
     begin();
@@ -840,7 +840,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, faulty_commands_with_the_same_bytes_cost_as_much_as_one, 0, 2);
     tcase_add_loop_test(tests, one_confirmation_covers_all_faulty_commands_in_the_log, 0, 4);
     tcase_add_test(tests, start_knows_more_skipped_commands_than_the_record_keeps);
-    tcase_add_test(tests, no_snapshot_lies_between_a_command_and_its_decision);
+    tcase_add_test(tests, no_snapshot_lies_between_a_command_and_its_machine_change);
     tcase_add_test(tests, repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute);
     tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
     tcase_add_test(tests, a_request_that_broke_the_machine_is_refused_only_to_its_own_client);
@@ -852,29 +852,29 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_entry, 0, 4);
     tcase_add_loop_test(tests, frozen_member_is_waited_for_only_if_it_may_have_the_command, 0, 2);
     tcase_add_test(tests, member_that_hears_the_leader_but_is_not_heard_gets_no_command);
-    tcase_add_test(tests, survivor_whose_log_ends_before_the_decision_waits_for_the_operator);
+    tcase_add_test(tests, survivor_whose_log_ends_before_the_machine_change_waits_for_the_operator);
     tcase_add_test(tests, operator_may_skip_without_a_member_that_reports_but_hears_nothing);
     tcase_add_test(tests, member_that_is_lost_after_the_command_is_waited_for);
     tcase_add_loop_test(tests, operator_must_confirm_a_skip_if_a_member_is_lost_or_was_restarted, 0, 2);
     tcase_add_loop_test(tests, answered_command_that_crashes_every_replay_waits_for_the_operator, 0, 4);
     tcase_add_loop_test(tests, replica_that_has_applied_a_skipped_command_gives_its_state_up, 0, 2);
     tcase_add_test(tests, cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_until_the_skip);
-    tcase_add_test(tests, leader_whose_machine_does_not_start_gives_way_to_a_voter_that_stands_at_the_command);
+    tcase_add_test(tests, leader_whose_machine_does_not_start_gives_way_to_a_voter_that_is_halted_at_the_command);
     tcase_add_test(tests, operator_may_skip_when_the_other_voters_never_reach_the_command);
     tcase_add_test(tests, machine_that_starts_again_and_meets_a_damaged_entry_gets_it_back_at_the_next_start);
-    tcase_add_test(tests, standing_leader_gives_no_read_index);
+    tcase_add_test(tests, halted_leader_gives_no_read_index);
     tcase_add_loop_test(tests, repaired_version_takes_over_within_the_entry, 0, 2);
     tcase_add_loop_test(tests, bad_release_is_replaced_under_load_without_a_further_skip, 0, 4);
-    tcase_add_test(tests, trial_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command);
+    tcase_add_test(tests, dry_run_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command);
     tcase_add_test(tests, comparison_begins_again_if_the_active_version_fails_there_first);
     tcase_add_test(tests, confirmation_of_an_upgrade_does_not_cover_a_place_where_the_machine_is_halted_later);
-    tcase_add_test(tests, upgrade_that_is_decided_after_a_faulty_command_begins_at_that_command);
-    tcase_add_test(tests, repaired_version_replaces_a_standing_machine_without_snapshots);
+    tcase_add_test(tests, upgrade_that_is_appended_after_a_faulty_command_begins_at_that_command);
+    tcase_add_test(tests, repaired_version_replaces_a_halted_machine_without_snapshots);
     tcase_add_test(tests, client_does_not_notice_a_single_crash);
     tcase_add_loop_test(tests, replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command, 1,
                         4);
-    tcase_add_loop_test(tests, install_of_the_leader_replaces_a_takeover, 0, 2);
-    tcase_add_loop_test(tests, replica_whose_machine_does_not_start_stands_and_votes, 0, 4);
+    tcase_add_loop_test(tests, install_of_the_leader_replaces_a_state_transfer, 0, 2);
+    tcase_add_loop_test(tests, replica_whose_machine_does_not_start_halts_and_votes, 0, 4);
     tcase_add_loop_test(tests, machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails, 0, ROWS(optional_calls));
     tcase_add_test(tests, slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply);
     tcase_add_test(tests, query_that_crashes_fails_alone_and_is_refused_for_a_minute);

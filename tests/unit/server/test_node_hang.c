@@ -19,7 +19,7 @@ static raft_index commit_of(struct cluster *cluster, unsigned node)
     return status.raft.commit;
 }
 
-START_TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stood) /* M4 */
+START_TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped) /* M4 */
 {
     for (unsigned leads = 0; leads < 2; leads++) { /* on a follower, on the leader */
         struct cluster *cluster = cluster_open(&(struct cluster_options){
@@ -73,7 +73,7 @@ START_TEST(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied
 }
 END_TEST
 
-START_TEST(a_host_that_stood_still_does_not_blame_its_machine) /* X9 */
+START_TEST(a_host_that_was_paused_does_not_blame_its_machine) /* X9 */
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 1, .seed = unit_seed(0x4c)});
     cluster_machine_hang(cluster, leader_of(cluster), true);
@@ -129,8 +129,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_replica_that_always_lags_is_compared);
     tcase_add_test(tests, a_command_that_needs_six_seconds_everywhere_is_answered);
     tcase_add_loop_test(tests, a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command, 1, 3);
-    tcase_add_test(tests, a_host_that_stood_still_does_not_blame_its_machine);
-    tcase_add_test(tests, a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stood);
+    tcase_add_test(tests, a_host_that_was_paused_does_not_blame_its_machine);
+    tcase_add_test(tests, a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stopped);
 }
 
 int main(void)

@@ -155,7 +155,7 @@ END_TEST
 START_TEST(status_says_that_commands_wait_for_another_version)
 {
     begin();
-    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .spares_trials = true});
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .spares_dry_runs = true});
     struct node_machine_request request = upgrade_ask(CLUSTER_V2);
     for (unsigned k = 0; k < 40; k++) {
         node_machine_request(cluster_node(cluster, leader), &request, &result);

@@ -512,7 +512,7 @@ static const struct {
     [PROBLEM_BEHIND] = {leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
     [PROBLEM_SNAPSHOT_REFUSED] = {cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
     [PROBLEM_MACHINE_SLOW] = {machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
-    [PROBLEM_MACHINE_STANDS] = {command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
+    [PROBLEM_MACHINE_HALTED] = {command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
     [PROBLEM_MACHINE_DELAYED] = {killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
     [PROBLEM_MACHINE_IMPAIRED] = {hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
     [PROBLEM_MEMORY_LOW] = {little_memory, LEVEL_WARN, 1, "the machine uses 930 MiB, and runner.memory is 1"},
@@ -548,7 +548,7 @@ static const struct {
                             "payments --exec PROGRAM`, or see why the jobs do not end.|lockstep jobs payments"},
     [PROBLEM_MESSAGES_STUCK] = {messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
     [PROBLEM_TIMERS_LATE] = {timers_overdue, LEVEL_WARN, 1, "Timers go off 5 min late.|"},
-    [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep letters"},
+    [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep dead-letters"},
     [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
     [PROBLEM_SETTINGS_CHANGING] = {rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
     [PROBLEM_SETTINGS_DIFFER] = {file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
@@ -576,7 +576,7 @@ START_TEST(every_problem_is_shown_and_ends)
     const struct problem_kind *kind = &problem_kinds[code];
     ck_assert_msg(kind->code != NULL && cases[code].set != NULL, "problem %d needs a row and a case", _i);
     ck_assert(strlen(kind->cell) <= 16 && kind->meaning[0] != 0 && kind->by_itself[0] != 0 && kind->to_do[0] != 0);
-    begin_with((struct cluster_options){.stops_on_fault = code == PROBLEM_MACHINE_STANDS,
+    begin_with((struct cluster_options){.stops_on_fault = code == PROBLEM_MACHINE_HALTED,
                                         .snapshot_look_ns = code == PROBLEM_DISK_DAMAGED ? SECOND : 0});
     ck_assert_uint_eq(view(other)->problem_count, 0);
 

@@ -18,13 +18,13 @@ static void make_differ(unsigned i)
     cluster_run(cluster, 4 * SECOND);
 }
 
-static void expect_repaired(unsigned odd, uint64_t states_taken)
+static void expect_repaired(unsigned odd, uint64_t state_transfers)
 {
     expect_healthy(CLUSTER_V1);
     cluster_run(cluster, 3 * SECOND);
     for (unsigned i = 0; i < 3; i++) {
         ck_assert_str_eq(warnings_of(i), "");
-        ck_assert_uint_eq(status_of(cluster, i).counters.states_taken, i == odd ? states_taken : 0);
+        ck_assert_uint_eq(status_of(cluster, i).counters.state_transfers, i == odd ? state_transfers : 0);
     }
 }
 
@@ -156,7 +156,7 @@ START_TEST(machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_
     cluster_machine_kill(cluster, follower);
     cluster_run(cluster, 50 * CLUSTER_MS);
     make_differ(follower);
-    ck_assert_uint_eq(status_of(cluster, follower).counters.states_taken, 1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
 }
 END_TEST
 
@@ -171,7 +171,7 @@ START_TEST(state_comes_from_the_majority_and_not_from_a_member_without_a_hash) /
         fill_log();
     }
     make_differ(odd);
-    ck_assert_uint_eq(status_of(cluster, odd).counters.states_taken, 1);
+    ck_assert_uint_eq(status_of(cluster, odd).counters.state_transfers, 1);
 }
 END_TEST
 
@@ -214,7 +214,7 @@ START_TEST(majority_whose_replay_differs_takes_the_state_of_the_member_that_has_
         const struct node_status status = status_of(cluster, i);
         ck_assert(status.runner.reply_hash.low == first.reply_hash.low);
         ck_assert(status.runner.state_hash.low == first.state_hash.low);
-        ck_assert_uint_eq(status.counters.states_taken, i != other);
+        ck_assert_uint_eq(status.counters.state_transfers, i != other);
         ck_assert_int_eq(replay_alarm(i), i != other);
     }
     expect_healthy(CLUSTER_V1);
@@ -234,7 +234,7 @@ START_TEST(replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on)
     expect_healthy(CLUSTER_V1);
 
     make_differ(follower); /* the replicas count for a majority again */
-    ck_assert_uint_eq(status_of(cluster, follower).counters.states_taken, 1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
 }
 END_TEST
 
@@ -251,7 +251,7 @@ START_TEST(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majo
     cluster_clock_set(cluster, 2, true);
     start_node(other);
     cluster_run(cluster, 20 * SECOND);
-    ck_assert_uint_eq(status_of(cluster, follower).counters.states_taken, 1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
     ck_assert(!status_of(cluster, leader).state_differs);
     ck_assert(status_of(cluster, leader).runner.reply_hash.low == first.reply_hash.low);
     expect_words(warnings_of(leader), "no majority agrees");

@@ -289,7 +289,7 @@ static int64_t log_time_late_ms(struct cluster *cluster)
     return ((int64_t)cluster_wall_ns(cluster) - (int64_t)cluster_log_time_ns(cluster, leader)) / (int64_t)CLUSTER_MS;
 }
 
-START_TEST(no_session_ends_while_all_nodes_stand_still) /* M8: also where the old leader goes on */
+START_TEST(no_session_ends_while_all_nodes_are_paused) /* M8: also where the old leader goes on */
 {
     for (unsigned nodes = 1; nodes <= 3; nodes += 2) {
         struct cluster *cluster = start(nodes, 11, 3 * SECOND);
@@ -451,7 +451,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, what_became_of_a_command_can_be_asked_of_any_node);
     tcase_add_test(tests, an_idle_session_ends_though_nobody_proposes_anything);
     tcase_add_test(tests, a_new_leader_gives_every_session_its_whole_time);
-    tcase_add_test(tests, no_session_ends_while_all_nodes_stand_still);
+    tcase_add_test(tests, no_session_ends_while_all_nodes_are_paused);
     tcase_add_test(tests, no_session_ends_while_the_disk_is_full);
     tcase_add_test(tests, no_session_ends_while_leadership_is_handed_over_in_vain);
     tcase_add_test(tests, no_session_ends_while_its_leader_is_stopping);

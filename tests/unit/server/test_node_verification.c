@@ -126,7 +126,7 @@ START_TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* 
     propose_many(cluster, leader, 200, 1);
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1, .how = CLUSTER_FAILS});
     upgrade_ask(CLUSTER_V2);
-    run_until(node_decided(cluster_node(cluster, leader)) != 0, SECOND);
+    run_until(node_machine_change_index(cluster_node(cluster, leader)) != 0, SECOND);
 }
 END_TEST
 
@@ -148,7 +148,7 @@ START_TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* 
         (struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true, .times = 1});
     cluster_machine_skew(cluster, follower, 1);
     propose_to(0);
-    run_until(status_of(cluster, follower).counters.states_taken == 1, MINUTE);
+    run_until(status_of(cluster, follower).counters.state_transfers == 1, MINUTE);
 }
 END_TEST
 
@@ -202,13 +202,13 @@ START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 *
         expect_words(warnings_of(leader), "lose state, so the log grows; start the nodes with a repaired file");
         fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
         propose_to(CLUSTER_FAULTY);
-        run_until(stands(leader), 5 * SECOND);
+        run_until(is_halted(leader), 5 * SECOND);
     }
     expect_refusal(upgrade(CLUSTER_V2), "cannot write its whole state");
     fault_everywhere((struct cluster_fault){
         .call = CALL_SNAPSHOT, .how = CLUSTER_FORGETS, .in_writer = true, .version = CLUSTER_V1_MENDED});
     for (unsigned i = 0; i < node_count; i++) restart_with(i, CLUSTER_V1_MENDED, true);
-    expect_refusal(upgrade(CLUSTER_V2), "--stand-in-for"); /* a stand-in with the same fault does not help */
+    expect_refusal(upgrade(CLUSTER_V2), "--substitute-for"); /* a stand-in with the same fault does not help */
     fault_everywhere(no_fault);
     expect_done(upgrade(CLUSTER_V2));
     expect_healthy(CLUSTER_V2);

@@ -20,7 +20,7 @@ static struct machine_record record_at(unsigned i)
 }
 
 static const struct cluster_fault v2_does_not_start = {
-    .call = CALL_RESTORE, .version = CLUSTER_V2, .spares_trials = true};
+    .call = CALL_RESTORE, .version = CLUSTER_V2, .spares_dry_runs = true};
 
 /* --- upgrades --- */
 
@@ -68,7 +68,7 @@ START_TEST(old_version_answers_local_queries_while_commands_wait_for_its_success
 {
     begin();
     fault_everywhere(
-        (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1, .spares_trials = true});
+        (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1, .spares_dry_runs = true});
     upgrade_ask(CLUSTER_V2);
     cluster_run(cluster, 28 * SECOND);
     uint32_t command = propose_to(0), newest = cluster_query(cluster, leader, NODE_LINEARIZABLE, false);
@@ -82,7 +82,7 @@ START_TEST(old_version_answers_local_queries_while_commands_wait_for_its_success
 }
 END_TEST
 
-START_TEST(trial_that_fails_on_one_member_changes_nothing) /* U6 */
+START_TEST(dry_run_that_fails_on_one_member_changes_nothing) /* U6 */
 {
     static const struct {
         struct cluster_fault fault;
@@ -119,7 +119,7 @@ START_TEST(version_is_named_only_when_a_majority_has_stored_it) /* U2 */
 END_TEST
 
 /* _i: 0 = the process crashes; 1 = the disk has no space for the file */
-START_TEST(replica_that_cannot_start_the_new_version_stands_until_it_can) /* U4 */
+START_TEST(replica_that_cannot_start_the_new_version_is_halted_until_it_can) /* U4 */
 {
     begin();
     isolate(follower, true);
@@ -187,7 +187,7 @@ START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /*
     upgrade_ask(CLUSTER_V2);
     /* The command comes after the trials, which need a running machine, and before the decision. */
     for (unsigned i = 0; i < node_count; i++)
-        run_until(node_trial_report(cluster_node(cluster, i))->state == TRIAL_PASSED, SECOND);
+        run_until(node_dry_run_report(cluster_node(cluster, i))->state == DRY_RUN_PASSED, SECOND);
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
     run_until(record_at(leader).active_index != 0, SECOND);
     cluster_run(cluster, 45 * SECOND); /* the second try hangs */
@@ -251,7 +251,7 @@ START_TEST(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state) 
     expect_healthy(CLUSTER_V3);
     ck_assert_int_eq(cluster_applied_by(cluster, follower, position), CLUSTER_V2);
     ck_assert_int_eq(file_at(follower, CLUSTER_V2) == NULL, _i);
-    ck_assert_int_eq((int)status_of(cluster, follower).counters.states_taken, _i);
+    ck_assert_int_eq((int)status_of(cluster, follower).counters.state_transfers, _i);
 }
 END_TEST
 
@@ -316,7 +316,7 @@ START_TEST(files_that_may_not_travel_are_stored_by_the_operator) /* U8 */
     expect_words(warnings_of(other), "run `lockstep machine store FILE`");
     ck_assert_ptr_null(file_at(other, CLUSTER_V2));
     expect_done(store(other, CLUSTER_V2));
-    run_until(!stands(other), SECOND);
+    run_until(!is_halted(other), SECOND);
     expect_healthy(CLUSTER_V2);
 }
 END_TEST
@@ -438,7 +438,7 @@ START_TEST(old_configured_file_does_not_come_back_after_an_upgrade) /* U1 */
 }
 END_TEST
 
-START_TEST(trial_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
+START_TEST(dry_run_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1, .in_writer = true});
@@ -447,7 +447,7 @@ START_TEST(trial_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
 }
 END_TEST
 
-START_TEST(trial_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 */
+START_TEST(dry_run_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true});
@@ -458,7 +458,7 @@ START_TEST(trial_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 *
 }
 END_TEST
 
-START_TEST(configured_file_still_stands_in_when_it_has_become_active) /* U7 */
+START_TEST(configured_file_still_substitutes_when_it_has_become_active) /* U7 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
@@ -469,7 +469,7 @@ START_TEST(configured_file_still_stands_in_when_it_has_become_active) /* U7 */
 }
 END_TEST
 
-START_TEST(configured_file_with_another_text_stands_in_for_nothing) /* U7 */
+START_TEST(configured_file_with_another_text_substitutes_for_nothing) /* U7 */
 {
     begin();
     restart_with(follower, CLUSTER_V2, true);
@@ -477,7 +477,7 @@ START_TEST(configured_file_with_another_text_stands_in_for_nothing) /* U7 */
 }
 END_TEST
 
-START_TEST(configured_file_stands_in_only_for_the_named_version) /* U7 */
+START_TEST(configured_file_substitutes_only_for_the_named_version) /* U7 */
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -506,13 +506,13 @@ START_TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U5, U8 */
 }
 END_TEST
 
-START_TEST(configured_file_stands_in_for_a_version_that_cannot_hand_its_state_over) /* U7 */
+START_TEST(configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over) /* U7 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
     power_cut_everywhere();
     char flag[32];
-    snprintf(flag, sizeof flag, "--stand-in-for %.12s",
+    snprintf(flag, sizeof flag, "--substitute-for %.12s",
              version_hex(&cluster_version_file(cluster, CLUSTER_V1)->id).text);
     expect_refusal(upgrade(CLUSTER_V1_MENDED), flag);
     for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V1_MENDED, true);
@@ -653,9 +653,9 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, refused_command_stays_refused_under_a_version_that_allows_it, 0, 4);
     tcase_add_loop_test(tests, upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm, 1, 4);
     tcase_add_test(tests, old_version_answers_local_queries_while_commands_wait_for_its_successor);
-    tcase_add_test(tests, trial_that_fails_on_one_member_changes_nothing);
+    tcase_add_test(tests, dry_run_that_fails_on_one_member_changes_nothing);
     tcase_add_test(tests, version_is_named_only_when_a_majority_has_stored_it);
-    tcase_add_loop_test(tests, replica_that_cannot_start_the_new_version_stands_until_it_can, 0, 2);
+    tcase_add_loop_test(tests, replica_that_cannot_start_the_new_version_is_halted_until_it_can, 0, 2);
     tcase_add_test(tests, leader_that_cannot_start_the_new_version_hands_over);
     tcase_add_loop_test(tests, version_that_starts_nowhere_is_taken_back_at_the_same_position, 0, 2);
     tcase_add_test(tests, upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing);
@@ -673,13 +673,13 @@ static void add(TCase *tests)
     tcase_add_test(tests, upgrade_does_not_fail_because_a_disk_was_full_earlier);
     tcase_add_test(tests, withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem);
     tcase_add_loop_test(tests, old_configured_file_does_not_come_back_after_an_upgrade, 0, 2);
-    tcase_add_test(tests, trial_fails_if_the_running_version_crashes_in_its_snapshot);
-    tcase_add_test(tests, trial_fails_if_the_running_version_hangs_in_its_snapshot);
-    tcase_add_test(tests, configured_file_still_stands_in_when_it_has_become_active);
-    tcase_add_test(tests, configured_file_with_another_text_stands_in_for_nothing);
-    tcase_add_test(tests, configured_file_stands_in_only_for_the_named_version);
+    tcase_add_test(tests, dry_run_fails_if_the_running_version_crashes_in_its_snapshot);
+    tcase_add_test(tests, dry_run_fails_if_the_running_version_hangs_in_its_snapshot);
+    tcase_add_test(tests, configured_file_still_substitutes_when_it_has_become_active);
+    tcase_add_test(tests, configured_file_with_another_text_substitutes_for_nothing);
+    tcase_add_test(tests, configured_file_substitutes_only_for_the_named_version);
     tcase_add_test(tests, snapshot_waits_for_a_file_that_may_not_travel);
-    tcase_add_test(tests, configured_file_stands_in_for_a_version_that_cannot_hand_its_state_over);
+    tcase_add_test(tests, configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over);
     tcase_add_test(tests, try_names_the_answers_that_differ_and_changes_nothing);
     tcase_add_test(tests, machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers);
     tcase_add_test(tests, level_is_raised_only_when_all_members_answer_and_read_it);

@@ -504,21 +504,21 @@ START_TEST(a_busy_stream_stays_in_order)
 }
 END_TEST
 
-START_TEST(a_skipped_or_barred_command_fails_alone_and_in_its_place) /* X7 */
+START_TEST(a_skipped_or_quarantined_command_fails_alone_and_in_its_place) /* X7 */
 {
     static const uint32_t outcomes[] = {PROPOSE_SKIPPED, PROPOSE_NOT_APPENDED, PROPOSE_NOT_APPENDED, PROPOSE_APPLIED};
     set_up();
-    rig.node.barred_seq = 2;
+    rig.node.quarantined_seq = 2;
     send_commands(1, 4);
     rig_settle(&rig);
     fake_answer(&rig.node, 1, LOCKSTEP_ESKIPPED);
     rig_settle(&rig);
-    fake_answer(&rig.node, 1, LOCKSTEP_EBARRED); /* as for a forwarded command */
+    fake_answer(&rig.node, 1, LOCKSTEP_EQUARANTINED); /* as for a forwarded command */
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     for (unsigned i = 0; i < 4; i++) {
         ck_assert_uint_eq(result_of(i).outcome, outcomes[i]);
-        ck_assert_int_eq(result_of(i).barred, outcomes[i] == PROPOSE_NOT_APPENDED);
+        ck_assert_int_eq(result_of(i).quarantined, outcomes[i] == PROPOSE_NOT_APPENDED);
     }
     ck_assert_uint_eq(result_of(0).response.reply.position, 1);
     ck_assert_mem_eq(result_of(3).response.reply.body, "c4", 2);
@@ -527,12 +527,12 @@ START_TEST(a_skipped_or_barred_command_fails_alone_and_in_its_place) /* X7 */
 }
 END_TEST
 
-START_TEST(at_a_standing_leader_commands_wait_only_behind_unanswered_commands) /* X4 */
+START_TEST(at_a_halted_leader_commands_wait_only_behind_unanswered_commands) /* X4 */
 {
     set_up();
     send_commands(1, 1);
     rig_settle(&rig);
-    rig.node.status.machine_stands = true;
+    rig.node.status.machine_halted = true;
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
     send_commands(2, 1);
     rig_settle(&rig);
@@ -572,8 +572,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_cancelled_stream_leaves_its_commands);
     tcase_add_test(tests, a_connection_that_closes_with_commands_out_leaves_nothing_behind);
     tcase_add_test(tests, a_busy_stream_stays_in_order);
-    tcase_add_test(tests, a_skipped_or_barred_command_fails_alone_and_in_its_place);
-    tcase_add_test(tests, at_a_standing_leader_commands_wait_only_behind_unanswered_commands);
+    tcase_add_test(tests, a_skipped_or_quarantined_command_fails_alone_and_in_its_place);
+    tcase_add_test(tests, at_a_halted_leader_commands_wait_only_behind_unanswered_commands);
 }
 
 int main(void)

@@ -279,13 +279,13 @@ START_TEST(an_answer_carries_index_position_and_up_to_a_mebibyte)
 }
 END_TEST
 
-START_TEST(in_a_trial_an_answer_carries_the_beginning_of_its_command)
+START_TEST(in_a_dry_run_an_answer_carries_the_beginning_of_its_command)
 {
     char text[100] = "";
     struct runner_answer answer;
     memset(text, 'e', sizeof text - 1);
     rig_open(&rig);
-    rig.setup.is_trial = true;
+    rig.setup.is_dry_run = true;
     rig_start(&rig);
     rig.channel.board->answer_from = 1;
     entry(&rig, "b3", text);
@@ -1061,7 +1061,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_missing_repeated_or_overwritten_entry_stops_the_machine);
     tcase_add_test(tests, commands_of_this_node_are_answered_in_order_and_others_are_not);
     tcase_add_test(tests, an_answer_carries_index_position_and_up_to_a_mebibyte);
-    tcase_add_test(tests, in_a_trial_an_answer_carries_the_beginning_of_its_command);
+    tcase_add_test(tests, in_a_dry_run_an_answer_carries_the_beginning_of_its_command);
     tcase_add_test(tests, an_answer_is_published_only_when_the_machine_asks_for_the_next_command);
     tcase_add_test(tests, a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wakes_it);
     tcase_add_test(tests, no_query_runs_inside_an_entry_though_there_is_space_for_its_answer);

@@ -148,7 +148,7 @@ static struct reply expect_reply(const char *text)
 
 /* --- taking --- */
 
-START_TEST(a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_entries_end)
+START_TEST(a_snapshot_is_due_after_so_many_bytes_and_lies_at_a_entries_end)
 {
     start(1500);
     fill(5);
@@ -240,10 +240,10 @@ START_TEST(a_wanted_snapshot_waits_until_the_frozen_state_is_written) /* T41 */
 {
     start(1);
     fill(3);
-    want(STATE_FOR_TRIAL);
+    want(STATE_FOR_DRY_RUN);
     ck_assert_uint_eq(take(&first), 1);
     ck_assert_uint_eq(take(&first), 3);
-    ck_assert_uint_eq(first.begin.purpose, STATE_FOR_TRIAL);
+    ck_assert_uint_eq(first.begin.purpose, STATE_FOR_DRY_RUN);
     ck_assert(!collect(&first));
 }
 END_TEST
@@ -605,7 +605,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_entries_end);
+    tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_lies_at_a_entries_end);
     tcase_add_test(tests, the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size);
     tcase_add_test(tests, the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for);
     tcase_add_test(tests, a_snapshot_is_due_at_the_first_entry_that_is_so_much_log_time_after_the_last_one);

@@ -246,7 +246,7 @@ START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_ano
         rig_run(&rig);
     }
     struct runner_status frozen = rig_status(&rig);
-    rig.channel.board->snapshot_wanted = STATE_FOR_TRIAL;
+    rig.channel.board->snapshot_wanted = STATE_FOR_DRY_RUN;
     struct threads old = start_machine(&rig), new = start_machine(&successor);
 
     /* While the writer waits for the node, the machine is not blamed (X9) and applies further commands. */

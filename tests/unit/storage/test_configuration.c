@@ -100,7 +100,7 @@ static struct configuration with_skipped(uint64_t count)
                                         .active = {{{3}}, "3 beta"},
                                         .active_index = 9,
                                         .active_from = 70,
-                                        .newest = {DECISION_VERSION, 9, 8, {9, 0}},
+                                        .newest = {MACHINE_CHANGE_VERSION, 9, 8, {9, 0}},
                                         .skipped_count = count};
     for (unsigned i = 0; i < machine_record_skipped(&c.machine); i++)
         c.machine.skipped[i] = (struct skipped_command){69 - i, {4, i, 5}, {CALL_APPLY, CAUSE_SIGNAL, 11}, 70};

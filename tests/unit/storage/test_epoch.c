@@ -286,7 +286,7 @@ START_TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
 }
 END_TEST
 
-START_TEST(the_members_that_a_backups_snapshot_stands_for_are_those_who_leave) /* R6 */
+START_TEST(the_members_in_a_backups_snapshot_are_those_who_leave) /* R6 */
 {
     char old[128], file[128], again[128];
     struct backup_summary summary;
@@ -615,7 +615,7 @@ static struct machine_record upgraded_directory(const char *directory, raft_inde
         later.members[later.member_count].role = later.member_count == 3 ? CONFIGURATION_INCOMING : CONFIGURATION_VOTER;
     }
     later.machine.active = (struct machine_version){second.id, "2"};
-    later.machine.newest = (struct decision){DECISION_VERSION, CONFIGURATION_AT, 0, {at, 0}};
+    later.machine.newest = (struct machine_change){MACHINE_CHANGE_VERSION, CONFIGURATION_AT, 0, {at, 0}};
     later.machine.skipped_count = 100;
     later.machine.skipped[SKIPPED_KEPT - 1].position = 3;
     old_directory(directory, true, &later);
@@ -681,7 +681,7 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, a_restored_directory_holds_all_that_was_committed_and_is_another_cluster);
     tcase_add_test(tests, a_restore_makes_the_folder_of_the_journal_on_its_disk);
-    tcase_add_test(tests, the_members_that_a_backups_snapshot_stands_for_are_those_who_leave);
+    tcase_add_test(tests, the_members_in_a_backups_snapshot_are_those_who_leave);
     tcase_add_test(tests, a_directory_that_holds_a_node_is_not_restored_into);
     tcase_add_test(tests, a_directory_that_was_half_restored_is_refused_by_a_start_and_by_a_restore);
     tcase_add_test(tests, a_survivor_goes_on_alone_with_all_that_it_has);

@@ -52,24 +52,24 @@ START_TEST(an_impossible_record_is_refused)
 {
     static const struct {
         const char *what;
-        struct decision decision;
+        struct machine_change machine_change;
         uint64_t skipped_count;
         bool valid;
     } cases[] = {
-        {"the birth", {DECISION_NONE, 0, 0, {0, 0}}, 0, true},
-        {"an upgrade", {DECISION_VERSION, 9, 0, {9, 0}}, 0, true},
-        {"a return", {DECISION_RETURN, 9, 8, {8, 0}}, 0, true},
-        {"a skip", {DECISION_SKIP, 9, 0, {7, 3}}, 1, true},
-        {"an entry without a kind", {DECISION_NONE, 9, 0, {9, 0}}, 0, false},
-        {"an unknown kind", {DECISION_SKIP + 1, 9, 0, {9, 0}}, 0, false},
-        {"a chain without an end", {DECISION_VERSION, 9, 9, {9, 0}}, 0, false},
-        {"no place", {DECISION_VERSION, 9, 0, {0, 0}}, 0, false},
-        {"a place in the future", {DECISION_VERSION, 9, 0, {10, 0}}, 0, false},
-        {"a skip without a skipped command", {DECISION_SKIP, 9, 0, {7, 3}}, 0, false},
-        {"a skip without a command", {DECISION_SKIP, 9, 0, {7, 0}}, 1, false},
+        {"the birth", {MACHINE_CHANGE_NONE, 0, 0, {0, 0}}, 0, true},
+        {"an upgrade", {MACHINE_CHANGE_VERSION, 9, 0, {9, 0}}, 0, true},
+        {"a return", {MACHINE_CHANGE_ROLLBACK, 9, 8, {8, 0}}, 0, true},
+        {"a skip", {MACHINE_CHANGE_SKIP, 9, 0, {7, 3}}, 1, true},
+        {"an entry without a kind", {MACHINE_CHANGE_NONE, 9, 0, {9, 0}}, 0, false},
+        {"an unknown kind", {MACHINE_CHANGE_SKIP + 1, 9, 0, {9, 0}}, 0, false},
+        {"a chain without an end", {MACHINE_CHANGE_VERSION, 9, 9, {9, 0}}, 0, false},
+        {"no place", {MACHINE_CHANGE_VERSION, 9, 0, {0, 0}}, 0, false},
+        {"a place in the future", {MACHINE_CHANGE_VERSION, 9, 0, {10, 0}}, 0, false},
+        {"a skip without a skipped command", {MACHINE_CHANGE_SKIP, 9, 0, {7, 3}}, 0, false},
+        {"a skip without a command", {MACHINE_CHANGE_SKIP, 9, 0, {7, 0}}, 1, false},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        struct machine_record record = {.newest = cases[i].decision, .skipped_count = cases[i].skipped_count};
+        struct machine_record record = {.newest = cases[i].machine_change, .skipped_count = cases[i].skipped_count};
         ck_assert_msg(machine_record_valid(&record) == cases[i].valid, "%s", cases[i].what);
     }
     ck_assert(!machine_record_valid(&(struct machine_record){.active.text = "1\n"}));

@@ -433,7 +433,7 @@ START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the older entries are gone,
 }
 END_TEST
 
-START_TEST(a_damaged_snapshot_stands_for_nothing_until_another_one_does) /* J7 */
+START_TEST(a_damaged_snapshot_covers_nothing_until_another_one_does) /* J7 */
 {
     struct storage_snapshot is;
     struct random random;
@@ -963,7 +963,7 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 cover
 }
 END_TEST
 
-START_TEST(damaged_entries_go_once_a_snapshot_stands_for_them) /* J7: even entries that the log would keep */
+START_TEST(damaged_entries_go_once_a_snapshot_covers_them) /* J7: even entries that the log would keep */
 {
     struct simulated on;
     struct storage_reader *its;
@@ -1149,10 +1149,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, what_a_crash_left_goes_at_the_next_start);
     tcase_add_test(tests, a_snapshot_of_another_format_is_refused_with_both_numbers);
     tcase_add_test(tests, a_snapshot_that_is_gone_is_named);
-    tcase_add_test(tests, a_damaged_snapshot_stands_for_nothing_until_another_one_does);
+    tcase_add_test(tests, a_damaged_snapshot_covers_nothing_until_another_one_does);
     tcase_add_test(tests, another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost);
     tcase_add_test(tests, a_snapshot_that_the_disk_does_not_give_counts_as_damaged);
-    tcase_add_test(tests, damaged_entries_go_once_a_snapshot_stands_for_them);
+    tcase_add_test(tests, damaged_entries_go_once_a_snapshot_covers_them);
     tcase_add_test(tests, a_snapshot_with_another_checksum_is_thrown_away);
     tcase_add_test(tests, another_snapshot_starts_from_its_beginning);
     tcase_add_test(tests, an_install_leaves_an_empty_log_that_goes_on_after_it);

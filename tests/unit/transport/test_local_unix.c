@@ -254,7 +254,7 @@ START_TEST(who_says_nothing_is_turned_away_after_a_while)
 END_TEST
 
 /* Both sides run in this process, so the jump of the clock pauses both. */
-START_TEST(who_stood_still_itself_waits_anew)
+START_TEST(a_process_that_was_paused_itself_waits_anew)
 {
     const struct local_hello h = hello();
     unsigned connection;
@@ -444,7 +444,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, garbage_as_hello_is_turned_away_and_the_owner_never_hears_of_it);
     tcase_add_test(tests, descriptors_in_a_hello_are_refused);
     tcase_add_test(tests, who_says_nothing_is_turned_away_after_a_while);
-    tcase_add_test(tests, who_stood_still_itself_waits_anew);
+    tcase_add_test(tests, a_process_that_was_paused_itself_waits_anew);
     tcase_add_test(tests, a_crowd_that_comes_right_after_a_member_does_not_displace_the_member);
     tcase_add_test(tests, many_strangers_crowd_each_other_out_and_a_member_still_gets_in);
     tcase_add_test(tests, where_no_descriptor_is_free_the_listener_rests_and_goes_on);
