@@ -105,7 +105,7 @@ struct command {
     X(command_member_remove)                                                                                           \
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
-    X(command_cluster_raise)                                                                                           \
+    X(command_cluster_finalize_upgrade)                                                                                           \
     X(command_cert_ca)                                                                                                 \
     X(command_cert_node)                                                                                               \
     X(command_cert_client)                                                                                             \

@@ -38,7 +38,7 @@ static bool draft_add(struct draft *draft, const char *word, bool is_quoted, cha
     }
     const char *value = word + name_bytes + 1;
     draft->end += sprintf(draft->end, "%s\"%.*s\":", draft->has_fields ? "," : " {", (int)name_bytes, word);
-    draft->end = is_quoted && value[0] == '"' ? stpcpy(draft->end, value) : spell_string(draft->end, value);
+    draft->end = is_quoted && value[0] == '"' ? stpcpy(draft->end, value) : format_string(draft->end, value);
     draft->has_fields = true;
     return true;
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - `lockstep machine try`, `upgrade`, `store`, `skip`, and `lockstep cluster raise`. Thread: main.
+/* machine.c - `lockstep machine try`, `upgrade`, `store`, `skip`, and `lockstep cluster finalize-upgrade`. Thread: main.
  *   check the file ─> DescribeMachine ─> ChangeMachine, again and again until the action is done
  * A response may ask for the file or for a confirmation first. The client library follows the leader, and a new leader
  * continues the action when it gets the same request. */
@@ -387,9 +387,9 @@ static int machine_skip_run(struct cli *cli)
     return action_run(cli, ACTION(SKIP), NULL, position);
 }
 
-static int cluster_raise_run(struct cli *cli)
+static int cluster_finalize_upgrade_run(struct cli *cli)
 {
-    return action_run(cli, ACTION(RAISE), NULL, 0);
+    return action_run(cli, ACTION(FINALIZE_UPGRADE), NULL, 0);
 }
 
 static const struct cli_flag try_flags[] = {
@@ -487,8 +487,8 @@ const struct command command_machine_skip = {
     .run = machine_skip_run,
 };
 
-const struct command command_cluster_raise = {
-    .name = "cluster raise",
+const struct command command_cluster_finalize_upgrade = {
+    .name = "cluster finalize-upgrade",
     .words = "",
     .text = "write the newest formats, once all members run this build",
     .details =
@@ -496,5 +496,5 @@ const struct command command_cluster_raise = {
         "A raise cannot be undone. It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
-    .run = cluster_raise_run,
+    .run = cluster_finalize_upgrade_run,
 };

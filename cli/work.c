@@ -125,7 +125,7 @@ static bool task_report_failure(struct work *work, const struct task *task)
     struct task_end end = {.outcome = "failed", .answer = word_of("")};
     uint64_t again_ms;
     snprintf(why, sizeof why, "%.*s", FAIL_WHY_BYTES - 1, task->program.failure);
-    *spell_string(quoted, why) = 0;
+    *format_string(quoted, why) = 0;
     (void)entity_call(work->entities, ENTITY_COMMAND, NULL, ".fail %s/%.*s {\"attempt\":%" PRIu64 ",\"why\":%s}",
                       work->cli->words[0], WORD_WHOLE(task->job.id), task->job.attempt, quoted);
     if (!work_was_answered(work)) return false;

@@ -117,8 +117,8 @@ static void guest_take_state(struct guest *guest, struct mailbox_record record)
 {
     if (record.type == RECORD_STATE_ABORT)
         (void)guest_fail(guest, "snapshot_begin() or snapshot_write() returned an error");
-    else if (record.type == RECORD_STATE && guest->heir != NULL)
-        (void)guest_put_state(guest->heir, record.bytes, record.count);
+    else if (record.type == RECORD_STATE && guest->successor != NULL)
+        (void)guest_put_state(guest->successor, record.bytes, record.count);
     else if (record.type == RECORD_STATE)
         kit_append(&guest->output, (struct word){(const char *)record.bytes, record.count});
 }
@@ -217,9 +217,9 @@ bool guest_freeze(struct guest *guest)
     return guest_work(guest);
 }
 
-bool guest_write(struct guest *guest, struct guest *heir)
+bool guest_write(struct guest *guest, struct guest *successor)
 {
-    guest->heir = heir;
+    guest->successor = successor;
     return guest_finish(guest, GUEST_WRITE);
 }
 

@@ -95,7 +95,7 @@ struct guest {
     struct channel channel;
     struct runner_status status;
     bool has_more;      /* the process has stopped in the middle of its work, and waits for the kit */
-    struct guest *heir; /* gets the snapshot that is being written; NULL = the snapshot becomes the answer */
+    struct guest *successor; /* gets the snapshot that is being written; NULL = the snapshot becomes the answer */
     struct entry_base base;
     struct entry_header header; /* of `entry` */
     struct buffer entry;        /* the open log entry */
@@ -122,8 +122,8 @@ bool guest_work(struct guest *guest);
 bool guest_end_state(struct guest *guest);
 /* Begin a snapshot. Commands may follow before it is written. */
 bool guest_freeze(struct guest *guest);
-/* Write the snapshot into the inbox of `heir`, or into the answer if `heir` is NULL. */
-bool guest_write(struct guest *guest, struct guest *heir);
+/* Write the snapshot into the inbox of `successor`, or into the answer if `successor` is NULL. */
+bool guest_write(struct guest *guest, struct guest *successor);
 void guest_stop(struct guest *guest);
 
 /* --- a log that the kit makes up --- */

@@ -299,7 +299,7 @@ enum node_machine_action {
     NODE_MACHINE_TRY,        /* any node: compare the answers of a stored version with those of the active version */
     NODE_MACHINE_UPGRADE,    /* the leader: try a stored version on all members, then make it the active version */
     NODE_MACHINE_SKIP,       /* the leader: skip the command before which it stands */
-    NODE_MACHINE_RAISE,      /* the leader: raise the format level */
+    NODE_MACHINE_FINALIZE_UPGRADE,      /* the leader: raise the format level */
     NODE_MACHINE_CONFIGURED, /* as UPGRADE, to the file that all members are configured with */
 };
 

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dead_letters.c - keeps dead letters until a person sends them again or drops them.
  *
- * A dead letter is a note: a struct dead_letter_head, the text of envelope_spell(), a tab and the reason. If the client that caused it
+ * A dead letter is a system cell: a struct dead_letter_head, the text of envelope_format(), a tab and the reason. If the client that caused it
  * has a name, a zero byte and the name follow. As text, a letter needs no
- * layout, and outlives every upgrade. A second note finds the letter by the hash of that text, so that equal letters are counted.
+ * layout, and outlives every upgrade. A second system cell finds the letter by the hash of that text, so that equal letters are counted.
  * Rules, worded in README.md: Y8 comes-back; Y14 no-retry. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -25,12 +25,12 @@ struct dead_letter {
 static bool dead_letter_load(struct entities *e, uint64_t number, struct dead_letter *ret)
 {
     ret->number = number;
-    return note_load(e, NOTE_DEAD_LETTER, number, &ret->head, sizeof ret->head, &ret->text);
+    return system_cell_load(e, SYSTEM_CELL_DEAD_LETTER, number, &ret->head, sizeof ret->head, &ret->text);
 }
 
 static void dead_letter_store(struct entities *e, const struct dead_letter *dead_letter)
 {
-    note_store(e, NOTE_DEAD_LETTER, dead_letter->number, &dead_letter->head, sizeof dead_letter->head, dead_letter->text, NEVER);
+    system_cell_store(e, SYSTEM_CELL_DEAD_LETTER, dead_letter->number, &dead_letter->head, sizeof dead_letter->head, dead_letter->text, NEVER);
 }
 
 static uint64_t dead_letter_hash(const struct dead_letter *dead_letter)
@@ -38,7 +38,7 @@ static uint64_t dead_letter_hash(const struct dead_letter *dead_letter)
     return XXH3_64bits_withSeed(dead_letter->text.text, dead_letter->text.bytes, dead_letter->head.incarnation);
 }
 
-static char *dead_letter_spell(struct entities *e, char *to, uint64_t number)
+static char *dead_letter_format(struct entities *e, char *to, uint64_t number)
 {
     struct dead_letter dead_letter;
     (void)dead_letter_load(e, number, &dead_letter);
@@ -51,7 +51,7 @@ static bool dead_letter_find_equal(struct entities *e, struct dead_letter *dead_
 {
     struct dead_letter kept;
     uint64_t number;
-    if (!note_read(e, NOTE_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)), &number, sizeof number) ||
+    if (!system_cell_read(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)), &number, sizeof number) ||
         !dead_letter_load(e, number, &kept) || kept.head.incarnation != dead_letter->head.incarnation ||
         kept.text.bytes != dead_letter->text.bytes || memcmp(kept.text.text, dead_letter->text.text, kept.text.bytes) != 0)
         return false;
@@ -61,19 +61,19 @@ static bool dead_letter_find_equal(struct entities *e, struct dead_letter *dead_
 
 void dead_letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message)
 {
-    char *end = stpcpy(stpcpy(envelope_spell(e->line, envelope, code, message), "\t"), e->why);
+    char *end = stpcpy(stpcpy(envelope_format(e->line, envelope, code, message), "\t"), e->why);
     if (e->client[0] != 0) end = stpcpy(end + 1, e->client);
     struct dead_letter dead_letter = {.head.incarnation = envelope->incarnation, .text = word_between(e->line, end)};
     if (!dead_letter_find_equal(e, &dead_letter)) {
-        dead_letter.number = note_new_number(e, NOTE_DEAD_LETTER);
-        dead_letter.head.links = list_append(e, &e->ledger.dead_letters, NOTE_DEAD_LETTER, 0, dead_letter.number);
-        note_write(e, NOTE_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(&dead_letter)), &dead_letter.number, sizeof dead_letter.number);
+        dead_letter.number = system_cell_new_number(e, SYSTEM_CELL_DEAD_LETTER);
+        dead_letter.head.links = list_append(e, &e->ledger.dead_letters, SYSTEM_CELL_DEAD_LETTER, 0, dead_letter.number);
+        system_cell_write(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(&dead_letter)), &dead_letter.number, sizeof dead_letter.number);
     }
     dead_letter.head.copies++;
     e->ledger.dead_letter_copies++;
     dead_letter_store(e, &dead_letter);
     if (e->events == NULL) return;
-    end = dead_letter_spell(e, e->line, dead_letter.number);
+    end = dead_letter_format(e, e->line, dead_letter.number);
     e->events->event(e->events, ".dead-letter", strlen(".dead-letter"), e->line, (size_t)(end - e->line));
 }
 
@@ -90,16 +90,16 @@ static int32_t dead_letter_find(struct entities *e, struct scan *command, struct
 
 static void dead_letter_settle(struct entities *e, struct dead_letter *dead_letter, const struct envelope *envelope, uint64_t copies)
 {
-    mail_settle(e, envelope, copies);
+    dispatcher_settle(e, envelope, copies);
     e->ledger.dead_letter_copies -= copies;
     dead_letter->head.copies -= copies;
     if (dead_letter->head.copies != 0) {
         dead_letter_store(e, dead_letter);
         return;
     }
-    list_remove(e, &e->ledger.dead_letters, NOTE_DEAD_LETTER, 0, dead_letter->head.links);
-    note_remove(e, NOTE_DEAD_LETTER, NUMBER_KEY(dead_letter->number));
-    note_remove(e, NOTE_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)));
+    list_remove(e, &e->ledger.dead_letters, SYSTEM_CELL_DEAD_LETTER, 0, dead_letter->head.links);
+    system_cell_remove(e, SYSTEM_CELL_DEAD_LETTER, NUMBER_KEY(dead_letter->number));
+    system_cell_remove(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)));
 }
 
 /* Y14: the rest of the command runs under the name of the client that caused the letter. That client may have chosen the
@@ -143,5 +143,5 @@ int32_t dead_letters_drop(struct entities *e, struct scan *scan)
 
 int32_t dead_letters_list(struct entities *e, struct scan *scan)
 {
-    return list_query(e, scan, &e->ledger.dead_letters, NOTE_DEAD_LETTER, dead_letter_spell);
+    return list_query(e, scan, &e->ledger.dead_letters, SYSTEM_CELL_DEAD_LETTER, dead_letter_format);
 }

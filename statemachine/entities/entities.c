@@ -35,14 +35,14 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     envelope.code = envelope.from.bytes = 0;
     envelope.incarnation = 0;
     int32_t code = address_read(e, scan_word(scan), &envelope.to);
-    envelope.kind = !scan_is_at_end(scan) && *scan->at == '.' ? MAIL_CONTROL : LOCKSTEP_MESSAGE;
+    envelope.kind = !scan_is_at_end(scan) && *scan->at == '.' ? ENVELOPE_CONTROL : LOCKSTEP_MESSAGE;
     if (code == 0) code = message_read(e, scan, &envelope);
-    if (code == 0 && envelope.kind == MAIL_CONTROL && !e->is_for_operator)
+    if (code == 0 && envelope.kind == ENVELOPE_CONTROL && !e->is_for_operator)
         code = entities_refuse_to_client(e, word_of(envelope.layout->name));
     if (code == 0) code = turn_take(e, &envelope);
     if (code != 0) return code;
-    e->reply_end = spell_word(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
-    if (e->turn.answer != NULL) e->reply_end = spell_record(spell_word(e->reply_end, " "), e->turn.answer, &e->answer);
+    e->reply_end = format_word(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
+    if (e->turn.answer != NULL) e->reply_end = format_record(format_word(e->reply_end, " "), e->turn.answer, &e->answer);
     return 0;
 }
 
@@ -50,7 +50,7 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
 static int32_t entities_identify(struct entities *e, struct scan *scan)
 {
     (void)scan;
-    e->reply_end = spell_word(e->reply_end, "entities");
+    e->reply_end = format_word(e->reply_end, "entities");
     return 0;
 }
 
@@ -92,7 +92,7 @@ static void verb_dry_run(struct entities *e, const void *context)
 {
     struct request request = *(const struct request *)context;
     (void)request.verb->run(e, &request.scan);
-    mail_drain(e, true);
+    dispatcher_drain(e, true);
     e->reply_end = e->reply;
 }
 
@@ -175,8 +175,8 @@ static void entities_serve(struct entities *e, const struct verb *verbs, const u
 {
     e->reply_end = e->reply;
     int32_t code = verbs_run(e, verbs, scan_of(text, bytes, e->why));
-    if (code != 0) e->reply_end = spell_word(e->reply, e->why);
-    mail_drain(e, true);
+    if (code != 0) e->reply_end = format_word(e->reply, e->why);
+    dispatcher_drain(e, true);
     if (!entities_have_failed(e))
         replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, e->reply,
                         (size_t)(e->reply_end - e->reply));
@@ -213,7 +213,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         if (e->time_ns < old_ns) tick_rewind(e, old_ns);
         e->client = LOCKSTEP_HAS(command, client) ? command->client : "";
         e->is_for_operator = command->entity == LOCKSTEP_ENTITY_OPERATOR;
-        mail_begin(e);
+        dispatcher_begin(e);
         if (command->kind == LOCKSTEP_FROM_CLIENT)
             entities_serve(e, command_verbs, command->payload, command->payload_bytes, replies);
         else
@@ -235,9 +235,9 @@ static int entities_query(void *machine, uint64_t entity, const uint8_t *query, 
 static struct lockstep_hash entities_hash(void *machine)
 {
     const struct entities *e = machine;
-    struct lockstep_hash cells = cells_hash(e->cells), notes = cells_hash(e->notes);
+    struct lockstep_hash cells = cells_hash(e->cells), system_cells = cells_hash(e->system_cells);
     XXH128_hash_t ledger = XXH3_128bits(&e->ledger, sizeof e->ledger);
-    return (struct lockstep_hash){cells.low + notes.low + ledger.low64, cells.high + notes.high + ledger.high64};
+    return (struct lockstep_hash){cells.low + system_cells.low + ledger.low64, cells.high + system_cells.high + ledger.high64};
 }
 
 static uint64_t entities_due_ns(void *machine)
@@ -250,10 +250,10 @@ static uint64_t entities_due_ns(void *machine)
 static void entities_close(void *machine)
 {
     struct entities *e = machine;
-    buffer_close(&e->mail.envelopes);
-    buffer_close(&e->mail.records);
+    buffer_close(&e->dispatcher.envelopes);
+    buffer_close(&e->dispatcher.records);
     cells_close(e->cells);
-    cells_close(e->notes);
+    cells_close(e->system_cells);
     free(e);
 }
 
@@ -264,12 +264,12 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     if (e == NULL) return LOCKSTEP_ENOMEM;
     memset(e, 0, offsetof(struct entities, message));
     e->host = host;
-    buffer_open(&e->mail.envelopes, INT32_MAX); /* Y5 sets the limits */
-    buffer_open(&e->mail.records, INT32_MAX);
+    buffer_open(&e->dispatcher.envelopes, INT32_MAX); /* Y5 sets the limits */
+    buffer_open(&e->dispatcher.records, INT32_MAX);
     e->cells = cells_open(host->secret);
-    e->notes = cells_open(host->secret);
+    e->system_cells = cells_open(host->secret);
     e->ledger.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
-    if (e->cells == NULL || e->notes == NULL) {
+    if (e->cells == NULL || e->system_cells == NULL) {
         entities_close(e);
         return LOCKSTEP_ENOMEM;
     }
@@ -321,5 +321,5 @@ void entities_example(const struct lockstep_entities *definition, char *ret, siz
 
 void entities_mix(void *machine, uint64_t seed)
 {
-    ((struct entities *)machine)->mail.mix_seed = seed;
+    ((struct entities *)machine)->dispatcher.mix_seed = seed;
 }

@@ -20,18 +20,18 @@ enum {
     CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
 };
 
-/* The types of notes, after the author's types. These numbers are part of a snapshot. */
+/* The types of system cells, after the author's types. These numbers are part of a snapshot. */
 enum {
-    NOTE_FIRST = 240,
-    NOTE_JOB = NOTE_FIRST,
-    NOTE_QUEUE,
-    NOTE_QUEUE_NAME,
-    NOTE_DEAD_LETTER,
-    NOTE_DEAD_LETTER_HASH,
-    NOTE_WAITING,
-    NOTE_CAUSE,
-    NOTE_SENDER,
-    NOTE_WORKER,
+    SYSTEM_CELL_FIRST = 240,
+    SYSTEM_CELL_JOB = SYSTEM_CELL_FIRST,
+    SYSTEM_CELL_QUEUE,
+    SYSTEM_CELL_QUEUE_NAME,
+    SYSTEM_CELL_DEAD_LETTER,
+    SYSTEM_CELL_DEAD_LETTER_HASH,
+    SYSTEM_CELL_WAITING,
+    SYSTEM_CELL_CAUSE,
+    SYSTEM_CELL_SENDER,
+    SYSTEM_CELL_WORKER,
     TYPE_UNKNOWN
 };
 
@@ -55,7 +55,7 @@ struct address {
 };
 
 /* The kinds of mail after those of enum lockstep_rule_kind. */
-enum { MAIL_CONTROL = LOCKSTEP_FAULT + 1, MAIL_ANSWER, MAIL_JOB };
+enum { ENVELOPE_CONTROL = LOCKSTEP_FAULT + 1, ENVELOPE_ANSWER, ENVELOPE_JOB };
 
 #define INCARNATION_ENDED UINT64_MAX /* the entity had ended or restarted before the mail was kept */
 
@@ -64,11 +64,11 @@ struct envelope {
     uint32_t kind;
     int32_t code; /* of the refusal, in a LOCKSTEP_RETURN */
     const struct lockstep_layout *layout;
-    size_t record_at; /* in mail.records */
+    size_t record_at; /* in dispatcher.records */
     /* Y25: of the sender of a job, or of a message that can come back. For other kinds, of the only entity that may get the
-     * mail. 0 = none. Mail holds one reference to its incarnation (senders.c) until mail_settle(). */
+     * mail. 0 = none. Mail holds one reference to its incarnation (senders.c) until dispatcher_settle(). */
     uint64_t incarnation;
-    struct address from, to; /* to.text of a MAIL_JOB is the queue's name */
+    struct address from, to; /* to.text of a ENVELOPE_JOB is the queue's name */
 };
 
 /* Memory for any record, aligned for a handler. */
@@ -78,9 +78,9 @@ struct record_capacity {
 
 /* The effects that a handler has asked for, besides its mail. */
 struct turn {
-    struct lockstep_turn face; /* must be first: the handler gets a pointer to this member */
+    struct lockstep_turn handle; /* must be first: the handler gets a pointer to this member */
     const struct envelope *envelope;
-    size_t mail_count, mail_bytes; /* before the turn */
+    size_t queued_count, queued_bytes; /* before the turn */
     uint32_t next_phase;
     bool ends, sets_timer;
     uint64_t timer_ns;
@@ -88,10 +88,10 @@ struct turn {
     const struct lockstep_layout *answer; /* of entities.answer; NULL = the handler gave none */
 };
 
-/* The command or timer that messages stem from. It is a note only while some of them wait. */
+/* The command or timer that messages stem from. It is a system cell only while some of them wait. */
 struct cause {
     uint64_t messages; /* and jobs that the cause has led to */
-    uint64_t number;   /* of the note. 0 = there is none, and the members below have no meaning */
+    uint64_t number;   /* of the system cell. 0 = there is none, and the members below have no meaning */
     uint64_t waiting, waiting_bytes;
     char client[CLIENT_NAME_BYTES];
 };
@@ -99,7 +99,7 @@ struct cause {
 #define CAUSE_FILLED_STATE (UINT64_C(1) << 63) /* in cause.messages: beyond every total */
 
 /* The queue of messages. It is empty between commands. */
-struct mail {
+struct dispatcher {
     struct buffer envelopes, records;
     size_t count; /* the messages of the present command or tick, also those that are handled */
     struct cause cause;
@@ -107,7 +107,7 @@ struct mail {
     bool failed; /* out of memory */
 };
 
-/* A list of numbered notes, and a note's place in a list. 0 = no note. */
+/* A list of numbered system cells, and a system cell's place in a list. 0 = no system cell. */
 struct list {
     uint64_t first, last, count;
 };
@@ -121,7 +121,7 @@ struct ledger {
         uint64_t quota; /* in bytes; 0 = no operator has set one */
         uint64_t turns, messages;
     } limits;
-    uint64_t last_numbers[TYPE_UNKNOWN - NOTE_FIRST]; /* by the type of note */
+    uint64_t last_numbers[TYPE_UNKNOWN - SYSTEM_CELL_FIRST]; /* by the type of system cell */
     struct list queues, dead_letters, waiting;
     uint64_t failed_jobs, dead_letter_copies, configured_queues;
     uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
@@ -133,15 +133,15 @@ struct ledger {
 };
 
 struct entities {
-    struct turn turn; /* must be first, for turn.face */
+    struct turn turn; /* must be first, for turn.handle */
     const struct lockstep_host *host;
     struct type types[LOCKSTEP_TYPES_MAX];
     uint8_t type_count;
-    const struct lockstep_layout *sound_layouts[LAYOUTS_REMEMBERED];
+    const struct lockstep_layout *checked_layouts[LAYOUTS_REMEMBERED];
     uint64_t tick_ns; /* of the last tick; only decides when the next tick comes */
 
     /* The state: the entities, the machine's own data, and the newest command's place in the log. */
-    struct cells *cells, *notes;
+    struct cells *cells, *system_cells;
     struct ledger ledger;
     uint64_t position, time_ns, resumed_ns;
 
@@ -149,7 +149,7 @@ struct entities {
     struct lockstep_replies *events; /* NULL = the runner takes no events */
     const char *client;
     char dead_letter_client[CLIENT_NAME_BYTES]; /* `client` points here during .again */
-    struct mail mail;
+    struct dispatcher dispatcher;
     bool is_for_operator;  /* the command names LOCKSTEP_ENTITY_OPERATOR */
     bool defers_answer;    /* Y26: a worker's answer becomes a waiting message */
     uint64_t begun_bytes;  /* the usage before the command */
@@ -160,8 +160,8 @@ struct entities {
     /* Scratch memory, which is not zeroed. */
     struct record_capacity message, converted, record, answer;
     char text[CELL_BYTES_MAX]; /* the job or message that is being handled; turns leave this alone */
-    char line[CELL_BYTES_MAX]; /* an event, or a note's new text */
-    char note[CELL_BYTES_MAX]; /* only for notes.c */
+    char line[CELL_BYTES_MAX]; /* an event, or a system cell's new text */
+    char system_cell[CELL_BYTES_MAX]; /* only for system_cells.c */
     char reply[REPLY_BYTES_FULL + CELL_BYTES_MAX];
 };
 
@@ -171,7 +171,7 @@ struct entities {
 /* Whether memory has run out. The state must then be thrown away. */
 static inline bool entities_have_failed(const struct entities *e)
 {
-    return e->mail.failed || cells_have_failed(e->cells) || cells_have_failed(e->notes);
+    return e->dispatcher.failed || cells_have_failed(e->cells) || cells_have_failed(e->system_cells);
 }
 
 /* A command or a query that begins with a '.'. The function gets the text after that word, and adds to the reply. */
@@ -211,18 +211,18 @@ int32_t message_read_kept(struct entities *e, struct word message, struct envelo
 /* Read {"count":N}, with which an operator deletes no more than was seen. 0 or nothing gives UINT64_MAX. */
 int32_t message_read_count(struct scan *scan, uint64_t *ret);
 /* Write e->message to e->text as "NAME {FIELDS}". */
-struct word message_spell(struct entities *e, const struct lockstep_layout *layout);
+struct word message_format(struct entities *e, const struct lockstep_layout *layout);
 /* Write "KIND FROM TO CODE NAME {FIELDS}". A returned message keeps the code with which it came back. */
-char *envelope_spell(char *to, const struct envelope *envelope, int32_t code, struct word message);
+char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message);
 /* Read such a text up to its message, and return the message. */
 struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret);
-/* Read an address from a note. Any other text gives nobody's address, of an unknown type. */
+/* Read an address from a system cell. Any other text gives nobody's address, of an unknown type. */
 void address_read_kept(struct entities *e, struct word text, struct address *ret);
 
 /* The kind of the rules that take this mail. */
 static inline uint32_t envelope_rule_kind(const struct envelope *envelope)
 {
-    return envelope->kind == MAIL_ANSWER ? LOCKSTEP_MESSAGE : envelope->kind;
+    return envelope->kind == ENVELOPE_ANSWER ? LOCKSTEP_MESSAGE : envelope->kind;
 }
 
 static inline struct word address_text(const struct address *address)
@@ -244,7 +244,7 @@ void entity_load(struct entities *e, uint8_t type, const struct cell *cell);
 void entity_store(struct entities *e, const struct address *address, const struct spot *spot, struct cell head);
 void entity_remove(struct entities *e, const struct address *address, const struct spot *spot, uint8_t phase);
 /* Write "PHASE CONDITION DUE_NS {FIELDS}" for this head and e->record. */
-char *entity_spell(const struct entities *e, char *to, const struct cell *head);
+char *entity_format(const struct entities *e, char *to, const struct cell *head);
 /* Y11: when the timer goes off if the entity enters this phase now. */
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase);
 /* When a timer that has gone off goes off again: a whole number of periods later, so that late ticks do not add up. */
@@ -277,24 +277,24 @@ bool sender_is_present(const struct entities *e, const struct address *address, 
 void sender_count_waiting(struct entities *e, const struct address *address, int change);
 bool sender_has_waiting(const struct entities *e, const struct address *address);
 
-/* --- mail.c --- */
+/* --- dispatcher.c --- */
 
 /* A command or a tick begins, with a full budget (Y5). */
-void mail_begin(struct entities *e);
-bool mail_has_budget(const struct entities *e);
+void dispatcher_begin(struct entities *e);
+bool dispatcher_has_budget(const struct entities *e);
 /* Add a message to the queue. Returns the copy of the record; NULL = out of memory, which ends the machine. */
-void *mail_post(struct entities *e, struct envelope *envelope, const void *record);
+void *dispatcher_post(struct entities *e, struct envelope *envelope, const void *record);
 /* Y3: take back, or make final, all messages since the queue had this count. They have one sender. */
-void mail_withdraw(struct entities *e, size_t count);
-void mail_commit(struct entities *e, size_t count, bool sender_ends);
+void dispatcher_withdraw(struct entities *e, size_t count);
+void dispatcher_commit(struct entities *e, size_t count, bool sender_ends);
 /* Y27: so many copies of this mail were handled, or dropped by a person. */
-void mail_settle(struct entities *e, const struct envelope *envelope, uint64_t copies);
+void dispatcher_settle(struct entities *e, const struct envelope *envelope, uint64_t copies);
 /* Y8: the envelope in which a failed message returns. false = the message cannot return. */
-bool mail_turn_back(const struct entities *e, const struct envelope *envelope, int32_t code, struct envelope *ret);
+bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code, struct envelope *ret);
 /* Refuses if the present cause has led to too many messages. */
-int32_t mail_check_total(struct entities *e);
+int32_t dispatcher_check_total(struct entities *e);
 /* Empty the queue, which ends the present cause. may_deliver: false = all messages wait. */
-void mail_drain(struct entities *e, bool may_deliver);
+void dispatcher_drain(struct entities *e, bool may_deliver);
 
 /* --- waiting.c --- */
 
@@ -309,7 +309,7 @@ bool waiting_first_is_answer(struct entities *e);
  * cause have filled the state, this function ends that cause. */
 bool waiting_ends_first_cause(struct entities *e);
 void waiting_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
-/* Handle the oldest message. mail_drain() must follow. is_blamed: the message has broken the machine, so no handler may run. */
+/* Handle the oldest message. dispatcher_drain() must follow. is_blamed: the message has broken the machine, so no handler may run. */
 void waiting_deliver_first(struct entities *e, bool is_blamed);
 verb_function waiting_list;
 
@@ -335,7 +335,7 @@ enum { QUEUES_CONFIGURED_MAX = 2048 }; /* queues with settings of their own, whi
 
 struct job_queue {
     struct links links; /* in ledger.queues */
-    uint64_t number;    /* 0 = the queue has no note yet */
+    uint64_t number;    /* 0 = the queue has no system cell yet */
     struct list open, waiting, failed;
     char name[LOCKSTEP_WORD_BYTES];
     struct retries {
@@ -391,30 +391,30 @@ verb_function usage_describe, usage_set_limits;
 
 verb_function queries_entity, queries_show, queries_list, queries_types;
 
-/* --- notes.c: cells for the machine's own use --- */
+/* --- system_cells.c: cells for the machine's own use --- */
 
-/* The key of a numbered note. It is valid until the end of the enclosing block. */
+/* The key of a numbered system cell. It is valid until the end of the enclosing block. */
 #define NUMBER_KEY(number) ((struct word){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
-/* A number above 0 that no note of this type has had. */
-uint64_t note_new_number(struct entities *e, uint8_t type);
-/* Copy a note; the rest of `bytes` becomes 0. false = there is no such note. */
-bool note_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
-void note_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
-void note_remove(struct entities *e, uint8_t type, struct word key);
-/* The same for a numbered note with a head, a text and a timer. The text is copied to e->text. */
-bool note_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes, struct word *ret_text);
-void note_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
+/* A number above 0 that no system cell of this type has had. */
+uint64_t system_cell_new_number(struct entities *e, uint8_t type);
+/* Copy a system cell; the rest of `bytes` becomes 0. false = there is no such system cell. */
+bool system_cell_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
+void system_cell_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
+void system_cell_remove(struct entities *e, uint8_t type, struct word key);
+/* The same for a numbered system cell with a head, a text and a timer. The text is copied to e->text. */
+bool system_cell_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes, struct word *ret_text);
+void system_cell_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
                 struct word text, uint64_t due_ns);
 
-/* Change a list, and the neighbours of a note. The caller stores the list and the note itself.
- * links_at  the offset of the links in each note of the list */
+/* Change a list, and the neighbours of a system cell. The caller stores the list and the system cell itself.
+ * links_at  the offset of the links in each system cell of the list */
 struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number);
 void list_remove(struct entities *e, struct list *list, uint8_t type, size_t links_at, struct links links);
-/* Reply with a page of a list whose links are at offset 0: a line for each note, then {"next":FROM}. If the note `from` is
- * gone, the page begins at the first note. list_query() reads {"from":FROM} for that. */
+/* Reply with a page of a list whose links are at offset 0: a line for each system cell, then {"next":FROM}. If the system cell `from` is
+ * gone, the page begins at the first system cell. list_query() reads {"from":FROM} for that. */
 typedef char *line_function(struct entities *e, char *to, uint64_t number);
-int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from, line_function *spell);
-int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type, line_function *spell);
+int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from, line_function *format_line);
+int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type, line_function *format_line);
 
 /* --- state.c: the functions of struct lockstep_machine for snapshots --- */
 

@@ -18,18 +18,18 @@ void entity_load(struct entities *e, uint8_t type, const struct cell *cell)
     if (cell != NULL) memcpy(&e->record, cell_record(cell), cell->record_bytes);
 }
 
-static char *entity_spell_as(const struct entities *e, char *to, const struct cell *head, const char *condition)
+static char *entity_format_as(const struct entities *e, char *to, const struct cell *head, const char *condition)
 {
     const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
-    to = spell_word(spell_word(to, behaviour->phases[head->phase]), condition);
-    to = spell_number(to, head->due_ns != NEVER ? head->due_ns : 0);
+    to = format_word(format_word(to, behaviour->phases[head->phase]), condition);
+    to = format_number(to, head->due_ns != NEVER ? head->due_ns : 0);
     *to++ = ' ';
-    return spell_record(to, behaviour->record, &e->record);
+    return format_record(to, behaviour->record, &e->record);
 }
 
-char *entity_spell(const struct entities *e, char *to, const struct cell *head)
+char *entity_format(const struct entities *e, char *to, const struct cell *head)
 {
-    return entity_spell_as(e, to, head, head->condition == CONDITION_RUNNING ? " running " : " stopped ");
+    return entity_format_as(e, to, head, head->condition == CONDITION_RUNNING ? " running " : " stopped ");
 }
 
 /* The event is in e->line. */
@@ -47,7 +47,7 @@ void entity_store(struct entities *e, const struct address *address, const struc
         memcmp(cell_record(spot->cell), &e->record, head.record_bytes) == 0)
         return;
     cells_put(e->cells, spot, head, &e->record);
-    if (e->events != NULL) entity_announce(e, address, entity_spell(e, e->line, &head));
+    if (e->events != NULL) entity_announce(e, address, entity_format(e, e->line, &head));
 }
 
 void entity_remove(struct entities *e, const struct address *address, const struct spot *spot, uint8_t phase)
@@ -55,7 +55,7 @@ void entity_remove(struct entities *e, const struct address *address, const stru
     struct cell head = {.due_ns = NEVER, .type = spot->type, .phase = phase};
     cells_remove(e->cells, spot);
     sender_end(e, address);
-    if (e->events != NULL) entity_announce(e, address, entity_spell_as(e, e->line, &head, " ended "));
+    if (e->events != NULL) entity_announce(e, address, entity_format_as(e, e->line, &head, " ended "));
 }
 
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)

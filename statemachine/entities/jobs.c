@@ -6,8 +6,8 @@
  *          │           └── pause ends ── PAUSED <── .fail
  *        FAILED <── after the last attempt, unless a rule of the entity takes the job's message back
  *
- * A job is a note: a struct job_head and the text "ADDRESS NAME {FIELDS}", then a tab and the reason of its last failure.
- * The note's timer ends a lease or a pause. A second note has the names of the clients that took the job, if any has a name.
+ * A job is a system cell: a struct job_head and the text "ADDRESS NAME {FIELDS}", then a tab and the reason of its last failure.
+ * The system cell's timer ends a lease or a pause. A second system cell has the names of the clients that took the job, if any has a name.
  * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity; Y30 own-jobs. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -64,20 +64,20 @@ LOCKSTEP_LAYOUT(keep, attempt, lease_ms);
 LOCKSTEP_LAYOUT(fail, attempt, why);
 LOCKSTEP_LAYOUT(jobs, from, failed);
 
-/* --- notes and lists. These functions change job->queue, which their caller stores. --- */
+/* --- system cells and lists. These functions change job->queue, which their caller stores. --- */
 
 static bool job_load(struct entities *e, uint64_t number, struct job *ret)
 {
     ret->number = number;
-    bool is_found = note_load(e, NOTE_JOB, number, &ret->head, sizeof ret->head, &ret->text);
+    bool is_found = system_cell_load(e, SYSTEM_CELL_JOB, number, &ret->head, sizeof ret->head, &ret->text);
     ret->head.state %= JOB_STATES;
     return is_found;
 }
 
 /* Y17: NUMBER-MILLISECONDS. A cluster that is restored uses numbers a second time, but at a later time. */
-static char *job_spell_id(char *to, const struct job *job)
+static char *job_format_id(char *to, const struct job *job)
 {
-    return spell_number(spell_word(spell_number(to, job->number), "-"), job->head.made_ms);
+    return format_number(format_word(format_number(to, job->number), "-"), job->head.made_ms);
 }
 
 static int32_t job_refuse_absent(struct entities *e, struct word id)
@@ -89,19 +89,19 @@ static int32_t job_find(struct entities *e, struct word id, struct job *ret)
 {
     char own[48];
     bool is_found = job_load(e, word_to_number(word_before(id, '-')), ret);
-    *job_spell_id(own, ret) = 0;
+    *job_format_id(own, ret) = 0;
     if (!is_found || !word_is(id, own)) return job_refuse_absent(e, id);
     queue_load(e, ret->head.queue, &ret->queue);
     return 0;
 }
 
-/* The clients that took a job, the latest first, with a newline after each name. Without a note that is the empty name. */
+/* The clients that took a job, the latest first, with a newline after each name. Without a system cell that is the empty name. */
 static struct word job_takers(const struct entities *e, const struct job *job, char scratch[TAKERS_BYTES])
 {
-    bool has_note = cells_count(e->notes, NOTE_WORKER) != 0 &&
-                    note_read(e, NOTE_WORKER, NUMBER_KEY(job->number), scratch, TAKERS_BYTES - 1);
+    bool has_cell = cells_count(e->system_cells, SYSTEM_CELL_WORKER) != 0 &&
+                    system_cell_read(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job->number), scratch, TAKERS_BYTES - 1);
     scratch[TAKERS_BYTES - 1] = 0;
-    return word_of(has_note ? scratch : "\n");
+    return word_of(has_cell ? scratch : "\n");
 }
 
 /* Put the present client first among the job's takers. Call this before the attempt is counted. */
@@ -116,7 +116,7 @@ static void job_assign(struct entities *e, const struct job *job)
         end = stpcpy(mempcpy(end, name.text, name.bytes), "\n");
         count++;
     }
-    if (end - e->line > 1) note_write(e, NOTE_WORKER, NUMBER_KEY(job->number), e->line, (size_t)(end - e->line));
+    if (end - e->line > 1) system_cell_write(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job->number), e->line, (size_t)(end - e->line));
 }
 
 /* Y30: a job exists only for operators, and for so many of its latest takers.
@@ -144,34 +144,34 @@ static void job_enlist(struct entities *e, struct job *job, enum job_state state
 {
     job->head.state = state;
     job->head.since_ns = e->time_ns;
-    job->head.listed = list_append(e, job_list(job), NOTE_JOB, offsetof(struct job_head, listed), job->number);
+    job->head.listed = list_append(e, job_list(job), SYSTEM_CELL_JOB, offsetof(struct job_head, listed), job->number);
     e->ledger.failed_jobs += state == JOB_FAILED;
 }
 
 static void job_leave_waiting(struct entities *e, struct job *job)
 {
     if (job->head.state == JOB_WAITING)
-        list_remove(e, &job->queue.waiting, NOTE_JOB, offsetof(struct job_head, offered), job->head.offered);
+        list_remove(e, &job->queue.waiting, SYSTEM_CELL_JOB, offsetof(struct job_head, offered), job->head.offered);
 }
 
 static void job_delist(struct entities *e, struct job *job)
 {
     job_leave_waiting(e, job);
-    list_remove(e, job_list(job), NOTE_JOB, offsetof(struct job_head, listed), job->head.listed);
+    list_remove(e, job_list(job), SYSTEM_CELL_JOB, offsetof(struct job_head, listed), job->head.listed);
     e->ledger.failed_jobs -= job->head.state == JOB_FAILED;
 }
 
 static void job_store(struct entities *e, struct job *job, enum job_state state, uint64_t due_ns)
 {
     job->head.state = state;
-    note_store(e, NOTE_JOB, job->number, &job->head, sizeof job->head, job->text, due_ns);
+    system_cell_store(e, SYSTEM_CELL_JOB, job->number, &job->head, sizeof job->head, job->text, due_ns);
 }
 
 /* Put an open job at the end of its queue. An event wakes the workers of a queue that was empty. */
 static void job_offer(struct entities *e, struct job *job)
 {
     char event[2 * LOCKSTEP_WORD_BYTES];
-    job->head.offered = list_append(e, &job->queue.waiting, NOTE_JOB, offsetof(struct job_head, offered), job->number);
+    job->head.offered = list_append(e, &job->queue.waiting, SYSTEM_CELL_JOB, offsetof(struct job_head, offered), job->number);
     job_store(e, job, JOB_WAITING, NEVER);
     if (job->queue.waiting.count == 1 && e->events != NULL)
         e->events->event(e->events, event, (size_t)sprintf(event, ".queue/%s", job->queue.name), "", 0);
@@ -180,8 +180,8 @@ static void job_offer(struct entities *e, struct job *job)
 static void job_remove(struct entities *e, struct job *job)
 {
     job_delist(e, job);
-    if (cells_count(e->notes, NOTE_WORKER) != 0) note_remove(e, NOTE_WORKER, NUMBER_KEY(job->number));
-    note_remove(e, NOTE_JOB, NUMBER_KEY(job->number));
+    if (cells_count(e->system_cells, SYSTEM_CELL_WORKER) != 0) system_cell_remove(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job->number));
+    system_cell_remove(e, SYSTEM_CELL_JOB, NUMBER_KEY(job->number));
 }
 
 static void job_explain(struct entities *e, struct job *job, const char *why)
@@ -209,7 +209,7 @@ static struct word job_envelope(struct entities *e, const struct job *job, uint3
 uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue)
 {
     struct job_head head;
-    (void)note_read(e, NOTE_JOB, NUMBER_KEY(queue->open.first), &head, sizeof head);
+    (void)system_cell_read(e, SYSTEM_CELL_JOB, NUMBER_KEY(queue->open.first), &head, sizeof head);
     return head.since_ns;
 }
 
@@ -224,10 +224,10 @@ void jobs_rewind(const struct entities *e, char *record, size_t bytes)
 
 void jobs_add(struct entities *e, const struct envelope *envelope)
 {
-    struct job job = {.number = note_new_number(e, NOTE_JOB),
+    struct job job = {.number = system_cell_new_number(e, SYSTEM_CELL_JOB),
                       .head = {.incarnation = envelope->incarnation, .made_ms = e->time_ns / LOCKSTEP_MILLISECONDS(1)}};
     char *message = stpcpy(stpcpy(e->text, envelope->from.text), " ");
-    job.text = word_between(e->text, spell_message(message, envelope->layout, &e->message));
+    job.text = word_between(e->text, format_message(message, envelope->layout, &e->message));
     queue_find(e, envelope->to.text, &job.queue);
     queue_create(e, &job.queue);
     job.head.queue = job.queue.number;
@@ -250,7 +250,7 @@ static void job_give_up(struct entities *e, struct job *job, bool may_run_handle
     if (has_rule && usage_is_above_twice(e)) { /* Y26: the return waits like a timer */
         job_store(e, job, JOB_PAUSED, e->time_ns + LOCKSTEP_SECONDS(10));
     } else if (has_rule && turn_take(e, &envelope) == 0) {
-        mail_settle(e, &envelope, 1);
+        dispatcher_settle(e, &envelope, 1);
         job_remove(e, job);
     } else {
         job_delist(e, job);
@@ -301,8 +301,8 @@ int32_t jobs_take(struct entities *e, struct scan *scan)
         job.head.attempt++;
         job_lease(e, &job, take.lease_ms);
         struct word text = word_before(job.text, '\t');
-        char *to = spell_number(spell_word(job_spell_id(e->reply_end, &job), " "), job.head.attempt);
-        e->reply_end = spell_word(mempcpy(spell_word(to, " "), text.text, text.bytes), "\n");
+        char *to = format_number(format_word(job_format_id(e->reply_end, &job), " "), job.head.attempt);
+        e->reply_end = format_word(mempcpy(format_word(to, " "), text.text, text.bytes), "\n");
     }
     queue_store(e, &job.queue);
     return 0;
@@ -354,9 +354,9 @@ int32_t jobs_fail(struct entities *e, struct scan *scan)
 }
 
 /* The text of an answer that cannot be read, on a single line. A mark keeps a part of an answer from ever being read. */
-static struct word job_spell_answer(struct entities *e, struct word answer)
+static struct word job_format_answer(struct entities *e, struct word answer)
 {
-    char *to = spell_word(e->text, answer.bytes > ANSWER_BYTES_KEPT ? "(truncated) " : "");
+    char *to = format_word(e->text, answer.bytes > ANSWER_BYTES_KEPT ? "(truncated) " : "");
     for (size_t i = 0; i < answer.bytes && i < ANSWER_BYTES_KEPT; i++)
         *to++ = (unsigned char)answer.text[i] < ' ' ? ' ' : answer.text[i];
     while (to[-1] == ' ') to--; /* the answer begins with another character */
@@ -385,22 +385,22 @@ int32_t jobs_done(struct entities *e, struct scan *scan)
     int32_t code = job_find_own(e, scan_word(scan), TAKERS_MAX, &job);
     if (code != 0) return code;
     struct word answer = scan_rest(scan);
-    (void)job_envelope(e, &job, MAIL_ANSWER, &envelope);
+    (void)job_envelope(e, &job, ENVELOPE_ANSWER, &envelope);
     job_remove(e, &job);
     queue_store(e, &job.queue);
     if (answer.bytes == 0) {
-        mail_settle(e, &envelope, 1);
+        dispatcher_settle(e, &envelope, 1);
         return 0;
     }
     code = job_answer_is_remarked(e, &answer) ? LOCKSTEP_MALFORMED : message_read_kept(e, answer, &envelope);
     if (code != 0)
-        dead_letters_add(e, &envelope, code, job_spell_answer(e, answer));
+        dead_letters_add(e, &envelope, code, job_format_answer(e, answer));
     else if (e->defers_answer)
-        waiting_add(e, &envelope, message_spell(e, envelope.layout));
+        waiting_add(e, &envelope, message_format(e, envelope.layout));
     else if ((code = turn_take(e, &envelope)) != 0)
-        dead_letters_add(e, &envelope, code, message_spell(e, envelope.layout));
+        dead_letters_add(e, &envelope, code, message_format(e, envelope.layout));
     else
-        mail_settle(e, &envelope, 1);
+        dispatcher_settle(e, &envelope, 1);
     if (code != 0) e->reply_end = stpcpy(e->reply_end, e->why[0] != 0 ? e->why : "kept");
     return 0;
 }
@@ -418,8 +418,8 @@ static void job_retry(struct entities *e, struct job *job)
 static void job_discard(struct entities *e, struct job *job)
 {
     struct envelope envelope;
-    (void)job_envelope(e, job, MAIL_ANSWER, &envelope);
-    mail_settle(e, &envelope, 1);
+    (void)job_envelope(e, job, ENVELOPE_ANSWER, &envelope);
+    dispatcher_settle(e, &envelope, 1);
     job_remove(e, job);
 }
 
@@ -457,11 +457,11 @@ int32_t jobs_discard(struct entities *e, struct scan *scan)
     return jobs_act(e, scan, job_discard);
 }
 
-static char *job_spell(struct entities *e, char *to, uint64_t number)
+static char *job_format(struct entities *e, char *to, uint64_t number)
 {
     struct job job;
     (void)job_load(e, number, &job);
-    to = job_spell_id(to, &job);
+    to = job_format_id(to, &job);
     to += sprintf(to, " %s %" PRIu32 " %" PRIu64 " ", job_state_names[job.head.state], job.head.attempt,
                   job.head.since_ns);
     return mempcpy(to, job.text.text, job.text.bytes);
@@ -474,5 +474,5 @@ int32_t jobs_list(struct entities *e, struct scan *scan)
     if (queue_scan(e, scan, &job.queue) != 0 || !scan_record(scan, &jobs_layout, &wanted)) return LOCKSTEP_MALFORMED;
     const struct list *list = wanted.failed != 0 ? &job.queue.failed : &job.queue.open;
     bool goes_on = job_load(e, wanted.from, &job) && job.head.queue == job.queue.number && job_list(&job) == list;
-    return list_reply(e, list, NOTE_JOB, goes_on ? wanted.from : 0, job_spell);
+    return list_reply(e, list, SYSTEM_CELL_JOB, goes_on ? wanted.from : 0, job_format);
 }

@@ -128,7 +128,7 @@ bool scan_string(struct scan *scan, char *to, uint32_t capacity)
     return scan_take(scan, '"');
 }
 
-/* Pass a value that spell_record() has written. */
+/* Pass a value that format_record() has written. */
 static bool scan_pass_value(struct scan *scan)
 {
     if (!scan_is_at_end(scan) && *scan->at == '"')
@@ -231,7 +231,7 @@ bool scan_any_record(struct scan *scan)
 
 /* --- writing --- */
 
-char *spell_number(char *to, uint64_t number)
+char *format_number(char *to, uint64_t number)
 {
     char *end = to + 1;
     for (uint64_t power = 10; end < to + 20 && number >= power; power *= 10) end++;
@@ -239,7 +239,7 @@ char *spell_number(char *to, uint64_t number)
     return end;
 }
 
-char *spell_string(char *to, const char *text)
+char *format_string(char *to, const char *text)
 {
     *to++ = '"';
     for (const uint8_t *at = (const uint8_t *)text, *end = at + strlen(text); at < end;) {
@@ -255,41 +255,41 @@ char *spell_string(char *to, const char *text)
     return to;
 }
 
-static char *spell_item(char *to, const struct lockstep_field *field, const void *record, uint32_t at)
+static char *format_item(char *to, const struct lockstep_field *field, const void *record, uint32_t at)
 {
     uint64_t value = field_item(field, record, at);
-    if (field->kind == LOCKSTEP_UNSIGNED || value <= INT64_MAX) return spell_number(to, value);
+    if (field->kind == LOCKSTEP_UNSIGNED || value <= INT64_MAX) return format_number(to, value);
     *to++ = '-';
-    return spell_number(to, -value);
+    return format_number(to, -value);
 }
 
-static char *spell_value(char *to, const struct lockstep_field *field, const void *record)
+static char *format_value(char *to, const struct lockstep_field *field, const void *record)
 {
-    if (field->kind == LOCKSTEP_TEXT) return spell_string(to, (const char *)record + field->offset);
-    if (field->bytes == field->item_bytes) return spell_item(to, field, record, 0);
+    if (field->kind == LOCKSTEP_TEXT) return format_string(to, (const char *)record + field->offset);
+    if (field->bytes == field->item_bytes) return format_item(to, field, record, 0);
     *to++ = '[';
     for (uint32_t at = 0, used = field_used_bytes(field, record); at < used; at += field->item_bytes) {
         if (at > 0) *to++ = ',';
-        to = spell_item(to, field, record, at);
+        to = format_item(to, field, record, at);
     }
     *to++ = ']';
     return to;
 }
 
-char *spell_record(char *to, const struct lockstep_layout *layout, const void *record)
+char *format_record(char *to, const struct lockstep_layout *layout, const void *record)
 {
     *to++ = '{';
     for (uint32_t i = 0; i < layout->field_count; i++) {
         if (i > 0) *to++ = ',';
         *to++ = '"';
-        to = mempcpy(spell_word(to, layout->fields[i].name), "\":", 2);
-        to = spell_value(to, &layout->fields[i], record);
+        to = mempcpy(format_word(to, layout->fields[i].name), "\":", 2);
+        to = format_value(to, &layout->fields[i], record);
     }
     *to++ = '}';
     return to;
 }
 
-char *spell_message(char *to, const struct lockstep_layout *layout, const void *record)
+char *format_message(char *to, const struct lockstep_layout *layout, const void *record)
 {
-    return spell_record(spell_word(spell_word(to, layout->name), " "), layout, record);
+    return format_record(format_word(format_word(to, layout->name), " "), layout, record);
 }

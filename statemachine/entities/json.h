@@ -97,7 +97,7 @@ static inline bool word_is(struct word word, const char *name)
 /* Read the rest of the text: nothing, or an object. Missing fields are 0. A number or a list may also be written as a string,
  * such as "7" or "1,2,3", so a client need not know the layout. */
 bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
-/* For a client, which has no layout: the next field of an object that spell_record() wrote. The value stays JSON. */
+/* For a client, which has no layout: the next field of an object that format_record() wrote. The value stays JSON. */
 bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
 /* The same for all fields. Returns whether the rest of the text is such an object. Gives no reason. */
 bool scan_any_record(struct scan *scan);
@@ -106,12 +106,12 @@ bool scan_string(struct scan *scan, char *to, uint32_t capacity);
 
 /* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in Python's
  * PEP 383; scan_record() reads that back. */
-char *spell_number(char *to, uint64_t number);
-char *spell_string(char *to, const char *text);
-char *spell_record(char *to, const struct lockstep_layout *layout, const void *record);
-char *spell_message(char *to, const struct lockstep_layout *layout, const void *record); /* the name, and the record */
+char *format_number(char *to, uint64_t number);
+char *format_string(char *to, const char *text);
+char *format_record(char *to, const struct lockstep_layout *layout, const void *record);
+char *format_message(char *to, const struct lockstep_layout *layout, const void *record); /* the name, and the record */
 
-static inline char *spell_word(char *to, const char *word)
+static inline char *format_word(char *to, const char *word)
 {
     while (*word != 0) *to++ = *word++;
     return to;

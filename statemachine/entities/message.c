@@ -87,7 +87,7 @@ static const struct lockstep_layout *message_layout(const struct type *type, uin
     static const struct lockstep_layout *const controls[] = {&layout_of_resume, &layout_of_restart, &layout_of_end};
     if (kind == LOCKSTEP_TIMER) return &layout_of_timer;
     if (kind == LOCKSTEP_FAULT) return &layout_of_fault;
-    for (size_t i = 0; kind == MAIL_CONTROL && i < sizeof controls / sizeof controls[0]; i++)
+    for (size_t i = 0; kind == ENVELOPE_CONTROL && i < sizeof controls / sizeof controls[0]; i++)
         if (word_is(name, controls[i]->name)) return controls[i];
     for (const struct lockstep_rule *rule = type->behaviour->rules; rule->kind != 0; rule++)
         if (rule->kind == kind && word_is(name, rule->message->name)) return rule->message;
@@ -101,7 +101,7 @@ int32_t message_read(struct entities *e, struct scan *scan, struct envelope *env
     struct word name = scan_word(scan);
     envelope->layout = message_layout(type, envelope_rule_kind(envelope), name);
     if (envelope->layout != NULL) return scan_record(scan, envelope->layout, &e->message) ? 0 : LOCKSTEP_MALFORMED;
-    if (envelope->kind == MAIL_CONTROL)
+    if (envelope->kind == ENVELOPE_CONTROL)
         return REFUSE(e, LOCKSTEP_MALFORMED, "there is no `%.*s`; write .resume, .restart or .end", WORD_SHOWN(name));
     if (envelope->kind == LOCKSTEP_RETURN)
         return REFUSE(e, LOCKSTEP_NO_RULE, "%s has no rule for a returned `%.*s`", type->behaviour->type,
@@ -132,17 +132,17 @@ int32_t message_read_count(struct scan *scan, uint64_t *ret)
     return 0;
 }
 
-struct word message_spell(struct entities *e, const struct lockstep_layout *layout)
+struct word message_format(struct entities *e, const struct lockstep_layout *layout)
 {
-    return word_between(e->text, spell_message(e->text, layout, &e->message));
+    return word_between(e->text, format_message(e->text, layout, &e->message));
 }
 
 static const char *const envelope_kinds[] = {
     [LOCKSTEP_MESSAGE] = "message", [LOCKSTEP_TIMER] = "timer", [LOCKSTEP_RETURN] = "returned",
-    [LOCKSTEP_FAULT] = "fault",     [MAIL_CONTROL] = "control", [MAIL_ANSWER] = "answer",
+    [LOCKSTEP_FAULT] = "fault",     [ENVELOPE_CONTROL] = "control", [ENVELOPE_ANSWER] = "answer",
 };
 
-char *envelope_spell(char *to, const struct envelope *envelope, int32_t code, struct word message)
+char *envelope_format(char *to, const struct envelope *envelope, int32_t code, struct word message)
 {
     to += sprintf(to, "%s %s %s %" PRId32 " ", envelope_kinds[envelope->kind],
                   envelope->from.bytes != 0 ? envelope->from.text : "-", envelope->to.text,
@@ -155,7 +155,7 @@ struct word envelope_read(struct entities *e, struct word text, uint64_t incarna
     struct scan scan = scan_of(text.text, text.bytes, e->why);
     struct word kind = scan_word(&scan);
     *ret = (struct envelope){.kind = LOCKSTEP_MESSAGE, .incarnation = incarnation};
-    while (ret->kind < MAIL_ANSWER && !word_is(kind, envelope_kinds[ret->kind])) ret->kind++;
+    while (ret->kind < ENVELOPE_ANSWER && !word_is(kind, envelope_kinds[ret->kind])) ret->kind++;
     address_read_kept(e, scan_word(&scan), &ret->from);
     address_read_kept(e, scan_word(&scan), &ret->to);
     uint16_t code = (uint16_t)word_to_number(scan_word(&scan));

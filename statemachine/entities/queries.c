@@ -9,12 +9,12 @@
 
 enum { LIST_CELLS_MAX = 4096 };
 
-static void queries_spell_entity(struct entities *e, const struct cell *cell)
+static void queries_format_entity(struct entities *e, const struct cell *cell)
 {
     struct address address;
     address_of_cell(e, cell, &address);
     entity_load(e, cell->type, cell);
-    e->reply_end = entity_spell(e, spell_word(spell_word(e->reply_end, address.text), " "), cell);
+    e->reply_end = entity_format(e, format_word(format_word(e->reply_end, address.text), " "), cell);
 }
 
 int32_t queries_entity(struct entities *e, struct scan *scan)
@@ -26,7 +26,7 @@ int32_t queries_entity(struct entities *e, struct scan *scan)
         return REFUSE(e, LOCKSTEP_MALFORMED, "a query has only an address; send a message as a command");
     const struct cell *cell = entity_find(e, &address).cell;
     if (cell == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "%s does not exist", address.text);
-    queries_spell_entity(e, cell);
+    queries_format_entity(e, cell);
     return 0;
 }
 
@@ -70,7 +70,7 @@ static bool listing_visit(void *context, const struct cell *cell)
     struct listing *listing = context;
     struct entities *e = listing->e;
     if (listing_wants(listing, cell) && e->reply_end - e->reply < REPLY_BYTES_FULL) {
-        queries_spell_entity(e, cell);
+        queries_format_entity(e, cell);
         *e->reply_end++ = '\n';
         listing->listed++;
     }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* queues.c - the queues of jobs: their lists and their settings. A queue exists while it has jobs or settings of its own.
- * A queue is a numbered note, and a second note finds the number by the name.
+ * A queue is a numbered system cell, and a second system cell finds the number by the name.
  * Rule, worded in README.md: Y16 a-worker-does. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -12,14 +12,14 @@ static const struct retries default_retries = {.attempts = 20, .backoff_ms = 100
 
 void queue_load(const struct entities *e, uint64_t number, struct job_queue *ret)
 {
-    (void)note_read(e, NOTE_QUEUE, NUMBER_KEY(number), ret, sizeof *ret);
+    (void)system_cell_read(e, SYSTEM_CELL_QUEUE, NUMBER_KEY(number), ret, sizeof *ret);
     ret->name[sizeof ret->name - 1] = 0;
 }
 
 void queue_find(const struct entities *e, const char *name, struct job_queue *ret)
 {
     uint64_t number;
-    if (note_read(e, NOTE_QUEUE_NAME, word_of(name), &number, sizeof number)) {
+    if (system_cell_read(e, SYSTEM_CELL_QUEUE_NAME, word_of(name), &number, sizeof number)) {
         queue_load(e, number, ret);
         return;
     }
@@ -40,9 +40,9 @@ int32_t queue_scan(struct entities *e, struct scan *scan, struct job_queue *ret)
 void queue_create(struct entities *e, struct job_queue *queue)
 {
     if (queue->number != 0) return;
-    queue->number = note_new_number(e, NOTE_QUEUE);
-    queue->links = list_append(e, &e->ledger.queues, NOTE_QUEUE, 0, queue->number);
-    note_write(e, NOTE_QUEUE_NAME, word_of(queue->name), &queue->number, sizeof queue->number);
+    queue->number = system_cell_new_number(e, SYSTEM_CELL_QUEUE);
+    queue->links = list_append(e, &e->ledger.queues, SYSTEM_CELL_QUEUE, 0, queue->number);
+    system_cell_write(e, SYSTEM_CELL_QUEUE_NAME, word_of(queue->name), &queue->number, sizeof queue->number);
 }
 
 static bool queue_is_configured(const struct job_queue *queue)
@@ -54,15 +54,15 @@ void queue_store(struct entities *e, struct job_queue *queue)
 {
     if (queue->open.count != 0 || queue->failed.count != 0 || queue_is_configured(queue)) {
         queue_create(e, queue);
-        note_write(e, NOTE_QUEUE, NUMBER_KEY(queue->number), queue, offsetof(struct job_queue, padding));
+        system_cell_write(e, SYSTEM_CELL_QUEUE, NUMBER_KEY(queue->number), queue, offsetof(struct job_queue, padding));
     } else if (queue->number != 0) {
-        list_remove(e, &e->ledger.queues, NOTE_QUEUE, 0, queue->links);
-        note_remove(e, NOTE_QUEUE, NUMBER_KEY(queue->number));
-        note_remove(e, NOTE_QUEUE_NAME, word_of(queue->name));
+        list_remove(e, &e->ledger.queues, SYSTEM_CELL_QUEUE, 0, queue->links);
+        system_cell_remove(e, SYSTEM_CELL_QUEUE, NUMBER_KEY(queue->number));
+        system_cell_remove(e, SYSTEM_CELL_QUEUE_NAME, word_of(queue->name));
     }
 }
 
-static char *queue_spell(const struct entities *e, char *to, const struct job_queue *queue)
+static char *queue_format(const struct entities *e, char *to, const struct job_queue *queue)
 {
     return to + sprintf(to,
                         "{\"jobs\":%" PRIu64 ",\"waiting\":%" PRIu64 ",\"failed\":%" PRIu64 ",\"oldest_ns\":%" PRIu64
@@ -89,7 +89,7 @@ int32_t queues_configure(struct entities *e, struct scan *scan)
                       QUEUES_CONFIGURED_MAX);
     e->ledger.configured_queues = others + queue_is_configured(&queue);
     queue_store(e, &queue);
-    e->reply_end = queue_spell(e, e->reply_end, &queue);
+    e->reply_end = queue_format(e, e->reply_end, &queue);
     return 0;
 }
 
@@ -97,18 +97,18 @@ int32_t queues_describe(struct entities *e, struct scan *scan)
 {
     struct job_queue queue;
     if (queue_scan(e, scan, &queue) != 0) return LOCKSTEP_MALFORMED;
-    e->reply_end = queue_spell(e, e->reply_end, &queue);
+    e->reply_end = queue_format(e, e->reply_end, &queue);
     return 0;
 }
 
-static char *queue_spell_line(struct entities *e, char *to, uint64_t number)
+static char *queue_format_line(struct entities *e, char *to, uint64_t number)
 {
     struct job_queue queue;
     queue_load(e, number, &queue);
-    return queue_spell(e, spell_word(spell_word(to, queue.name), " "), &queue);
+    return queue_format(e, format_word(format_word(to, queue.name), " "), &queue);
 }
 
 int32_t queues_list(struct entities *e, struct scan *scan)
 {
-    return list_query(e, scan, &e->ledger.queues, NOTE_QUEUE, queue_spell_line);
+    return list_query(e, scan, &e->ledger.queues, SYSTEM_CELL_QUEUE, queue_format_line);
 }

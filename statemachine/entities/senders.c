@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* senders.c - remembers the work that an address has under way. An entity without such work has no note here.
+/* senders.c - remembers the work that an address has under way. An entity without such work has no system cell here.
  *
  * A job, or a message that can come back, names the incarnation of its sender: a number that the address gets with its first
  * such work, and loses with the last, or when the entity ends or restarts. No number is used twice.
@@ -14,8 +14,8 @@ struct sender {
 static struct sender sender_read(const struct entities *e, const struct address *address)
 {
     struct sender sender = {0};
-    if (cells_count(e->notes, NOTE_SENDER) != 0)
-        (void)note_read(e, NOTE_SENDER, address_text(address), &sender, sizeof sender);
+    if (cells_count(e->system_cells, SYSTEM_CELL_SENDER) != 0)
+        (void)system_cell_read(e, SYSTEM_CELL_SENDER, address_text(address), &sender, sizeof sender);
     return sender;
 }
 
@@ -23,15 +23,15 @@ static void sender_write(struct entities *e, const struct address *address, stru
 {
     if (sender.references == 0) sender.incarnation = 0;
     if (sender.references == 0 && sender.waiting == 0)
-        note_remove(e, NOTE_SENDER, address_text(address));
+        system_cell_remove(e, SYSTEM_CELL_SENDER, address_text(address));
     else
-        note_write(e, NOTE_SENDER, address_text(address), &sender, sizeof sender);
+        system_cell_write(e, SYSTEM_CELL_SENDER, address_text(address), &sender, sizeof sender);
 }
 
 uint64_t sender_hold(struct entities *e, const struct address *address, uint64_t references)
 {
     struct sender sender = sender_read(e, address);
-    if (sender.incarnation == 0) sender.incarnation = note_new_number(e, NOTE_SENDER);
+    if (sender.incarnation == 0) sender.incarnation = system_cell_new_number(e, SYSTEM_CELL_SENDER);
     sender.references += references;
     sender_write(e, address, sender);
     return sender.incarnation;

@@ -2,7 +2,7 @@
 /* state.c - writes snapshots of the entities, and restores them into the same or another version.
  * Thread: the machine's, except entities_snapshot_write().
  *
- *   a snapshot   struct state_head · a struct schema for each type · the entities and the notes, each of cell_bytes()
+ *   a snapshot   struct state_head · a struct schema for each type · the entities and the system cells, each of cell_bytes()
  *
  * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
  * Rules, worded in README.md: Y23 equal-snapshots; Y24 by-field-names. */
@@ -41,7 +41,7 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     struct state_head *head = malloc(sizeof *head);
     if (head == NULL) return LOCKSTEP_ENOMEM;
     *head = (struct state_head){
-        STATE_MAGIC, ENTITIES_VERSION, e->type_count, cells_freeze(e->cells) + cells_freeze(e->notes),
+        STATE_MAGIC, ENTITIES_VERSION, e->type_count, cells_freeze(e->cells) + cells_freeze(e->system_cells),
         e->position, e->time_ns,       e->ledger};
     *ret_snapshot = head;
     return 0;
@@ -64,7 +64,7 @@ int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_write
     int rc = writer->write(writer, snapshot, sizeof(struct state_head));
     for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = schema_write(&e->types[i], writer);
     if (rc == 0) rc = cells_write(e->cells, writer);
-    if (rc == 0) rc = cells_write(e->notes, writer);
+    if (rc == 0) rc = cells_write(e->system_cells, writer);
     lk_assert(rc != LOCKSTEP_ECORRUPT); /* N5: memory was overwritten, so start again from the previous snapshot */
     return rc;
 }
@@ -73,7 +73,7 @@ void entities_snapshot_end(void *machine, void *snapshot)
 {
     struct entities *e = machine;
     cells_thaw(e->cells);
-    cells_thaw(e->notes);
+    cells_thaw(e->system_cells);
     free(snapshot);
 }
 
@@ -157,7 +157,7 @@ static struct cell migration_head(const struct entities *e, const struct migrati
 
 static bool restore_put(struct entities *e, const struct cell *old, uint8_t type, struct cell head, const void *record)
 {
-    struct cells *cells = type < NOTE_FIRST ? e->cells : e->notes;
+    struct cells *cells = type < SYSTEM_CELL_FIRST ? e->cells : e->system_cells;
     struct spot spot = cells_find(cells, type, cell_key(old), old->key_bytes);
     if (spot.cell != NULL) return why_say(e->why, STATE_DAMAGED);
     cells_put(cells, &spot, head, record);
@@ -192,9 +192,9 @@ static bool restore_cell(struct entities *e, struct restoring *r)
     if (cell->record_bytes > LINE_BYTES_MAX) return why_say(e->why, STATE_DAMAGED);
     if (!restore_bytes(e, r, cell + 1, cell_bytes(cell) - sizeof *cell)) return false;
     if (cell->type < r->head.type_count) return restore_entity(e, &r->migrations[cell->type], cell);
-    bool is_sound = cell->type == NOTE_JOB
+    bool is_sound = cell->type == SYSTEM_CELL_JOB
                         ? cell->key_bytes == sizeof(uint64_t)
-                        : cell->type > NOTE_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
+                        : cell->type > SYSTEM_CELL_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
     return is_sound ? restore_put(e, cell, cell->type, *cell, cell_record(cell)) : why_say(e->why, STATE_DAMAGED);
 }
 

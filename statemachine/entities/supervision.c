@@ -27,10 +27,10 @@ static void supervision_escalate(struct entities *e, const struct envelope *fail
     struct lockstep_fault fault = {"", ""};
     strcpy(fault.message, failed->layout->name);
     strcpy(fault.why, e->why);
-    size_t posted = e->mail.count;
+    size_t posted = e->dispatcher.count;
     if (address_make(e, word_of(supervisor), address_key(&failed->to), &envelope.to) == 0)
-        (void)mail_post(e, &envelope, &fault);
-    mail_commit(e, posted, false);
+        (void)dispatcher_post(e, &envelope, &fault);
+    dispatcher_commit(e, posted, false);
 }
 
 static void supervision_report(struct entities *e, struct type *type, const struct envelope *failed)

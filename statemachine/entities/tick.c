@@ -19,8 +19,8 @@ struct work {
 
 static struct work tick_next_timer(const struct entities *e)
 {
-    bool is_entity = cells_due_ns(e->cells) < cells_due_ns(e->notes) && !usage_is_above_twice(e);
-    const struct cells *timers = is_entity ? e->cells : e->notes;
+    bool is_entity = cells_due_ns(e->cells) < cells_due_ns(e->system_cells) && !usage_is_above_twice(e);
+    const struct cells *timers = is_entity ? e->cells : e->system_cells;
     return (struct work){timers, cells_due_ns(timers)};
 }
 
@@ -61,7 +61,7 @@ static void tick_keep_timer(struct entities *e, struct envelope *envelope, int32
 {
     e->ledger.caused++;
     if (envelope->incarnation == 0) envelope->incarnation = sender_hold(e, &envelope->to, 1);
-    dead_letters_add(e, envelope, code, message_spell(e, envelope->layout));
+    dead_letters_add(e, envelope, code, message_format(e, envelope->layout));
 }
 
 static void tick_entity(struct entities *e, const struct cell *cell, bool is_blamed)
@@ -92,7 +92,7 @@ static void tick_entity(struct entities *e, const struct cell *cell, bool is_bla
 static void tick_deliver(struct entities *e, const void *is_blamed)
 {
     waiting_deliver_first(e, *(const bool *)is_blamed);
-    mail_drain(e, e->ledger.search.ticks_left == 0);
+    dispatcher_drain(e, e->ledger.search.ticks_left == 0);
 }
 
 /* Y26: whether the oldest message must go on waiting. An answer waits because it would add more than its job took. The test
@@ -120,11 +120,11 @@ static void tick_do(struct entities *e, struct work work, bool is_blamed)
 {
     if (work.timers == NULL)
         tick_message(e, is_blamed);
-    else if (work.timers == e->notes)
-        jobs_timer(e, cells_earliest(e->notes), is_blamed);
+    else if (work.timers == e->system_cells)
+        jobs_timer(e, cells_earliest(e->system_cells), is_blamed);
     else
         tick_entity(e, cells_earliest(e->cells), is_blamed);
-    mail_drain(e, e->ledger.search.ticks_left == 0);
+    dispatcher_drain(e, e->ledger.search.ticks_left == 0);
 }
 
 /* A number that tells this work from other work, also in another version. */
@@ -160,7 +160,7 @@ void tick_run(struct entities *e, bool follows_skip)
         tick_search(e, follows_skip);
         return;
     }
-    for (unsigned i = 0; i < TICK_WORK_MAX && mail_has_budget(e) && tick_find_work(e, &work); i++)
+    for (unsigned i = 0; i < TICK_WORK_MAX && dispatcher_has_budget(e) && tick_find_work(e, &work); i++)
         tick_do(e, work, false);
 }
 
@@ -189,11 +189,11 @@ static uint64_t rewind_entity(void *context, const struct cell *cell, char *reco
     return rewind_timer_ns(rewind, cell->due_ns, rule != NULL ? rule->after_ns : 0);
 }
 
-static uint64_t rewind_note(void *context, const struct cell *cell, char *record)
+static uint64_t rewind_system_cell(void *context, const struct cell *cell, char *record)
 {
     const struct rewind *rewind = context;
-    if (cell->type == NOTE_JOB) jobs_rewind(rewind->e, record, cell->record_bytes);
-    if (cell->type == NOTE_WAITING) waiting_rewind(rewind->e, record, cell->record_bytes);
+    if (cell->type == SYSTEM_CELL_JOB) jobs_rewind(rewind->e, record, cell->record_bytes);
+    if (cell->type == SYSTEM_CELL_WAITING) waiting_rewind(rewind->e, record, cell->record_bytes);
     return rewind_timer_ns(rewind, cell->due_ns, 0);
 }
 
@@ -201,7 +201,7 @@ void tick_rewind(struct entities *e, uint64_t old_ns)
 {
     struct rewind rewind = {e, old_ns};
     cells_change_all(e->cells, rewind_entity, &rewind);
-    cells_change_all(e->notes, rewind_note, &rewind);
+    cells_change_all(e->system_cells, rewind_system_cell, &rewind);
     e->ledger.waiting_due_ns = e->tick_ns = 0;
     for (struct type *type = e->types; type < e->types + e->type_count; type++) type->quiet_until_ns = 0;
 }

@@ -10,9 +10,9 @@
 
 /* --- the functions that a handler calls --- */
 
-static struct entities *turn_machine(struct lockstep_turn *face)
+static struct entities *turn_machine(struct lockstep_turn *handle)
 {
-    return (struct entities *)(void *)face;
+    return (struct entities *)(void *)handle;
 }
 
 static void turn_fail(struct entities *e, const char *why)
@@ -23,7 +23,7 @@ static void turn_fail(struct entities *e, const char *why)
 /* Whether the turn may go on with this message. Most layouts are checked only once. */
 static bool turn_accepts(struct entities *e, const struct lockstep_layout *layout, const void *message)
 {
-    const struct lockstep_layout **sound = &e->sound_layouts[(uintptr_t)layout % LAYOUTS_REMEMBERED];
+    const struct lockstep_layout **sound = &e->checked_layouts[(uintptr_t)layout % LAYOUTS_REMEMBERED];
     if (e->turn.code != 0) return false;
     if ((layout == NULL || *sound != layout) && !layout_check(layout, e->why))
         turn_fail(e, e->why);
@@ -36,15 +36,15 @@ static bool turn_accepts(struct entities *e, const struct lockstep_layout *layou
 
 static void turn_post(struct entities *e, struct envelope *envelope, const void *message)
 {
-    if (e->mail.count - e->turn.mail_count >= LOCKSTEP_MESSAGES_MAX ||
-        buffer_count(&e->mail.records) - e->turn.mail_bytes + envelope->layout->bytes > LOCKSTEP_MESSAGES_BYTES_MAX) {
+    if (e->dispatcher.count - e->turn.queued_count >= LOCKSTEP_MESSAGES_MAX ||
+        buffer_count(&e->dispatcher.records) - e->turn.queued_bytes + envelope->layout->bytes > LOCKSTEP_MESSAGES_BYTES_MAX) {
         e->turn.code =
             REFUSE(e, LOCKSTEP_TOO_MANY,
                    "a turn may send 10,000 messages and jobs with 4 MiB in all; go on with a message to itself");
         return;
     }
     envelope->from = e->turn.envelope->to;
-    void *copy = mail_post(e, envelope, message);
+    void *copy = dispatcher_post(e, envelope, message);
     if (copy != NULL && !record_clean(envelope->layout, copy, e->why)) turn_fail(e, e->why);
 }
 
@@ -54,7 +54,7 @@ static void turn_post_to(struct entities *e, uint32_t kind, const struct lockste
     struct envelope envelope = {.kind = kind, .layout = layout};
     char digits[20];
     struct word key = to->text != NULL ? (struct word){to->text, strnlen(to->text, LOCKSTEP_KEY_BYTES_MAX + 1)}
-                                       : (struct word){digits, (size_t)(spell_number(digits, to->number) - digits)};
+                                       : (struct word){digits, (size_t)(format_number(digits, to->number) - digits)};
     if (!name_is_valid(to->type))
         turn_fail(e, "the type in an address must have " NAME_FORM "; a client is no entity");
     else if (address_make(e, word_of(to->type), key, &envelope.to) != 0)
@@ -63,60 +63,60 @@ static void turn_post_to(struct entities *e, uint32_t kind, const struct lockste
         turn_post(e, &envelope, message);
 }
 
-static void turn_tell(struct lockstep_turn *face, const struct lockstep_address *to,
+static void turn_tell(struct lockstep_turn *handle, const struct lockstep_address *to,
                       const struct lockstep_layout *layout, const void *message)
 {
-    struct entities *e = turn_machine(face);
+    struct entities *e = turn_machine(handle);
     if (turn_accepts(e, layout, message)) turn_post_to(e, LOCKSTEP_MESSAGE, to, layout, message);
 }
 
-static void turn_job(struct lockstep_turn *face, const char *queue, const struct lockstep_layout *layout,
+static void turn_job(struct lockstep_turn *handle, const char *queue, const struct lockstep_layout *layout,
                      const void *message)
 {
-    struct entities *e = turn_machine(face);
-    struct envelope envelope = {.kind = MAIL_JOB, .layout = layout};
+    struct entities *e = turn_machine(handle);
+    struct envelope envelope = {.kind = ENVELOPE_JOB, .layout = layout};
     if (!name_is_valid(queue)) turn_fail(e, "the name of a queue must have " NAME_FORM);
     if (!turn_accepts(e, layout, message)) return;
     strcpy(envelope.to.text, queue);
     turn_post(e, &envelope, message);
 }
 
-static void turn_answer(struct lockstep_turn *face, const struct lockstep_layout *layout, const void *message)
+static void turn_answer(struct lockstep_turn *handle, const struct lockstep_layout *layout, const void *message)
 {
-    struct entities *e = turn_machine(face);
+    struct entities *e = turn_machine(handle);
     if (!turn_accepts(e, layout, message)) return;
     e->turn.answer = layout;
     if (layout->bytes != 0) memcpy(&e->answer, message, layout->bytes);
     if (!record_clean(layout, &e->answer, e->why)) turn_fail(e, e->why);
 }
 
-static void turn_explain(struct lockstep_turn *face, const char *why)
+static void turn_explain(struct lockstep_turn *handle, const char *why)
 {
-    struct entities *e = turn_machine(face);
+    struct entities *e = turn_machine(handle);
     if (e->turn.code == 0 && why != NULL) why_say(e->why, "%.*s", WHY_BYTES - 1, why);
 }
 
-static void turn_become(struct lockstep_turn *face, uint32_t phase)
+static void turn_become(struct lockstep_turn *handle, uint32_t phase)
 {
-    turn_machine(face)->turn.next_phase = phase;
+    turn_machine(handle)->turn.next_phase = phase;
 }
 
 /* A time in the past means the next tick, so that each tick has an end. */
-static void turn_timer_at(struct lockstep_turn *face, uint64_t time_ns)
+static void turn_timer_at(struct lockstep_turn *handle, uint64_t time_ns)
 {
-    struct entities *e = turn_machine(face);
+    struct entities *e = turn_machine(handle);
     e->turn.sets_timer = true;
     e->turn.timer_ns = time_ns == 0 ? NEVER : time_ns > e->time_ns ? time_ns : e->time_ns + 1;
 }
 
-static void turn_end(struct lockstep_turn *face)
+static void turn_end(struct lockstep_turn *handle)
 {
-    turn_machine(face)->turn.ends = true;
+    turn_machine(handle)->turn.ends = true;
 }
 
-static void turn_decide(struct lockstep_turn *face, const char *type, uint32_t strategy)
+static void turn_decide(struct lockstep_turn *handle, const char *type, uint32_t strategy)
 {
-    struct entities *e = turn_machine(face);
+    struct entities *e = turn_machine(handle);
     const struct address *self = &e->turn.envelope->to;
     uint8_t number = type != NULL ? types_find(e, word_of(type)) : TYPE_UNKNOWN;
     const char *supervisor = number != TYPE_UNKNOWN ? e->types[number].behaviour->supervisor : NULL;
@@ -124,7 +124,7 @@ static void turn_decide(struct lockstep_turn *face, const char *type, uint32_t s
         turn_fail(e, "lockstep_decide() names a type that this entity does not supervise");
     if (strategy > LOCKSTEP_STOP) turn_fail(e, "lockstep_decide() takes RESUME, RESTART or STOP");
     if (e->turn.code != 0 || strategy == LOCKSTEP_STOP) return;
-    turn_post_to(e, MAIL_CONTROL, &(struct lockstep_address){type, address_key(self).text, 0},
+    turn_post_to(e, ENVELOPE_CONTROL, &(struct lockstep_address){type, address_key(self).text, 0},
                  strategy == LOCKSTEP_RESUME ? &layout_of_resume : &layout_of_restart, NULL);
 }
 
@@ -215,7 +215,7 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
     char sender_type[LOCKSTEP_WORD_BYTES];
     uint32_t phase = spot->cell != NULL ? spot->cell->phase : 0;
     e->turn = (struct turn){
-        .face = {.size = sizeof e->turn.face,
+        .handle = {.size = sizeof e->turn.handle,
                  .phase = phase,
                  .calls = &turn_calls,
                  .rule = rule,
@@ -228,14 +228,14 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
                  .client = e->client,
                  .resumed_ns = e->resumed_ns},
         .envelope = envelope,
-        .mail_count = e->mail.count,
-        .mail_bytes = buffer_count(&e->mail.records),
+        .queued_count = e->dispatcher.count,
+        .queued_bytes = buffer_count(&e->dispatcher.records),
         .next_phase = rule->next,
     };
     e->why[0] = 0;
     entity_load(e, spot->type, spot->cell);
-    int result = rule->handler != NULL ? rule->handler(&e->turn.face, &e->record, message) : 0;
-    e->steps = e->turn.face.steps;
+    int result = rule->handler != NULL ? rule->handler(&e->turn.handle, &e->record, message) : 0;
+    e->steps = e->turn.handle.steps;
     if (e->turn.next_phase == LOCKSTEP_SAME) e->turn.next_phase = phase;
     return turn_judge(e, &e->types[spot->type], result);
 }
@@ -259,18 +259,18 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope)
         !sender_is_present(e, &envelope->to, envelope->incarnation))
         return REFUSE(e, LOCKSTEP_ABSENT, "it has ended or restarted since"); /* Y25 */
     struct spot spot = entity_find(e, &envelope->to);
-    if (envelope->kind == MAIL_CONTROL) return supervision_control(e, envelope, &spot);
+    if (envelope->kind == ENVELOPE_CONTROL) return supervision_control(e, envelope, &spot);
     int32_t code = turn_find_rule(e, envelope, &spot, &rule);
     if (code == 0) code = turn_message(e, envelope, rule, &message);
     if (code != 0) return code;
 
     code = turn_call(e, envelope, &spot, rule, message);
-    if (code != 0) mail_withdraw(e, e->turn.mail_count);
+    if (code != 0) dispatcher_withdraw(e, e->turn.queued_count);
     if (code == LOCKSTEP_FAULTED) supervision_fault(e, envelope, &spot);
     if (code != 0) return code;
 
     uint8_t phase = (uint8_t)e->turn.next_phase;
-    mail_commit(e, e->turn.mail_count, e->turn.ends);
+    dispatcher_commit(e, e->turn.queued_count, e->turn.ends);
     if (e->turn.ends)
         entity_remove(e, &envelope->to, &spot, phase);
     else

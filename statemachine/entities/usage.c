@@ -13,7 +13,7 @@ enum { BYTES_SMALL = 1 << 20 }; /* every machine has so much to spare, whatever 
 
 uint64_t usage_bytes(const struct entities *e)
 {
-    return cells_used_bytes(e->cells) + cells_used_bytes(e->notes);
+    return cells_used_bytes(e->cells) + cells_used_bytes(e->system_cells);
 }
 
 /* A shelf that is full ends the machine. So the quota in force is at most the size at which a store has QUOTA_CELLS cells. */
@@ -21,7 +21,7 @@ static uint64_t usage_quota_bytes(const struct entities *e)
 {
     enum { QUOTA_CELLS = SHELF_CELLS_MAX / 16 * 7 };
     uint64_t quota = e->ledger.limits.quota != 0 ? e->ledger.limits.quota : e->host->first_quota_bytes;
-    uint64_t cells = MAX(cells_total(e->cells), cells_total(e->notes));
+    uint64_t cells = MAX(cells_total(e->cells), cells_total(e->system_cells));
     return cells < QUOTA_CELLS / 2 ? quota : MIN(quota, usage_bytes(e) / cells * QUOTA_CELLS);
 }
 
@@ -41,28 +41,28 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
     struct lockstep_replies *events = e->events;
     uint64_t bytes = usage_bytes(e), entities = cells_total(e->cells);
     uint32_t turns = e->turns, steps = e->steps;
-    size_t mail_count = e->mail.count, mail_bytes = buffer_count(&e->mail.records);
+    size_t queued_count = e->dispatcher.count, queued_bytes = buffer_count(&e->dispatcher.records);
     e->events = NULL;
     e->is_dry_run = true;
     cells_begin_undo(e->cells);
-    cells_begin_undo(e->notes);
+    cells_begin_undo(e->system_cells);
     work(e, context);
     bool grows = usage_bytes(e) > bytes && cells_total(e->cells) >= entities;
     cells_undo(e->cells);
-    cells_undo(e->notes);
+    cells_undo(e->system_cells);
     e->is_dry_run = false;
     e->events = events;
     e->ledger = ledger;
     e->turns = turns;
     e->steps = steps;
-    e->mail.count = mail_count;
-    buffer_truncate(&e->mail.records, mail_bytes);
+    e->dispatcher.count = queued_count;
+    buffer_truncate(&e->dispatcher.records, queued_bytes);
     return grows;
 }
 
 bool usage_has_budget(const struct entities *e)
 {
-    uint64_t bytes = usage_bytes(e) + (e->is_dry_run ? cells_undo_bytes(e->cells) + cells_undo_bytes(e->notes) : 0);
+    uint64_t bytes = usage_bytes(e) + (e->is_dry_run ? cells_undo_bytes(e->cells) + cells_undo_bytes(e->system_cells) : 0);
     return bytes < e->begun_bytes + BYTES_SMALL || bytes < e->begun_bytes + BYTES_SMALL + usage_quota_bytes(e) / 8;
 }
 
@@ -91,10 +91,10 @@ struct usage usage_read(const struct entities *e)
         .bytes = usage_bytes(e),
         .quota = usage_quota_bytes(e),
         .entities = cells_total(e->cells),
-        .jobs = cells_count(e->notes, NOTE_JOB) - ledger->failed_jobs,
+        .jobs = cells_count(e->system_cells, SYSTEM_CELL_JOB) - ledger->failed_jobs,
         .failed_jobs = ledger->failed_jobs,
         .dead_letters = ledger->dead_letter_copies,
-        .waiting_messages = cells_count(e->notes, NOTE_WAITING),
+        .waiting_messages = cells_count(e->system_cells, SYSTEM_CELL_WAITING),
         .turns = ledger->limits.turns,
         .messages = ledger->limits.messages,
         .caused = ledger->caused,
@@ -109,7 +109,7 @@ int32_t usage_describe(struct entities *e, struct scan *scan)
 {
     if (!scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, ".usage takes no arguments");
     struct usage usage = usage_read(e);
-    e->reply_end = spell_record(e->reply_end, &usage_layout, &usage);
+    e->reply_end = format_record(e->reply_end, &usage_layout, &usage);
     return 0;
 }
 

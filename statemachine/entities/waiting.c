@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* waiting.c - messages beyond the budget of their command wait in the state, oldest first, until a tick delivers them.
  *
- * A waiting message is a note: a struct waiting_head and the text of envelope_spell(). While messages of a command or a timer
- * wait, a second note holds their struct cause, so that a circle ends although it is spread over many ticks.
+ * A waiting message is a system cell: a struct waiting_head and the text of envelope_format(). While messages of a command or a timer
+ * wait, a second system cell holds their struct cause, so that a circle ends although it is spread over many ticks.
  * Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
 #include <stdio.h>
 
@@ -13,7 +13,7 @@ struct waiting_head {
     uint64_t since_ns, cause, incarnation;
 };
 
-/* Nearly the usage of a note with this text. */
+/* Nearly the usage of a system cell with this text. */
 static uint64_t waiting_size(struct word text)
 {
     return sizeof(struct cell) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.bytes;
@@ -21,29 +21,29 @@ static uint64_t waiting_size(struct word text)
 
 void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
 {
-    struct cause *cause = &e->mail.cause;
+    struct cause *cause = &e->dispatcher.cause;
     if (cause->number == 0) {
-        *cause = (struct cause){.number = note_new_number(e, NOTE_CAUSE), .messages = cause->messages};
+        *cause = (struct cause){.number = system_cell_new_number(e, SYSTEM_CELL_CAUSE), .messages = cause->messages};
         snprintf(cause->client, sizeof cause->client, "%s", e->client);
     }
     cause->waiting++;
-    uint64_t number = note_new_number(e, NOTE_WAITING);
-    struct waiting_head head = {list_append(e, &e->ledger.waiting, NOTE_WAITING, 0, number), e->time_ns, cause->number,
+    uint64_t number = system_cell_new_number(e, SYSTEM_CELL_WAITING);
+    struct waiting_head head = {list_append(e, &e->ledger.waiting, SYSTEM_CELL_WAITING, 0, number), e->time_ns, cause->number,
                                 envelope->incarnation};
-    char *end = envelope_spell(e->line, envelope, 0, message);
-    note_store(e, NOTE_WAITING, number, &head, sizeof head, word_between(e->line, end), NEVER);
+    char *end = envelope_format(e->line, envelope, 0, message);
+    system_cell_store(e, SYSTEM_CELL_WAITING, number, &head, sizeof head, word_between(e->line, end), NEVER);
     cause->waiting_bytes += waiting_size(word_between(e->line, end));
     sender_count_waiting(e, &envelope->from, 1);
 }
 
 void waiting_leave_cause(struct entities *e)
 {
-    struct cause *cause = &e->mail.cause;
+    struct cause *cause = &e->dispatcher.cause;
     if (cause->number != 0 && cause->waiting != 0)
-        note_write(e, NOTE_CAUSE, NUMBER_KEY(cause->number), cause,
+        system_cell_write(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(cause->number), cause,
                    offsetof(struct cause, client) + strlen(cause->client));
     else if (cause->number != 0)
-        note_remove(e, NOTE_CAUSE, NUMBER_KEY(cause->number));
+        system_cell_remove(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(cause->number));
     cause->number = cause->messages = 0;
 }
 
@@ -60,7 +60,7 @@ uint64_t waiting_since_ns(const struct entities *e)
 {
     struct waiting_head head;
     uint64_t first = e->ledger.waiting.first;
-    return first != 0 && note_read(e, NOTE_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns : NEVER;
+    return first != 0 && system_cell_read(e, SYSTEM_CELL_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns : NEVER;
 }
 
 bool waiting_first_is_answer(struct entities *e)
@@ -68,35 +68,35 @@ bool waiting_first_is_answer(struct entities *e)
     struct waiting_head head;
     struct envelope envelope;
     struct word text;
-    (void)note_load(e, NOTE_WAITING, e->ledger.waiting.first, &head, sizeof head, &text);
+    (void)system_cell_load(e, SYSTEM_CELL_WAITING, e->ledger.waiting.first, &head, sizeof head, &text);
     (void)envelope_read(e, text, head.incarnation, &envelope);
-    return envelope.kind == MAIL_ANSWER;
+    return envelope.kind == ENVELOPE_ANSWER;
 }
 
 bool waiting_ends_first_cause(struct entities *e)
 {
     struct waiting_head head;
     struct cause cause;
-    (void)note_read(e, NOTE_WAITING, NUMBER_KEY(e->ledger.waiting.first), &head, sizeof head);
-    (void)note_read(e, NOTE_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    (void)system_cell_read(e, SYSTEM_CELL_WAITING, NUMBER_KEY(e->ledger.waiting.first), &head, sizeof head);
+    (void)system_cell_read(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
     if (cause.messages > e->ledger.limits.messages || cause.messages >= CAUSE_FILLED_STATE) return true;
     if (!usage_is_too_much_for_one(e, cause.waiting_bytes)) return false;
     cause.messages = CAUSE_FILLED_STATE;
-    note_write(e, NOTE_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    system_cell_write(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
     return true;
 }
 
 /* Take the first message out of the state, and make its cause the present cause. Returns the message, which is in e->text. */
 static struct word waiting_take(struct entities *e, struct envelope *ret)
 {
-    struct cause *cause = &e->mail.cause;
+    struct cause *cause = &e->dispatcher.cause;
     struct waiting_head head;
     struct word text;
     uint64_t number = e->ledger.waiting.first;
-    (void)note_load(e, NOTE_WAITING, number, &head, sizeof head, &text);
-    list_remove(e, &e->ledger.waiting, NOTE_WAITING, 0, head.links);
-    note_remove(e, NOTE_WAITING, NUMBER_KEY(number));
-    (void)note_read(e, NOTE_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
+    (void)system_cell_load(e, SYSTEM_CELL_WAITING, number, &head, sizeof head, &text);
+    list_remove(e, &e->ledger.waiting, SYSTEM_CELL_WAITING, 0, head.links);
+    system_cell_remove(e, SYSTEM_CELL_WAITING, NUMBER_KEY(number));
+    (void)system_cell_read(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
     cause->client[sizeof cause->client - 1] = 0;
     struct word message = envelope_read(e, text, head.incarnation, ret);
     cause->waiting--;
@@ -112,8 +112,8 @@ static void waiting_deliver(struct entities *e, struct envelope *envelope, struc
     int32_t code = message_read_kept(e, message, envelope);
     if (code == 0) code = turn_take(e, envelope);
     if (code == 0)
-        mail_settle(e, envelope, 1);
-    else if (mail_turn_back(e, envelope, code, &back))
+        dispatcher_settle(e, envelope, 1);
+    else if (envelope_make_return(e, envelope, code, &back))
         waiting_add(e, &back, message);
     else
         dead_letters_add(e, envelope, code, message);
@@ -123,25 +123,25 @@ void waiting_deliver_first(struct entities *e, bool is_blamed)
 {
     struct envelope envelope;
     struct word message = waiting_take(e, &envelope);
-    e->client = e->mail.cause.client;
+    e->client = e->dispatcher.cause.client;
     int32_t code = is_blamed
                        ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skipped`")
-                       : mail_check_total(e);
+                       : dispatcher_check_total(e);
     if (code != 0)
         dead_letters_add(e, &envelope, code, message);
     else
         waiting_deliver(e, &envelope, message);
 }
 
-static char *waiting_spell(struct entities *e, char *to, uint64_t number)
+static char *waiting_format(struct entities *e, char *to, uint64_t number)
 {
     struct waiting_head head;
     struct word text;
-    (void)note_load(e, NOTE_WAITING, number, &head, sizeof head, &text);
-    return mempcpy(spell_word(spell_number(to, head.since_ns), " "), text.text, text.bytes);
+    (void)system_cell_load(e, SYSTEM_CELL_WAITING, number, &head, sizeof head, &text);
+    return mempcpy(format_word(format_number(to, head.since_ns), " "), text.text, text.bytes);
 }
 
 int32_t waiting_list(struct entities *e, struct scan *scan)
 {
-    return list_query(e, scan, &e->ledger.waiting, NOTE_WAITING, waiting_spell);
+    return list_query(e, scan, &e->ledger.waiting, SYSTEM_CELL_WAITING, waiting_format);
 }

@@ -105,7 +105,7 @@ void admin_happen(struct member *m)
     if (world->plan.gets_new_build && !world->admin.has_new_build && admin_leader(world) != NULL)
         admin_install_build(world);
     else if (world->admin.has_new_build && !world->admin.is_raised && pick < 6)
-        admin_begin(m, NODE_MACHINE_RAISE, 0);
+        admin_begin(m, NODE_MACHINE_FINALIZE_UPGRADE, 0);
     else if (pick == 0)
         world->admin.configured = version;
     else if (pick == 2 && world->admin.configured != machine_changes_version(world, UINT64_MAX))
@@ -139,15 +139,15 @@ static void admin_help_leader(struct world *world)
     admin_begin(m, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
 }
 
-/* A single voter, or the voters with tainted replays, may be the majority.
- * Without snapshots, no member can take over that tainted state. */
-static void admin_restart_tainted(struct world *world)
+/* A single voter, or the voters with diverged replays, may be the majority.
+ * Without snapshots, no member can take over that diverged state. */
+static void admin_restart_diverged(struct world *world)
 {
     if ((!world->plan.hides_snapshots && world->plan.snapshot_after_bytes != 0) ||
-        (checks_voters(world) > 1 && !world->has_tainted_replay))
+        (checks_voters(world) > 1 && !world->has_diverged_replay))
         return;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
-        if ((world->tainted >> m->i & 1) != 0 && world_serves(m)) admin_restart(m);
+        if ((world->diverged >> m->i & 1) != 0 && world_serves(m)) admin_restart(m);
 }
 
 /* After the faults, do for a member what the cluster cannot do: bring files that no member has (U5), and restart a node
@@ -168,7 +168,7 @@ static void admin_help_member(struct member *m)
     if (child != NULL ? node_child_fails_snapshots(node, child) || node_child_writes_slowly(node, child)
                       : node_state_differs(node) && (givers == 0 || !node_divergence_wants_state(node))) {
         admin_restart(m);
-        admin_restart_tainted(world);
+        admin_restart_diverged(world);
     }
 }
 

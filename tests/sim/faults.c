@@ -207,11 +207,11 @@ static void kill_children(struct world *world, unsigned i)
 }
 
 /* Taint this member's state, or the replays of most members. A run has only one of the two kinds. */
-static void taint(struct world *world, struct member *m)
+static void inject_divergence(struct world *world, struct member *m)
 {
-    if (world->to_taint == NULL && !world->taints_replays) world->taints_replays = random_chance(&world->random, 1, 2);
-    if (!world->taints_replays) {
-        world->to_taint = m;
+    if (world->to_diverge == NULL && !world->diverges_replays) world->diverges_replays = random_chance(&world->random, 1, 2);
+    if (!world->diverges_replays) {
+        world->to_diverge = m;
         return;
     }
     for (struct member *other = world->members; other < world->members + world->plan.nodes; other++) {
@@ -306,7 +306,7 @@ static void happen(struct world *world, enum plan_fault kind)
     case FAULT_COMMAND: defects_break_command(m, until_ns); break;
     case FAULT_CHILDREN: kill_children(world, i); break;
     case FAULT_VERSION_FILE: defects_break_file(m); break;
-    case FAULT_TAINT: taint(world, m); break;
+    case FAULT_DIVERGENCE: inject_divergence(world, m); break;
     case FAULT_UPGRADE: admin_happen(m); break;
     case FAULTS: lk_unreachable();
     }
@@ -382,8 +382,8 @@ void faults_end(struct world *world)
     if (world->survivor.m != NULL) mend(world, world->survivor.m); /* `recover` needs space */
     life_end(world);
     defects_end(world);
-    world->to_taint = NULL;
-    world->taints_replays = false;
+    world->to_diverge = NULL;
+    world->diverges_replays = false;
     for (unsigned from = 0; from < plan->nodes; from++) {
         mend(world, &world->members[from]);
         world->members[from].slow_until_ns = 0;

@@ -16,7 +16,7 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
     case PROBLEM_LOG_TIME_AHEAD:
     case PROBLEM_CLIENTS_FULL: return true;
     case PROBLEM_REPLAY_DIFFERS:
-    case PROBLEM_STATES_DISAGREE: return world->tainted != 0;
+    case PROBLEM_STATES_DISAGREE: return world->diverged != 0;
     default: return problem->level == LEVEL_INFO;
     }
 }

@@ -25,7 +25,7 @@ struct known_change {
 void machine_changes_check_level(struct world *world, const struct configuration *committed)
 {
     bool is_raised = committed->format_level > FORMAT_LEVEL;
-    world->counts[COUNT_RAISES] += is_raised && !world->admin.is_raised;
+    world->counts[COUNT_FORMAT_RAISES] += is_raised && !world->admin.is_raised;
     world->admin.is_raised = is_raised;
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if (m->host.node != NULL && configuration_find(committed, m->id) != NULL &&
@@ -186,19 +186,19 @@ void machine_changes_check_answer(struct world *world, uint64_t session, uint64_
 void machine_changes_check_alarm(struct member *m)
 {
     struct world *world = m->world;
-    if (world->tainted == 0) world_violated(world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
-    /* A snapshot can carry the taint to other members, and so to a majority. */
-    bool is_minority = (world->tainted & (world->tainted - 1)) == 0 && world->plan.fault_ns[FAULT_MEMBERS] == 0;
+    if (world->diverged == 0) world_violated(world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
+    /* A snapshot can carry the divergence to other members, and so to a majority. */
+    bool is_minority = (world->diverged & (world->diverged - 1)) == 0 && world->plan.fault_ns[FAULT_MEMBERS] == 0;
     bool only_replays =
-        world->has_tainted_replay && !world->taint_has_spread && world->plan.fault_ns[FAULT_MEMBERS] == 0;
-    if ((is_minority || only_replays) && (world->tainted >> m->i & 1) == 0 && node_state_differs(m->host.node))
+        world->has_diverged_replay && !world->divergence_has_spread && world->plan.fault_ns[FAULT_MEMBERS] == 0;
+    if ((is_minority || only_replays) && (world->diverged >> m->i & 1) == 0 && node_state_differs(m->host.node))
         world_violated(world, "A17: n%u is stopped, though another replica differs", m->i + 1);
 }
 
 void machine_changes_check_replay(struct member *m)
 {
     const struct node *node = m->host.node;
-    const struct tainted_replay *replay = &m->replay;
+    const struct diverged_replay *replay = &m->replay;
     if (replay->goal != 0 && replay->starts == m->starts && replay->machine_starts == node->counters.machine_starts &&
         replay->change_index == node_machine_change_index(node) && node_machine_status(node)->hash_index >= replay->goal &&
         node_machine_child(node)->base.index == replay->base && node->counters.state_differs == 0)

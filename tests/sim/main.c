@@ -273,15 +273,15 @@ static void summary(uint64_t real_us)
            (uint64_t)shared->observers_told);
     static const char *const names[] = {
         [COUNT_FAILURES] = "failed calls",
-        [COUNT_RAISES] = "raises",
+        [COUNT_FORMAT_RAISES] = "raises",
         [COUNT_UPGRADES] = "upgrades",
         [COUNT_REPAIRS] = "upgrades at a stand",
         [COUNT_VERSION_ROLLBACKS] = "returns",
         [COUNT_ROLLBACKS] = "rollbacks",
         [COUNT_SKIPS] = "skips",
-        [COUNT_TAINTS] = "differing replicas",
+        [COUNT_DIVERGENCES] = "differing replicas",
         [COUNT_WRONG_SNAPSHOTS] = "wrong snapshots",
-        [COUNT_TAINTED_REPLAYS] = "differing replays",
+        [COUNT_DIVERGED_REPLAYS] = "differing replays",
         [COUNT_STATE_TRANSFERS] = "takeovers",
         [COUNT_CONVERSIONS] = "converted states",
         [COUNT_TICKS] = "ticks",

@@ -49,7 +49,7 @@ enum plan_fault {
     FAULT_COMMAND,      /* the machine fails at the next new command */
     FAULT_CHILDREN,     /* the machine's processes are killed, on one host or on all */
     FAULT_VERSION_FILE, /* a version's file is damaged or lost */
-    FAULT_TAINT,        /* the state of one replica gets another hash; once in a run */
+    FAULT_DIVERGENCE,        /* the state of one replica gets another hash; once in a run */
     FAULT_UPGRADE,      /* an operator raises the format level, or tries or installs a version */
     FAULTS,
 };

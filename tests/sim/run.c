@@ -66,7 +66,7 @@ static bool timers_wait(const struct world *world)
     return false;
 }
 
-/* Whether these machines have equal hashes. D2: a tainted state stays if no majority of the voters agrees.
+/* Whether these machines have equal hashes. D2: a diverged state stays if no majority of the voters agrees.
  * D5: a replica whose replay has differed counts for no majority until all agree. */
 static bool hashes_are_level(const struct world *world, const struct runner_status *machines)
 {
@@ -81,7 +81,7 @@ static bool hashes_are_level(const struct world *world, const struct runner_stat
                         node_replay_abstains(world->members[i].host.node) == 0;
             differing += !agrees;
         }
-        if (differing > 0 && (world->tainted == 0 || agreeing > checks_voters(world) / 2)) return false;
+        if (differing > 0 && (world->diverged == 0 || agreeing > checks_voters(world) / 2)) return false;
     }
     return true;
 }
@@ -311,7 +311,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     (void)health_settle(world, true, bound_ns(world));
     if (random_chance(&world->random, 1, 4) && !members_change_runs(world) && !checks_joint(world)) run_lag(world);
     /* No upgrade can succeed if every copy of a file is lost, or if the replicas differ. */
-    bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->tainted == 0;
+    bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->diverged == 0;
     if (plan->troubles_machine && may_upgrade && random_chance(&world->random, 1, 2)) run_release(world);
     if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
     if (world->accounts.is_audited) run_drain(world);

@@ -70,7 +70,7 @@ static const struct {
     [TRACE_FAILURE] = {"MACHINE FAILS", {"call", "failure", "position", "version", "dry_run"}},
     [TRACE_CHILDREN] = {"MACHINES KILLED", {NULL}},
     [TRACE_VERSION_FILE] = {"FILE DAMAGED", {"version", "lost"}},
-    [TRACE_TAINT] = {"STATE TAINTED", {"position"}},
+    [TRACE_DIVERGENCE] = {"STATE DIVERGED", {"position"}},
     [TRACE_REQUEST] = {"operator asks", {"action", "version", "confirmed", "done", "error"}},
     [TRACE_MACHINE_CHANGE] = {"MACHINE CHANGE", {"kind", "index", "at", "position", "version"}},
     [TRACE_PHASE] = {"PHASE", {"phase"}},

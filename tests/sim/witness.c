@@ -21,7 +21,7 @@ struct witness_state {
     uint64_t lineage;      /* a hash of all applied positions, each with the version that applied it */
     int64_t dropped_cents; /* A19: the money that operators have deleted */
     uint32_t version;
-    uint16_t taint;       /* not 0: the state differs from that of other replicas */
+    uint16_t divergence;       /* not 0: the state differs from that of other replicas */
     uint16_t conversions; /* from one file to the other since the last command; each may have changed the state */
 };
 
@@ -179,31 +179,31 @@ static void witness_advance(struct witness *w, log_position position)
     w->state.lineage = trace_hash(w->state.lineage, step, sizeof step);
     if (w->is_dry_run) return;
     if (w->m->applied_last < position) w->m->applied_last = position;
-    if (world->to_taint != w->m || world->tainted != 0) return;
-    trace_event(&world->trace, world->now_ns, w->m->i, TRACE_TAINT, position);
-    world->counts[COUNT_TAINTS]++;
-    world->tainted = 1u << w->m->i;
-    w->state.taint = 1;
+    if (world->to_diverge != w->m || world->diverged != 0) return;
+    trace_event(&world->trace, world->now_ns, w->m->i, TRACE_DIVERGENCE, position);
+    world->counts[COUNT_DIVERGENCES]++;
+    world->diverged = 1u << w->m->i;
+    w->state.divergence = 1;
 }
 
 /* Like a machine that reads a clock: all replays of a command agree with each other, but not with the first run. */
-static void witness_taint_replay(struct witness *w, const struct lockstep_command *command)
+static void witness_diverge_replay(struct witness *w, const struct lockstep_command *command)
 {
     struct member *m = w->m;
     const struct node *node = m->host.node;
     const struct child *child = node_machine_child(node);
-    if (!m->world->taints_replays || m->has_lacked_hash || w->state.taint != 0 ||
+    if (!m->world->diverges_replays || m->has_lacked_hash || w->state.divergence != 0 ||
         command->index > node_replay_goal(node) || child == NULL || child->process != sim_process_self())
         return;
-    trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_TAINT, command->position);
-    m->world->counts[COUNT_TAINTED_REPLAYS]++;
-    m->world->has_tainted_replay = true;
-    if ((m->world->tainted >> m->i & 1) == 0) /* otherwise the earlier hashes may be tainted, too */
+    trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_DIVERGENCE, command->position);
+    m->world->counts[COUNT_DIVERGED_REPLAYS]++;
+    m->world->has_diverged_replay = true;
+    if ((m->world->diverged >> m->i & 1) == 0) /* otherwise the earlier hashes may be diverged, too */
         m->replay =
-            (struct tainted_replay){node_replay_goal(node), node_machine_change_index(node), node_machine_child(node)->base.index,
+            (struct diverged_replay){node_replay_goal(node), node_machine_change_index(node), node_machine_child(node)->base.index,
                                     m->starts, node->counters.machine_starts};
-    m->world->tainted |= 1u << m->i;
-    w->state.taint = 1;
+    m->world->diverged |= 1u << m->i;
+    w->state.divergence = 1;
 }
 
 static const struct lockstep_command *next(struct lockstep_batch *batch)
@@ -227,7 +227,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     w->state.dropped_cents += audit_begin(&w->audit, command, counts);
     sim_process_spend(w->m->world->plan.command_ns);
     witness_advance(w, command->position);
-    witness_taint_replay(w, command);
+    witness_diverge_replay(w, command);
     return audit_mark(&w->audit, command);
 }
 
@@ -393,8 +393,8 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
     world->counts[COUNT_CONVERSIONS] += converts && !w->is_dry_run;
     state.version = w->state.version;
     w->state = state;
-    world->taint_has_spread |= state.taint != 0 && node_replay_differs(w->m->host.node) == 0;
-    world->tainted |= (unsigned)state.taint << w->m->i;
+    world->divergence_has_spread |= state.divergence != 0 && node_replay_differs(w->m->host.node) == 0;
+    world->diverged |= (unsigned)state.divergence << w->m->i;
     reader->version = copies_version(written_by); /* the real machine knows only real versions */
     int rc = w->inner_table->restore(w->inner, reader);
     reader->version = writer;

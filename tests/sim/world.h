@@ -98,8 +98,8 @@ struct member {
     raft_index died_promised;                     /* the last index reported durable to the leader of died_term */
     struct raft_configuration died_configuration; /* the newest in its log, committed or not */
     bool died_alone_on_disk; /* it was the only member, and the entry that adds another was not durable yet */
-    /* The first tainted replay: where its node must notice, and the counts by which the same process is recognised. */
-    struct tainted_replay {
+    /* The first diverged replay: where its node must notice, and the counts by which the same process is recognised. */
+    struct diverged_replay {
         raft_index goal, change_index, base;
         uint64_t starts, machine_starts;
     } replay;
@@ -247,14 +247,14 @@ struct admin {
 /* The events in the machine's life that the summary counts. */
 enum count {
     COUNT_FAILURES,
-    COUNT_RAISES,
+    COUNT_FORMAT_RAISES,
     COUNT_UPGRADES,
     COUNT_REPAIRS,
     COUNT_VERSION_ROLLBACKS,
     COUNT_ROLLBACKS,
     COUNT_SKIPS,
-    COUNT_TAINTS,
-    COUNT_TAINTED_REPLAYS,
+    COUNT_DIVERGENCES,
+    COUNT_DIVERGED_REPLAYS,
     COUNT_WRONG_SNAPSHOTS,
     COUNT_STATE_TRANSFERS,
     COUNT_CONVERSIONS,
@@ -325,11 +325,11 @@ struct world {
     bool copy_is_used[SIM_COPIES];
     struct defect defects[SIM_DEFECTS_MAX];
     log_position given_last; /* the furthest command that any machine was given */
-    struct member *to_taint; /* the next command taints this member's state; NULL = none */
-    bool taints_replays;     /* a machine is tainted when it applies a command that its node has hashes of */
-    bool has_tainted_replay;
-    bool taint_has_spread; /* a snapshot has tainted a replica that counts for a majority */
-    unsigned tainted;      /* a bit for each node that has ever had a tainted state */
+    struct member *to_diverge; /* the next command taints this member's state; NULL = none */
+    bool diverges_replays;     /* a machine is diverged when it applies a command that its node has hashes of */
+    bool has_diverged_replay;
+    bool divergence_has_spread; /* a snapshot has diverged a replica that counts for a majority */
+    unsigned diverged;      /* a bit for each node that has ever had a diverged state */
     struct admin admin;
     struct known_change *machine_changes;
     unsigned machine_change_count;

@@ -85,7 +85,7 @@ class RollingRestart(Case):
         other = self.other_kv()
         cluster.settled()
         with Counting(cluster) as counting:
-            for words in (("machine", "upgrade", other), ("cluster", "raise")):
+            for words in (("machine", "upgrade", other), ("cluster", "finalize-upgrade")):
                 for node in cluster.nodes:
                     self.restart(node)
                     counting.goes_on()

@@ -701,7 +701,7 @@ class OtherComputers(BankCase):
         self.assertIn("takes no code in plain text", self.lockstep("machine", "upgrade", self.second, code=5))
         for verb in ("store", "try", "upgrade"):
             self.assertIn('"deploy"', self.lockstep("machine", verb, self.second, *operator.flags(), code=5))
-        self.assertIn('"operate"', self.lockstep("cluster", "raise", *builder.flags(), code=5))
+        self.assertIn('"operate"', self.lockstep("cluster", "finalize-upgrade", *builder.flags(), code=5))
         self.lockstep("machine", "upgrade", self.second, *builder.flags(), to=leader.client_endpoint)
         self.check_replicas("2", b"0")
         stored = f"stored the file {sha256(self.second)} with {self.second.stat().st_size} bytes, from "

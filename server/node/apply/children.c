@@ -57,7 +57,7 @@ struct child_private {
     raft_index streaming_index;
     uint64_t paused_ns;         /* for how long the paused runner has written nothing */
     struct mailbox *sink;       /* NULL: the bytes are dropped */
-    struct child_private *heir; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
+    struct child_private *successor; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
 
     /* These fields belong to the job while one runs. A JOB_HEAD also fills child.base and child.configuration. */
     bool job_ran;
@@ -333,9 +333,9 @@ void child_want_state(struct child *child, enum state_purpose purpose)
     child->process->wake(child->process, RUNNER_MACHINE);
 }
 
-static enum state_purpose heir_purpose(const struct child_private *heir)
+static enum state_purpose successor_purpose(const struct child_private *successor)
 {
-    return heir->child.plan.is_dry_run ? STATE_FOR_DRY_RUN : STATE_FOR_SUCCESSOR;
+    return successor->child.plan.is_dry_run ? STATE_FOR_DRY_RUN : STATE_FOR_SUCCESSOR;
 }
 
 /* Let restore() begin. */
@@ -348,9 +348,9 @@ static void child_state_ready(struct child *child)
 /* Drop the rest of the snapshot that this child is writing. */
 static void stream_drop(struct node *node, struct child_private *c)
 {
-    if (c->sink != NULL && c->heir == NULL) node_snapshots_abort(node);
+    if (c->sink != NULL && c->successor == NULL) node_snapshots_abort(node);
     c->sink = NULL;
-    c->heir = NULL;
+    c->successor = NULL;
 }
 
 /* Find the receiver of a snapshot. false = not yet. */
@@ -366,14 +366,14 @@ static bool stream_begin(struct node *node, struct child_private *c, const struc
     if (c->child.channel.state.broken) return false;
     if (begin.purpose < STATE_FOR_DRY_RUN && !node_snapshots_begin(node, &begin, &c->sink)) return false;
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {
-        struct child_private *heir = node->children->of[i];
-        if (heir == NULL || heir->child.plan.parent != &c->child || heir->step != STEP_STATE ||
-            heir_purpose(heir) != begin.purpose)
+        struct child_private *successor = node->children->of[i];
+        if (successor == NULL || successor->child.plan.parent != &c->child || successor->step != STEP_STATE ||
+            successor_purpose(successor) != begin.purpose)
             continue;
-        c->heir = heir;
-        c->sink = &heir->child.channel.inbox;
-        heir->child.base = begin.base;
-        heir->child.granted = heir->given = begin.base.index;
+        c->successor = successor;
+        c->sink = &successor->child.channel.inbox;
+        successor->child.base = begin.base;
+        successor->child.granted = successor->given = begin.base.index;
     }
     c->streaming = (enum state_purpose)begin.purpose;
     c->streaming_index = begin.base.index;
@@ -385,27 +385,27 @@ static bool stream_begin(struct node *node, struct child_private *c, const struc
 /* Pass a record of the snapshot on. false = the receiver has no space. */
 static bool stream_forward(struct node *node, struct child_private *c, const struct mailbox_record *record)
 {
-    struct child *heir = c->heir != NULL ? &c->heir->child : NULL;
+    struct child *successor = c->successor != NULL ? &c->successor->child : NULL;
     c->child.channel.state.broken =
         record->count > CHANNEL_STATE_BYTES_MAX || record->type < RECORD_STATE || record->type > RECORD_STATE_ABORT;
     if (c->child.channel.state.broken) return false;
     bool fits = c->sink == NULL || mailbox_put(c->sink, record->type, record->bytes, record->count);
-    if (heir == NULL && c->sink != NULL) node_wake(node, NODE_SNAPSHOTS);
-    if (heir != NULL && (!fits || record->type == RECORD_STATE_END || heir->channel.board->state_ready))
-        child_state_ready(heir);
-    if (heir != NULL && fits) heir->state_bytes += record->count;
+    if (successor == NULL && c->sink != NULL) node_wake(node, NODE_SNAPSHOTS);
+    if (successor != NULL && (!fits || record->type == RECORD_STATE_END || successor->channel.board->state_ready))
+        child_state_ready(successor);
+    if (successor != NULL && fits) successor->state_bytes += record->count;
     if (!fits || record->type == RECORD_STATE) return fits;
 
-    if (heir != NULL && record->type == RECORD_STATE_ABORT)
-        child_give_up(node, heir, CAUSE_STATE, LOCKSTEP_ENOTFOUND, "the running version could not take a snapshot");
-    if (heir != NULL) heir->plan.parent = NULL;
+    if (successor != NULL && record->type == RECORD_STATE_ABORT)
+        child_give_up(node, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND, "the running version could not take a snapshot");
+    if (successor != NULL) successor->plan.parent = NULL;
     if (record->type == RECORD_STATE_END) c->has_written = true;
     bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
     if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
         node_verification_expect(node, &c->child, record->type == RECORD_STATE_END, was_paused);
     c->streaming = STATE_UNWANTED;
     c->sink = NULL;
-    c->heir = NULL;
+    c->successor = NULL;
     node_wake(node, NODE_LOOP);
     return true;
 }
@@ -534,7 +534,7 @@ static enum child_job child_send_state(struct child_private *c)
 {
     struct child *child = &c->child;
     if (child->plan.parent != NULL) {
-        child_want_state(child->plan.parent, heir_purpose(c));
+        child_want_state(child->plan.parent, successor_purpose(c));
         return JOB_NONE;
     }
     if (c->content != NULL && child_has_space_for_job(child)) return JOB_STATE;
@@ -694,7 +694,7 @@ void node_child_close(struct node *node, struct child **child)
     stream_drop(node, c);
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {
         struct child_private *other = node->children->of[i];
-        if (other != NULL && other->heir == c) stream_drop(node, other);
+        if (other != NULL && other->successor == c) stream_drop(node, other);
         if (other == NULL || other->child.plan.parent != *child) continue;
         other->child.plan.parent = NULL;
         child_give_up(node, &other->child, CAUSE_OUTDATED, 0, "");

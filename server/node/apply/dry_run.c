@@ -283,8 +283,8 @@ static void dry_run_turn(struct node *node)
     if (child_has_ended(t->candidate)) dry_run_child_ended(node, t->candidate);
     if (child_has_ended(t->reader)) dry_run_child_ended(node, t->reader);
     if (child_has_ended(t->active) && t->compares) dry_run_child_ended(node, t->active);
-    const struct child *heir = t->candidate != NULL ? t->candidate : t->active;
-    if (heir != NULL && heir->plan.parent != NULL && node_child_writes_slowly(node, heir->plan.parent))
+    const struct child *successor = t->candidate != NULL ? t->candidate : t->active;
+    if (successor != NULL && successor->plan.parent != NULL && node_child_writes_slowly(node, successor->plan.parent))
         dry_run_fail_active(node,
                           "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;

@@ -466,10 +466,10 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_INFO,
             .cell = "upgrade waits",
             .sentence = "The cluster writes an older format level than NODE can.",
-            .advice = "Run `lockstep cluster raise` when no member will return to an older build.",
+            .advice = "Run `lockstep cluster finalize-upgrade` when no member will return to an older build.",
             .meaning = "The leader's build has a newer format level than the cluster.",
             .by_itself = "The cluster works as before, and the older build can still be started.",
-            .to_do = "Restart all members with the new build. To stay with it, run `lockstep cluster raise`.",
+            .to_do = "Restart all members with the new build. To stay with it, run `lockstep cluster finalize-upgrade`.",
         },
     [PROBLEM_NEEDS_SNAPSHOT] =
         {

@@ -74,7 +74,7 @@ static void request_skip(struct node *node, const struct node_machine_request *r
 }
 
 /* U10: every member must read the new level. */
-static void request_raise(struct node *node, struct node_machine_result *ret)
+static void request_finalize_upgrade(struct node *node, struct node_machine_result *ret)
 {
     const struct configuration *c = &node_configuration(node)->configuration;
     const uint32_t level = node->options.format_level_max;
@@ -107,8 +107,8 @@ void node_machine_request(struct node *node, const struct node_machine_request *
     node_wake(node, NODE_LOOP);
     if (!node_is_alive(node) || node->stopping)
         ret->error = LOCKSTEP_EUNAVAILABLE;
-    else if (request->action == NODE_MACHINE_RAISE)
-        request_raise(node, ret);
+    else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)
+        request_finalize_upgrade(node, ret);
     else if (request->action == NODE_MACHINE_STORE)
         node_version_store_request(node, request, ret);
     else if (request->action == NODE_MACHINE_SKIP)

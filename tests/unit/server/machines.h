@@ -231,7 +231,7 @@ static inline int skip(log_position position, bool confirmed)
 
 static inline int raise_level(void)
 {
-    return operate(leader_of(cluster), (struct node_machine_request){.action = NODE_MACHINE_RAISE});
+    return operate(leader_of(cluster), (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE});
 }
 
 #endif

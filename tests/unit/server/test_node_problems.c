@@ -533,7 +533,7 @@ static const struct {
                               "limit.|lockstep top --clients --to nF:1"},
     [PROBLEM_VERSIONS_DIFFER] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
     [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
-    [PROBLEM_UPGRADE_WAITS] = {next_level, LEVEL_OK, 1, "run `lockstep cluster raise`"},
+    [PROBLEM_UPGRADE_WAITS] = {next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},
     [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
     [PROBLEM_REPLAY_DIFFERS] = {replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
     [PROBLEM_OUT_OF_MEMORY] = {memory_full, LEVEL_BAD, 0, "has run out of memory at command 2, and tries again.|"},

@@ -594,8 +594,8 @@ START_TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
     for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
     leader = leader_of(cluster);
     follower = (leader + 1) % 3;
-    expect_words(warnings_of(leader), "run `lockstep cluster raise`");
-    ck_assert_int_eq(operate(follower, (struct node_machine_request){.action = NODE_MACHINE_RAISE}),
+    expect_words(warnings_of(leader), "run `lockstep cluster finalize-upgrade`");
+    ck_assert_int_eq(operate(follower, (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE}),
                      LOCKSTEP_ENOTLEADER);
     ck_assert_int_ge(cluster_change(cluster, leader, &add), 0);
     cluster_run(cluster, CLUSTER_MS);
