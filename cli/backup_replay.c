@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backup_replay.c - see backup_replay.h.
- * The backup is read twice: a decision lies after its command (X6), and the versions' files come last. */
+ * The backup is read twice: a machine change lies after its command (X6), and the versions' files come last. */
 #include "cli/backup_replay.h"
 
 #include <inttypes.h>
@@ -29,14 +29,14 @@ struct replay {
     struct subject subjects[2];
     struct guest guests[2], *guest;
     struct expand *stream;   /* of the snapshot */
-    uint64_t skipped_before; /* commands up to the snapshot; a decision may skip several */
+    uint64_t skipped_before; /* commands up to the snapshot; a machine change may skip several */
     int error;
     char why[1400];
 };
 
 /* --- the first reading: versions, skips and files --- */
 
-/* A decision replaces the versions that were to begin at its place or later. */
+/* A machine change replaces the versions that were to begin at its place or later. */
 static void replay_plan_version(struct replay *r, struct log_point from, struct machine_version version)
 {
     size_t count = ITEM_COUNT(struct replay_version, r->versions);

@@ -10,7 +10,7 @@
 
 enum { AGAIN, DROP, CONFIRM };
 static const struct cli_flag flags[] = {
-    [AGAIN] = {"again", "ID|all", "send this dead letter again, or all; a letter stays if it fails again"},
+    [AGAIN] = {"again", "ID|all", "send this dead letter again, or all; a dead letter stays if it fails again"},
     [DROP] = {"drop", "ID|all", "delete this dead letter, or all"},
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop all without a question"},
     {NULL, NULL, NULL},
@@ -52,7 +52,7 @@ struct listed_dead_letter {
     bool has_failed;
 };
 
-/* The dead letters at the beginning. Later letters are left alone, so the work ends even if it causes new letters. */
+/* The dead letters at the beginning. Later dead letters are left alone, so the work ends even if it causes new dead letters. */
 struct listed_dead_letters {
     struct buffer dead_letters;   /* of struct listed_dead_letter */
     uint64_t count, settled; /* copies */
@@ -86,7 +86,7 @@ struct dead_letters_batch {
     struct lockstep_proposal proposals[BATCH_COMMANDS_MAX];
 };
 
-/* A letter that fails again is passed over, also if it breaks the machine. Any other error ends the work. */
+/* A dead letter that fails again is passed over, also if it breaks the machine. Any other error ends the work. */
 static void dead_letters_take_result(struct dead_letters_batch *batch, const struct dead_letter_command *command,
                                 const struct lockstep_result *result)
 {
@@ -98,7 +98,7 @@ static void dead_letters_take_result(struct dead_letters_batch *batch, const str
         if (batch->exit_code == EXIT_OK) batch->exit_code = cli_fail_result(batch->entities->cli, "dead-letters", result);
     } else if (!command->note->has_failed) {
         command->note->has_failed = true;
-        fprintf(stderr, "lockstep: letter %s: %s", command->note->id, error != 0 ? result->text : "");
+        fprintf(stderr, "lockstep: dead letter %s: %s", command->note->id, error != 0 ? result->text : "");
         if (error == 0) show_reply(stderr, true, result->reply, result->reply_bytes);
         fputc('\n', stderr);
     }
@@ -128,7 +128,7 @@ static void dead_letters_flush(struct dead_letters_batch *batch)
     }
 }
 
-/* All copies of a letter go before the next letter. One more is sent than have passed, so that a letter that fails is not tried
+/* All copies of a dead letter go before the next dead letter. One more is sent than have passed, so that a dead letter that fails is not tried
  * thousands of times. */
 static void dead_letters_add_commands(struct dead_letters_batch *batch, struct listed_dead_letter *note)
 {
@@ -216,9 +216,9 @@ static int dead_letters_settle(struct entity_client *entities, void *context)
         if (flag == AGAIN) json_word(&json, "phase", entities->reply);
         json_end(&json);
     } else if (flag == AGAIN) {
-        printf("letter %s was handled; its entity is %.*s\n", id, WORD_WHOLE(entities->reply));
+        printf("dead letter %s was handled; its entity is %.*s\n", id, WORD_WHOLE(entities->reply));
     } else {
-        printf("letter %s was dropped\n", id);
+        printf("dead letter %s was dropped\n", id);
     }
     return EXIT_OK;
 }
@@ -238,10 +238,10 @@ const struct command command_dead_letters = {
     .words = "",
     .text = "dead letters: messages that no entity could handle",
     .details =
-        "Prints each dead letter with its reason, oldest first. Equal letters are counted. A letter stays until you\n"
+        "Prints each dead letter with its reason, oldest first. Equal dead letters are counted. A dead letter stays until you\n"
         "settle it: remove the cause, for example by an upgrade, and then use --again. --again ID sends one of the\n"
         "counted copies, and --drop ID deletes all copies.\n"
-        "Exit: 5 where there is no such letter, a message fails again, or nobody has confirmed --drop all.\n",
+        "Exit: 5 where there is no such dead letter, a message fails again, or nobody has confirmed --drop all.\n",
     .talks = true,
     .flags = flags,
     .run = dead_letters_run,

@@ -261,7 +261,7 @@ void job_line_print(FILE *to, const struct job_line *job)
 
 void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter)
 {
-    word_print(to, "letter ", dead_letter->id);
+    word_print(to, "dead letter ", dead_letter->id);
     if (dead_letter->count > 1) fprintf(to, ", %s times", show_count(dead_letter->count));
     fputc(':', to);
     if (word_is(dead_letter->kind, "returned") || word_is(dead_letter->kind, "answer")) word_print(to, " ", dead_letter->kind);

@@ -77,7 +77,7 @@ void entity_text_print_fields(FILE *to, struct word fields);
 void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns);
 /* job 3-1766740000000 of order/42: charge cents=1999 */
 void job_line_print(FILE *to, const struct job_line *job);
-/* letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
+/* dead letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
 void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter);
 
 /* These add fields to an open object. */

@@ -177,7 +177,7 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
     if (cli->json) json_end(json);
 }
 
-/* Show the decision that this entry makes, if any. */
+/* Show the machine change that this entry makes, if any. */
 static void machine_change_show(const struct cli *cli, struct json *json, const uint8_t *entry,
                           const struct entry_header *header)
 {

@@ -382,7 +382,7 @@ static int machine_skip_run(struct cli *cli)
 {
     uint64_t position;
     if (!text_parse_u64(cli->words[0], &position) || position == 0)
-        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine stands",
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
                         "'%.60s' is no position", cli->words[0]);
     return action_run(cli, ACTION(SKIP), NULL, position);
 }
@@ -424,7 +424,7 @@ const struct command command_machine_try = {
         "A dry run: the active and the new version apply the commands after the newest snapshot, each in a process\n"
         "of its own. A follower does the work, if one takes the file. All differences are counted;\n"
         "if they come quickly, only some are shown.\n"
-        "This does not test restore() with the present state; the trial of 'lockstep machine upgrade' "
+        "This does not test restore() with the present state; the dry run of 'lockstep machine upgrade' "
         "does.\n" DETAILS_DEPLOY
         "Exit: 0 also if answers differ; 2 the file is no machine; 5 the new version does not start, or fails.\n\n"
         "  lockstep machine try ./bank-2.so\n",
@@ -440,7 +440,7 @@ const struct command command_machine_upgrade = {
     .words_max = 1,
     .text = "switch all replicas to another version of the machine",
     .details =
-        "First every member that is heard starts the file on trial, with the present state. Then all replicas switch\n"
+        "First every member that is heard starts the file in a dry run, with the present state. Then all replicas switch\n"
         "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To go back,\n"
         "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
         "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
@@ -475,7 +475,7 @@ const struct command command_machine_skip = {
     .words = "POSITION",
     .words_min = 1,
     .words_max = 1,
-    .text = "leave out the command before which the machine stands",
+    .text = "leave out the command at which the machine is halted",
     .details =
         "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the machine\n"
         "stands, and 'lockstep status' names the position. Skipping may then take back an answer, so this command\n"

@@ -372,7 +372,7 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
     bool gone = false;
     for (uint32_t i = 0; i < message.count; i++) {
         stream->results[i].endpoint = stream->at->address;
-        /* C1: the cluster may have applied an earlier copy, before it barred these bytes. */
+        /* C1: the cluster may have applied an earlier copy, before it quarantined these bytes. */
         if (stream->results[i].error == LOCKSTEP_EQUARANTINED && message.attempts > 1)
             stream->results[i].fate = LOCKSTEP_UNKNOWN;
         if (open == NULL && is_open(&stream->results[i])) open = &stream->results[i];

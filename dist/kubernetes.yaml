@@ -100,7 +100,7 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false # their variables begin with LOCKSTEP_, like lockstep's settings
       affinity:
-        podAntiAffinity: # one pod on each computer; remove this for a trial on a single computer
+        podAntiAffinity: # one pod on each computer; remove this for a test on a single computer
           requiredDuringSchedulingIgnoredDuringExecution:
           - topologyKey: kubernetes.io/hostname
             labelSelector:

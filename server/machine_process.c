@@ -107,7 +107,7 @@ static void machine_process_isolate(pid_t node)
     (void)signal(SIGPIPE, SIG_IGN);
 }
 
-/* The memory killer takes a trial first, then the running machine, and the node last. */
+/* The memory killer takes a dry run first, then the running machine, and the node last. */
 static void machine_process_rank(bool is_dry_run)
 {
     enum { SCORE_MAX = 1000 };

@@ -242,7 +242,7 @@ struct runner_answer {
      * query    EINVAL: the machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index
      * outcome  those of a query and of a command. Without an error, position 0 = the command was not applied. */
     struct reply reply;
-    const uint8_t *echo; /* in a trial: the beginning of the command */
+    const uint8_t *echo; /* in a dry run: the beginning of the command */
     size_t echo_bytes;
     uint64_t query_ns; /* how long the runner needed for a query; 0 = not known */
 };

@@ -409,7 +409,7 @@ static bool apply_in_runner(struct runner *runner)
         runner_stop(runner, CAUSE_LOG, LOCKSTEP_EVERSION, "");
         return true;
     }
-    /* A trial compares only the answers that a version could give. */
+    /* A dry run compares only the answers that a version could give. */
     if (runner->setup.is_dry_run && !command_is_tick(command->kind)) runner->run.answer = NULL;
     answer_command(runner, &answer);
     pass_command(runner);

@@ -374,7 +374,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     }
     if (v->versions.outdated != 0) {
         snprintf(why, why_capacity,
-                 "the decision of entry %" PRIu64
+                 "the machine change of entry %" PRIu64
                  " has changed a command in this node's snapshot; make the backup from another node",
                  v->versions.outdated);
         return LOCKSTEP_ECORRUPT;

@@ -236,7 +236,7 @@ static void look_at_journal(struct inspection *i)
     v->journal_end_seq = i->recovery.end.seq;
 }
 
-/* Follow the decisions in data.mdb from the snapshot on. */
+/* Follow the machine changes in data.mdb from the snapshot on. */
 static void look_at_versions(struct inspection *i)
 {
     struct version_needs *needs = &i->view.versions;

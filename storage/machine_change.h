@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_change.h - the log's record of the machine: which version applies commands, and which commands are skipped.
- * Each configuration contains this record. A decision is a configuration entry that changes
- * the record. So decisions reach snapshots, backups and new members in the same way as the list of members does.
+ * Each configuration contains this record. A machine change is a configuration entry that changes
+ * the record. So machine changes reach snapshots, backups and new members in the same way as the list of members does.
  * The structs have no padding and are stored as they are. Pure functions; any thread. */
 #ifndef LOCKSTEP_STORAGE_MACHINE_CHANGE_H
 #define LOCKSTEP_STORAGE_MACHINE_CHANGE_H
@@ -71,7 +71,7 @@ enum fault_cause {
     CAUSE_FILE,     /* the version's file is missing, damaged, or no machine */
     CAUSE_STATE,    /* the snapshot cannot be read */
     CAUSE_LOG,      /* an entry cannot be read or understood */
-    CAUSE_OUTDATED, /* X6: a decision or a newer snapshot has overtaken this start of the machine */
+    CAUSE_OUTDATED, /* X6: a machine change or a newer snapshot has overtaken this start of the machine */
     CAUSE_KINDS,
 };
 
@@ -118,19 +118,19 @@ enum machine_change_kind {
 
 struct machine_change {
     uint64_t kind;       /* enum machine_change_kind */
-    raft_index index;    /* the decision's own entry */
-    raft_index previous; /* the entry of the decision before; 0 = none */
-    struct log_point at; /* not after the decision's own entry */
+    raft_index index;    /* the machine change's own entry */
+    raft_index previous; /* the entry of the machine change before; 0 = none */
+    struct log_point at; /* not after the machine change's own entry */
 };
 
 enum { SKIPPED_KEPT = 64 };
 
 struct machine_record {
     struct machine_version previous, active;
-    raft_index active_index;  /* the decision that named the active version; 0 = the birth record */
+    raft_index active_index;  /* the machine change that named the active version; 0 = the birth record */
     log_position active_from; /* the first command of the active version */
     struct machine_change newest;
-    uint64_t skipped_count; /* decisions to skip, since the cluster's birth */
+    uint64_t skipped_count; /* machine changes to skip, since the cluster's birth */
     /* Newest first. Only the elements in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };
@@ -140,7 +140,7 @@ static_assert(sizeof(struct machine_record) == 256 + SKIPPED_KEPT * 48, "no padd
 unsigned machine_record_skipped(const struct machine_record *record);
 /* The stored size of the record. */
 uint32_t machine_record_bytes(const struct machine_record *record);
-/* Whether the record's texts are printable and its decision is possible. */
+/* Whether the record's texts are printable and its machine change is possible. */
 bool machine_record_valid(const struct machine_record *record);
 
 #endif

@@ -372,7 +372,7 @@ static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_
     return rerun_check(r, at, guest_list(&r->guest, ".list", "", to));
 }
 
-/* Y7. Another order gives jobs and letters other ids, which is no mistake. So at a different hash only the entities are
+/* Y7. Another order gives jobs and dead letters other ids, which is no mistake. So at a different hash only the entities are
  * compared, and a guest with the default order takes over, because later commands name those ids. */
 static bool probe_order(struct rerun *r)
 {
@@ -436,7 +436,7 @@ const struct probe probes[] = {
      probe_addresses},
     {"circles", "the messages of each command and timer come to an end",
      "Entities probably answer each other without end. In a cluster, that takes 1,000,000 turns and leaves dead "
-     "letters.\n"
+     "dead letters.\n"
      "If so many messages are intended, add --skip circles.",
      NEEDS_ENTITIES, probe_circles},
     {"processes", "in a second process",

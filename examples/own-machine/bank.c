@@ -367,7 +367,7 @@ static bool read_exactly(struct lockstep_reader *reader, void *to, size_t bytes)
     return true;
 }
 
-/* At an upgrade the bytes come from another version. If this function fails in the trial, nothing changes. */
+/* At an upgrade the bytes come from another version. If this function fails in the dry run, nothing changes. */
 static int bank_restore(void *machine, struct lockstep_reader *reader)
 {
     struct bank *bank = machine;

@@ -203,7 +203,7 @@ static inline void lockstep_become(struct lockstep_turn *turn, uint32_t phase)
     turn->calls->become(turn, phase);
 }
 
-/* Let the timer of the next phase go off at this log time; 0 = never. That phase needs a LOCKSTEP_AFTER. */
+/* Let the timer of the next phase fire at this log time; 0 = never. That phase needs a LOCKSTEP_AFTER. */
 static inline void lockstep_timer_at(struct lockstep_turn *turn, uint64_t time_ns)
 {
     turn->calls->timer_at(turn, time_ns);

@@ -141,7 +141,7 @@ static void machine_metrics(const struct front *front, struct buffer *to)
     counter(to, "commands_skipped_total", "Commands skipped since the cluster was founded.", s->commands_skipped);
     counter(to, "machine_faults_total", "Times that the machine's process ended for a fault.",
             s->counters.machine_faults);
-    counter(to, "machine_starts_total", "Processes started for the machine, also for trials.",
+    counter(to, "machine_starts_total", "Processes started for the machine, also for dry runs.",
             s->counters.machine_starts);
     counter(to, "snapshots_verified_total", "Own snapshots that a second process began to restore.",
             s->counters.snapshots_restored);

@@ -10,7 +10,7 @@
  *
  *   - The commands of a stream are proposed in order. After a command that was not appended, no later command is
  *     proposed: the commands applied in a term are those that were sent, without gaps.
- *   - X7 is the exception: a skipped or barred command fails alone, like a command that the machine refuses.
+ *   - X7 is the exception: a skipped or quarantined command fails alone, like a command that the machine refuses.
  *   - With the metadata `lockstep-forward: yes` a follower forwards the commands, one after the other.
  *   - An answer of the session table (session ended, seq below its window, reply dropped) is a result like any
  *     other: the stream continues.
@@ -217,7 +217,7 @@ static void completed(struct batch *batch)
 }
 
 /* Whether a command that the node has refused is tried again when earlier commands have their answers. The refusal
- * could not be sent before those answers anyway, and by then a machine that stands goes on. */
+ * could not be sent before those answers anyway, and by then a halted machine goes on. */
 static bool stream_waits_for_answers(const struct batch *batch, int error)
 {
     const struct call *call = batch->call;

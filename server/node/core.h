@@ -40,7 +40,7 @@ struct node {
     struct transport *transport;
     uint64_t now_ns; /* read at the beginning of a turn, and by messages.c after each message */
     /* When this turn began, and the time since the turn before. peers.c asks for a turn every 250 ms. passed_ns is at
-     * most twice that, so that a host that stood still does not blame its machine. */
+     * most twice that, so that a host that was paused does not blame its machine. */
     uint64_t turn_ns, passed_ns;
     bool in_turn; /* node_drain() runs: its callbacks may not propose or query */
     unsigned parts_open;

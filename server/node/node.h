@@ -298,7 +298,7 @@ enum node_machine_action {
     NODE_MACHINE_STORE = 1,  /* any node: store a chunk of a version's file; the caller checks U8 */
     NODE_MACHINE_TRY,        /* any node: compare the answers of a stored version with those of the active version */
     NODE_MACHINE_UPGRADE,    /* the leader: try a stored version on all members, then make it the active version */
-    NODE_MACHINE_SKIP,       /* the leader: skip the command before which it stands */
+    NODE_MACHINE_SKIP,       /* the leader: skip the command at which it is halted */
     NODE_MACHINE_FINALIZE_UPGRADE,      /* the leader: raise the format level */
     NODE_MACHINE_CONFIGURED, /* as UPGRADE, to the file that all members are configured with */
 };
@@ -349,7 +349,7 @@ struct node_machine_overview {
 };
 /* Returns 0, or EUNAVAILABLE: this node is not alive. */
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret);
-/* Whether the machine refuses commands and queries: the machine stands (X4), or its state differs (D2). */
+/* Whether the machine refuses commands and queries: the machine is halted (X4), or its state differs (D2). */
 bool node_machine_refuses(const struct node *node);
 /* The kind of the machine that has started here last. */
 enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_ENTITIES };
@@ -405,7 +405,7 @@ struct node_counters {
     uint64_t terms_refused;    /* R12: messages refused because their term was too far above this node's */
     uint64_t observer_entries; /* entries sent to observers from the log on the disk */
     uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */
-    uint64_t machine_starts;   /* X1: processes that were started, also for trials and upgrades */
+    uint64_t machine_starts;   /* X1: processes that were started, also for dry runs and upgrades */
     uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */
     uint64_t state_transfers;     /* D3: states of other members that replaced this node's state */
     uint64_t snapshots_restored, snapshots_rejected; /* N5: own snapshots that a child began to verify; that failed */

@@ -2,8 +2,8 @@
 /* dead_letters.c - keeps dead letters until a person sends them again or drops them.
  *
  * A dead letter is a system cell: a struct dead_letter_head, the text of envelope_format(), a tab and the reason. If the client that caused it
- * has a name, a zero byte and the name follow. As text, a letter needs no
- * layout, and outlives every upgrade. A second system cell finds the letter by the hash of that text, so that equal letters are counted.
+ * has a name, a zero byte and the name follow. As text, a dead letter needs no
+ * layout, and outlives every upgrade. A second system cell finds the dead letter by the hash of that text, so that equal dead letters are counted.
  * Rules, worded in README.md: Y8 comes-back; Y14 no-retry. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -46,7 +46,7 @@ static char *dead_letter_format(struct entities *e, char *to, uint64_t number)
     return mempcpy(to, dead_letter.text.text, word_before(dead_letter.text, 0).bytes);
 }
 
-/* Replace a new letter by the kept letter that equals it. false = there is none. */
+/* Replace a new dead letter by the kept dead letter that equals it. false = there is none. */
 static bool dead_letter_find_equal(struct entities *e, struct dead_letter *dead_letter)
 {
     struct dead_letter kept;
@@ -77,7 +77,7 @@ void dead_letters_add(struct entities *e, const struct envelope *envelope, int32
     e->events->event(e->events, ".dead-letter", strlen(".dead-letter"), e->line, (size_t)(end - e->line));
 }
 
-/* Find the letter whose id comes next in the command, and read its envelope. */
+/* Find the dead letter whose id comes next in the command, and read its envelope. */
 static int32_t dead_letter_find(struct entities *e, struct scan *command, struct dead_letter *ret, struct envelope *ret_envelope,
                            struct word *ret_message)
 {
@@ -102,7 +102,7 @@ static void dead_letter_settle(struct entities *e, struct dead_letter *dead_lett
     system_cell_remove(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)));
 }
 
-/* Y14: the rest of the command runs under the name of the client that caused the letter. That client may have chosen the
+/* Y14: the rest of the command runs under the name of the client that caused the dead letter. That client may have chosen the
  * text, so the text must not get the operator's name. */
 static void dead_letter_restore_client(struct entities *e, const struct dead_letter *dead_letter)
 {
@@ -112,7 +112,7 @@ static void dead_letter_restore_client(struct entities *e, const struct dead_let
     e->client = e->dead_letter_client;
 }
 
-/* The letter stays if its message fails again. Y11: the missed periods of a timer count once. */
+/* The dead letter stays if its message fails again. Y11: the missed periods of a timer count once. */
 int32_t dead_letters_again(struct entities *e, struct scan *scan)
 {
     struct dead_letter dead_letter;

@@ -24,11 +24,11 @@ static int32_t entities_refuse_to_client(struct entities *e, struct word name)
 {
     return REFUSE(
         e, LOCKSTEP_NO_RULE,
-        "only an operator sends `%.*s`; use `lockstep ask`, `jobs`, `dead-letters` or `state`, or the entity 2^64 - 1",
+        "only an operator sends `%.*s`; use `lockstep ask`, `jobs`, `letters` or `state`, or the entity 2^64 - 1",
         WORD_SHOWN(name));
 }
 
-/* Y9: a client's message. A refusal goes to the client, so it needs no return and no letter. */
+/* Y9: a client's message. A refusal goes to the client, so it needs no return and no dead letter. */
 static int32_t entities_ask(struct entities *e, struct scan *scan)
 {
     struct envelope envelope; /* not zeroed, because the addresses are large */

@@ -35,7 +35,7 @@ enum {
     TYPE_UNKNOWN
 };
 
-/* An entity's cell.condition. The timer of an OVERDUE entity went off while the entity was stopped. */
+/* An entity's cell.condition. The timer of an OVERDUE entity fired while the entity was stopped. */
 enum condition { CONDITION_RUNNING, CONDITION_STOPPED, CONDITION_OVERDUE };
 
 /* A behaviour, prepared for turns. */
@@ -245,9 +245,9 @@ void entity_store(struct entities *e, const struct address *address, const struc
 void entity_remove(struct entities *e, const struct address *address, const struct spot *spot, uint8_t phase);
 /* Write "PHASE CONDITION DUE_NS {FIELDS}" for this head and e->record. */
 char *entity_format(const struct entities *e, char *to, const struct cell *head);
-/* Y11: when the timer goes off if the entity enters this phase now. */
+/* Y11: when the timer fires if the entity enters this phase now. */
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase);
-/* When a timer that has gone off goes off again: a whole number of periods later, so that late ticks do not add up. */
+/* When a timer that has fired fires again: a whole number of periods later, so that late ticks do not add up. */
 uint64_t entity_repeat_ns(const struct entities *e, const struct cell *cell);
 /* Refuses if the spot is empty, and its type has reached its limit. */
 int32_t entity_check_space(struct entities *e, const struct spot *spot);
@@ -358,7 +358,7 @@ verb_function queues_configure, queues_describe, queues_list;
 
 /* Make a job of e->message. */
 void jobs_add(struct entities *e, const struct envelope *envelope);
-/* A job's timer went off. is_blamed: that has broken the machine before, so no handler may run. */
+/* A job's timer fired. is_blamed: that has broken the machine before, so no handler may run. */
 void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed);
 /* Since when the oldest open job of a queue is open; 0 = the queue has none. */
 uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue);

@@ -495,7 +495,7 @@ static bool world_step(const struct world *from, unsigned step, bool prints, str
     for (unsigned i = 0; i < MEMBERS; i++) {
         const struct member *before = &from->members[i], *m = &w->members[i];
         if (m->skip_promise.holds != before->skip_promise.holds)
-            printf("; n%u %s", i + 1, m->skip_promise.holds ? "pledges" : "is free again");
+            printf("; n%u %s", i + 1, m->skip_promise.holds ? "skip promises" : "is free again");
         if (index_of(m, KIND_SKIP) > index_of(before, KIND_SKIP)) printf("; n%u appends the skip", i + 1);
     }
     printf("%s%s\n", w->seen > from->seen ? "; a client sees the effect" : "",

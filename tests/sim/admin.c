@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* admin.c - an operator who looks after the machine: raises the format level, stores, tries and upgrades versions, and
- * helps a leader that stands. Like the command line, the operator repeats one request until it ends.
- * The operator confirms a decision only if the simulator knows that no replica can ever pass the place. */
+ * helps a halted leader. Like the command line, the operator repeats one request until it ends.
+ * The operator confirms a machine change only if the simulator knows that no replica can ever pass the place. */
 #include <string.h>
 
 #include "server/node/replication/configurations.h"
@@ -81,7 +81,7 @@ static void admin_repeat(struct world *world)
     if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
     if (result.done || result.error == LOCKSTEP_EINVAL) admin->asked = NULL;
     if (result.differences > 0 && copies_second(world->copies) == NULL) /* real versions may reply differently */
-        world_violated(world, "A8: in a trial, n%u's machine replies otherwise at %s", m->i + 1, result.text);
+        world_violated(world, "A8: in a dry run, n%u's machine replies otherwise at %s", m->i + 1, result.text);
 }
 
 static void admin_restart(struct member *m)

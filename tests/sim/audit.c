@@ -65,14 +65,14 @@ static void audit_entity(const struct audit *audit, const char *line)
 {
     const struct member *m = audit->m;
     /* Y12: after a skipped tick, a tick runs a single timer. After two, a timer may be off, and a client may send its dead
-     * letter again at any time. */
+     * dead letter again at any time. */
     uint64_t skipped = m->world->counts[COUNT_TICKS_AFTER_SKIP];
     int64_t due_ns = number_after(line, " running ");
     const char *wrong = NULL;
     if (skipped == 0 && due_ns != 0 && (uint64_t)due_ns <= audit->tick_ns) wrong = "was left out by a tick";
     if (skipped < 2 && strstr(line, "\"due\":") != NULL && number_after(line, "\"due\":") != due_ns)
         wrong = "has another time than its handlers expect";
-    if (skipped < 2 && number_after(line, "\"early\":") != 0) wrong = "went off early, or twice";
+    if (skipped < 2 && number_after(line, "\"early\":") != 0) wrong = "fired early, or twice";
     if (wrong != NULL) world_violated(m->world, "A20: a timer on n%u %s: %s", m->i + 1, wrong, line);
     if (number_after(line, "\"overtaken\":") != 0)
         world_violated(m->world, "A27: a message on n%u came after a later message, or twice: %s", m->i + 1, line);

@@ -474,7 +474,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
         world_violated(world, "L3: query %llu, a %s one, asked for entry %llu, and is answered after entry %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->min_index,
                        (unsigned long long)answer->index);
-    /* X5: a pledge is not stored. So a member that restarts before it has the decision may apply the command, and show
+    /* X5: a skip promise is not stored. So a member that restarts before it has the machine change may apply the command, and show
      * that to a LOCAL read, which asks no leader. */
     bool counts = operation->what.consistency != NODE_LOCAL || !m->lost_skip_promise;
     if (answer->error == 0 && counts && world->shown.index < answer->index) world->shown.index = answer->index;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_changes.c - the committed decisions, as read from the entries, and the checks that depend on them (A14 to A17, A24, L7).
- * A decision may be about a command that a replica has applied already, as long as no client has seen a result. The
- * truth then forgets the commands from there on. A machine is outdated until its node knows that decision: the checks
+/* machine_changes.c - the committed machine changes, as read from the entries, and the checks that depend on them (A14 to A17, A24, L7).
+ * A machine change may be about a command that a replica has applied already, as long as no client has seen a result. The
+ * truth then forgets the commands from there on. A machine is outdated until its node knows that machine change: the checks
  * ignore what such a machine applies, but not what its node tells clients. */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -41,7 +41,7 @@ unsigned machine_changes_version(const struct world *world, log_position positio
     return 0;
 }
 
-/* The decision that skips this position, or this command of a session; NULL = none. A command that only repeats an
+/* The machine change that skips this position, or this command of a session; NULL = none. A command that only repeats an
  * applied command keeps that command's answer. */
 static const struct known_change *machine_changes_find_skip(const struct world *world, log_position position, uint64_t session,
                                           uint64_t seq)
@@ -79,7 +79,7 @@ static void machine_changes_add(struct world *world, struct known_change d)
     world->machine_changes[world->machine_change_count++] = d;
 }
 
-/* X7: add the later commands with the bytes of the skipped command, up to the decision or to the next version. */
+/* X7: add the later commands with the bytes of the skipped command, up to the machine change or to the next version. */
 static void machine_changes_add_copies(struct member *m, const struct machine_record *record, struct known_change d)
 {
     struct command_view skipped = {.position = 0}, view;
@@ -176,7 +176,7 @@ void machine_changes_check_answer(struct world *world, uint64_t session, uint64_
         (d == NULL || (answer->position != 0 && d->position != answer->position) || d->mark.session != session ||
          d->mark.seq != seq))
         world_violated(
-            world, "L7: a client is told that its command was skipped at position %" PRIu64 ", and no decision says so",
+            world, "L7: a client is told that its command was skipped at position %" PRIu64 ", and no machine change says so",
             answer->position);
     if (d != NULL && (answer->error == LOCKSTEP_EREPLIED || (answer->error == 0 && answer->position != 0)))
         world_violated(world, "L7: a client is told that the skipped command %" PRIu64 " was applied", d->position);

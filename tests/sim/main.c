@@ -282,7 +282,7 @@ static void summary(uint64_t real_us)
         [COUNT_DIVERGENCES] = "differing replicas",
         [COUNT_WRONG_SNAPSHOTS] = "wrong snapshots",
         [COUNT_DIVERGED_REPLAYS] = "differing replays",
-        [COUNT_STATE_TRANSFERS] = "takeovers",
+        [COUNT_STATE_TRANSFERS] = "state transfers",
         [COUNT_CONVERSIONS] = "converted states",
         [COUNT_TICKS] = "ticks",
         [COUNT_TICKS_AFTER_SKIP] = "ticks after a skip",

@@ -26,7 +26,7 @@ const struct trace *run_trace(void)
 
 static uint64_t bound_ns(const struct world *world)
 {
-    /* A machine that stands tries again after a minute at most. A command that hangs costs two call timeouts. */
+    /* A halted machine tries again after a minute at most. A command that hangs costs two call timeouts. */
     uint64_t machine_ns = world->plan.troubles_machine ? 60 * SIM_S + 4 * world->plan.call_timeout_ns : 0;
     return machine_ns + 20 * SIM_S + 20 * world->plan.election_timeout_ns + 4 * world->plan.client_timeout_ns;
 }
@@ -192,7 +192,7 @@ static void run_lag(struct world *world)
 static void run_release(struct world *world)
 {
     phase(world, "release", 8);
-    /* X9: a call that has hung since the faults fails a trial, until the node or the operator has ended it. */
+    /* X9: a call that has hung since the faults fails a dry run, until the node or the operator has ended it. */
     const uint64_t end_ns = world->now_ns + bound_ns(world);
     for (unsigned i = 0; i < world->plan.nodes; i++)
         while (sim_processes_hang(&world->members[i].host) && world_step(world, end_ns)) {

@@ -42,7 +42,7 @@ enum { SIM_COPIES = 8 * SIM_NODES_MAX }; /* a node has up to eight processes */
 /* The versions of the machine, counted from 0. Their texts and the trace count from 1. */
 enum {
     SIM_VERSIONS_SOUND = 3,
-    SIM_VERSION_PASSES_DRY_RUNS = SIM_VERSIONS_SOUND, /* starts only in a trial */
+    SIM_VERSION_PASSES_DRY_RUNS = SIM_VERSIONS_SOUND, /* starts only in a dry run */
     SIM_VERSION_BROKEN,                             /* never starts */
     SIM_VERSIONS,
 };
@@ -104,7 +104,7 @@ struct member {
         uint64_t starts, machine_starts;
     } replay;
     bool has_lacked_hash; /* a machine has run without hash() on this host (X8) */
-    bool lost_skip_promise;     /* a process of this node has died while it held a pledge */
+    bool lost_skip_promise;     /* a process of this node has died while it held a skip promise */
     uint64_t starts;
 
     raft_member id;         /* the id that the directory has had since it was first opened */
@@ -499,7 +499,7 @@ bool defects_file_is_intact(const struct member *m, unsigned version);
 /* How this call fails. The command is NULL outside apply(). */
 enum failure defects_failure(const struct member *m, unsigned version, bool is_dry_run, enum machine_call call,
                              const struct lockstep_command *command);
-/* Whether no replica has applied this command, and none will without a decision. */
+/* Whether no replica has applied this command, and none will without a machine change. */
 bool defects_stop_everybody(const struct world *world, log_position position);
 /* End all defects but those that the cluster must get past. */
 void defects_end(struct world *world);
@@ -511,12 +511,12 @@ void admin_roll_back(struct world *world, uint64_t bound_ns);
 void admin_work(struct world *world);
 
 /* machine_changes.c */
-void machine_changes_commit(struct member *m, const struct machine_record *record); /* the record's newest decision */
+void machine_changes_commit(struct member *m, const struct machine_record *record); /* the record's newest machine change */
 void machine_changes_new_life(struct world *world, raft_index kept);
 void machine_changes_check_level(struct world *world, const struct configuration *committed);
 bool machine_changes_skip_position(const struct world *world, log_position position);
 unsigned machine_changes_version(const struct world *world, log_position position);
-/* Whether the machine that is working may not know of a decision about this position or an earlier one. */
+/* Whether the machine that is working may not know of a machine change about this position or an earlier one. */
 bool machine_changes_outdate(const struct member *m, log_position position);
 void machine_changes_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
 void machine_changes_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
@@ -574,7 +574,7 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
                     const void *reply, size_t reply_bytes);
 /* The machine has finished that command. Every machine must have added the same events. */
 void checks_events(struct member *m, log_position position, struct event_hashes events);
-/* The events of a command; NULL = no machine has applied this position, or a decision has taken the result back. */
+/* The events of a command; NULL = no machine has applied this position, or a machine change has taken the result back. */
 const struct event_hashes *checks_events_of(const struct world *world, log_position position);
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash);
 void checks_snapshot(struct member *m, log_position position, int error);

@@ -170,7 +170,7 @@ void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew);
 /* The timer that all machines share. A node sees a change after the next command. */
 struct cluster_timer {
     uint64_t due_ns;    /* 0 = never */
-    uint64_t period_ns; /* from a tick to the next due time; 0 = the timer goes off once */
+    uint64_t period_ns; /* from a tick to the next due time; 0 = the timer fires once */
     bool is_stuck;      /* a tick does not change due_ns */
     unsigned ticks;     /* that any replica has applied */
     struct lockstep_command last_tick;
@@ -208,7 +208,7 @@ void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_f
 void cluster_machine_kill(struct cluster *cluster, unsigned i);
 /* Let node i read the format levels up to this one, from its next start on; 0 = as this build. */
 void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_level);
-/* Set the configured file of node i from its next start on, and whether that file stands in for CLUSTER_V1 (U7). */
+/* Set the configured file of node i from its next start on, and whether that file substitutes for CLUSTER_V1 (U7). */
 void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool substitutes);
 const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version);
 /* The text of the newest answer with ESKIPPED or EMACHINE. */

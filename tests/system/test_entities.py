@@ -39,7 +39,7 @@ class EntityCase(MachineCase):
         self.lockstep("propose", "-", *flags, stdin="\n".join(commands).encode())
 
     def dead_letters_to(self, address):
-        return [letter for letter in self.objects("dead-letters") if letter["to"] == address]
+        return [dead_letter for dead_letter in self.objects("dead-letters") if dead_letter["to"] == address]
 
     def held_worker(self, queue, *flags, jobs=1):
         """Start a worker, and wait until its jobs have begun."""
@@ -133,8 +133,8 @@ class Commands(EntityCase):
         for words in (("station", STOP), ("set", FAULT), ("set", "level=6")):
             self.lockstep("ask", "station/stop", *words)
         self.assertEqual([entity["address"] for entity in self.objects("list", "--stopped")], ["pump/stop"])
-        first, second = (letter["dead_letter"] for letter in self.dead_letters_to("pump/stop"))
-        self.assertIn(f"letter {first}: set {FAULT} from station/stop to pump/stop: it leaks\n", self.lockstep("dead-letters"))
+        first, second = (dead_letter["dead_letter"] for dead_letter in self.dead_letters_to("pump/stop"))
+        self.assertIn(f"dead letter {first}: set {FAULT} from station/stop to pump/stop: it leaks\n", self.lockstep("dead-letters"))
         self.assertIn("stopped", self.lockstep("dead-letters", "--again", second, code=5))
         self.lockstep("ask", "pump/stop", ".resume")
         self.assertEqual(self.json("dead-letters", "--again", second)["phase"], "idle")
@@ -258,9 +258,9 @@ class Faults(EntityCase):
         self.lockstep("ask", "pump/1", "service")
         job = self.json("work", "1", "--exec", "printf 'service note=x%02000d' 0", "--count", "1")
         self.assertEqual(job["outcome"], "dead_letter")
-        letter = self.json("dead-letters")
-        self.assertRegex(letter["message"], r"^service note=x0+\.\.\.$")
-        self.assertIn("over the limit", letter["why"])
+        dead_letter = self.json("dead-letters")
+        self.assertRegex(dead_letter["message"], r"^service note=x0+\.\.\.$")
+        self.assertIn("over the limit", dead_letter["why"])
         self.assertEqual(self.lockstep("work", "1", "--exec", "true", "--drain"), "the queue 1 has no jobs\n")
 
     def test_a_worker_without_descriptors_blames_its_limits(self):
@@ -280,12 +280,12 @@ class Faults(EntityCase):
         self.propose_all(f'pump/{key} run {{"ms":{300 + key}}}' for key in (1, 2, 3))
         self.wait_done("pump/1")
         self.wait_done("pump/3")
-        answer, letter = self.objects("dead-letters")
+        answer, dead_letter = self.objects("dead-letters")
         self.assertEqual((answer["message"], answer["fields"]), ("set", {"level": "-3"}))
-        self.assertEqual((letter["kind"], letter["to"]), ("timer", "pump/2"))
+        self.assertEqual((dead_letter["kind"], dead_letter["to"]), ("timer", "pump/2"))
         self.wait_level()
         self.lockstep("machine", "upgrade", pumps(self.directory, 2))
-        self.assertEqual(self.json("dead-letters", "--again", letter["dead_letter"])["phase"], "done")
+        self.assertEqual(self.json("dead-letters", "--again", dead_letter["dead_letter"])["phase"], "done")
         self.lockstep("dead-letters", "--again", answer["dead_letter"])
         self.wait_level()
 

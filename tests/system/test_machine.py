@@ -248,7 +248,7 @@ class FaultyCommands(SharedFaulty):
     size, durability, sections = 1, "memory", {"runner": {"memory": "64MiB"}}
 
     def wait_snapshots(self):
-        """Wait for the snapshots that follow the newest decision."""
+        """Wait for the snapshots that follow the newest machine change."""
         self.wait(lambda: all(s.snapshot_index >= s.configuration_index for s in (n.status_now() for n in self.nodes.nodes)))
 
     def test_a_full_memory_leaves_space_for_a_snapshot(self):  # X3
@@ -472,7 +472,7 @@ class Backups(MachineCase):
                 self.assertIn(reason, self.verify("--restore", code=7))
 
     def test_verify_applies_the_log_with_its_skips_and_versions(self):  # X6, U3
-        """The backup is of a follower whose machine never ran, because a machine takes a snapshot after each decision."""
+        """The backup is of a follower whose machine never ran, because a machine takes a snapshot after each machine change."""
         self.start(3, runner={"on_fault": "stop"})
         leader, self.node = self.node, self.nodes.followers(self.node)[0]
         second, third = (build(FAULTY, f"{self.directory}/{n}.so", f'-DVERSION="{n}"') for n in (2, 3))

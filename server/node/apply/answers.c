@@ -42,7 +42,7 @@ static void quarantine_add(const struct node *node, struct quarantine *quarantin
     quarantine->until_ns[quarantine->newest] = node->now_ns + QUARANTINE_NS;
 }
 
-/* A repetition of the skipped command itself is not barred: its session knows the answer. */
+/* A repetition of the skipped command itself is not quarantined: its session knows the answer. */
 static bool quarantine_has(const struct node *node, const struct quarantine *quarantine, const struct node_command *request)
 {
     if (node->now_ns >= quarantine->until_ns[quarantine->newest]) return false;

@@ -7,7 +7,7 @@
  * - The loop copies entries from the ring into the inbox, so a machine that hangs holds no part of the ring (M4).
  * - Reading from the disk is a job for the thread NODE_MACHINE. During a job, that thread owns the inbox and the
  *   fields marked so. A job is short and never waits for the child.
- * - A child's view of the decisions is fixed at its start. A decision about an earlier entry ends all children (X6). */
+ * - A child's view of the machine changes is fixed at its start. A machine change about an earlier entry ends all children (X6). */
 #include "server/node/apply/children.h"
 
 #include <inttypes.h>
@@ -25,7 +25,7 @@
 #include "server/node/apply/versions.h"
 
 enum {
-    CHILDREN_MAX = 8,         /* the machine, its successor, two readers of snapshots, three for a trial, a spare */
+    CHILDREN_MAX = 8,         /* the machine, its successor, two readers of snapshots, three for a dry run, a spare */
     TURN_BYTES_MAX = 1 << 20, /* copied for a child in one turn, and in one job; a single entry is always allowed */
     TURN_LINES_MAX = 64,
     LAST_LINES_MAX = 8192, /* of a child that has failed: all that its mailbox can hold */
@@ -44,7 +44,7 @@ struct child_private {
     enum child_step step;
     bool closed;
     uint64_t opened_ns;
-    raft_index change_index;            /* the newest decision that this child respects */
+    raft_index change_index;            /* the newest machine change that this child respects */
     struct machine_version writer; /* the version that wrote the snapshot */
     struct skipped_command *skips;
     size_t skip_count;
@@ -300,7 +300,7 @@ static void child_judge(struct node *node, struct child_private *c, bool had_sta
     } else if (child->stuck_ns >= node->options.call_timeout_ns) {
         child_blame(node, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
     } else if (node_child_writes_slowly(node, child) && (child->status.at_end || child->plan.is_dry_run)) {
-        /* X9: a slow snapshot is a fault only while a successor or the end of a trial waits for that snapshot. */
+        /* X9: a slow snapshot is a fault only while a successor or the end of a dry run waits for that snapshot. */
         child_blame(node, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_CALL_TIMEOUT, 0}, "");
     }
 }
@@ -443,7 +443,7 @@ static void child_choose_version(struct node *node, struct child_private *c)
         child->start = (struct log_point){child->base.index + 1, 0};
         child->granted = c->given = child->base.index;
         if (node_machine_changes_reach_back(node, child->base.index, child->base.index))
-            child_give_up(node, child, CAUSE_STATE, LOCKSTEP_EINVAL, "a later decision has changed a command in it");
+            child_give_up(node, child, CAUSE_STATE, LOCKSTEP_EINVAL, "a later machine change has changed a command in it");
     }
     child->version = c->writer;
     if (child->plan.source != CHILD_FROM_WRITTEN)
@@ -543,7 +543,7 @@ static enum child_job child_send_state(struct child_private *c)
     return JOB_NONE;
 }
 
-/* The last entry that this child may get. No client sees the answers of a trial, so a pledge does not bind a trial. */
+/* The last entry that this child may get. No client sees the answers of a dry run, so a skip promise does not bind a dry run. */
 static raft_index child_limit(const struct node *node, const struct child *child)
 {
     return child->plan.is_dry_run && !node_machine_change_is_pending(node) ? node->effects.commit : node_machine_limit(node);
@@ -594,7 +594,7 @@ static enum child_job child_advance(struct node *node, struct child_private *c)
     return c->step == STEP_ENTRIES && child->plan.applies ? child_send_entries(node, c) : job;
 }
 
-/* X6: a child must not go on with a history that a decision has changed, or is about to change. */
+/* X6: a child must not go on with a history that a machine change has changed, or is about to change. */
 static void child_follow_machine_changes(struct node *node, struct child_private *c)
 {
     struct child *child = &c->child;

@@ -16,12 +16,12 @@ enum child_source {
 
 struct child_plan {
     enum child_source source;
-    struct child *parent; /* FROM_PARENT. Unless this is a trial, the parent must have reached its end. */
+    struct child *parent; /* FROM_PARENT. Unless this is a dry run, the parent must have reached its end. */
     bool applies;         /* false: the child only starts, and gets no entries */
     bool is_dry_run;
-    bool runs_candidate; /* in a trial: run this file in place of the version that the log names */
+    bool runs_candidate; /* in a dry run: run this file in place of the version that the log names */
     struct version_id candidate;
-    struct log_point end;     /* in a trial: stop here; index 0 = nowhere */
+    struct log_point end;     /* in a dry run: stop here; index 0 = nowhere */
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
     log_position suspects_first, suspects_last;
     raft_index suspect_index; /* N1: a snapshot before this entry spares the next start a replay; 0 = none */

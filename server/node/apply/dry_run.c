@@ -27,7 +27,7 @@ enum {
 
 struct node_dry_run {
     struct dry_run_report is;
-    bool is_own;       /* this node asks the others for the trial */
+    bool is_own;       /* this node asks the others for the dry run */
     bool is_try;       /* `machine try` runs, and is.number is its ticket */
     uint64_t asked_ns; /* when its result was last asked for */
     raft_index try_to; /* the last entry that `machine try` must compare */
@@ -106,7 +106,7 @@ static void dry_run_start(struct node *node)
     struct node_dry_run *t = node->dry_run;
     const struct runner_status *running = node_machine_status(node);
     struct child_plan plan = {.is_dry_run = true, .applies = t->compares, .end = t->end};
-    /* The upgrade will need a snapshot of the running machine, so a trial without that snapshot would prove less.
+    /* The upgrade will need a snapshot of the running machine, so a dry run without that snapshot would prove less.
      * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
     if (!t->compares && !running->started && !node_machine_fails(node)) return;
     if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
@@ -262,7 +262,7 @@ static void dry_run_child_ended(struct node *node, const struct child *child)
         dry_run_fail(node, prefix, child->why);
 }
 
-/* A member runs the trial that its leader reports. That trial comes before `machine try`. */
+/* A member runs the dry run that its leader reports. That dry run comes before `machine try`. */
 static void dry_run_follow_leader(struct node *node)
 {
     struct node_dry_run *t = node->dry_run;

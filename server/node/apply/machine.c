@@ -4,7 +4,7 @@
  * Thread: loop. Owns: the child that answers clients, and its successor.
  *
  *   a fault ──> start again ──> the same fault at the same place ──> stands (X3, X4)
- *   stands  ──> a decision, a member's state, or a later try that passes the place ──> runs
+ *   stands  ──> a machine change, a member's state, or a later try that passes the place ──> runs
  *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
  *
  * Nothing here is stored. After a restart the node meets the same faults again. */
@@ -41,7 +41,7 @@ struct node_machine {
     struct log_point reached; /* see node_machine_reached() */
     uint64_t skipped;         /* see node_machine_skipped() */
     raft_index replay_index;  /* the commit index at the node's start */
-    raft_index change_index;       /* the newest decision that this part has seen */
+    raft_index change_index;       /* the newest machine change that this part has seen */
     bool snapshot_owed;       /* a snapshot would spare the next start a fault or an old version */
 
     /* The faults since the machine last made progress. */
@@ -274,11 +274,11 @@ static void machine_halt_at(struct node *node, const struct child *child, struct
     if (child->memory_fault != MEMORY_FAULT_NONE)
         machine_advise_memory(node);
     else if (child->fault.call != CALL_APPLY)
-        snprintf(m->advice, sizeof m->advice, "%s stands before entry %" PRIu64 ", and tries again: %s",
+        snprintf(m->advice, sizeof m->advice, "%s is halted at entry %" PRIu64 ", and tries again: %s",
                  node->identity.name, at.index, child->why);
     else
         snprintf(m->advice, sizeof m->advice,
-                 "%s stands before command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
+                 "%s is halted at command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
                  "`, or upgrade to a repaired machine",
                  node->identity.name, at.position, fault_text(child->fault).text, at.position);
     if (is_new) node_log(node, NODE_LOG_ERROR, "%s", m->advice);
@@ -343,7 +343,7 @@ static struct child *machine_open_child(struct node *node, struct child *parent)
     const struct node_machine *m = node->machine;
     if (node->now_ns < m->retry_ns || node_state_differs(node) || node_install_replaces_log(node)) return NULL;
     if (parent == NULL && node_verification_is_awaited(node)) return NULL;
-    /* A standing machine does not try again while a decision is being made, or another state needs the memory. */
+    /* A halted machine does not try again while a machine change is being made, or another state needs the memory. */
     if (m->halt.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_install_restores(node)))
         return NULL;
     return node_child_open(node, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,

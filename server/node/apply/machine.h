@@ -32,7 +32,7 @@ bool node_machine_lacks_memory(const struct node *node);
 bool node_machine_fails(const struct node *node);
 /* The furthest entry and the furthest command that any machine of this process has applied. */
 struct log_point node_machine_reached(const struct node *node);
-/* How many commands were skipped. Until the machine has caught up, a decision counts as one command. */
+/* How many commands were skipped. Until the machine has caught up, a machine change counts as one command. */
 uint64_t node_machine_skipped(const struct node *node);
 /* Whether the machine is starting, applying old entries again, or changing its version. */
 bool node_machine_is_starting(const struct node *node);
@@ -41,13 +41,13 @@ bool node_machine_can_snapshot(const struct node *node);
 /* Whether a snapshot may be stored now. */
 bool node_machine_may_snapshot(const struct node *node);
 
-/* The last entry that the machine may get: the commit index, unless a pledge or an open decision comes first. */
+/* The last entry that the machine may get: the commit index, unless a skip promise or an pending machine change comes first. */
 raft_index node_machine_limit(const struct node *node);
 /* Produce answers from this position on, because this node appended those commands; UINT64_MAX = for none. */
 void node_machine_answer_from(struct node *node, log_position first);
-/* End the machine's process. Unless the machine stands or differs, the next turn starts the machine again. */
+/* End the machine's process. Unless the machine is halted or differs, the next turn starts the machine again. */
 void node_machine_end(struct node *node);
-/* A standing machine tries again at once, because the reason of its fault may be gone. */
+/* A halted machine tries again at once, because the reason of its fault may be gone. */
 void node_machine_retry(struct node *node);
 /* The snapshot from which this child has started is the newest snapshot now: the child replaces the machine. */
 void node_machine_adopt(struct node *node, struct child **child);

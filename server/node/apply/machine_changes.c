@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_changes.c - see machine_changes.h.
- * Owns: the committed decisions after the newest snapshot.
- * A configuration holds only the newest decision, which names the entry of the decision before. A start follows this
- * chain back to the snapshot, so the node knows every decision before the machine applies an entry (X6). */
+ * Owns: the committed machine changes after the newest snapshot.
+ * A configuration holds only the newest machine change, which names the entry of the machine change before. A start follows this
+ * chain back to the snapshot, so the node knows every machine change before the machine applies an entry (X6). */
 #include "server/node/apply/machine_changes.h"
 
 #include <inttypes.h>
@@ -28,7 +28,7 @@ struct known_change {
 
 struct node_machine_changes {
     struct known_change
-        *list; /* in the order of their entries. Decisions are rare, so the list grows by realloc(). */
+        *list; /* in the order of their entries. Machine changes are rare, so the list grows by realloc(). */
     size_t count;
     unsigned skips_in_a_row; /* of the active version */
     uint64_t skipped_ns;     /* when the last of them was committed */
@@ -65,7 +65,7 @@ bool node_upgrade_begins_at(const struct node *node, struct log_point point)
     return false;
 }
 
-/* Of two decisions about the same place, the later one counts. */
+/* Of two machine changes about the same place, the later one counts. */
 void node_version_at(const struct node *node, raft_index base, struct log_point point, struct machine_version *version)
 {
     for (size_t i = 0; i < node->machine_changes->count; i++) {
@@ -133,7 +133,7 @@ static int machine_changes_insert(struct node_machine_changes *d, size_t place, 
     return 0;
 }
 
-/* Read the configuration in a decision's entry. The other threads do not work yet, so their readers are free. */
+/* Read the configuration in a machine change's entry. The other threads do not work yet, so their readers are free. */
 static int machine_change_read(struct node *node, raft_index index, struct configuration *ret)
 {
     const uint8_t *entry = NULL;
@@ -163,7 +163,7 @@ void node_machine_changes_commit(struct node *node, const struct storage_configu
     const struct machine_record *record = &configuration->configuration.machine;
     if (!node_is_alive(node) || record->newest.index != configuration->index) return;
     if (machine_changes_insert(node->machine_changes, node->machine_changes->count, record) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the decision of entry %" PRIu64, configuration->index);
+        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64, configuration->index);
     if (record->newest.kind != MACHINE_CHANGE_SKIP || node->now_ns - node->machine_changes->skipped_ns > BAD_RELEASE_GAP_NS)
         node->machine_changes->skips_in_a_row = 0;
     if (record->newest.kind == MACHINE_CHANGE_SKIP) {
@@ -195,7 +195,7 @@ void node_machine_changes_forget(struct node *node, raft_index index)
 
 /* --- the leader ----------------------------------------------------------------------------------------------- */
 
-/* Make the next configuration: the same members, and a new decision. */
+/* Make the next configuration: the same members, and a new machine change. */
 static int machine_change_begin(struct node *node, enum machine_change_kind kind, struct log_point at, struct configuration *ret)
 {
     int rc = node_machine_change_is_pending(node) ? LOCKSTEP_EUNAVAILABLE : node_configuration_prepare(node, ret);
@@ -215,7 +215,7 @@ int node_append_version_change(struct node *node, enum machine_change_kind kind,
     int rc = machine_change_begin(node, kind, at, &next);
     if (rc != 0) return rc;
     /* Nothing may return to a version that has never run: one that was to begin after the command before which
-     * the machine stands, or one that is replaced at its own beginning. */
+     * the machine is halted, or one that is replaced at its own beginning. */
     const struct machine_halt *halt = node_machine_halt(node);
     if (halt->at.index != 0 && halt->fault.call == CALL_APPLY)
         record->previous = halt->version;

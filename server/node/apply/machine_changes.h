@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_changes.h - which version applies which commands, and which commands are skipped, by the log (U1, X6).
- * Only committed decisions count. Thread: loop. */
+ * Only committed machine changes count. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_MACHINE_CHANGES_H
 #define LOCKSTEP_SERVER_NODE_MACHINE_CHANGES_H
 
@@ -8,38 +8,38 @@
 
 /* The committed record. Valid until the configurations change. */
 const struct machine_record *node_record(const struct node *node);
-/* The entry of the newest committed decision; 0 = none. */
+/* The entry of the newest committed machine change; 0 = none. */
 raft_index node_machine_change_index(const struct node *node);
-/* Whether the log holds a decision that is not committed yet. */
+/* Whether the log holds a machine change that is not committed yet. */
 bool node_machine_change_is_pending(const struct node *node);
 /* U9: the format level, by the newest configuration that this node knows. */
 uint32_t node_format_level(const struct node *node);
 
-/* Whether an upgrade has named the active version from this place on, and no snapshot contains that decision yet. */
+/* Whether an upgrade has named the active version from this place on, and no snapshot contains that machine change yet. */
 bool node_upgrade_begins_at(const struct node *node, struct log_point point);
 
-/* The following functions take the last entry of a snapshot, `base`, and look at the decisions after that entry. */
+/* The following functions take the last entry of a snapshot, `base`, and look at the machine changes after that entry. */
 
 /* Replace *version, which the snapshot names, by the version that applies the log at `point`. */
 void node_version_at(const struct node *node, raft_index base, struct log_point point, struct machine_version *version);
 /* The first place after `start` at which another version than `id` takes over; index 0 = none. */
 struct log_point node_version_end(const struct node *node, struct log_point start, const struct version_id *id);
-/* Whether one of those decisions is about an entry up to `index`, and not just about its own entry. */
+/* Whether one of those machine changes is about an entry up to `index`, and not just about its own entry. */
 bool node_machine_changes_reach_back(const struct node *node, raft_index base, raft_index index);
 /* The skipped commands. The caller frees *ret. Returns 0 or ENOMEM. */
 int node_machine_changes_skips(const struct node *node, raft_index base, struct skipped_command **ret, size_t *ret_count);
-/* The last entry that may be applied before the open decisions are committed or truncated; UINT64_MAX = any. */
+/* The last entry that may be applied before the pending machine changes are committed or truncated; UINT64_MAX = any. */
 raft_index node_machine_changes_limit(const struct node *node);
 
-/* Read the decisions after the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
+/* Read the machine changes after the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
 int node_machine_changes_recover(struct node *node, raft_index snapshot);
 /* This configuration is committed now. */
 void node_machine_changes_commit(struct node *node, const struct storage_configuration *configuration);
 /* No machine will apply the entries up to this index again. */
 void node_machine_changes_forget(struct node *node, raft_index index);
 
-/* Append a decision, as the leader.
- * at    index 0 = the decision counts from its own entry on
+/* Append a machine change, as the leader.
+ * at    index 0 = the machine change counts from its own entry on
  * from  the first command of the version; ignored if at.index is 0
  * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */
 int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version, struct log_point at,

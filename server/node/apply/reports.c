@@ -4,7 +4,7 @@
  *   - Hashes can be compared only at the same index. Replicas at rest have the same newest index. Busy replicas share
  *     their checkpoints (H3), so a report also carries the last few of those.
  *   - Every member judges for itself. That needs no leader, and the leader may be the replica that differs.
- *   - A replica reports no hash from before the newest decision that it knows. So equal indexes mean equal versions
+ *   - A replica reports no hash from before the newest machine change that it knows. So equal indexes mean equal versions
  *     and equal skipped commands (U3, X6).
  *   - A replay reports no hash until it has been compared with the first run (D5).
  *   - A report says how things are, not what has changed. A lost report only delays. */
@@ -25,7 +25,7 @@
 #include "server/node/apply/watchdog.h"
 
 #define REPORT_NS        (1000 * NODE_MS)
-#define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine stands, or hashes differ */
+#define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine is halted, or hashes differ */
 #define REPORT_VALID_NS  (3000 * NODE_MS)
 
 /* D2: on which side of a difference a majority of the voters is. With several differences, the highest value counts. */
@@ -75,7 +75,7 @@ bool node_report_take(struct node *node, const struct transport_message *message
     if (report.boot == peer->report.boot && report.number < peer->report.number) return false;
     if (node_clock_take(node, message, &report.clock)) node_reports_soon(node);
     if (report.boot != peer->report.boot) peer->known_since = raft_last_index(node->raft);
-    /* A new process has heard nothing yet, and a member that stands needs to know how far this node is. */
+    /* A new process has heard nothing yet, and a halted member needs to know how far this node is. */
     if (report.boot != peer->report.boot || log_point_compare(report.halted_at, peer->report.halted_at) != 0)
         node_reports_soon(node);
     /* D2: this node's next hashes may decide a difference between two other members. */
@@ -164,7 +164,7 @@ bool node_reports_majority(const struct node *node, bool (*holds)(const struct n
     return holding > voters / 2;
 }
 
-/* D2: the member may not have noticed yet that it is in the minority. A node that stands cannot compare again, so the
+/* D2: the member may not have noticed yet that it is in the minority. A halted node cannot compare again, so the
  * difference counts only while the member still reports those hashes. */
 static bool report_is_outvoted(const struct report_peer *peer)
 {

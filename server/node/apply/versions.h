@@ -10,7 +10,7 @@ int node_versions_start(struct node *node, char *why, size_t why_capacity);
 
 const struct version_list *node_versions_stored(const struct node *node);
 bool node_version_is_stored(const struct node *node, const struct version_id *id);
-/* The file that runs for this version. U7: the configured file stands in for the version that the operator has named,
+/* The file that runs for this version. U7: the configured file substitutes for the version that the operator has named,
  * if both have the same text. restore() learns the format of a snapshot from that text. */
 const struct version_id *node_version_file(const struct node *node, const struct machine_version *version);
 /* U5: get a file from the other members. Call this in every turn from since_ns on, while the result is EUNAVAILABLE.

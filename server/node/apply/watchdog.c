@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* watchdog.c - see watchdog.h.
- * A node whose machine lags can answer no client. But all machines may have the same trouble, and a decision needs a
+ * A node whose machine lags can answer no client. But all machines may have the same trouble, and a machine change needs a
  * leader. So lags are only compared with each other, and leadership moves only to a member that has come further (X10). */
 #include "server/node/apply/watchdog.h"
 

@@ -10,7 +10,7 @@
 #include <stdint.h>
 
 #define PACE_STEP_NS     UINT64_C(50000)     /* about the time of a wake-up: shorter steps would mostly rest */
-#define PACE_REST_NS_MAX UINT64_C(100000000) /* for the case that the disk or the host stood still meanwhile */
+#define PACE_REST_NS_MAX UINT64_C(100000000) /* for the case that the disk or the host was paused meanwhile */
 
 /* How long to rest after working this long without a rest; 0 = go on working. */
 static inline uint64_t pace_rest_ns(uint64_t worked_ns)

@@ -213,7 +213,7 @@ const struct problem_kind problem_kinds[] = {
             .code = "machine_halted",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
-            .cell = "machine stands",
+            .cell = "machine is halted",
             .sentence = "The machine of NODE cannot apply a command.",
             .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
             .meaning = "The machine has failed twice at the same place in the log. The node applies nothing after "
@@ -276,10 +276,10 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "skip_in_doubt",
             .level = LEVEL_WARN,
-            .cell = "needs a decision",
+            .cell = "needs a machine change",
             .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
             .advice = "Bring all members back, or skip the command yourself.",
-            .meaning = "The leader's machine stands before a command, and the leader cannot prove that no member "
+            .meaning = "The leader's machine is halted at a command, and the leader cannot prove that no member "
                        "has applied that command.",
             .by_itself = "The leader decides when the reports of the members remove the doubt.",
             .to_do = "Start the missing members. Otherwise run `lockstep machine skip`, which says what is at stake.",
@@ -348,7 +348,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Set the clock of that host, and run NTP on all hosts.",
             .meaning = "The host's clock is more than 10 s ahead of the clocks of a majority of the voters, or behind "
                        "them. If no majority agrees, as in a cluster of two, each side has this problem.",
-            .by_itself = "Log time follows the majority, also while this node leads, so no timer goes off early. If no "
+            .by_itself = "Log time follows the majority, also while this node leads, so no timer fires early. If no "
                          "majority agrees, log time leaps only to the earlier clock, and timers may be late.",
             .to_do = "Compare the hosts' clocks with a clock that you trust. Set the wrong ones, and run NTP on all "
                      "hosts. The node needs no restart.",
@@ -620,7 +620,7 @@ const struct problem_kind problem_kinds[] = {
             .code = "timers_late",
             .level = LEVEL_WARN,
             .cell = "timers late",
-            .sentence = "Timers of entities go off late.",
+            .sentence = "Timers of entities fire late.",
             .advice = "Lower the load, or give the timers longer periods.",
             .meaning = "A timer has been due for longer than runner.stuck_after (5 min). Timers become due faster than "
                        "the ticks run them, or the cluster is catching up after an outage.",
@@ -649,7 +649,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Entities were stopped after a fault.",
             .advice = "Repair the machine, then send each entity .resume, .restart or .end.",
             .meaning = "A handler had a fault, and its behaviour stops the entity then. A stopped entity takes no "
-                       "messages, and its timer does not go off.",
+                       "messages, and its timer does not fire.",
             .by_itself = "The entity keeps its record, and stays stopped.",
             .to_do = "Find the entities with `lockstep list TYPE --stopped`, and the faults in the node's log. Repair "
                      "the machine. Then run `lockstep ask ADDRESS .resume`, or send .restart or .end.",

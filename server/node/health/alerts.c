@@ -411,7 +411,7 @@ static void alerts_application(struct node *node, const struct overview_applicat
         alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
                      alerts_amount(totals->dead_letters, "message is a dead letter", "messages are dead letters").text);
     if (application->timers.is_stuck)
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers go off %s late",
+        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers fire %s late",
                      text_about_duration(application->timers.age_ms).text);
     if (application->messages.is_stuck)
         alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_MESSAGES_STUCK, 0, "%s, the oldest for %s",

@@ -94,7 +94,7 @@ static bool events_are_watched(const struct node *node)
     return node->now_ns < node->events->watched_until_ns;
 }
 
-/* W3: whether this node knows of every decision about the commands that its machine has applied. */
+/* W3: whether this node knows of every machine change about the commands that its machine has applied. */
 static bool events_are_confirmed(const struct node *node)
 {
     const struct node_events *e = node->events;

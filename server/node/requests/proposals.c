@@ -112,7 +112,7 @@ static bool log_time_is_late(const struct node *node, struct majority_time time)
     return time.reached_ns > node->proposals->log_ns + NODE_LOG_LATE_NS;
 }
 
-/* M8: whether log time may be late by a whole outage. A timer that a command sets then would go off with the next leap. */
+/* M8: whether log time may be late by a whole outage. A timer that a command sets then would fire with the next leap. */
 static bool log_time_is_in_doubt(const struct node *node)
 {
     const struct node_proposals *p = node->proposals;

@@ -85,8 +85,8 @@ static uint64_t reads_capacity(const struct node *node)
     return bytes;
 }
 
-/* X5: a leader skips a command without a pledge from a member that is not connected. That member may later get the
- * command before the decision, and apply the command while an old read is still open. So a read may show entries after
+/* X5: a leader skips a command without a skip promise from a member that is not connected. That member may later get the
+ * command before the machine change, and apply the command while an old read is still open. So a read may show entries after
  * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era.
  * So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
 uint64_t node_reads_era(const struct node *node)

@@ -27,7 +27,7 @@ __attribute__((format(printf, 3, 4))) static void request_end(struct node_machin
     ret->done = error == 0;
 }
 
-/* Whether this node leads and has no open decision. Otherwise the caller must ask the leader, or ask again. */
+/* Whether this node leads and has no pending machine change. Otherwise the caller must ask the leader, or ask again. */
 static bool request_may_change_machine(const struct node *node, struct node_machine_result *ret)
 {
     if (!raft_is_leader(node->raft)) ret->error = node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
@@ -47,8 +47,8 @@ static void request_skip(struct node *node, const struct node_machine_request *r
     enum skip_safety safety = node_skip_safety(node, &why);
     if (halt->at.index == 0 || halt->at.position != request->position || halt->fault.call != CALL_APPLY) {
         request_end(ret, LOCKSTEP_EINVAL,
-                    "the leader does not stand before command %" PRIu64
-                    "; `lockstep status` says where a machine stands",
+                    "the leader is not halted at command %" PRIu64
+                    "; `lockstep status` says where a machine is halted",
                     request->position);
     } else if (node_member_past(node, halt->at, false) != 0 && node_machine_can_snapshot(node)) {
         request_end(ret, LOCKSTEP_EINVAL,

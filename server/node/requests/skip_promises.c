@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* skip_promises.c - see skip_promises.h.
- * Owns: this node's pledge, and the leader's knowledge of which entries each member can have.
+ * Owns: this node's skip promise, and the leader's knowledge of which entries each member can have.
  *
- *   a majority stands ──> the leader pledges ──> each member that may have the command pledges ──> decision
+ *   a majority is halted ──> the leader promises ──> each member that may have the command promises ──> machine change
  *
- * - A pledge says two things: no machine of this process has passed the place, and none will. An earlier process of the
- *   member may have, so only a process that the leader knew before it appended the command can pledge.
- * - A pledge ends when a decision or an entry of a later term is committed. Before that, a decision of the old leader
- *   may still be committed. The leader can also take its request back, as long as it has appended no decision.
- * - Pledges are not stored. A restarted member has no queries from before, and a standing leader gives it no read index.
+ * - A skip promise says two things: no machine of this process has passed the place, and none will. An earlier process of the
+ *   member may have, so only a process that the leader knew before it appended the command can promise.
+ * - A skip promise ends when a machine change or an entry of a later term is committed. Before that, a machine change of the old leader
+ *   may still be committed. The leader can also take its request back, as long as it has appended no machine change.
+ * - Skip promises are not stored. A restarted member has no queries from before, and a halted leader gives it no read index.
  * - A member that is connected but silent is not waited for at the commands after a log entry that names the member.
  *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
  * - A member that is not waited for may have an open read from before; see node_reads_era().
@@ -27,7 +27,7 @@
 
 #define SKIP_PROMISES_LOOK_NS   (100 * NODE_MS)
 #define SKIP_PROMISES_ALONE_NS  (5000 * NODE_MS) /* the operator may decide when a majority has not joined for so long */
-#define SKIP_PROMISES_ANSWER_NS (5000 * NODE_MS) /* a member that hears the leader pledges within this time */
+#define SKIP_PROMISES_ANSWER_NS (5000 * NODE_MS) /* a member that hears the leader promises within this time */
 #define SKIP_PROMISES_SILENT_NS (2000 * NODE_MS) /* a member that runs sends at least a report a second */
 
 struct exposure {
@@ -41,8 +41,8 @@ struct exposure {
 
 struct node_skip_promises {
     struct skip_promise own;
-    uint64_t own_ns;                             /* when this node last pledged a place */
-    raft_index change_index;                          /* the newest decision when the pledge was made */
+    uint64_t own_ns;                             /* when this node last promised a place */
+    raft_index change_index;                          /* the newest machine change when the skip promise was made */
     struct exposure exposures[RAFT_MEMBERS_MAX]; /* by peer number */
     raft_index removed_index;                    /* the highest exposure of all former members */
     log_position unanswered; /* the first command without an answer when this leader last appended a skip */
@@ -143,7 +143,7 @@ static void exposures_update(struct node *node)
     }
 }
 
-/* Whether the machine stands because the newest version does not start. */
+/* Whether the machine is halted because the newest version does not start. */
 static bool skip_promises_halted_at_version(const struct node *node)
 {
     const struct machine_record *record = node_record(node);
@@ -170,14 +170,14 @@ static void skip_promises_doubt(struct node_skip_promises *p, const char *name, 
     text_append(p->why, sizeof p->why, "%s%s %s", p->why[0] != 0 ? ", " : "", name, reason);
 }
 
-/* Returns whether all members that can have the command have pledged. Names those that never will. */
+/* Returns whether all members that can have the command have promised. Names those that never will. */
 static bool skip_promises_collect(struct node *node, struct log_point at)
 {
     struct node_skip_promises *p = node->skip_promises;
     /* Over a link that works one way, a member reports but follows neither a request nor its withdrawal. */
     bool is_overdue = p->own.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
     bool complete = p->own.term == raft_current_term(node->raft) && log_point_compare(p->own.at, at) == 0;
-    /* The skip of an earlier command has taken all results of this command back. A new result needs that decision. */
+    /* The skip of an earlier command has taken all results of this command back. A new result needs that machine change. */
     const struct machine_change *d = &node_record(node)->newest;
     bool follows_skip = d->kind == MACHINE_CHANGE_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
     raft_index since = follows_skip ? d->index : at.index;
@@ -223,7 +223,7 @@ static void skip_promises_lead(struct node *node)
     if (halt->at.index != 0 && (halt->fault.call == CALL_APPLY || skip_promises_halted_at_version(node))) {
         bool complete = skip_promises_collect(node, halt->at);
         bool has_majority = node_reports_majority(node, report_is_halted_here);
-        /* Without a pledge the members keep trying, so they go on when memory is free again. */
+        /* Without a skip promise the members keep trying, so they go on when memory is free again. */
         if (node_machine_lacks_memory(node) && skip_promises_are_for_skip(node))
             skip_promises_doubt(p, node->identity.name, "only lacks memory");
         else if (!has_majority && node->now_ns - p->halted_ns > SKIP_PROMISES_ALONE_NS)

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* upgrade.c - see upgrade.h.
  *
- *   the operator asks ──> TRIAL on every member that is heard (U2, U6)
- *       ──> DECIDE: append the decision ──> SWITCH: wait until the version runs here, or was taken back
+ *   the operator asks ──> DRY_RUN on every member that is heard (U2, U6)
+ *       ──> DECIDE: append the machine change ──> SWITCH: wait until the version runs here, or was taken back
  *
- * The decision counts from its own entry on. If the machine stands, it counts from that place (X5). A machine without
- * snapshots cannot hand its state over, so there the decision counts from the first entry (U6).
+ * The machine change counts from its own entry on. If the machine is halted, it counts from that place (X5). A machine without
+ * snapshots cannot hand its state over, so there the machine change counts from the first entry (U6).
  * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
- * Until the decision is in the log nothing has changed, so an upgrade may be given up at any step. */
+ * Until the machine change is in the log nothing has changed, so an upgrade may be given up at any step. */
 #include "server/node/requests/upgrade.h"
 
 #include <inttypes.h>
@@ -23,7 +23,7 @@
 #include "server/node/apply/snapshots.h"
 #include "server/node/apply/versions.h"
 
-#define UPGRADE_JOIN_NS (5000 * NODE_MS) /* a member that hears the leader begins the trial within this time */
+#define UPGRADE_JOIN_NS (5000 * NODE_MS) /* a member that hears the leader begins the dry run within this time */
 
 enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_DRY_RUN, UPGRADE_APPEND, UPGRADE_SWITCH };
 
@@ -36,8 +36,8 @@ struct node_upgrade {
     struct log_point halted_at;        /* where the machine is halted; index 0 = nowhere */
     struct log_point confirmed_at;  /* where it was halted when the operator confirmed */
     bool replays;                   /* the active version has no snapshots */
-    raft_index index;               /* TRIAL: compare up to this entry before commands are held; SWITCH: the decision */
-    char tried[NODE_WHY_BYTES_MAX]; /* the result of the trial, as the beginning of a sentence */
+    raft_index index;               /* DRY_RUN: compare up to this entry before commands are held; SWITCH: the machine change */
+    char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
 };
 
 bool node_upgrade_holds_commands(const struct node *node)
@@ -120,10 +120,10 @@ static void upgrade_collect(struct node *node)
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(node, member->id);
         if (report == NULL) continue;
-        /* Over a link that works one way, a member reports but never learns of the trial. */
+        /* Over a link that works one way, a member reports but never learns of the dry run. */
         if (report->dry_run.number != own->number && node->now_ns - u->began_ns > UPGRADE_JOIN_NS) continue;
         if (report->dry_run.number == own->number && report->dry_run.state == DRY_RUN_FAILED) {
-            upgrade_end(node, LOCKSTEP_EINVAL, "the trial failed on %s, so nothing has changed: %s", member->name,
+            upgrade_end(node, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s", member->name,
                         report->dry_run.why);
             return;
         }
@@ -140,7 +140,7 @@ static void upgrade_collect(struct node *node)
     u->step = UPGRADE_APPEND;
 }
 
-/* X5: a version that counts from the place where the machine stands needs the same care as a skip. */
+/* X5: a version that counts from the place where the machine is halted needs the same care as a skip. */
 static bool upgrade_may_pass_halt(struct node *node)
 {
     const char *why;
@@ -199,14 +199,14 @@ static void upgrade_switch(struct node *node)
                         record->active.text, version_hex(&record->active.id).text,
                         u->tried[0] != 0 ? u->tried : "is already ", record->active_from);
         else if (raft_is_leader(node->raft) && upgrade_is_blocked(node))
-            upgrade_wait(node); /* a second decision lets the version begin at that command */
+            upgrade_wait(node); /* a second machine change lets the version begin at that command */
         else if (halt->at.index != 0 && !raft_is_leader(node->raft))
-            upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the machine stands here, so the next leader tells the result");
+            upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the machine is halted here, so the next leader tells the result");
     } else if (record->active_index <= u->index) {
-        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "leadership changed before the decision was committed");
+        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "leadership changed before the machine change was committed");
     } else if (record->newest.kind == MACHINE_CHANGE_ROLLBACK) {
         upgrade_end(node, LOCKSTEP_EINVAL,
-                    "the new version passed its trial but then started on no member, so %s %s goes on: %s",
+                    "the new version passed its dry run but then started on no member, so %s %s goes on: %s",
                     node->options.plugin->name, record->active.text, halt->why);
     } else {
         upgrade_end(node, LOCKSTEP_EINVAL,
@@ -247,14 +247,14 @@ static void upgrade_turn(struct node *node)
 {
     struct node_upgrade *u = node->upgrade;
     if (node_upgrade_has_priority(node) && (!raft_is_leader(node->raft) || raft_current_term(node->raft) != u->term))
-        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the trial");
+        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the dry run");
     bool has_moved = log_point_compare(u->halted_at, node_machine_halt(node)->at) != 0;
     u->halted_at = node_machine_halt(node)->at;
     if (upgrade_is_in_dry_run(u)) {
         if (u->replays && (has_moved || !upgrade_may_begin(node)))
             upgrade_wait(node); /* a comparison must end where the machine is halted */
         else if (node_dry_run_report(node)->state == DRY_RUN_FAILED)
-            upgrade_end(node, LOCKSTEP_EINVAL, "the trial failed on %s, so nothing has changed: %s",
+            upgrade_end(node, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
                         node->identity.name, node_dry_run_report(node)->why);
     }
     if (u->step == UPGRADE_WAIT && upgrade_may_begin(node)) upgrade_begin(node, &u->request);
@@ -294,7 +294,7 @@ void node_upgrade_request(struct node *node, struct node_machine_request request
                  node->identity.name, version_hex(&request.id).text);
     } else if (!is_configured && !node_version_is_stored(node, &request.id) &&
                !version_same(&request.id, &node_record(node)->previous.id)) {
-        ret->error = LOCKSTEP_ENOTFOUND; /* the trial can fetch the previous version, which the members keep (U2) */
+        ret->error = LOCKSTEP_ENOTFOUND; /* the dry run can fetch the previous version, which the members keep (U2) */
     } else {
         upgrade_take(node, &request);
         upgrade_wait(node);

@@ -8,7 +8,7 @@
 void node_upgrade_request(struct node *node, struct node_machine_request request, struct node_machine_result *ret);
 /* U6: whether new commands must wait until both versions have answered the whole log. */
 bool node_upgrade_holds_commands(const struct node *node);
-/* U6: whether an upgrade is on its way to a decision. No other decision may come first. */
+/* U6: whether an upgrade is on its way to a machine change. No other machine change may come first. */
 bool node_upgrade_has_priority(const struct node *node);
 
 #endif

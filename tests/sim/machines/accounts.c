@@ -3,7 +3,7 @@
  *   cents, sum, amount, tip   are money. All money adds up to 0, because accounts begin empty and may be overdrawn. The money
  *           is in entities and in messages. A job holds one cent, which its answer or its return gives back.
  *   due     is the time at which the handlers expect the entity's timer; 0 = never
- *   early   counts the timers that went off before that time
+ *   early   counts the timers that fired before that time
  *   overtaken  counts the deposits that came after a later deposit of the same sender, or twice
  *   strays  counts the answers and returned messages that belong to an earlier entity at the same address
  * Handlers change their record and send messages before they refuse or fail, so a turn that is half undone changes the sum.

@@ -196,7 +196,7 @@ class Office:
     def check_kept(self):
         still, status = self._stillness.end(), self.leader.status_now()
         assert (status.role, status.term) == ("leader", self.term), (
-            f"{self.leader.name} led in term {self.term}, now it is {status.role} in term {status.term}; this host stood still "
+            f"{self.leader.name} led in term {self.term}, now it is {status.role} in term {status.term}; this host was paused "
             f"for {still:.1f} s at a time\n{self.leader.cluster.tails()}")
 
 

@@ -57,9 +57,9 @@ END_TEST
 START_TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text)
 {
     static const char *const cases[][2] = {
-        {"7 1 message a/1 b/2 1002 put {\"n\":1}\tno", "letter 7: put n=1 from a/1 to b/2: no"},
-        {"8 1200 timer - b/2 1002 .timer {}\tno", "letter 8, 1,200 times: .timer to b/2: no"},
-        {"9 1 answer - b/2 1001 paid {\"n\": \x1b\tno", "letter 9: answer paid {\"n\": \\x1b to b/2: no"},
+        {"7 1 message a/1 b/2 1002 put {\"n\":1}\tno", "dead letter 7: put n=1 from a/1 to b/2: no"},
+        {"8 1200 timer - b/2 1002 .timer {}\tno", "dead letter 8, 1,200 times: .timer to b/2: no"},
+        {"9 1 answer - b/2 1001 paid {\"n\": \x1b\tno", "dead letter 9: answer paid {\"n\": \\x1b to b/2: no"},
     };
     struct dead_letter_line dead_letter;
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {

@@ -81,7 +81,7 @@ START_TEST(bootstrap_does_not_take_the_time_from_one_node)
 }
 END_TEST
 
-/* Otherwise a timer that this command sets would go off as soon as log time has caught up. */
+/* Otherwise a timer that this command sets would fire as soon as log time has caught up. */
 START_TEST(first_command_after_an_outage_has_the_time_of_the_majority)
 {
     begin_with((struct cluster_options){.nodes = _i == 0 ? 1 : 3});

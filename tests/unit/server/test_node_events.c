@@ -88,7 +88,7 @@ START_TEST(skipped_command_has_no_events) /* W2, W4 */
 }
 END_TEST
 
-/* Many entries lie between the command and its decision, so the returning member applies the command (X6). */
+/* Many entries lie between the command and its machine change, so the returning member applies the command (X6). */
 START_TEST(member_that_missed_a_skip_shows_no_event_of_that_command) /* W3 */
 {
     begin_watching((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});

@@ -109,7 +109,7 @@ START_TEST(start_knows_more_skipped_commands_than_the_record_keeps) /* X6 */
 }
 END_TEST
 
-/* A second faulty command halts the replay before the first command's decision. */
+/* A second faulty command halts the replay before the first command's machine change. */
 START_TEST(no_snapshot_lies_between_a_command_and_its_machine_change) /* X6 */
 {
     begin_with((struct cluster_options){.nodes = 1});
@@ -278,7 +278,7 @@ START_TEST(member_that_is_down_since_before_the_command_is_not_waited_for) /* X5
     ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
     if (_i) {
         fault_everywhere(no_fault);
-        cluster_revoke(cluster, 2); /* X6: the member may get the command before the decision */
+        cluster_revoke(cluster, 2); /* X6: the member may get the command before the machine change */
     }
     start_node(other);
     expect_healthy(CLUSTER_V1);
@@ -316,7 +316,7 @@ START_TEST(member_that_hears_the_leader_but_is_not_heard_gets_no_command) /* X5 
 }
 END_TEST
 
-/* A member that is not waited for may get a skipped command before the decision, and has not pledged.
+/* A member that is not waited for may get a skipped command before the machine change, and has not promised.
  * _i: 0 = messages are lost, but the connections stay; 1 = the connections end; 2 = the term ends; 3 = like 0,
  * until the member counts as silent */
 START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_entry) /* X5 */
@@ -482,19 +482,19 @@ START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_
     fault_everywhere(apply_crashes);
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
     run_until(is_halted(leader), SECOND);
-    /* A follower that pledges before its second fault does not stand, so the leader must not hear of a majority yet. */
+    /* A follower that promises before its second fault does not stand, so the leader must not hear of a majority yet. */
     for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, leader, true);
     run_until(is_halted(follower) && is_halted(other), SECOND);
     isolate(leader, false);
     cluster_run(cluster, 25 * SECOND);
     for (unsigned i = 0; i < 3; i++) {
         ck_assert(!status_of(cluster, i).ready);
-        expect_words(warnings_of(i), "stands before command 3: apply() ended with signal 11");
+        expect_words(warnings_of(i), "is halted at command 3: apply() ended with signal 11");
         expect_words(status_of(cluster, i).not_ready, "run `lockstep machine skip 3`");
         ck_assert_int_eq(outcome_of(cluster_propose(cluster, i, true)).error, LOCKSTEP_EUNAVAILABLE);
         ck_assert_int_eq(answer_of(cluster_query(cluster, i, NODE_LOCAL, false)), LOCKSTEP_EUNAVAILABLE);
     }
-    expect_refusal(skip(1, true), "does not stand before command 1");
+    expect_refusal(skip(1, true), "is not halted at command 1");
     expect_done(skip(3, false));
     expect_done(skip(3, false));
     ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
@@ -551,7 +551,7 @@ START_TEST(halted_leader_gives_no_read_index) /* X4 */
     cluster_machine_fault(cluster, leader, apply_crashes);
     cluster_machine_fault(cluster, follower, apply_crashes);
     cluster_machine_fault(cluster, other, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
-    cluster_pause(cluster, follower, true); /* so that no decision comes */
+    cluster_pause(cluster, follower, true); /* so that no machine change comes */
     propose_to(CLUSTER_FAULTY);
     run_until(is_halted(leader), SECOND);
     uint32_t query = cluster_query(cluster, other, NODE_FOLLOWER, false);
@@ -639,7 +639,7 @@ START_TEST(upgrade_that_is_appended_after_a_faulty_command_begins_at_that_comman
     begin();
     struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .version = CLUSTER_V1});
-    cluster_disk_delay(cluster, follower, 50 * CLUSTER_MS); /* so the command is committed only after the trials */
+    cluster_disk_delay(cluster, follower, 50 * CLUSTER_MS); /* so the command is committed only after the dry runs */
     cluster_disk_delay(cluster, other, 50 * CLUSTER_MS);
     expect_done(store(follower, CLUSTER_V2));
     expect_done(store(other, CLUSTER_V2));
@@ -704,7 +704,7 @@ START_TEST(replica_that_always_crashes_takes_the_state_of_a_member_that_has_appl
 }
 END_TEST
 
-/* _i: the takeover 0 = finds the disk full; 1 = hangs while it reads the state */
+/* _i: the state transfer 0 = finds the disk full; 1 = hangs while it reads the state */
 START_TEST(install_of_the_leader_replaces_a_state_transfer) /* D3 */
 {
     begin();

@@ -171,7 +171,7 @@ START_TEST(leader_stays_while_its_own_upgrade_holds_commands_back)
     raft_term before = term();
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .version = CLUSTER_V1});
     struct node_machine_request request = upgrade_ask(CLUSTER_V1);
-    propose_to(CLUSTER_FAULTY); /* the trial has passed before it meets this command */
+    propose_to(CLUSTER_FAULTY); /* the dry run has passed before it meets this command */
     ck_assert_int_eq(operate(leader, request), LOCKSTEP_ETIMEDOUT);
     ck_assert(node_upgrade_holds_commands(cluster_node(cluster, leader)));
     ck_assert_uint_eq(term(), before);

@@ -547,7 +547,7 @@ static const struct {
     [PROBLEM_JOBS_STUCK] = {no_worker, LEVEL_WARN, 1,
                             "payments --exec PROGRAM`, or see why the jobs do not end.|lockstep jobs payments"},
     [PROBLEM_MESSAGES_STUCK] = {messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
-    [PROBLEM_TIMERS_LATE] = {timers_overdue, LEVEL_WARN, 1, "Timers go off 5 min late.|"},
+    [PROBLEM_TIMERS_LATE] = {timers_overdue, LEVEL_WARN, 1, "Timers fire 5 min late.|"},
     [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep dead-letters"},
     [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
     [PROBLEM_SETTINGS_CHANGING] = {rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},

@@ -4,7 +4,7 @@
 
 static struct cluster_timer *timer;
 
-/* Set the timer to go off after so much time. Returns the due time. */
+/* Set the timer to fire after so much time. Returns the due time. */
 static uint64_t timer_set(uint64_t after_ns)
 {
     timer = cluster_timer(cluster);

@@ -129,7 +129,7 @@ START_TEST(replica_that_cannot_start_the_new_version_is_halted_until_it_can) /* 
     ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
     isolate(follower, false);
     cluster_run(cluster, 5 * SECOND);
-    expect_words(warnings_of(follower), "stands before entry");
+    expect_words(warnings_of(follower), "is halted at entry");
     ck_assert_uint_le(cluster_applied_count(cluster, follower), 1);
     ck_assert_uint_eq(status_of(cluster, follower).raft.commit, status_of(cluster, leader).raft.commit);
 
@@ -185,13 +185,13 @@ START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /*
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
     for (unsigned i = 0; i < node_count; i++) expect_done(store(i, CLUSTER_V2));
     upgrade_ask(CLUSTER_V2);
-    /* The command comes after the trials, which need a running machine, and before the decision. */
+    /* The command comes after the dry runs, which need a running machine, and before the machine change. */
     for (unsigned i = 0; i < node_count; i++)
         run_until(node_dry_run_report(cluster_node(cluster, i))->state == DRY_RUN_PASSED, SECOND);
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
     run_until(record_at(leader).active_index != 0, SECOND);
     cluster_run(cluster, 45 * SECOND); /* the second try hangs */
-    /* The trial at the command fails, too, so the command is left to the skip. */
+    /* The dry run at the command fails, too, so the command is left to the skip. */
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V2});
     cluster_run(cluster, 20 * SECOND);
     ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
@@ -199,7 +199,7 @@ START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /*
 }
 END_TEST
 
-/* _i: the leader dies 0 = in the trial; when the decision is 1 = appended, 2 = at a follower, 3 = committed */
+/* _i: the leader dies 0 = in the dry run; when the machine change is 1 = appended, 2 = at a follower, 3 = committed */
 START_TEST(upgrade_can_be_repeated_whenever_the_leader_dies) /* U1 */
 {
     begin();
@@ -219,7 +219,7 @@ START_TEST(upgrade_can_be_repeated_whenever_the_leader_dies) /* U1 */
     isolate(leader, false);
     start_node(leader);
     expect_healthy(CLUSTER_V2);
-    ck_assert_uint_eq(record_at(leader).newest.previous, 0); /* the log has a single decision */
+    ck_assert_uint_eq(record_at(leader).newest.previous, 0); /* the log has a single machine change */
 }
 END_TEST
 

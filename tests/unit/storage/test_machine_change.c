@@ -90,5 +90,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("storage decision", add);
+    return unit_main("storage machine change", add);
 }

@@ -149,11 +149,11 @@ END_TEST
 
 START_TEST(a_log_needs_the_versions_that_apply_some_of_its_entries)
 {
-    /* Versions are letters. The decisions are in the entries 10 and 20. */
+    /* Versions are letters. The machine changes are in the entries 10 and 20. */
     static const struct {
         const char *what;
         raft_index snapshot;
-        const char *active; /* at the snapshot, then after each decision */
+        const char *active; /* at the snapshot, then after each machine change */
         struct log_point at[2];
         const char *needed;
     } cases[] = {
