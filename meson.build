@@ -63,7 +63,7 @@ foreach name, sources : machine_sources
   set_variable('machine_' + name, machine)
 endforeach
 
-# The program stands at the top of the build folder: build/lockstep. Its files are listed in cli/meson.build.
+# The program is at the top of the build folder: build/lockstep. Its files are listed in cli/meson.build.
 if cli_sources.length() > 0
   lockstep_exe = executable('lockstep', cli_sources,
     dependencies: dep_cli, install: true, export_dynamic: false)

@@ -89,7 +89,8 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
         advice = cli->command->reads_from ? "is it running? --from HOST:PORT or LOCKSTEP_ENDPOINTS says where"
                                           : "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS says where";
     if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
-    if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED || result->error == LOCKSTEP_EMACHINE)
+    if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
+        result->error == LOCKSTEP_EMACHINE)
         advice = "repair the machine before you send it again";
     if (result->error == LOCKSTEP_EGONE)
         advice = "read the state anew and go on from there; limits.events says how much a node keeps";

@@ -78,7 +78,7 @@ struct command {
     X(command_show)                                                                                                    \
     X(command_list)                                                                                                    \
     X(command_jobs)                                                                                                    \
-    X(command_dead_letters)                                                                                                 \
+    X(command_dead_letters)                                                                                            \
     X(command_work)                                                                                                    \
     X(command_state_usage)                                                                                             \
     X(command_state_quota)                                                                                             \
@@ -105,7 +105,7 @@ struct command {
     X(command_member_remove)                                                                                           \
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
-    X(command_cluster_finalize_upgrade)                                                                                           \
+    X(command_cluster_finalize_upgrade)                                                                                \
     X(command_cert_ca)                                                                                                 \
     X(command_cert_node)                                                                                               \
     X(command_cert_client)                                                                                             \

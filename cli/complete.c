@@ -62,7 +62,7 @@ static const char *completion_rest(const struct completion *c, int count, const 
 
 /* --- the kinds of words --- */
 
-/* The commands of a noun stand together in the table. */
+/* The commands of a noun are next to each other in the table. */
 static void complete_commands(const struct completion *c)
 {
     const char *previous = "";

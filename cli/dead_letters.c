@@ -10,7 +10,7 @@
 
 enum { AGAIN, DROP, CONFIRM };
 static const struct cli_flag flags[] = {
-    [AGAIN] = {"again", "ID|all", "send this dead letter again, or all; a dead letter stays if it fails again"},
+    [AGAIN] = {"again", "ID|all", "send this dead letter again, or all; it stays if it fails again"},
     [DROP] = {"drop", "ID|all", "delete this dead letter, or all"},
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop all without a question"},
     {NULL, NULL, NULL},
@@ -52,34 +52,34 @@ struct listed_dead_letter {
     bool has_failed;
 };
 
-/* The dead letters at the beginning. Later dead letters are left alone, so the work ends even if it causes new dead letters. */
+/* The dead letters at the beginning. Later ones are left alone, so the work ends even if it causes new dead letters. */
 struct listed_dead_letters {
-    struct buffer dead_letters;   /* of struct listed_dead_letter */
-    uint64_t count, settled; /* copies */
+    struct buffer dead_letters; /* of struct listed_dead_letter */
+    uint64_t count, settled;    /* copies */
     bool is_full;
 };
 
 static bool dead_letters_list_line(struct entity_list *list, struct word line)
 {
-    struct listed_dead_letters *noted = list->context;
+    struct listed_dead_letters *all = list->context;
     struct dead_letter_line dead_letter;
     if (!dead_letter_line_read(line, &dead_letter)) return false;
-    struct listed_dead_letter note = {.count = dead_letter.count, .is_timer = word_is(dead_letter.kind, "timer")};
-    snprintf(note.id, sizeof note.id, "%.*s", WORD_WHOLE(dead_letter.id));
-    noted->is_full |= !buffer_append(&noted->dead_letters, &note, sizeof note);
-    noted->count += dead_letter.count;
+    struct listed_dead_letter item = {.count = dead_letter.count, .is_timer = word_is(dead_letter.kind, "timer")};
+    snprintf(item.id, sizeof item.id, "%.*s", WORD_WHOLE(dead_letter.id));
+    all->is_full |= !buffer_append(&all->dead_letters, &item, sizeof item);
+    all->count += dead_letter.count;
     return true;
 }
 
 /* The commands of one round trip. */
 struct dead_letters_batch {
     struct entity_client *entities;
-    struct listed_dead_letters *noted;
+    struct listed_dead_letters *all;
     int flag, exit_code;
     struct lockstep_stream *stream;
     uint32_t count; /* 0 again when the answer has come */
     struct dead_letter_command {
-        struct listed_dead_letter *note;
+        struct listed_dead_letter *listed;
         uint64_t copies;
         char text[64];
     } commands[BATCH_COMMANDS_MAX];
@@ -88,17 +88,18 @@ struct dead_letters_batch {
 
 /* A dead letter that fails again is passed over, also if it breaks the machine. Any other error ends the work. */
 static void dead_letters_take_result(struct dead_letters_batch *batch, const struct dead_letter_command *command,
-                                const struct lockstep_result *result)
+                                     const struct lockstep_result *result)
 {
     int error = result->error;
     if (error == 0 && result->code == 0) {
-        command->note->settled += command->copies;
-        batch->noted->settled += command->copies;
+        command->listed->settled += command->copies;
+        batch->all->settled += command->copies;
     } else if (error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EQUARANTINED) {
-        if (batch->exit_code == EXIT_OK) batch->exit_code = cli_fail_result(batch->entities->cli, "dead-letters", result);
-    } else if (!command->note->has_failed) {
-        command->note->has_failed = true;
-        fprintf(stderr, "lockstep: dead letter %s: %s", command->note->id, error != 0 ? result->text : "");
+        if (batch->exit_code == EXIT_OK)
+            batch->exit_code = cli_fail_result(batch->entities->cli, "dead-letters", result);
+    } else if (!command->listed->has_failed) {
+        command->listed->has_failed = true;
+        fprintf(stderr, "lockstep: dead letter %s: %s", command->listed->id, error != 0 ? result->text : "");
         if (error == 0) show_reply(stderr, true, result->reply, result->reply_bytes);
         fputc('\n', stderr);
     }
@@ -128,27 +129,27 @@ static void dead_letters_flush(struct dead_letters_batch *batch)
     }
 }
 
-/* All copies of a dead letter go before the next dead letter. One more is sent than have passed, so that a dead letter that fails is not tried
+/* All copies of a dead letter go before the next one. One more is sent than have passed, so that a dead letter that fails is not tried
  * thousands of times. */
-static void dead_letters_add_commands(struct dead_letters_batch *batch, struct listed_dead_letter *note)
+static void dead_letters_add_commands(struct dead_letters_batch *batch, struct listed_dead_letter *listed)
 {
-    const uint64_t step = batch->flag == DROP || note->is_timer ? note->count : 1;
-    for (uint64_t sent = 0; sent < note->count; sent += step) {
-        if (batch->count == BATCH_COMMANDS_MAX || sent > 2 * note->settled) dead_letters_flush(batch);
-        if (batch->exit_code != EXIT_OK || note->has_failed) return;
+    const uint64_t step = batch->flag == DROP || listed->is_timer ? listed->count : 1;
+    for (uint64_t sent = 0; sent < listed->count; sent += step) {
+        if (batch->count == BATCH_COMMANDS_MAX || sent > 2 * listed->settled) dead_letters_flush(batch);
+        if (batch->exit_code != EXIT_OK || listed->has_failed) return;
         struct dead_letter_command *command = &batch->commands[batch->count];
-        *command = (struct dead_letter_command){.note = note, .copies = step};
-        text_append(command->text, sizeof command->text, ".%s %s", flags[batch->flag].name, note->id);
+        *command = (struct dead_letter_command){.listed = listed, .copies = step};
+        text_append(command->text, sizeof command->text, ".%s %s", flags[batch->flag].name, listed->id);
         if (batch->flag == DROP) text_append(command->text, sizeof command->text, " {\"count\":%" PRIu64 "}", step);
         batch->proposals[batch->count++] = (struct lockstep_proposal){
             .command = command->text, .command_bytes = strlen(command->text), .entity = LOCKSTEP_ENTITY_OPERATOR};
     }
 }
 
-static int dead_letters_settle_listed(struct entity_client *entities, int flag, struct listed_dead_letters *noted)
+static int dead_letters_settle_listed(struct entity_client *entities, int flag, struct listed_dead_letters *all)
 {
     static struct dead_letters_batch batch;
-    batch = (struct dead_letters_batch){.entities = entities, .noted = noted, .flag = flag};
+    batch = (struct dead_letters_batch){.entities = entities, .all = all, .flag = flag};
     const struct lockstep_stream_options options = {.size = sizeof options,
                                                     .commands_max = BATCH_COMMANDS_MAX,
                                                     .deadline_ms = entities->cli->timeout_ms,
@@ -156,25 +157,26 @@ static int dead_letters_settle_listed(struct entity_client *entities, int flag, 
                                                     .answered = dead_letters_answered};
     if (lockstep_stream_open(entities->client, &options, &batch.stream) != 0)
         return cli_fail(entities->cli, EXIT_FAILED, "dead-letters", "", "out of memory");
-    struct listed_dead_letter *notes = (void *)noted->dead_letters.memory;
-    for (size_t i = 0; i < buffer_count(&noted->dead_letters) / sizeof *notes; i++) dead_letters_add_commands(&batch, &notes[i]);
+    struct listed_dead_letter *items = (void *)all->dead_letters.memory;
+    for (size_t i = 0; i < buffer_count(&all->dead_letters) / sizeof *items; i++)
+        dead_letters_add_commands(&batch, &items[i]);
     dead_letters_flush(&batch);
     lockstep_stream_close(batch.stream);
     return batch.exit_code;
 }
 
-static void dead_letters_print_settled(const struct cli *cli, int flag, const struct listed_dead_letters *noted)
+static void dead_letters_print_settled(const struct cli *cli, int flag, const struct listed_dead_letters *all)
 {
     const char *outcome = flag == AGAIN ? "handled" : "dropped";
     if (cli->json) {
         struct json json = json_to(stdout);
         json_object(&json, NULL);
         json_text(&json, "outcome", outcome);
-        json_number(&json, "count", noted->settled);
-        json_number(&json, "left", noted->count - noted->settled);
+        json_number(&json, "count", all->settled);
+        json_number(&json, "left", all->count - all->settled);
         json_end(&json);
     } else {
-        printf("dead letters %s: %s of %s\n", outcome, show_count(noted->settled), show_count(noted->count));
+        printf("dead letters %s: %s of %s\n", outcome, show_count(all->settled), show_count(all->count));
     }
 }
 
@@ -182,20 +184,20 @@ static int dead_letters_settle_all(struct entity_client *entities, void *context
 {
     const struct cli *cli = entities->cli;
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
-    struct listed_dead_letters noted = {.count = 0};
+    struct listed_dead_letters all = {.count = 0};
     struct entity_list list = {
-        .entities = entities, .query = ".dead-letters", .visit = dead_letters_list_line, .context = &noted};
+        .entities = entities, .query = ".dead-letters", .visit = dead_letters_list_line, .context = &all};
     (void)context;
-    buffer_open(&noted.dead_letters, SIZE_MAX / 4);
+    buffer_open(&all.dead_letters, SIZE_MAX / 4);
     int rc = entity_list_read(&list);
-    if (rc == EXIT_OK && noted.is_full) rc = cli_fail(cli, EXIT_FAILED, "dead-letters", "", "out of memory");
-    if (rc == EXIT_OK && flag == DROP && noted.count > 0)
-        rc = entity_confirm_drop(entities, CONFIRM, noted.count, "dead letters");
-    if (rc == EXIT_OK && noted.count > 0) rc = dead_letters_settle_listed(entities, flag, &noted);
-    buffer_close(&noted.dead_letters);
+    if (rc == EXIT_OK && all.is_full) rc = cli_fail(cli, EXIT_FAILED, "dead-letters", "", "out of memory");
+    if (rc == EXIT_OK && flag == DROP && all.count > 0)
+        rc = entity_confirm_drop(entities, CONFIRM, all.count, "dead letters");
+    if (rc == EXIT_OK && all.count > 0) rc = dead_letters_settle_listed(entities, flag, &all);
+    buffer_close(&all.dead_letters);
     if (rc != EXIT_OK) return rc;
-    dead_letters_print_settled(cli, flag, &noted);
-    return noted.settled == noted.count ? EXIT_OK : EXIT_REFUSED;
+    dead_letters_print_settled(cli, flag, &all);
+    return all.settled == all.count ? EXIT_OK : EXIT_REFUSED;
 }
 
 /* --- one dead letter --- */
@@ -238,7 +240,7 @@ const struct command command_dead_letters = {
     .words = "",
     .text = "dead letters: messages that no entity could handle",
     .details =
-        "Prints each dead letter with its reason, oldest first. Equal dead letters are counted. A dead letter stays until you\n"
+        "Prints each dead letter with its reason, oldest first. Equal ones are counted. A dead letter stays until you\n"
         "settle it: remove the cause, for example by an upgrade, and then use --again. --again ID sends one of the\n"
         "counted copies, and --drop ID deletes all copies.\n"
         "Exit: 5 where there is no such dead letter, a message fails again, or nobody has confirmed --drop all.\n",

@@ -400,7 +400,7 @@ static int read_logs(struct demo *demo)
         if (found.false_because[0] != 0)
             return untrue(demo, "the log of %s: %s", name_of(demo, node), found.false_because);
         demo_say(demo,
-                 "the log of %s, read from its disk: %s entries, %s commands; all %s acknowledged ones stand there, at "
+                 "the log of %s, read from its disk: %s entries, %s commands; all %s acknowledged ones are there, at "
                  "their positions, byte for byte",
                  name_of(demo, node), show_count(extent.entries), show_count(extent.commands),
                  show_count(found.acknowledged));
@@ -409,7 +409,7 @@ static int read_logs(struct demo *demo)
     }
     demo->repeated = found.repeated;
     demo_say(demo,
-             "%s of them stand there a second time, sent again under the same session and seq: each was applied once",
+             "%s of them are there a second time, sent again under the same session and seq: each was applied once",
              show_count(found.repeated));
     return EXIT_OK;
 }

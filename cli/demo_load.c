@@ -291,8 +291,7 @@ bool demo_check_command(void *context, const struct command_view *view)
     struct demo_name name = {view->header.session, view->header.seq}, *first = &stream->names[number];
     if ((stream->seen[number] & 1u << load->node) != 0) {
         if (name.session == 0 || name.session != first->session || name.seq != first->seq)
-            return is_false(load,
-                            "'%.*s' stands there twice, again at position %" PRIu64 ", under another session or seq",
+            return is_false(load, "'%.*s' is there twice, again at position %" PRIu64 ", under another session or seq",
                             COMMAND_BYTES, text, view->position);
         load->check.repeated++;
         return true;
@@ -300,19 +299,19 @@ bool demo_check_command(void *context, const struct command_view *view)
     stream->seen[number] |= 1u << load->node;
     *first = name;
     if (stream->found[number] != 0 && stream->found[number] != view->position)
-        return is_false(load, "'%.*s' stands at position %" PRIu64 " here and at %" PRIu64 " on another node",
+        return is_false(load, "'%.*s' is at position %" PRIu64 " here and at %" PRIu64 " on another node",
                         COMMAND_BYTES, text, view->position, stream->found[number]);
     stream->found[number] = view->position;
     uint64_t said = stream->said[number];
     if (said == DEMO_NOT_APPENDED)
-        return is_false(load, "'%.*s' was surely not appended, and stands at position %" PRIu64, COMMAND_BYTES, text,
+        return is_false(load, "'%.*s' was surely not appended, but is at position %" PRIu64, COMMAND_BYTES, text,
                         view->position);
     if (said == DEMO_UNKNOWN || said == DEMO_SENT) {
         load->check.unknown++;
         return true;
     }
     if (said != view->position)
-        return is_false(load, "'%.*s' was acknowledged at position %" PRIu64 ", and stands at %" PRIu64, COMMAND_BYTES,
+        return is_false(load, "'%.*s' was acknowledged at position %" PRIu64 ", but is at %" PRIu64, COMMAND_BYTES,
                         text, said, view->position);
     load->check.acknowledged++;
     return true;
@@ -333,8 +332,8 @@ void demo_check_end(struct demo_load *load, struct demo_found *ret)
                 is_false(load, "'%.*s' was acknowledged at position %" PRIu64 ", and is not there", COMMAND_BYTES, text,
                          said);
             else if (stream->found[number] != 0)
-                is_false(load, "'%.*s' stands on another node at position %" PRIu64 ", and not here", COMMAND_BYTES,
-                         text, stream->found[number]);
+                is_false(load, "'%.*s' is on another node at position %" PRIu64 ", and not here", COMMAND_BYTES, text,
+                         stream->found[number]);
         }
     }
     *ret = load->check;

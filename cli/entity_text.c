@@ -264,7 +264,8 @@ void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter
     word_print(to, "dead letter ", dead_letter->id);
     if (dead_letter->count > 1) fprintf(to, ", %s times", show_count(dead_letter->count));
     fputc(':', to);
-    if (word_is(dead_letter->kind, "returned") || word_is(dead_letter->kind, "answer")) word_print(to, " ", dead_letter->kind);
+    if (word_is(dead_letter->kind, "returned") || word_is(dead_letter->kind, "answer"))
+        word_print(to, " ", dead_letter->kind);
     word_print(to, " ", dead_letter->message);
     entity_text_print_fields(to, dead_letter->fields);
     if (!word_is(dead_letter->from, "-")) word_print(to, " from ", dead_letter->from);

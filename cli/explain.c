@@ -88,7 +88,7 @@ static const struct error_text {
      "Every replica leaves the command out and goes on.",
      "Read the reason in 'lockstep machine skipped', repair the machine, and run 'lockstep machine upgrade'."},
     {LOCKSTEP_EQUARANTINED, "An equal command was skipped lately, so this copy was not appended.",
-     "The bar ends after a minute.",
+     "The quarantine ends after a minute.",
      "Stop sending this command until the machine is repaired. 'lockstep machine skipped' has the reason."},
     {LOCKSTEP_EMACHINE, "The machine crashed or hung in this query.",
      "The node starts its machine again, and refuses the same query for a minute.",

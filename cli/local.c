@@ -25,7 +25,7 @@ static const struct cli_flag flags[] = {
     [DIR] = {"dir", "DIR", "where data and logs live; ./lockstep-data if not given"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; kv if not given"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
-                      "run the configured file in place of this broken version, also for old commands"},
+                        "run the configured file in place of this broken version, also for old commands"},
     [PORT] = {"port", "BASE",
               "the first client port; 7401 if not given. Peers are 100 above; with --tls, pages 200 above"},
     [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},

@@ -25,7 +25,7 @@ struct cluster_options {
     const char *name;           /* the cluster's name */
     uint32_t nodes;             /* 0 = not given: 3, or as many as the directory has */
     const char *machine;        /* NULL = not given: kv, or the directory's machine */
-    const char *substitute_for;   /* for `serve --substitute-for`; must outlive the cluster; NULL = not given */
+    const char *substitute_for; /* for `serve --substitute-for`; must outlive the cluster; NULL = not given */
     const char *durability;     /* NULL = fsync */
     const char *snapshot_after; /* as in the configuration; NULL = not given */
     /* The first client port; peer ports are CLUSTER_PEER_PORTS above. 0 = not given: 7401, or the directory's ports. */

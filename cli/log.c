@@ -179,7 +179,7 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
 
 /* Show the machine change that this entry makes, if any. */
 static void machine_change_show(const struct cli *cli, struct json *json, const uint8_t *entry,
-                          const struct entry_header *header)
+                                const struct entry_header *header)
 {
     static const char *const kinds[] = {
         [MACHINE_CHANGE_VERSION] = "version", [MACHINE_CHANGE_ROLLBACK] = "rollback", [MACHINE_CHANGE_SKIP] = "skip"};

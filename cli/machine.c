@@ -440,7 +440,8 @@ const struct command command_machine_upgrade = {
     .words_max = 1,
     .text = "switch all replicas to another version of the machine",
     .details =
-        "First every member that is heard starts the file in a dry run, with the present state. Then all replicas switch\n"
+        "First every member that is heard starts the file in a dry run, with the present state. Then all replicas "
+        "switch\n"
         "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To go back,\n"
         "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
         "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
@@ -475,10 +476,10 @@ const struct command command_machine_skip = {
     .words = "POSITION",
     .words_min = 1,
     .words_max = 1,
-    .text = "leave out the command at which the machine is halted",
+    .text = "skip the command that has halted the machine",
     .details =
         "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the machine\n"
-        "stands, and 'lockstep status' names the position. Skipping may then take back an answer, so this command\n"
+        "halts, and 'lockstep status' names the position. Skipping may then take back an answer, so this command\n"
         "says why and asks for the cluster's name. That covers all failing commands that are in the log by then.\n"
         "Better, if possible: upgrade to a repaired version.\n" DETAILS_LEADER,
     .talks = true,
@@ -490,10 +491,10 @@ const struct command command_machine_skip = {
 const struct command command_cluster_finalize_upgrade = {
     .name = "cluster finalize-upgrade",
     .words = "",
-    .text = "write the newest formats, once all members run this build",
-    .details =
-        "A cluster that an older build founded keeps its format level, so that you can go back to that build.\n"
-        "A raise cannot be undone. It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
+    .text = "switch to the newest formats, once all members run this build",
+    .details = "A cluster that an older build founded keeps its format level, so that you can go back to that build.\n"
+               "This command raises the level, which cannot be undone.\n"
+               "It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .run = cluster_finalize_upgrade_run,

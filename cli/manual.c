@@ -174,7 +174,7 @@ void manual_print_file(void)
                  "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
                  "file. A running node reads certificates and [access] again; other changes need a restart.\n"
                  "'lockstep config check' tries a file, and 'lockstep config show' prints each value with its origin.");
-    roff_section("SETTINGS", "A key is shown with its default. These keys stand before the first table:");
+    roff_section("SETTINGS", "A key is shown with its default. These keys come before the first table:");
     manual_settings();
     roff_section("EXAMPLE", "  cluster = \"demo\"\n"
                             "  machine = \"kv\"\n"

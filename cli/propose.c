@@ -121,7 +121,8 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
 {
     uint64_t line = ++lines->answered;
     if (lines->cli->json) propose_print_json(result, line);
-    if (result->fate == LOCKSTEP_SKIPPED || (result->error == LOCKSTEP_EQUARANTINED && result->fate != LOCKSTEP_UNKNOWN)) {
+    if (result->fate == LOCKSTEP_SKIPPED ||
+        (result->error == LOCKSTEP_EQUARANTINED && result->fate != LOCKSTEP_UNKNOWN)) {
         if (lines->exit_code == EXIT_OK) lines->exit_code = EXIT_REFUSED;
         if (!lines->cli->json) printf("not applied: %s\n", result->text);
         return;

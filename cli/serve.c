@@ -11,7 +11,7 @@ static const struct cli_flag flags[] = {
     SERVE_FLAGS,
     [BOOTSTRAP] = {"bootstrap", NULL, "the cluster is new, and this node may found it; for its first start alone"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
-                      "run the configured file in place of this broken version, also for old commands"},
+                        "run the configured file in place of this broken version, also for old commands"},
     {NULL, NULL, NULL},
 };
 

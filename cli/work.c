@@ -88,7 +88,7 @@ static bool work_was_answered(struct work *work)
 /* --- the end of a job --- */
 
 struct task_end {
-    const char *outcome;        /* done, dead letter, late, failed or unreported */
+    const char *outcome;        /* done, dead_letter, late, failed or unreported */
     struct word answer, fields; /* answer.bytes 0 = none */
     char why[2 * WHY_BYTES];
 };

@@ -7,7 +7,7 @@
 #   kubectl exec deploy/lockstep-ops -- lockstep member replace lockstep-2
 # A new image does not change the machine's version. When the rollout is over, run
 #   kubectl exec deploy/lockstep-ops -- lockstep machine upgrade --configured
-# The members stand in the cluster's log, so changing `replicas` alone adds or removes no member.
+# The members are recorded in the cluster's log, so changing `replicas` alone adds or removes no member.
 #
 # The first three objects make a CA for this cluster. To use your company's issuer, remove them, and name it in the volumes.
 apiVersion: cert-manager.io/v1

@@ -3,7 +3,7 @@
 #   kubectl exec lockstep-0 -- lockstep member replace lockstep-2
 # A new image does not change the machine's version. When the rollout is over, run
 #   kubectl exec lockstep-0 -- lockstep machine upgrade --configured
-# The members stand in the cluster's log, so changing `replicas` alone adds or removes no member.
+# The members are recorded in the cluster's log, so changing `replicas` alone adds or removes no member.
 apiVersion: v1
 kind: ConfigMap
 metadata:

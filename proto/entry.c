@@ -2,7 +2,7 @@
 /* entry.c - see entry.h.
  * Pure functions: no state, no allocation, any thread. Everything that is read here may come from a peer or a disk:
  * it is copied out, checked, and the copy is used.
- * Why the body's checksum stands in the header, and the header has its own: a header can be judged before the body is
+ * Why the body's checksum is in the header, and the header has its own: a header can be judged before the body is
  * there, and header_crc alone names the entry with all its bytes. */
 #include "proto/entry.h"
 

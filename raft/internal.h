@@ -73,7 +73,7 @@ struct raft {
     struct random random;
     bool disk_failed;
     bool abstains;                         /* RAFT_EVENT_ABSTAIN */
-    bool declines_leadership;                      /* RAFT_EVENT_DECLINE_LEADERSHIP */
+    bool declines_leadership;              /* RAFT_EVENT_DECLINE_LEADERSHIP */
     raft_member avoided[RAFT_MEMBERS_MAX]; /* RAFT_EVENT_AVOID */
 
     enum raft_role role;

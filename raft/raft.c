@@ -211,7 +211,9 @@ void raft_step(struct raft *r, const struct raft_event *event, struct raft_resul
     case RAFT_EVENT_INSTALL: ret->error = raft_install_begin(r, event); break;
     case RAFT_EVENT_INSTALLED: raft_install_end(r, event); break;
     case RAFT_EVENT_ABSTAIN: step_abstain(r, event->as.abstain.abstains); break;
-    case RAFT_EVENT_DECLINE_LEADERSHIP: step_decline_leadership(r, event->as.decline_leadership.declines_leadership); break;
+    case RAFT_EVENT_DECLINE_LEADERSHIP:
+        step_decline_leadership(r, event->as.decline_leadership.declines_leadership);
+        break;
     case RAFT_EVENT_AVOID: memcpy(r->avoided, event->as.avoid.members, sizeof r->avoided); break;
     case RAFT_EVENT_DISK_FAILED: step_disk_failed(r); break;
     default: lk_unreachable();
@@ -438,7 +440,7 @@ void raft_check(const struct raft *r)
     lk_assert((r->role == RAFT_LEADER) == (r->leader == r->options.self));
     if (r->grant_to != 0) lk_assert(r->hard_state.vote == r->grant_to);
     if (r->abstains) lk_assert(r->role == RAFT_FOLLOWER && r->grant_to == 0);                           /* J7 */
-    if (r->declines_leadership) lk_assert(r->role == RAFT_FOLLOWER || r->role == RAFT_LEADER);                  /* M5 */
+    if (r->declines_leadership) lk_assert(r->role == RAFT_FOLLOWER || r->role == RAFT_LEADER);          /* M5 */
     if (r->disk_failed) lk_assert(r->role == RAFT_FOLLOWER && r->grant_to == 0 && r->reply_count == 0); /* R8 */
     switch (r->role) {
     case RAFT_FOLLOWER: break;

@@ -87,7 +87,7 @@ server_value_visitor server_value_print;
 /* A setting as the manual describes it. */
 struct server_setting {
     const char *key, *text;
-    bool is_of_node;        /* the key stands in [node.NAME] */
+    bool is_of_node;        /* the key is written in [node.NAME] */
     char default_value[32]; /* as written in the file; "" = none */
     char range[80];         /* "" = any text */
 };

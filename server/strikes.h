@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* strikes.h - X3: notices a machine whose start gets the whole node killed, as in a container that is too small.
- * Such a node would never be up long enough to vote for the machine change that cures it.
+ * Such a node would never be up long enough to vote for the skip or the upgrade that cures it.
  * A start counts as a strike from the moment when the machine is large, until the machine has caught up or the node
  * stops. The size of the file `strikes` is the count. The file is never flushed, because it only decides about a delay.
  * Thread: loop. */

@@ -63,7 +63,7 @@ struct runner_setup {
     bool keeps_events;      /* otherwise `events` stays empty */
     bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
     bool without_hash;      /* X8: hash() is never called */
-    bool is_dry_run;          /* answers carry the beginning of their command, and every run wakes the node */
+    bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool checks_libraries;  /* U6 */
     bool is_unconfined;     /* X12: the process keeps the permissions of the node */

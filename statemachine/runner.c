@@ -429,7 +429,7 @@ static void suspect_publish(struct runner *runner)
         runner->board->had_memory = runner->env.has_memory(runner->env.context);
     board_set(&runner->board->suspect_session, command->session);
     board_set(&runner->board->suspect_seq, command->seq);
-    /* The kind counts, so that a skipped tick does not bar empty commands. */
+    /* The kind counts, so that a skipped tick does not quarantine empty commands. */
     board_set(&runner->board->suspect_hash, channel_request_hash(command->entity - command->kind, command->client,
                                                                  command->payload, command->payload_bytes));
 }

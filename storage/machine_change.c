@@ -73,7 +73,7 @@ struct fault_text fault_text(struct machine_fault fault)
         [CAUSE_FILE] = {"the machine's file cannot be loaded", DETAIL_ERROR},
         [CAUSE_STATE] = {"the snapshot cannot be restored", DETAIL_ERROR},
         [CAUSE_LOG] = {"a log entry cannot be applied", DETAIL_ERROR},
-        [CAUSE_OUTDATED] = {"was overtaken by a machine change or a newer snapshot", DETAIL_NONE},
+        [CAUSE_OUTDATED] = {"was overtaken by an upgrade, a skip or a newer snapshot", DETAIL_NONE},
     };
     static_assert(sizeof causes / sizeof causes[0] == CAUSE_KINDS, "every cause needs a text");
     const struct cause_text *cause = &causes[fault.cause < CAUSE_KINDS ? fault.cause : CAUSE_NONE];

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_change.h - the log's record of the machine: which version applies commands, and which commands are skipped.
- * Each configuration contains this record. A machine change is a configuration entry that changes
+ * Each configuration contains this record. A machine-change entry is a configuration entry that changes
  * the record. So machine changes reach snapshots, backups and new members in the same way as the list of members does.
  * The structs have no padding and are stored as they are. Pure functions; any thread. */
 #ifndef LOCKSTEP_STORAGE_MACHINE_CHANGE_H
@@ -112,8 +112,8 @@ struct skipped_text skipped_text(const struct skipped_command *command);
 enum machine_change_kind {
     MACHINE_CHANGE_NONE,
     MACHINE_CHANGE_VERSION, /* another version applies the log from `at` on */
-    MACHINE_CHANGE_ROLLBACK,  /* as VERSION: the previous version takes over again, because the active one starts nowhere */
-    MACHINE_CHANGE_SKIP,    /* the command at `at` is not applied */
+    MACHINE_CHANGE_ROLLBACK, /* as VERSION: the previous version takes over again, because the active one starts nowhere */
+    MACHINE_CHANGE_SKIP,     /* the command at `at` is not applied */
 };
 
 struct machine_change {
@@ -130,7 +130,7 @@ struct machine_record {
     raft_index active_index;  /* the machine change that named the active version; 0 = the birth record */
     log_position active_from; /* the first command of the active version */
     struct machine_change newest;
-    uint64_t skipped_count; /* machine changes to skip, since the cluster's birth */
+    uint64_t skipped_count; /* machine changes that are skips, since the cluster's birth */
     /* Newest first. Only the elements in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };

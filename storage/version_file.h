@@ -28,7 +28,7 @@ struct version_list {
 /* The versions that apply the log after a snapshot, each once, in the order of their first use. */
 struct version_needs {
     raft_index base;     /* the snapshot's last entry; 0 = no snapshot */
-    raft_index outdated; /* X6: a machine change that has changed a command in the snapshot; 0 = none */
+    raft_index outdated; /* X6: a machine change that affects a command in the snapshot; 0 = none */
     unsigned count;
     struct version_need {
         struct log_point from;

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""Checks the tree's order: who includes whom, where each library lives, and what may stand in a file.
+"""Checks the tree's order: who includes whom, where each library lives, and what a file may contain.
 
   1.  A file includes only what the table FOLDERS gives its folder, written from the tree's root.
   2.  Each library has one home (HOMES); a header that is neither known there nor the system's is refused.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""./dev on a distribution without apt, where meson, ninja and the other tools are stand-ins."""
+"""./dev on a distribution without apt, where meson, ninja and the other tools are fakes."""
 import json
 import os
 import pathlib

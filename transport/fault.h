@@ -3,7 +3,7 @@
  * transport.
  * Thread: loop. Delayed messages are copied to the heap: no other transport allocates while it runs.
  *
- * Rules stand on lines of their own or are separated by ';'. '#' begins a comment. Later rules replace earlier rules
+ * Rules are written on lines of their own or are separated by ';'. '#' begins a comment. Later rules replace earlier rules
  * for the same peer and direction:
  *     peer=n2, dir=out, delay=50ms        messages to n2 arrive 50 ms later, in order
  *     loss=1%, duplicate=2%               without peer= and dir=: all peers, both directions

@@ -7,7 +7,7 @@
  *
  * S1  Entries are copied, and ring_reader_copy() checks afterwards that they were not overwritten. The node checks
  *     the copy.
- * S2  An acknowledgement counts only under the epoch that stands in the same page.
+ * S2  An acknowledgement counts only under the epoch that is written in the same page.
  * S8  A ring is read only while its node leads, in the term in which our own node acknowledges. */
 #ifndef LOCKSTEP_TRANSPORT_LOCAL_SOURCE_H
 #define LOCKSTEP_TRANSPORT_LOCAL_SOURCE_H

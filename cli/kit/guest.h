@@ -94,7 +94,7 @@ struct guest {
     size_t memory_bytes;
     struct channel channel;
     struct runner_status status;
-    bool has_more;      /* the process has stopped in the middle of its work, and waits for the kit */
+    bool has_more;           /* the process has stopped in the middle of its work, and waits for the kit */
     struct guest *successor; /* gets the snapshot that is being written; NULL = the snapshot becomes the answer */
     struct entry_base base;
     struct entry_header header; /* of `entry` */

@@ -40,7 +40,8 @@ static uint64_t limits_count(struct limits_run *run, const char *query, const ch
     uint64_t count = 0;
     (void)guest_list(&run->player.guest, query, fields, &lines);
     for (struct word rest = word_of_buffer(&lines), line; entity_text_next_line(&rest, &line);)
-        count += strcmp(query, ".dead-letters") == 0 && dead_letter_line_read(line, &dead_letter) ? dead_letter.count : 1;
+        count +=
+            strcmp(query, ".dead-letters") == 0 && dead_letter_line_read(line, &dead_letter) ? dead_letter.count : 1;
     buffer_close(&lines);
     return count;
 }

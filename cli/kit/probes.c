@@ -93,7 +93,7 @@ static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct wo
 
 /* --- comparing --- */
 
-static struct word result_spell(struct buffer *to, struct parcel result)
+static struct word result_format(struct buffer *to, struct parcel result)
 {
     if (result.number != 0) kit_print(to, "refused (code %d): ", result.number);
     kit_append(to, result.head);
@@ -156,13 +156,13 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct parcel found
     bool has_same_reply = expected.number == found.number && word_equal(expected.head, found.head);
     if (!has_same_reply) expected.body = found.body = NO_BYTES;
     bool is_same = rerun_expect(r, at, has_same_reply ? "an event differs" : "the reply differs",
-                                result_spell(&buffers[2], expected), result_spell(&buffers[3], found));
+                                result_format(&buffers[2], expected), result_format(&buffers[3], found));
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(&buffers[i]);
     return is_same;
 }
 
 /* All due times up to the next nanosecond mean "at once". */
-static struct word guest_state_spell(char to[128], const struct guest_state *state, uint64_t now_ns)
+static struct word guest_state_format(char to[128], const struct guest_state *state, uint64_t now_ns)
 {
     snprintf(to, 128, "hash %016" PRIx64 "%016" PRIx64 "\ndue_ns %" PRIu64, state->hash.high, state->hash.low,
              state->due_ns > now_ns ? state->due_ns : now_ns + 1);
@@ -175,8 +175,8 @@ static bool rerun_compare_state(struct rerun *r, size_t at)
     const struct entry *entry = &r->entries[at];
     char expected[128], found[128];
     return r->guest.subject != r->recorded ||
-           rerun_expect(r, at, "the state differs", guest_state_spell(expected, &entry->state, entry->stamp.time_ns),
-                        guest_state_spell(found, &r->guest.state, entry->stamp.time_ns));
+           rerun_expect(r, at, "the state differs", guest_state_format(expected, &entry->state, entry->stamp.time_ns),
+                        guest_state_format(found, &r->guest.state, entry->stamp.time_ns));
 }
 
 /* --- the steps of probes; `at` is the entry that a finding names --- */
@@ -262,7 +262,8 @@ static bool rerun_report_fault(struct rerun *r, size_t at, const char *type, str
     struct dead_letter_line dead_letter;
     char text[2 * WHY_BYTES];
     for (struct parcel event; result.number == 0 && parcel_take(&result.body, &event);)
-        if (dead_letter_line_read(event.body, &dead_letter) && dead_letter.code == LOCKSTEP_FAULTED) why = dead_letter.why;
+        if (dead_letter_line_read(event.body, &dead_letter) && dead_letter.code == LOCKSTEP_FAULTED)
+            why = dead_letter.why;
     snprintf(text, sizeof text, "a handler of %s has a fault: %.*s", type, WORD_WHOLE(why));
     return rerun_report(r, at, text);
 }

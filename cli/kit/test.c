@@ -134,7 +134,8 @@ static void exam_count(struct exam *exam, const struct entry *entry)
     exam->ticks += entry->kind == LOCKSTEP_TICK;
     exam->queries += entry->kind == ENTRY_QUERY;
     for (struct parcel event; parcel_take(&result.body, &event);) {
-        if (exam_counts_dead_letter(exam, event) && exam->dead_letters++ == 0) kit_append(&exam->first_dead_letter, event.body);
+        if (exam_counts_dead_letter(exam, event) && exam->dead_letters++ == 0)
+            kit_append(&exam->first_dead_letter, event.body);
         if (entity_line_read_event(event.head, event.body, &entity) &&
             subject_locate(&exam->subject, &entity, &type, &phase))
             exam->phases_seen[type] |= UINT64_C(1) << phase;

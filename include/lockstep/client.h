@@ -176,7 +176,7 @@ struct lockstep_result {
      * ENOTFOUND     the session has ended (C5), or min_index belongs to another cluster (C6)
      * EREPLIED      the command was applied, but the cluster no longer keeps the reply
      * ESKIPPED      the machine cannot apply the command; `text` has the reason, and `position` is set
-     * EQUARANTINED       a command of this client with the same bytes was skipped within the last minute
+     * EQUARANTINED  a command of this client with the same bytes was skipped within the last minute
      * EMACHINE      the machine failed at this query
      * The library never repeats a request after the last three errors, and a stream goes on. */
     int error;

@@ -82,7 +82,7 @@ struct lockstep_command {
     uint64_t position; /* the command's number in the log, from 1, without gaps */
     uint64_t term;
     /* Log time in ns since 1970. Every replica sees the same value. Log time follows the clocks of a majority of the
-     * voters within about a second. It may stand still, or jump forward by any amount, for example after an outage: do
+     * voters within about a second. It may stall, or jump forward by any amount, for example after an outage: do
      * not expect a command at every moment.
      * Log time falls only if most clocks were far ahead and an operator runs `lockstep time rewind`. A machine with
      * due_ns() then gets a tick, and may bring the times in its state forward. Other timers are late by the error. */

@@ -147,7 +147,8 @@ static void machine_metrics(const struct front *front, struct buffer *to)
             s->counters.snapshots_restored);
     counter(to, "snapshots_rejected_total", "Own snapshots that the second process could not restore.",
             s->counters.snapshots_rejected);
-    counter(to, "state_transfers_total", "Times that this node took another member's state.", s->counters.state_transfers);
+    counter(to, "state_transfers_total", "Times that this node took another member's state.",
+            s->counters.state_transfers);
     gauge(to, "format_level", "Level of the formats that the cluster writes.", s->format_level);
 }
 

@@ -25,15 +25,15 @@ enum { NODE_QUEUE_BYTES = 16 << 20 }; /* the default size of the machine's queue
 
 static const struct node_part *const parts[] = {
     /* These parts have no turn in a node that is alive. */
-    &node_configurations_part, /* the members, by the log */
-    &node_hello_part,          /* checks that a peer belongs to this cluster */
-    &node_birth_part,          /* founds or joins a cluster */
-    &node_repair_part,         /* gets damaged data back at a start */
-    &node_leadership_part,     /* follows the leader; transfers */
-    &node_machine_changes_part,      /* the versions and the skipped commands, by the log */
-    &node_clocks_part,         /* the time by the members' wall clocks */
-    &node_telemetry_part,      /* the event log, durations, and the facts of the host */
-    &node_alerts_part,         /* the problems of all members */
+    &node_configurations_part,  /* the members, by the log */
+    &node_hello_part,           /* checks that a peer belongs to this cluster */
+    &node_birth_part,           /* founds or joins a cluster */
+    &node_repair_part,          /* gets damaged data back at a start */
+    &node_leadership_part,      /* follows the leader; transfers */
+    &node_machine_changes_part, /* the versions and the skipped commands, by the log */
+    &node_clocks_part,          /* the time by the members' wall clocks */
+    &node_telemetry_part,       /* the event log, durations, and the facts of the host */
+    &node_alerts_part,          /* the problems of all members */
 
     /* 1. Tell the core what has happened since the last turn. */
     &node_change_begin_part, /* change.c: a change of members was requested */
@@ -60,17 +60,17 @@ static const struct node_part *const parts[] = {
     &node_effects_part, /* core.c: send, persist, commit */
 
     /* 4. Run the machine. */
-    &node_children_part,     /* give committed entries to the machine's processes, and notice their end */
-    &node_answers_part,      /* report the machine's replies */
-    &node_progress_part,     /* member_health.c: note how far the sealed entries have come */
-    &node_events_part,       /* keep the machine's events for watchers */
-    &node_replays_part,      /* compare a machine that has started again with the machine before */
-    &node_machine_part,      /* start the machine, again after a fault, and at a new version */
-    &node_skip_promises_part,      /* decide about a command that no replica can apply */
-    &node_divergence_part,   /* stop a replica that differs */
-    &node_verification_part, /* put a written snapshot into force */
-    &node_dry_run_part,        /* try another version */
-    &node_versions_part,     /* fetch and store the files of versions */
+    &node_children_part,      /* give committed entries to the machine's processes, and notice their end */
+    &node_answers_part,       /* report the machine's replies */
+    &node_progress_part,      /* member_health.c: note how far the sealed entries have come */
+    &node_events_part,        /* keep the machine's events for watchers */
+    &node_replays_part,       /* compare a machine that has started again with the machine before */
+    &node_machine_part,       /* start the machine, again after a fault, and at a new version */
+    &node_skip_promises_part, /* decide about a command that no replica can apply */
+    &node_divergence_part,    /* stop a replica that differs */
+    &node_verification_part,  /* put a written snapshot into force */
+    &node_dry_run_part,       /* try another version */
+    &node_versions_part,      /* fetch and store the files of versions */
 
     /* 5. Answer the callers, and tidy up. */
     &node_reads_part,          /* run the queries whose index is committed */

@@ -100,8 +100,8 @@ struct node_options {
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
     char substitute_for[65]; /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */
-    bool names_are_proven; /* I4: every peer has shown a certificate with its name */
-    bool files_travel;     /* U8: versions' files may be sent to peers and taken from them */
+    bool names_are_proven;   /* I4: every peer has shown a certificate with its name */
+    bool files_travel;       /* U8: versions' files may be sent to peers and taken from them */
     /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
     bool (*trusts_directory)(const char *path);
     enum confinement confinement; /* X12 */
@@ -234,7 +234,7 @@ struct node_command {
  * ENOTLEADER    node_leader() returns the leader
  * EFULL         wait, then try again
  * EUNAVAILABLE  no leader is known, this node starts or stops, or it hands leadership over (node_hands_over())
- * EQUARANTINED       X7: a command of this client with the same bytes was skipped within the last minute
+ * EQUARANTINED  X7: a command of this client with the same bytes was skipped within the last minute
  * EEXIST        the command rewinds, but log time is not ahead
  * ETOOBIG, EINVAL */
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag);
@@ -295,12 +295,12 @@ int node_change_members(struct node *node, const struct node_change_request *req
 int node_backup(struct node *node, const struct backup_request *request, uint64_t tag);
 
 enum node_machine_action {
-    NODE_MACHINE_STORE = 1,  /* any node: store a chunk of a version's file; the caller checks U8 */
-    NODE_MACHINE_TRY,        /* any node: compare the answers of a stored version with those of the active version */
-    NODE_MACHINE_UPGRADE,    /* the leader: try a stored version on all members, then make it the active version */
-    NODE_MACHINE_SKIP,       /* the leader: skip the command at which it is halted */
-    NODE_MACHINE_FINALIZE_UPGRADE,      /* the leader: raise the format level */
-    NODE_MACHINE_CONFIGURED, /* as UPGRADE, to the file that all members are configured with */
+    NODE_MACHINE_STORE = 1, /* any node: store a chunk of a version's file; the caller checks U8 */
+    NODE_MACHINE_TRY,       /* any node: compare the answers of a stored version with those of the active version */
+    NODE_MACHINE_UPGRADE,   /* the leader: try a stored version on all members, then make it the active version */
+    NODE_MACHINE_SKIP,      /* the leader: skip the command at which it is halted */
+    NODE_MACHINE_FINALIZE_UPGRADE, /* the leader: raise the format level */
+    NODE_MACHINE_CONFIGURED,       /* as UPGRADE, to the file that all members are configured with */
 };
 
 struct node_machine_request {
@@ -407,7 +407,7 @@ struct node_counters {
     uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */
     uint64_t machine_starts;   /* X1: processes that were started, also for dry runs and upgrades */
     uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */
-    uint64_t state_transfers;     /* D3: states of other members that replaced this node's state */
+    uint64_t state_transfers;  /* D3: states of other members that replaced this node's state */
     uint64_t snapshots_restored, snapshots_rejected; /* N5: own snapshots that a child began to verify; that failed */
     uint32_t append_entries_inflight_max;
 };

@@ -3,7 +3,7 @@
  *
  * A dead letter is a system cell: a struct dead_letter_head, the text of envelope_format(), a tab and the reason. If the client that caused it
  * has a name, a zero byte and the name follow. As text, a dead letter needs no
- * layout, and outlives every upgrade. A second system cell finds the dead letter by the hash of that text, so that equal dead letters are counted.
+ * layout, and outlives every upgrade. A second system cell finds the dead letter by the hash of that text, so that equal ones are counted.
  * Rules, worded in README.md: Y8 comes-back; Y14 no-retry. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -30,7 +30,8 @@ static bool dead_letter_load(struct entities *e, uint64_t number, struct dead_le
 
 static void dead_letter_store(struct entities *e, const struct dead_letter *dead_letter)
 {
-    system_cell_store(e, SYSTEM_CELL_DEAD_LETTER, dead_letter->number, &dead_letter->head, sizeof dead_letter->head, dead_letter->text, NEVER);
+    system_cell_store(e, SYSTEM_CELL_DEAD_LETTER, dead_letter->number, &dead_letter->head, sizeof dead_letter->head,
+                      dead_letter->text, NEVER);
 }
 
 static uint64_t dead_letter_hash(const struct dead_letter *dead_letter)
@@ -46,14 +47,16 @@ static char *dead_letter_format(struct entities *e, char *to, uint64_t number)
     return mempcpy(to, dead_letter.text.text, word_before(dead_letter.text, 0).bytes);
 }
 
-/* Replace a new dead letter by the kept dead letter that equals it. false = there is none. */
+/* Replace a new dead letter by the kept one that equals it. false = there is none. */
 static bool dead_letter_find_equal(struct entities *e, struct dead_letter *dead_letter)
 {
     struct dead_letter kept;
     uint64_t number;
-    if (!system_cell_read(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)), &number, sizeof number) ||
+    if (!system_cell_read(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)), &number,
+                          sizeof number) ||
         !dead_letter_load(e, number, &kept) || kept.head.incarnation != dead_letter->head.incarnation ||
-        kept.text.bytes != dead_letter->text.bytes || memcmp(kept.text.text, dead_letter->text.text, kept.text.bytes) != 0)
+        kept.text.bytes != dead_letter->text.bytes ||
+        memcmp(kept.text.text, dead_letter->text.text, kept.text.bytes) != 0)
         return false;
     *dead_letter = kept;
     return true;
@@ -66,8 +69,10 @@ void dead_letters_add(struct entities *e, const struct envelope *envelope, int32
     struct dead_letter dead_letter = {.head.incarnation = envelope->incarnation, .text = word_between(e->line, end)};
     if (!dead_letter_find_equal(e, &dead_letter)) {
         dead_letter.number = system_cell_new_number(e, SYSTEM_CELL_DEAD_LETTER);
-        dead_letter.head.links = list_append(e, &e->ledger.dead_letters, SYSTEM_CELL_DEAD_LETTER, 0, dead_letter.number);
-        system_cell_write(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(&dead_letter)), &dead_letter.number, sizeof dead_letter.number);
+        dead_letter.head.links =
+            list_append(e, &e->ledger.dead_letters, SYSTEM_CELL_DEAD_LETTER, 0, dead_letter.number);
+        system_cell_write(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(&dead_letter)),
+                          &dead_letter.number, sizeof dead_letter.number);
     }
     dead_letter.head.copies++;
     e->ledger.dead_letter_copies++;
@@ -78,8 +83,8 @@ void dead_letters_add(struct entities *e, const struct envelope *envelope, int32
 }
 
 /* Find the dead letter whose id comes next in the command, and read its envelope. */
-static int32_t dead_letter_find(struct entities *e, struct scan *command, struct dead_letter *ret, struct envelope *ret_envelope,
-                           struct word *ret_message)
+static int32_t dead_letter_find(struct entities *e, struct scan *command, struct dead_letter *ret,
+                                struct envelope *ret_envelope, struct word *ret_message)
 {
     struct word id = scan_word(command);
     if (!dead_letter_load(e, word_to_number(id), ret))
@@ -88,7 +93,8 @@ static int32_t dead_letter_find(struct entities *e, struct scan *command, struct
     return 0;
 }
 
-static void dead_letter_settle(struct entities *e, struct dead_letter *dead_letter, const struct envelope *envelope, uint64_t copies)
+static void dead_letter_settle(struct entities *e, struct dead_letter *dead_letter, const struct envelope *envelope,
+                               uint64_t copies)
 {
     dispatcher_settle(e, envelope, copies);
     e->ledger.dead_letter_copies -= copies;
@@ -137,7 +143,9 @@ int32_t dead_letters_drop(struct entities *e, struct scan *scan)
     uint64_t copies;
     int32_t code = dead_letter_find(e, scan, &dead_letter, &envelope, &message);
     if (code == 0) code = message_read_count(scan, &copies);
-    if (code == 0) dead_letter_settle(e, &dead_letter, &envelope, copies < dead_letter.head.copies ? copies : dead_letter.head.copies);
+    if (code == 0)
+        dead_letter_settle(e, &dead_letter, &envelope,
+                           copies < dead_letter.head.copies ? copies : dead_letter.head.copies);
     return code;
 }
 

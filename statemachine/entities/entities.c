@@ -42,7 +42,8 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     if (code == 0) code = turn_take(e, &envelope);
     if (code != 0) return code;
     e->reply_end = format_word(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
-    if (e->turn.answer != NULL) e->reply_end = format_record(format_word(e->reply_end, " "), e->turn.answer, &e->answer);
+    if (e->turn.answer != NULL)
+        e->reply_end = format_record(format_word(e->reply_end, " "), e->turn.answer, &e->answer);
     return 0;
 }
 
@@ -237,7 +238,8 @@ static struct lockstep_hash entities_hash(void *machine)
     const struct entities *e = machine;
     struct lockstep_hash cells = cells_hash(e->cells), system_cells = cells_hash(e->system_cells);
     XXH128_hash_t ledger = XXH3_128bits(&e->ledger, sizeof e->ledger);
-    return (struct lockstep_hash){cells.low + system_cells.low + ledger.low64, cells.high + system_cells.high + ledger.high64};
+    return (struct lockstep_hash){cells.low + system_cells.low + ledger.low64,
+                                  cells.high + system_cells.high + ledger.high64};
 }
 
 static uint64_t entities_due_ns(void *machine)

@@ -54,10 +54,10 @@ struct address {
     char text[ADDRESS_BYTES];
 };
 
-/* The kinds of mail after those of enum lockstep_rule_kind. */
+/* The kinds of envelopes after those of enum lockstep_rule_kind. */
 enum { ENVELOPE_CONTROL = LOCKSTEP_FAULT + 1, ENVELOPE_ANSWER, ENVELOPE_JOB };
 
-#define INCARNATION_ENDED UINT64_MAX /* the entity had ended or restarted before the mail was kept */
+#define INCARNATION_ENDED UINT64_MAX /* the entity had ended or restarted before the message was kept */
 
 /* A message without its record. */
 struct envelope {
@@ -66,7 +66,7 @@ struct envelope {
     const struct lockstep_layout *layout;
     size_t record_at; /* in dispatcher.records */
     /* Y25: of the sender of a job, or of a message that can come back. For other kinds, of the only entity that may get the
-     * mail. 0 = none. Mail holds one reference to its incarnation (senders.c) until dispatcher_settle(). */
+     * message. 0 = none. An envelope holds one reference to its incarnation (senders.c) until dispatcher_settle(). */
     uint64_t incarnation;
     struct address from, to; /* to.text of a ENVELOPE_JOB is the queue's name */
 };
@@ -76,7 +76,7 @@ struct record_capacity {
     uint64_t words[LOCKSTEP_RECORD_BYTES_MAX / 8];
 };
 
-/* The effects that a handler has asked for, besides its mail. */
+/* The effects that a handler has asked for, besides its messages. */
 struct turn {
     struct lockstep_turn handle; /* must be first: the handler gets a pointer to this member */
     const struct envelope *envelope;
@@ -98,7 +98,7 @@ struct cause {
 
 #define CAUSE_FILLED_STATE (UINT64_C(1) << 63) /* in cause.messages: beyond every total */
 
-/* The queue of messages. It is empty between commands. */
+/* The dispatcher's queue of messages. It is empty between commands. */
 struct dispatcher {
     struct buffer envelopes, records;
     size_t count; /* the messages of the present command or tick, also those that are handled */
@@ -159,8 +159,8 @@ struct entities {
     char *reply_end;
     /* Scratch memory, which is not zeroed. */
     struct record_capacity message, converted, record, answer;
-    char text[CELL_BYTES_MAX]; /* the job or message that is being handled; turns leave this alone */
-    char line[CELL_BYTES_MAX]; /* an event, or a system cell's new text */
+    char text[CELL_BYTES_MAX];        /* the job or message that is being handled; turns leave this alone */
+    char line[CELL_BYTES_MAX];        /* an event, or a system cell's new text */
     char system_cell[CELL_BYTES_MAX]; /* only for system_cells.c */
     char reply[REPLY_BYTES_FULL + CELL_BYTES_MAX];
 };
@@ -184,7 +184,7 @@ uint8_t types_find(const struct entities *e, struct word name); /* may return TY
 int32_t types_refuse_unknown(struct entities *e, struct word name);
 /* The number of a phase; phase_count = there is none. */
 uint32_t type_phase(const struct type *type, const char *name);
-/* The rule for mail of this kind and layout in this phase; NULL = there is none. */
+/* The rule for a message of this kind and layout in this phase; NULL = there is none. */
 const struct lockstep_rule *type_rule(const struct type *type, uint32_t phase, uint32_t kind,
                                       const struct lockstep_layout *layout);
 /* Add the names of the messages that the type takes in this phase, or in LOCKSTEP_ANY, to a reason. */
@@ -219,7 +219,7 @@ struct word envelope_read(struct entities *e, struct word text, uint64_t incarna
 /* Read an address from a system cell. Any other text gives nobody's address, of an unknown type. */
 void address_read_kept(struct entities *e, struct word text, struct address *ret);
 
-/* The kind of the rules that take this mail. */
+/* The kind of the rules that take this message. */
 static inline uint32_t envelope_rule_kind(const struct envelope *envelope)
 {
     return envelope->kind == ENVELOPE_ANSWER ? LOCKSTEP_MESSAGE : envelope->kind;
@@ -247,7 +247,7 @@ void entity_remove(struct entities *e, const struct address *address, const stru
 char *entity_format(const struct entities *e, char *to, const struct cell *head);
 /* Y11: when the timer fires if the entity enters this phase now. */
 uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase);
-/* When a timer that has fired fires again: a whole number of periods later, so that late ticks do not add up. */
+/* When a repeating timer fires next: a whole number of periods later, so that late ticks do not add up. */
 uint64_t entity_repeat_ns(const struct entities *e, const struct cell *cell);
 /* Refuses if the spot is empty, and its type has reached its limit. */
 int32_t entity_check_space(struct entities *e, const struct spot *spot);
@@ -287,10 +287,11 @@ void *dispatcher_post(struct entities *e, struct envelope *envelope, const void 
 /* Y3: take back, or make final, all messages since the queue had this count. They have one sender. */
 void dispatcher_withdraw(struct entities *e, size_t count);
 void dispatcher_commit(struct entities *e, size_t count, bool sender_ends);
-/* Y27: so many copies of this mail were handled, or dropped by a person. */
+/* Y27: so many copies of this message were handled, or dropped by a person. */
 void dispatcher_settle(struct entities *e, const struct envelope *envelope, uint64_t copies);
 /* Y8: the envelope in which a failed message returns. false = the message cannot return. */
-bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code, struct envelope *ret);
+bool envelope_make_return(const struct entities *e, const struct envelope *envelope, int32_t code,
+                          struct envelope *ret);
 /* Refuses if the present cause has led to too many messages. */
 int32_t dispatcher_check_total(struct entities *e);
 /* Empty the queue, which ends the present cause. may_deliver: false = all messages wait. */
@@ -402,9 +403,10 @@ bool system_cell_read(const struct entities *e, uint8_t type, struct word key, v
 void system_cell_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
 void system_cell_remove(struct entities *e, uint8_t type, struct word key);
 /* The same for a numbered system cell with a head, a text and a timer. The text is copied to e->text. */
-bool system_cell_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes, struct word *ret_text);
+bool system_cell_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes,
+                      struct word *ret_text);
 void system_cell_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
-                struct word text, uint64_t due_ns);
+                       struct word text, uint64_t due_ns);
 
 /* Change a list, and the neighbours of a system cell. The caller stores the list and the system cell itself.
  * links_at  the offset of the links in each system cell of the list */
@@ -413,8 +415,10 @@ void list_remove(struct entities *e, struct list *list, uint8_t type, size_t lin
 /* Reply with a page of a list whose links are at offset 0: a line for each system cell, then {"next":FROM}. If the system cell `from` is
  * gone, the page begins at the first system cell. list_query() reads {"from":FROM} for that. */
 typedef char *line_function(struct entities *e, char *to, uint64_t number);
-int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from, line_function *format_line);
-int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type, line_function *format_line);
+int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
+                   line_function *format_line);
+int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type,
+                   line_function *format_line);
 
 /* --- state.c: the functions of struct lockstep_machine for snapshots --- */
 

@@ -116,7 +116,8 @@ static void job_assign(struct entities *e, const struct job *job)
         end = stpcpy(mempcpy(end, name.text, name.bytes), "\n");
         count++;
     }
-    if (end - e->line > 1) system_cell_write(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job->number), e->line, (size_t)(end - e->line));
+    if (end - e->line > 1)
+        system_cell_write(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job->number), e->line, (size_t)(end - e->line));
 }
 
 /* Y30: a job exists only for operators, and for so many of its latest takers.
@@ -171,7 +172,8 @@ static void job_store(struct entities *e, struct job *job, enum job_state state,
 static void job_offer(struct entities *e, struct job *job)
 {
     char event[2 * LOCKSTEP_WORD_BYTES];
-    job->head.offered = list_append(e, &job->queue.waiting, SYSTEM_CELL_JOB, offsetof(struct job_head, offered), job->number);
+    job->head.offered =
+        list_append(e, &job->queue.waiting, SYSTEM_CELL_JOB, offsetof(struct job_head, offered), job->number);
     job_store(e, job, JOB_WAITING, NEVER);
     if (job->queue.waiting.count == 1 && e->events != NULL)
         e->events->event(e->events, event, (size_t)sprintf(event, ".queue/%s", job->queue.name), "", 0);
@@ -180,7 +182,8 @@ static void job_offer(struct entities *e, struct job *job)
 static void job_remove(struct entities *e, struct job *job)
 {
     job_delist(e, job);
-    if (cells_count(e->system_cells, SYSTEM_CELL_WORKER) != 0) system_cell_remove(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job->number));
+    if (cells_count(e->system_cells, SYSTEM_CELL_WORKER) != 0)
+        system_cell_remove(e, SYSTEM_CELL_WORKER, NUMBER_KEY(job->number));
     system_cell_remove(e, SYSTEM_CELL_JOB, NUMBER_KEY(job->number));
 }
 

@@ -138,7 +138,7 @@ struct word message_format(struct entities *e, const struct lockstep_layout *lay
 }
 
 static const char *const envelope_kinds[] = {
-    [LOCKSTEP_MESSAGE] = "message", [LOCKSTEP_TIMER] = "timer", [LOCKSTEP_RETURN] = "returned",
+    [LOCKSTEP_MESSAGE] = "message", [LOCKSTEP_TIMER] = "timer",     [LOCKSTEP_RETURN] = "returned",
     [LOCKSTEP_FAULT] = "fault",     [ENVELOPE_CONTROL] = "control", [ENVELOPE_ANSWER] = "answer",
 };
 

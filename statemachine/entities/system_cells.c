@@ -16,7 +16,8 @@ static struct spot system_cell_find(const struct entities *e, uint8_t type, stru
     return cells_find(e->system_cells, type, key.text, key.bytes);
 }
 
-static const struct cell *system_cell_copy(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes)
+static const struct cell *system_cell_copy(const struct entities *e, uint8_t type, struct word key, void *to,
+                                           size_t bytes)
 {
     const struct cell *cell = system_cell_find(e, type, key).cell;
     memset(to, 0, bytes);
@@ -29,7 +30,8 @@ bool system_cell_read(const struct entities *e, uint8_t type, struct word key, v
     return system_cell_copy(e, type, key, to, bytes) != NULL;
 }
 
-bool system_cell_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes, struct word *ret_text)
+bool system_cell_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes,
+                      struct word *ret_text)
 {
     const struct cell *cell = system_cell_copy(e, type, NUMBER_KEY(number), head, head_bytes);
     *ret_text = (struct word){e->text, 0};
@@ -46,12 +48,12 @@ void system_cell_write(struct entities *e, uint8_t type, struct word key, const 
 }
 
 void system_cell_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
-                struct word text, uint64_t due_ns)
+                       struct word text, uint64_t due_ns)
 {
     struct spot spot = system_cell_find(e, type, NUMBER_KEY(number));
     memcpy(mempcpy(e->system_cell, head, head_bytes), text.text, text.bytes);
-    cells_put(e->system_cells, &spot, (struct cell){.due_ns = due_ns, .record_bytes = (uint32_t)(head_bytes + text.bytes)},
-              e->system_cell);
+    cells_put(e->system_cells, &spot,
+              (struct cell){.due_ns = due_ns, .record_bytes = (uint32_t)(head_bytes + text.bytes)}, e->system_cell);
 }
 
 void system_cell_remove(struct entities *e, uint8_t type, struct word key)
@@ -109,8 +111,10 @@ struct page {
 };
 LOCKSTEP_LAYOUT(page, from);
 
-int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type, line_function *format_line)
+int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type,
+                   line_function *format_line)
 {
     struct page page;
-    return scan_record(scan, &page_layout, &page) ? list_reply(e, list, type, page.from, format_line) : LOCKSTEP_MALFORMED;
+    return scan_record(scan, &page_layout, &page) ? list_reply(e, list, type, page.from, format_line)
+                                                  : LOCKSTEP_MALFORMED;
 }

@@ -2,7 +2,7 @@
 /* turn.c - one entity handles one message.
  *
  *   find the entity and the rule ─> copy the record ─> call the handler ─┬─ done: store the copy, the phase and the timer
- *                                                                        └─ refused, or a fault: take its mail back
+ *                                                                        └─ refused, or a fault: withdraw its messages
  *
  * The handler's arguments are input. The first wrong call sets turn.code, and later calls do nothing.
  * Rules, worded in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase. */
@@ -37,7 +37,8 @@ static bool turn_accepts(struct entities *e, const struct lockstep_layout *layou
 static void turn_post(struct entities *e, struct envelope *envelope, const void *message)
 {
     if (e->dispatcher.count - e->turn.queued_count >= LOCKSTEP_MESSAGES_MAX ||
-        buffer_count(&e->dispatcher.records) - e->turn.queued_bytes + envelope->layout->bytes > LOCKSTEP_MESSAGES_BYTES_MAX) {
+        buffer_count(&e->dispatcher.records) - e->turn.queued_bytes + envelope->layout->bytes >
+            LOCKSTEP_MESSAGES_BYTES_MAX) {
         e->turn.code =
             REFUSE(e, LOCKSTEP_TOO_MANY,
                    "a turn may send 10,000 messages and jobs with 4 MiB in all; go on with a message to itself");
@@ -216,17 +217,17 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
     uint32_t phase = spot->cell != NULL ? spot->cell->phase : 0;
     e->turn = (struct turn){
         .handle = {.size = sizeof e->turn.handle,
-                 .phase = phase,
-                 .calls = &turn_calls,
-                 .rule = rule,
-                 .self = address_for_handler(e, &envelope->to, sender_type),
-                 .sender = address_for_handler(e, &envelope->from, sender_type),
-                 .time_ns = e->time_ns,
-                 .position = e->position,
-                 .code = envelope->code,
-                 .steps = e->steps,
-                 .client = e->client,
-                 .resumed_ns = e->resumed_ns},
+                   .phase = phase,
+                   .calls = &turn_calls,
+                   .rule = rule,
+                   .self = address_for_handler(e, &envelope->to, sender_type),
+                   .sender = address_for_handler(e, &envelope->from, sender_type),
+                   .time_ns = e->time_ns,
+                   .position = e->position,
+                   .code = envelope->code,
+                   .steps = e->steps,
+                   .client = e->client,
+                   .resumed_ns = e->resumed_ns},
         .envelope = envelope,
         .queued_count = e->dispatcher.count,
         .queued_bytes = buffer_count(&e->dispatcher.records),

@@ -62,7 +62,8 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
 
 bool usage_has_budget(const struct entities *e)
 {
-    uint64_t bytes = usage_bytes(e) + (e->is_dry_run ? cells_undo_bytes(e->cells) + cells_undo_bytes(e->system_cells) : 0);
+    uint64_t bytes =
+        usage_bytes(e) + (e->is_dry_run ? cells_undo_bytes(e->cells) + cells_undo_bytes(e->system_cells) : 0);
     return bytes < e->begun_bytes + BYTES_SMALL || bytes < e->begun_bytes + BYTES_SMALL + usage_quota_bytes(e) / 8;
 }
 

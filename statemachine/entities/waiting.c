@@ -28,8 +28,8 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
     }
     cause->waiting++;
     uint64_t number = system_cell_new_number(e, SYSTEM_CELL_WAITING);
-    struct waiting_head head = {list_append(e, &e->ledger.waiting, SYSTEM_CELL_WAITING, 0, number), e->time_ns, cause->number,
-                                envelope->incarnation};
+    struct waiting_head head = {list_append(e, &e->ledger.waiting, SYSTEM_CELL_WAITING, 0, number), e->time_ns,
+                                cause->number, envelope->incarnation};
     char *end = envelope_format(e->line, envelope, 0, message);
     system_cell_store(e, SYSTEM_CELL_WAITING, number, &head, sizeof head, word_between(e->line, end), NEVER);
     cause->waiting_bytes += waiting_size(word_between(e->line, end));
@@ -41,7 +41,7 @@ void waiting_leave_cause(struct entities *e)
     struct cause *cause = &e->dispatcher.cause;
     if (cause->number != 0 && cause->waiting != 0)
         system_cell_write(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(cause->number), cause,
-                   offsetof(struct cause, client) + strlen(cause->client));
+                          offsetof(struct cause, client) + strlen(cause->client));
     else if (cause->number != 0)
         system_cell_remove(e, SYSTEM_CELL_CAUSE, NUMBER_KEY(cause->number));
     cause->number = cause->messages = 0;
@@ -60,7 +60,8 @@ uint64_t waiting_since_ns(const struct entities *e)
 {
     struct waiting_head head;
     uint64_t first = e->ledger.waiting.first;
-    return first != 0 && system_cell_read(e, SYSTEM_CELL_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns : NEVER;
+    return first != 0 && system_cell_read(e, SYSTEM_CELL_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns
+                                                                                                         : NEVER;
 }
 
 bool waiting_first_is_answer(struct entities *e)

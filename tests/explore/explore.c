@@ -398,7 +398,7 @@ static void cluster_rule_broken(const char *rule)
 static void report_core_abort(int signal)
 {
     (void)signal;
-    if (!is_reporting) report_broken_rule("an assertion of the core; it stands above", true);
+    if (!is_reporting) report_broken_rule("an assertion of the core; it is printed above", true);
     fflush(stdout);
     _exit(is_planted ? 0 : 1);
 }

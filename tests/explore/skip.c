@@ -96,10 +96,10 @@ static const struct search {
     /* Weaker forms, which must break the rule. */
     {"skip-by-majority", {0}, PLANT_MAJORITY, false},
     {"restarted-process-counts", {.restarts = 1}, PLANT_RESTARTED, false},
-    {"standing-leader-gives-index", {.restarts = 1}, PLANT_HALTED_INDEX, false},
-    {"new-term-ends-pledge", {.elections = 1}, PLANT_NEW_TERM, false},
+    {"halted-leader-gives-index", {.restarts = 1}, PLANT_HALTED_INDEX, false},
+    {"new-term-ends-promise", {.elections = 1}, PLANT_NEW_TERM, false},
     {"command-of-earlier-term", {.elections = 1, .partitions = 1}, PLANT_EARLIER_TERM, false},
-    {"pledge-of-any-round", {.delays = 1, .silences = 1}, PLANT_ANY_ROUND, false},
+    {"promise-of-any-round", {.delays = 1, .silences = 1}, PLANT_ANY_ROUND, false},
     {"read-outlives-connection", {.partitions = 1}, PLANT_READ_CONNECTION, false},
     {"read-outlives-term", {.elections = 1, .partitions = 1}, PLANT_READ_TERM, false},
     {"read-outlives-silence", {.freezes = 1}, PLANT_READ_SILENCE, false},
@@ -213,7 +213,7 @@ static void world_settle(struct world *w)
 {
     for (unsigned a = 0; a < MEMBERS; a++) {
         struct member *m = &w->members[a];
-        if (index_of(m, KIND_SKIP) != 0) m->has_effect = false;              /* child_follow_machine_changes() */
+        if (index_of(m, KIND_SKIP) != 0) m->has_effect = false; /* child_follow_machine_changes() */
         if (term_at(m, m->commit) > m->skip_promise.term) m->skip_promise.holds = false; /* skip_promise_expire() */
         if (has_committed(m, KIND_SKIP)) {
             w->skipped = true;
@@ -394,7 +394,7 @@ static bool event_connect(struct world *w, unsigned a, unsigned b)
 static struct report report_from(const struct world *w, unsigned a, unsigned b)
 {
     const struct member *m = &w->members[a];
-    return (struct report){(uint8_t)a,   (uint8_t)b, has_committed(m, KIND_SKIP), m->halted, m->reached,
+    return (struct report){(uint8_t)a,   (uint8_t)b,     has_committed(m, KIND_SKIP), m->halted, m->reached,
                            m->restarted, m->skip_promise};
 }
 
@@ -407,12 +407,14 @@ static void report_take(struct world *w, struct report r)
     if (leader_may_skip(m)) {
         bool doubted = r.reached || (r.restarted && plant != PLANT_RESTARTED);
         bool promised = r.skip_promise.holds && r.skip_promise.term == m->skip_promise.term &&
-                       (r.skip_promise.round == m->skip_promise.round || plant == PLANT_ANY_ROUND);
+                        (r.skip_promise.round == m->skip_promise.round || plant == PLANT_ANY_ROUND);
         m->knows[r.from] = (uint8_t)((m->knows[r.from] & IS_EXPOSED) | (doubted ? IS_DOUBTED : 0) |
                                      (r.halted ? IS_HALTED : 0) | (promised ? HAS_PROMISED : 0));
     }
     if (w->leaders[m->term] != r.from || r.skip_promise.term != m->term) return;
-    if (r.skip_promise.term == m->skip_promise.term ? r.skip_promise.round <= m->skip_promise.round : m->skip_promise.holds) return;
+    if (r.skip_promise.term == m->skip_promise.term ? r.skip_promise.round <= m->skip_promise.round
+                                                    : m->skip_promise.holds)
+        return;
     m->skip_promise = r.skip_promise;
     m->skip_promise.holds &= !m->reached;
 }
@@ -457,7 +459,7 @@ static const struct event {
 } events[] = {
     {"appends the command", event_propose, NULL},
     {"applies the command", event_apply, NULL},
-    {"fails twice, and stands", event_fail, NULL},
+    {"fails twice, and halts", event_fail, NULL},
     {"restarts", event_restart, NULL},
     {"restarts without its commit index", event_power_cut, NULL},
     {"is elected by", NULL, event_elect},
@@ -495,7 +497,7 @@ static bool world_step(const struct world *from, unsigned step, bool prints, str
     for (unsigned i = 0; i < MEMBERS; i++) {
         const struct member *before = &from->members[i], *m = &w->members[i];
         if (m->skip_promise.holds != before->skip_promise.holds)
-            printf("; n%u %s", i + 1, m->skip_promise.holds ? "skip promises" : "is free again");
+            printf("; n%u %s", i + 1, m->skip_promise.holds ? "promises" : "is free again");
         if (index_of(m, KIND_SKIP) > index_of(before, KIND_SKIP)) printf("; n%u appends the skip", i + 1);
     }
     printf("%s%s\n", w->seen > from->seen ? "; a client sees the effect" : "",

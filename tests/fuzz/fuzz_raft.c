@@ -289,7 +289,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
                          : draw(2) == 0 ? RAFT_EVENT_ABSTAIN
                                         : RAFT_EVENT_DECLINE_LEADERSHIP;
             if (event.type == RAFT_EVENT_ABSTAIN) event.as.abstain.abstains = draw(4) == 0;
-            if (event.type == RAFT_EVENT_DECLINE_LEADERSHIP) event.as.decline_leadership.declines_leadership = draw(4) == 0;
+            if (event.type == RAFT_EVENT_DECLINE_LEADERSHIP)
+                event.as.decline_leadership.declines_leadership = draw(4) == 0;
             break;
         case 16:
             if (!draw_change(r, now_ns, &event)) continue;

@@ -2,7 +2,7 @@
 /* scenario.c - runs several cores with commands of a small text language and prints everything visible.
  *   scenario FILE...            compares each transcript with the behaviour now; exit code 1 if one differs
  *   scenario --rewrite FILE...  writes the behaviour now into the files; review the diff
- * A transcript has lines `# comment` and `> command`. Below each command stands its output. The commands:
+ * A transcript has lines `# comment` and `> command`. Below each command is its output. The commands:
  *
  *   cores N [learners L] [outside M]   N cores, not started. The last L are learners, or the last M are no members yet
  *   lay ID TERMS [commit C] [term T] [vote V]   the durable log of a core before its start: "1 1 2", or "1x3 2"
@@ -458,7 +458,8 @@ static void transcript_command(void)
         cores_step(core, &event, false);
     } else if (strcmp(verb, "decline-leadership") == 0) {
         struct cores_core *core = next_running_core();
-        struct raft_event event = {.type = RAFT_EVENT_DECLINE_LEADERSHIP, .as.decline_leadership = {.declines_leadership = is_next("on")}};
+        struct raft_event event = {.type = RAFT_EVENT_DECLINE_LEADERSHIP,
+                                   .as.decline_leadership = {.declines_leadership = is_next("on")}};
         if (!event.as.decline_leadership.declines_leadership && !is_next("off")) wrong("on or off?");
         cores_step(core, &event, false);
     } else if (strcmp(verb, "change") == 0) {

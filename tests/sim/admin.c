@@ -220,7 +220,8 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
 
 void admin_roll_back(struct world *world, uint64_t bound_ns)
 {
-    unsigned good = machine_changes_version(world, UINT64_MAX) % SIM_VERSIONS_SOUND, bad = (good + 1) % SIM_VERSIONS_SOUND;
+    unsigned good = machine_changes_version(world, UINT64_MAX) % SIM_VERSIONS_SOUND,
+             bad = (good + 1) % SIM_VERSIONS_SOUND;
     world->admin.asked = NULL;
     world->admin.due_ns = SIM_NEVER;
     memset(world->defects, 0, sizeof world->defects);

@@ -197,7 +197,8 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
     uint64_t *counts = audit->m->world->counts;
     char line[512];
     audit->command.events++;
-    if (!audit->command.is_first || name.count != strlen(".dead-letter") || memcmp(name.bytes, ".dead-letter", name.count) != 0)
+    if (!audit->command.is_first || name.count != strlen(".dead-letter") ||
+        memcmp(name.bytes, ".dead-letter", name.count) != 0)
         return;
     snprintf(line, sizeof line, "%.*s", (int)content.count, (const char *)content.bytes);
     counts[COUNT_BEYOND_TOTAL] += strstr(line, "circle") != NULL;

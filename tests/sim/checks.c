@@ -1065,7 +1065,7 @@ void checks_told(struct world *world, log_position position, raft_index index, u
         world_violated(world, "a client is told position %llu, which nobody has applied", (unsigned long long)position);
     const struct command_applied *applied = ITEM(truth->applied, position, struct command_applied);
     if (!applied->there || applied->payload_hash != payload_hash || applied->index != index)
-        world_violated(world, "a client is told position %llu, where another command stands",
+        world_violated(world, "a client is told position %llu, which another command has",
                        (unsigned long long)position);
     if (applied->reply_hash != reply_hash_of(code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, reply, reply_bytes))
         world_violated(world, "a client is told another reply than the machine's at position %llu",

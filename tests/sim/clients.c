@@ -428,7 +428,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
                         outcome->body_bytes);
         if (outcome->position <= operation->floor_position || outcome->index <= operation->floor_index)
             world_violated(world,
-                           "L3: call %llu began when position %llu (entry %llu) was known, and stands at position %llu "
+                           "L3: call %llu began when position %llu (entry %llu) was known, but is at position %llu "
                            "(entry %llu)",
                            (unsigned long long)tag, (unsigned long long)operation->floor_position,
                            (unsigned long long)operation->floor_index, (unsigned long long)outcome->position,

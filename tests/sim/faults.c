@@ -206,10 +206,11 @@ static void kill_children(struct world *world, unsigned i)
     }
 }
 
-/* Taint this member's state, or the replays of most members. A run has only one of the two kinds. */
+/* Make this member's state diverge, or the replays of most members. A run has only one of the two kinds. */
 static void inject_divergence(struct world *world, struct member *m)
 {
-    if (world->to_diverge == NULL && !world->diverges_replays) world->diverges_replays = random_chance(&world->random, 1, 2);
+    if (world->to_diverge == NULL && !world->diverges_replays)
+        world->diverges_replays = random_chance(&world->random, 1, 2);
     if (!world->diverges_replays) {
         world->to_diverge = m;
         return;

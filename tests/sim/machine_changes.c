@@ -43,8 +43,8 @@ unsigned machine_changes_version(const struct world *world, log_position positio
 
 /* The machine change that skips this position, or this command of a session; NULL = none. A command that only repeats an
  * applied command keeps that command's answer. */
-static const struct known_change *machine_changes_find_skip(const struct world *world, log_position position, uint64_t session,
-                                          uint64_t seq)
+static const struct known_change *machine_changes_find_skip(const struct world *world, log_position position,
+                                                            uint64_t session, uint64_t seq)
 {
     for (unsigned i = 0; i < world->machine_change_count; i++) {
         const struct known_change *d = &world->machine_changes[i];
@@ -109,13 +109,13 @@ void machine_changes_commit(struct member *m, const struct machine_record *recor
     struct world *world = m->world;
     bool skips = record->newest.kind == MACHINE_CHANGE_SKIP;
     struct known_change d = {.is = record->newest,
-                        .position = skips ? record->newest.at.position : record->active_from,
-                        .version = witness_version(world, &record->active.id),
-                        .mark = record->skipped[0].mark};
+                             .position = skips ? record->newest.at.position : record->active_from,
+                             .version = witness_version(world, &record->active.id),
+                             .mark = record->skipped[0].mark};
     /* U6: the versions of a machine without snapshots give the same answers, so they change no result. */
     d.reaches_back = d.is.at.index < d.is.index && (skips || world->files[0].can_snapshot);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_MACHINE_CHANGE, d.is.kind, d.is.index, d.is.at.index, d.position,
-                d.version + 1);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_MACHINE_CHANGE, d.is.kind, d.is.index, d.is.at.index,
+                d.position, d.version + 1);
     if (skips && !world->plan.troubles_machine)
         world_violated(world, "the machine fails at position %" PRIu64 ": %s", d.position,
                        fault_text(record->skipped[0].fault).text);
@@ -126,10 +126,10 @@ void machine_changes_commit(struct member *m, const struct machine_record *recor
                        d.is.index, d.position);
     if (d.reaches_back) checks_forget_from(world, d.position);
     if (d.is.kind == MACHINE_CHANGE_VERSION) machine_changes_check_stored(world, d.version);
-    world->counts[skips                          ? COUNT_SKIPS
+    world->counts[skips                                  ? COUNT_SKIPS
                   : d.is.kind == MACHINE_CHANGE_ROLLBACK ? COUNT_VERSION_ROLLBACKS
-                  : d.reaches_back               ? COUNT_REPAIRS
-                                                 : COUNT_UPGRADES]++;
+                  : d.reaches_back                       ? COUNT_REPAIRS
+                                                         : COUNT_UPGRADES]++;
     machine_changes_add(world, d);
     if (skips) machine_changes_add_copies(m, record, d);
 }
@@ -175,9 +175,10 @@ void machine_changes_check_answer(struct world *world, uint64_t session, uint64_
     if (answer->error == LOCKSTEP_ESKIPPED &&
         (d == NULL || (answer->position != 0 && d->position != answer->position) || d->mark.session != session ||
          d->mark.seq != seq))
-        world_violated(
-            world, "L7: a client is told that its command was skipped at position %" PRIu64 ", and no machine change says so",
-            answer->position);
+        world_violated(world,
+                       "L7: a client is told that its command was skipped at position %" PRIu64
+                       ", and no machine change says so",
+                       answer->position);
     if (d != NULL && (answer->error == LOCKSTEP_EREPLIED || (answer->error == 0 && answer->position != 0)))
         world_violated(world, "L7: a client is told that the skipped command %" PRIu64 " was applied", d->position);
     if (answer->error == 0 && world->shown.position < answer->position) world->shown.position = answer->position;
@@ -200,7 +201,8 @@ void machine_changes_check_replay(struct member *m)
     const struct node *node = m->host.node;
     const struct diverged_replay *replay = &m->replay;
     if (replay->goal != 0 && replay->starts == m->starts && replay->machine_starts == node->counters.machine_starts &&
-        replay->change_index == node_machine_change_index(node) && node_machine_status(node)->hash_index >= replay->goal &&
-        node_machine_child(node)->base.index == replay->base && node->counters.state_differs == 0)
+        replay->change_index == node_machine_change_index(node) &&
+        node_machine_status(node)->hash_index >= replay->goal && node_machine_child(node)->base.index == replay->base &&
+        node->counters.state_differs == 0)
         world_violated(m->world, "A24: n%u's replay differs, and the node raises no alarm", m->i + 1);
 }

@@ -273,10 +273,10 @@ static void summary(uint64_t real_us)
            (uint64_t)shared->observers_told);
     static const char *const names[] = {
         [COUNT_FAILURES] = "failed calls",
-        [COUNT_FORMAT_RAISES] = "raises",
+        [COUNT_FORMAT_RAISES] = "format raises",
         [COUNT_UPGRADES] = "upgrades",
-        [COUNT_REPAIRS] = "upgrades at a stand",
-        [COUNT_VERSION_ROLLBACKS] = "returns",
+        [COUNT_REPAIRS] = "upgrades at a halt",
+        [COUNT_VERSION_ROLLBACKS] = "version rollbacks",
         [COUNT_ROLLBACKS] = "rollbacks",
         [COUNT_SKIPS] = "skips",
         [COUNT_DIVERGENCES] = "differing replicas",

@@ -268,7 +268,8 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan->snapshot_work_ns = random_chance(&r, 1, 2) ? spread(&r, SIM_MS, 200 * SIM_MS) : 0;
     plan->command_ns = plan->snapshot_work_ns != 0 ? spread(&r, 10000, 300000) : 0;
     plan->writes_wrong_snapshots = plan->troubles_machine && random_chance(&r, 1, 2);
-    plan->hides_hash = plan->fault_ns[FAULT_DIVERGENCE] == 0 && random_chance(&r, 1, 5); /* only a hash shows a divergence */
+    plan->hides_hash =
+        plan->fault_ns[FAULT_DIVERGENCE] == 0 && random_chance(&r, 1, 5); /* only a hash shows a divergence */
     random_seed(&r, seed ^ UINT64_C(0x636c6f636b));
     if (random_chance(&r, 1, 2))
         plan->clock_error_ns = (int64_t)(random_between(&r, 1, 48) * 3600 * SIM_S) * (random_chance(&r, 1, 3) ? -1 : 1);

@@ -31,9 +31,9 @@ enum plan_fault {
     FAULT_SPLIT,        /* the network splits in two */
     FAULT_LINK,         /* a one-way partition of one link */
     FAULT_HANG_UP,      /* a connection ends */
-    FAULT_PAUSE,        /* a whole process stands still */
+    FAULT_PAUSE,        /* a whole process is paused */
     FAULT_SLOW_DISK,    /* the journal's flush takes long */
-    FAULT_SLOW_PART,    /* machine, log or control thread stands still */
+    FAULT_SLOW_PART,    /* machine, log or control thread stalls */
     FAULT_WALL_CLOCK,   /* a wall clock jumps */
     FAULT_TRANSFER,     /* an operator transfers leadership */
     FAULT_MEMBERS,      /* an operator changes the members, or replaces a member whose disk is taken away */
@@ -42,14 +42,14 @@ enum plan_fault {
     FAULT_AWAY,         /* a node is isolated from its host's shared memory for a while */
     FAULT_MAJORITY,     /* only one node keeps its directory, and goes on alone by `recover` */
     FAULT_TURN,         /* a process pauses between reading the clock and using that time */
-    FAULT_ASLEEP,       /* all processes stand still, for longer than a session lives */
+    FAULT_ASLEEP,       /* all processes are paused, for longer than a session lives */
     FAULT_EARLIER,      /* a member's directory, or a file of it, is put back as it was earlier */
     FAULT_ALL_FULL,     /* the disks of all nodes are full, for longer than a session lives */
     FAULT_CALL,         /* one kind of call into the machine fails, once or for a while */
     FAULT_COMMAND,      /* the machine fails at the next new command */
     FAULT_CHILDREN,     /* the machine's processes are killed, on one host or on all */
     FAULT_VERSION_FILE, /* a version's file is damaged or lost */
-    FAULT_DIVERGENCE,        /* the state of one replica gets another hash; once in a run */
+    FAULT_DIVERGENCE,   /* the state of one replica gets another hash; once in a run */
     FAULT_UPGRADE,      /* an operator raises the format level, or tries or installs a version */
     FAULTS,
 };

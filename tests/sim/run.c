@@ -5,7 +5,7 @@
  *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
  *   end        the faults stop for all nodes, which must catch up and see no problem
  *   lag        in a quarter of the seeds, a follower's machine is slow
- *   release    in some of the seeds that trouble the machine, the operator goes back from a bad release under load
+ *   release    in some of the seeds that trouble the machine, the operator rolls back a bad release under load
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
  *   drain      for the accounts, the limits are lifted, and no message may wait any longer
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it

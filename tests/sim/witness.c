@@ -21,7 +21,7 @@ struct witness_state {
     uint64_t lineage;      /* a hash of all applied positions, each with the version that applied it */
     int64_t dropped_cents; /* A19: the money that operators have deleted */
     uint32_t version;
-    uint16_t divergence;       /* not 0: the state differs from that of other replicas */
+    uint16_t divergence;  /* not 0: the state differs from that of other replicas */
     uint16_t conversions; /* from one file to the other since the last command; each may have changed the state */
 };
 
@@ -198,10 +198,10 @@ static void witness_diverge_replay(struct witness *w, const struct lockstep_comm
     trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_DIVERGENCE, command->position);
     m->world->counts[COUNT_DIVERGED_REPLAYS]++;
     m->world->has_diverged_replay = true;
-    if ((m->world->diverged >> m->i & 1) == 0) /* otherwise the earlier hashes may be diverged, too */
+    if ((m->world->diverged >> m->i & 1) == 0) /* otherwise the earlier hashes may have diverged, too */
         m->replay =
-            (struct diverged_replay){node_replay_goal(node), node_machine_change_index(node), node_machine_child(node)->base.index,
-                                    m->starts, node->counters.machine_starts};
+            (struct diverged_replay){node_replay_goal(node), node_machine_change_index(node),
+                                     node_machine_child(node)->base.index, m->starts, node->counters.machine_starts};
     m->world->diverged |= 1u << m->i;
     w->state.divergence = 1;
 }

@@ -74,14 +74,9 @@ static const char *const accounts_commands[] = {
     "! .limits {\"quota\":200000,\"turns\":10000}",
     NULL,
 };
-static const char *const accounts_queries[] = {".show account/{1..6}",
-                                               ".list vault",
-                                               ".queues",
-                                               ".jobs statements {\"failed\":{0..1}}",
-                                               ".dead-letters",
-                                               ".dead-letters",
-                                               ".usage",
-                                               NULL};
+static const char *const accounts_queries[] = {
+    ".show account/{1..6}", ".list vault",   ".queues", ".jobs statements {\"failed\":{0..1}}",
+    ".dead-letters",        ".dead-letters", ".usage",  NULL};
 
 static void lines_add(struct lines *lines, const char *text)
 {

@@ -43,7 +43,7 @@ enum { SIM_COPIES = 8 * SIM_NODES_MAX }; /* a node has up to eight processes */
 enum {
     SIM_VERSIONS_SOUND = 3,
     SIM_VERSION_PASSES_DRY_RUNS = SIM_VERSIONS_SOUND, /* starts only in a dry run */
-    SIM_VERSION_BROKEN,                             /* never starts */
+    SIM_VERSION_BROKEN,                               /* never starts */
     SIM_VERSIONS,
 };
 
@@ -80,7 +80,7 @@ struct member {
     uint64_t flush_failed_ns; /* when a flush failed; the node must exit soon after. 0 = none failed */
     uint64_t full_until_ns;   /* the disk is full until then; 0 = not full */
     uint64_t away_until_ns;   /* the node is isolated from shared memory until then; 0 = not isolated */
-    uint64_t slow_until_ns;   /* until then, the machine stands still for SIM_SLOW_NS after each batch */
+    uint64_t slow_until_ns;   /* until then, the machine pauses for SIM_SLOW_NS after each batch */
     bool stopping;            /* the node was told to stop */
     bool given_up;            /* the node need not make progress in the liveness phase */
 
@@ -103,8 +103,8 @@ struct member {
         raft_index goal, change_index, base;
         uint64_t starts, machine_starts;
     } replay;
-    bool has_lacked_hash; /* a machine has run without hash() on this host (X8) */
-    bool lost_skip_promise;     /* a process of this node has died while it held a skip promise */
+    bool has_lacked_hash;   /* a machine has run without hash() on this host (X8) */
+    bool lost_skip_promise; /* a process of this node has died while it held a skip promise */
     uint64_t starts;
 
     raft_member id;         /* the id that the directory has had since it was first opened */
@@ -209,7 +209,7 @@ enum failure {
     FAILURE_NONE,
     FAILURE_CRASH,
     FAILURE_HANG,
-    FAILURE_SLOW, /* the call works, and then the machine's thread stands still */
+    FAILURE_SLOW, /* the call works, and then the machine's thread stalls */
     FAILURE_ERROR,
     FAILURE_FATAL,
     FAILURE_POISON,
@@ -324,12 +324,12 @@ struct world {
     struct lockstep_machine tables[SIM_VERSIONS]; /* the witness, as each version */
     bool copy_is_used[SIM_COPIES];
     struct defect defects[SIM_DEFECTS_MAX];
-    log_position given_last; /* the furthest command that any machine was given */
-    struct member *to_diverge; /* the next command taints this member's state; NULL = none */
-    bool diverges_replays;     /* a machine is diverged when it applies a command that its node has hashes of */
+    log_position given_last;   /* the furthest command that any machine was given */
+    struct member *to_diverge; /* the next command makes this member's state diverge; NULL = none */
+    bool diverges_replays;     /* a machine diverges when it applies a command that its node has hashes of */
     bool has_diverged_replay;
-    bool divergence_has_spread; /* a snapshot has diverged a replica that counts for a majority */
-    unsigned diverged;      /* a bit for each node that has ever had a diverged state */
+    bool divergence_has_spread; /* a snapshot has carried the divergence to a replica that counts for a majority */
+    unsigned diverged;          /* a bit for each node that has ever had a diverged state */
     struct admin admin;
     struct known_change *machine_changes;
     unsigned machine_change_count;
@@ -511,7 +511,8 @@ void admin_roll_back(struct world *world, uint64_t bound_ns);
 void admin_work(struct world *world);
 
 /* machine_changes.c */
-void machine_changes_commit(struct member *m, const struct machine_record *record); /* the record's newest machine change */
+void machine_changes_commit(struct member *m,
+                            const struct machine_record *record); /* the record's newest machine change */
 void machine_changes_new_life(struct world *world, raft_index kept);
 void machine_changes_check_level(struct world *world, const struct configuration *committed);
 bool machine_changes_skip_position(const struct world *world, log_position position);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* archive.h - substitutes for the peers in tests of one storage. The archive keeps every entry that was ever appended,
+/* archive.h - replaces the peers in tests of one storage. The archive keeps every entry that was ever appended,
  * and finds an entry by its name (J7). */
 #ifndef LOCKSTEP_TESTS_SUPPORT_ARCHIVE_H
 #define LOCKSTEP_TESTS_SUPPORT_ARCHIVE_H

@@ -159,7 +159,7 @@ uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i);
 /* Make the machine of node i hang inside apply at the next command. hangs = false, a crash or cluster_close() releases
  * the machine, which must happen before the call timeout passes. */
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs);
-/* After each batch of commands, the present and future machines of node i stand still for so long. */
+/* After each batch of commands, the present and future machines of node i pause for so long. */
 void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns);
 /* From now on, the machines of all nodes add this number to their replies, or else to their state's hash, at a command for
  * CLUSTER_CLOCK. */

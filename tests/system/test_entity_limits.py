@@ -67,7 +67,7 @@ class Operator(LimitCase):
         self.lockstep("dead-letters", "--drop", self.objects("dead-letters")[0]["dead_letter"])
         self.lockstep("ask", "pump/1", ".resume")
         self.assertEqual(self.json("dead-letters", "--again", "all", code=5), {"outcome": "handled", "count": 4, "left": 1})
-        self.assertEqual(self.fields("pump/1")["level"], 7, "all copies of a dead letter go before the next dead letter")
+        self.assertEqual(self.fields("pump/1")["level"], 7, "all copies of a dead letter go before the next one")
         self.assertIn("nobody confirmed", self.lockstep("dead-letters", "--drop", "all", code=5))
         self.assertEqual(self.lockstep("dead-letters", "--drop", "all", "--confirm", self.nodes.name), "dead letters dropped: 1 of 1\n")
         self.assertEqual(self.lockstep("dead-letters"), "no dead letters\n")

@@ -82,7 +82,7 @@ class Offices(Case):
         for role, term in (("follower", 1), ("leader", 2), ("follower", 2)):
             office, status = self.office(STEADY_SECONDS + 0.5)
             status.role, status.term = role, term
-            with self.assertRaisesRegex(AssertionError, rf"stood still for {STEADY_SECONDS}\.5 s"):
+            with self.assertRaisesRegex(AssertionError, rf"was paused for {STEADY_SECONDS}\.5 s"):
                 office.check_kept()
 
     def test_a_process_knows_how_long_it_was_paused(self):

@@ -89,7 +89,7 @@ class Log(Offline):
             say(f"{node.name}: {summary['last']} entries, {summary['last'] - summary['stored']} in the journal alone, "
                 f"{sum('frame' in o for o in objects)} frames to replay")
             self.assertEqual(fingerprint(node.data), before)
-        self.assertGreaterEqual(complete, 2, "what was acknowledged stands in the logs of a majority")
+        self.assertGreaterEqual(complete, 2, "what was acknowledged is in the logs of a majority")
         # The nodes can start from the inspected directories.
         cluster.start()
         cluster.leader()

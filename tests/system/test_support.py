@@ -61,7 +61,7 @@ class Bundle(Case):
                                  "--timeout", "2m"], cluster.directory / "propose.out")
         self.addCleanup(process.end, quoting)
         until(lambda: all("saying: quote CANARY" in node.output.read_text() for node in cluster.nodes) and
-              "machine_halted" in self.lockstep(leader, "status", "-o", "json")[1], settings.timeout(60), "the machines stand")
+              "machine_halted" in self.lockstep(leader, "status", "-o", "json")[1], settings.timeout(60), "the machines are halted")
         until(lambda: "machine: quote CANARY" in leader.output.read_text(), settings.timeout(30), leader.tail)
         self.assertIn("printed quote CANARY", leader.output.read_text())
         out, files = self.bundle(leader, "-o", "json")

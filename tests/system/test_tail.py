@@ -128,7 +128,7 @@ class Following(TailCase):
         self.put(cluster, 10)
         tail.reaches(10)
         tail.popen.send_signal(signal.SIGSTOP)
-        until(lambda: process.is_stopped(tail.popen.pid), settings.timeout(10), "it stands still")
+        until(lambda: process.is_stopped(tail.popen.pid), settings.timeout(10), "it is paused")
         before = node.status_now().counters.bytes_appended
         self.put(cluster, 60, size=300 << 10, first=10)  # entries larger than a packet, too
         self.assertGreater(node.status_now().counters.bytes_appended - before, 16 << 20, "twice round the ring")

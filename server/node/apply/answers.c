@@ -43,7 +43,8 @@ static void quarantine_add(const struct node *node, struct quarantine *quarantin
 }
 
 /* A repetition of the skipped command itself is not quarantined: its session knows the answer. */
-static bool quarantine_has(const struct node *node, const struct quarantine *quarantine, const struct node_command *request)
+static bool quarantine_has(const struct node *node, const struct quarantine *quarantine,
+                           const struct node_command *request)
 {
     if (node->now_ns >= quarantine->until_ns[quarantine->newest]) return false;
     uint64_t hash = channel_request_hash(request->entity, request->client != NULL ? request->client : "",

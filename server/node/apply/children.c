@@ -7,7 +7,7 @@
  * - The loop copies entries from the ring into the inbox, so a machine that hangs holds no part of the ring (M4).
  * - Reading from the disk is a job for the thread NODE_MACHINE. During a job, that thread owns the inbox and the
  *   fields marked so. A job is short and never waits for the child.
- * - A child's view of the machine changes is fixed at its start. A machine change about an earlier entry ends all children (X6). */
+ * - A child knows the machine changes as of its start. A later one about an earlier entry ends all children (X6). */
 #include "server/node/apply/children.h"
 
 #include <inttypes.h>
@@ -44,7 +44,7 @@ struct child_private {
     enum child_step step;
     bool closed;
     uint64_t opened_ns;
-    raft_index change_index;            /* the newest machine change that this child respects */
+    raft_index change_index;       /* the newest machine change that this child respects */
     struct machine_version writer; /* the version that wrote the snapshot */
     struct skipped_command *skips;
     size_t skip_count;
@@ -55,8 +55,8 @@ struct child_private {
     /* The snapshot that this child is writing. */
     enum state_purpose wanted, streaming;
     raft_index streaming_index;
-    uint64_t paused_ns;         /* for how long the paused runner has written nothing */
-    struct mailbox *sink;       /* NULL: the bytes are dropped */
+    uint64_t paused_ns;              /* for how long the paused runner has written nothing */
+    struct mailbox *sink;            /* NULL: the bytes are dropped */
     struct child_private *successor; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
 
     /* These fields belong to the job while one runs. A JOB_HEAD also fills child.base and child.configuration. */
@@ -397,7 +397,8 @@ static bool stream_forward(struct node *node, struct child_private *c, const str
     if (!fits || record->type == RECORD_STATE) return fits;
 
     if (successor != NULL && record->type == RECORD_STATE_ABORT)
-        child_give_up(node, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND, "the running version could not take a snapshot");
+        child_give_up(node, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND,
+                      "the running version could not take a snapshot");
     if (successor != NULL) successor->plan.parent = NULL;
     if (record->type == RECORD_STATE_END) c->has_written = true;
     bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
@@ -443,7 +444,7 @@ static void child_choose_version(struct node *node, struct child_private *c)
         child->start = (struct log_point){child->base.index + 1, 0};
         child->granted = c->given = child->base.index;
         if (node_machine_changes_reach_back(node, child->base.index, child->base.index))
-            child_give_up(node, child, CAUSE_STATE, LOCKSTEP_EINVAL, "a later machine change has changed a command in it");
+            child_give_up(node, child, CAUSE_STATE, LOCKSTEP_EINVAL, "a later skip or upgrade affects a command in it");
     }
     child->version = c->writer;
     if (child->plan.source != CHILD_FROM_WRITTEN)
@@ -546,7 +547,8 @@ static enum child_job child_send_state(struct child_private *c)
 /* The last entry that this child may get. No client sees the answers of a dry run, so a skip promise does not bind a dry run. */
 static raft_index child_limit(const struct node *node, const struct child *child)
 {
-    return child->plan.is_dry_run && !node_machine_change_is_pending(node) ? node->effects.commit : node_machine_limit(node);
+    return child->plan.is_dry_run && !node_machine_change_is_pending(node) ? node->effects.commit
+                                                                           : node_machine_limit(node);
 }
 
 /* Copy committed entries from the ring. The ring drops an entry only after the log has stored it. */
@@ -594,7 +596,7 @@ static enum child_job child_advance(struct node *node, struct child_private *c)
     return c->step == STEP_ENTRIES && child->plan.applies ? child_send_entries(node, c) : job;
 }
 
-/* X6: a child must not go on with a history that a machine change has changed, or is about to change. */
+/* X6: a child must not go on with a history that a machine change has rewritten, or is about to rewrite. */
 static void child_follow_machine_changes(struct node *node, struct child_private *c)
 {
     struct child *child = &c->child;

@@ -117,9 +117,9 @@ static void dry_run_start(struct node *node)
                              : !writes && !t->compares && node_snapshot_flaw(node) == FLAW_LOSES_STATE;
     node_child_close(node, &t->active);
     if (loses || (!is_verified && t->starts++ == DRY_RUN_STARTS_MAX)) {
-        dry_run_fail_active(node, loses
-                                    ? "cannot write its whole state (if it only forgets to freeze it, try without load)"
-                                    : "has ended in each try, perhaps in a snapshot");
+        dry_run_fail_active(node,
+                            loses ? "cannot write its whole state (if it only forgets to freeze it, try without load)"
+                                  : "has ended in each try, perhaps in a snapshot");
         return;
     }
     if (t->compares) {
@@ -170,7 +170,7 @@ static void dry_run_pass(struct node *node)
 /* --- comparing ---------------------------------------------------------------------------------------------------- */
 
 static void dry_run_describe(const struct node *node, const struct child *child, const struct reply *reply,
-                           char line[DRY_RUN_LINE_BYTES])
+                             char line[DRY_RUN_LINE_BYTES])
 {
     char body[48];
     text_printable(body, sizeof body, reply->body, reply->body_bytes);
@@ -183,7 +183,8 @@ static void dry_run_describe(const struct node *node, const struct child *child,
         text_append(line, DRY_RUN_LINE_BYTES, "answers \"%s\"%s", body, reply->body_bytes >= sizeof body ? "..." : "");
 }
 
-static void dry_run_note_difference(struct node *node, const struct runner_answer *old, const struct runner_answer *newer)
+static void dry_run_note_difference(struct node *node, const struct runner_answer *old,
+                                    const struct runner_answer *newer)
 {
     struct node_dry_run *t = node->dry_run;
     char line[DRY_RUN_LINE_BYTES], command[CHANNEL_ECHO_BYTES_MAX + 1];
@@ -224,13 +225,14 @@ static void dry_run_compare(struct node *node)
         a->status.applied_index < b->status.applied_index ? a->status.applied_index : b->status.applied_index;
     if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;
     if (bytes >= DRY_RUN_TURN_BYTES_MAX || applied != t->compared) node_wake(node, NODE_LOOP);
-    if (bytes < DRY_RUN_TURN_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken) t->compared = applied;
+    if (bytes < DRY_RUN_TURN_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken)
+        t->compared = applied;
 
     if (t->differences > 0 && !t->is_try) {
         t->lines[strcspn(t->lines, "\n")] = 0;
-        dry_run_fail(node,
-                   "a machine without snapshots must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS,
-                   t->lines);
+        dry_run_fail(
+            node, "a machine without snapshots must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS,
+            t->lines);
     } else if (a->status.at_end && log_point_compare(a->end, t->end) != 0) {
         dry_run_fail(node, "", "the active version has changed since the newest snapshot; try again in a moment");
     }
@@ -286,7 +288,7 @@ static void dry_run_turn(struct node *node)
     const struct child *successor = t->candidate != NULL ? t->candidate : t->active;
     if (successor != NULL && successor->plan.parent != NULL && node_child_writes_slowly(node, successor->plan.parent))
         dry_run_fail_active(node,
-                          "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
+                            "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
     if (t->compares && t->active->base.index != t->candidate->base.index) {
         dry_run_close_children(node); /* a new snapshot came between the two starts */
@@ -296,7 +298,8 @@ static void dry_run_turn(struct node *node)
     if (t->compares) dry_run_compare(node);
 }
 
-void node_dry_run_request(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret)
+void node_dry_run_request(struct node *node, const struct node_machine_request *request,
+                          struct node_machine_result *ret)
 {
     struct node_dry_run *t = node->dry_run;
     if (t->is.number != 0 && (!t->is_try || t->is.number != request->ticket)) {

@@ -22,11 +22,12 @@ const struct dry_run_report *node_dry_run_report(const struct node *node);
  * compares  both versions also apply the log up to `end` (index 0 = no end), and a different answer fails the dry run */
 void node_dry_run_begin(struct node *node, const struct version_id *id, bool compares, struct log_point end);
 void node_dry_run_end(struct node *node);
-/* The version in a dry run. Its text is known when the dry run has passed. */
+/* The version that the dry run tests. Its text is known when the dry run has passed. */
 struct machine_version node_dry_run_version(const struct node *node);
 /* The last entry up to which all answers have been compared; UINT64_MAX = up to the dry run's end. */
 raft_index node_dry_run_compared(const struct node *node);
 
-void node_dry_run_request(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret);
+void node_dry_run_request(struct node *node, const struct node_machine_request *request,
+                          struct node_machine_result *ret);
 
 #endif

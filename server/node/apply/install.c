@@ -60,7 +60,8 @@ static raft_index install_state_needed(const struct node *node)
 {
     raft_index needed = node_state_differs(node) ? node_divergence_index(node) : node_machine_halt(node)->at.index;
     if (needed == 0 || (node_state_differs(node) && !node_divergence_wants_state(node))) return 0;
-    if (node_skip_promise(node)->at.index != 0 || node_machine_change_is_pending(node) || node->options.snapshot_after_bytes == 0)
+    if (node_skip_promise(node)->at.index != 0 || node_machine_change_is_pending(node) ||
+        node->options.snapshot_after_bytes == 0)
         return 0;
     if (needed > node->effects.commit) needed = node->effects.commit;
     if (needed < node_machine_change_index(node)) needed = node_machine_change_index(node);

@@ -3,8 +3,8 @@
  * names another version.
  * Thread: loop. Owns: the child that answers clients, and its successor.
  *
- *   a fault ──> start again ──> the same fault at the same place ──> stands (X3, X4)
- *   stands  ──> a machine change, a member's state, or a later try that passes the place ──> runs
+ *   a fault ──> start again ──> the same fault at the same place ──> halted (X3, X4)
+ *   halted  ──> a machine change, a state transfer, or a later try that passes the place ──> runs
  *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
  *
  * Nothing here is stored. After a restart the node meets the same faults again. */
@@ -41,7 +41,7 @@ struct node_machine {
     struct log_point reached; /* see node_machine_reached() */
     uint64_t skipped;         /* see node_machine_skipped() */
     raft_index replay_index;  /* the commit index at the node's start */
-    raft_index change_index;       /* the newest machine change that this part has seen */
+    raft_index change_index;  /* the newest machine change that this part has seen */
     bool snapshot_owed;       /* a snapshot would spare the next start a fault or an old version */
 
     /* The faults since the machine last made progress. */
@@ -131,7 +131,8 @@ bool node_machine_may_snapshot(const struct node *node)
 
 raft_index node_machine_limit(const struct node *node)
 {
-    raft_index limit = node->effects.commit, promised = node_skip_promise(node)->at.index, open = node_machine_changes_limit(node);
+    raft_index limit = node->effects.commit, promised = node_skip_promise(node)->at.index,
+               open = node_machine_changes_limit(node);
     if (promised != 0 && promised <= limit) limit = promised - 1;
     return open < limit ? open : limit;
 }
@@ -204,7 +205,7 @@ static void machine_replace(struct node *node, struct child **by)
 static void machine_forget_faults(struct node *node)
 {
     struct node_machine *m = node->machine;
-    if (m->halt.at.index != 0) node_log(node, NODE_LOG_INFO, "the machine no longer stands");
+    if (m->halt.at.index != 0) node_log(node, NODE_LOG_INFO, "the machine is no longer halted");
     if (m->faults > 0) m->retry_ns = 0;
     m->halt.at = m->fault_at = (struct log_point){0, 0};
     m->faults = 0;
@@ -266,10 +267,10 @@ static void machine_halt_at(struct node *node, const struct child *child, struct
     struct node_machine *m = node->machine;
     bool is_new = log_point_compare(m->halt.at, at) != 0;
     m->halt = (struct machine_halt){.at = at,
-                                      .fault = child->fault,
-                                      .memory_fault = child->memory_fault,
-                                      .version = child->version,
-                                      .mark = child->status.call.suspect};
+                                    .fault = child->fault,
+                                    .memory_fault = child->memory_fault,
+                                    .version = child->version,
+                                    .mark = child->status.call.suspect};
     memcpy(m->halt.why, child->why, sizeof m->halt.why);
     if (child->memory_fault != MEMORY_FAULT_NONE)
         machine_advise_memory(node);
@@ -343,7 +344,7 @@ static struct child *machine_open_child(struct node *node, struct child *parent)
     const struct node_machine *m = node->machine;
     if (node->now_ns < m->retry_ns || node_state_differs(node) || node_install_replaces_log(node)) return NULL;
     if (parent == NULL && node_verification_is_awaited(node)) return NULL;
-    /* A halted machine does not try again while a machine change is being made, or another state needs the memory. */
+    /* A halted machine does not try again while a machine change is pending, or another state needs the memory. */
     if (m->halt.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_install_restores(node)))
         return NULL;
     return node_child_open(node, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
@@ -437,8 +438,8 @@ static void machine_status(const struct node *node, struct node_status *ret)
     if (ret->born) ret->version = child_runs(m->child) ? m->child->version : node_record(node)->active;
     ret->machine_halted = m->halt.at.index != 0;
     if (ret->machine_halted)
-        node_warn(ret, m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED,
-                  "%s", m->advice);
+        node_warn(ret, m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED, "%s",
+                  m->advice);
     else if (m->faults == 0 && m->child == NULL && node->now_ns < m->retry_ns)
         node_warn(ret, PROBLEM_MACHINE_DELAYED,
                   "this node was killed three times while its machine started, so it only votes for a minute; "

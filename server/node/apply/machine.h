@@ -10,7 +10,7 @@
 
 /* X4: the place that the machine could not pass twice. */
 struct machine_halt {
-    struct log_point at; /* index 0 = the machine does not stand */
+    struct log_point at; /* index 0 = the machine is not halted */
     struct machine_fault fault;
     enum memory_fault memory_fault;
     struct machine_version version; /* the version that failed */
@@ -41,7 +41,7 @@ bool node_machine_can_snapshot(const struct node *node);
 /* Whether a snapshot may be stored now. */
 bool node_machine_may_snapshot(const struct node *node);
 
-/* The last entry that the machine may get: the commit index, unless a skip promise or an pending machine change comes first. */
+/* The last entry that the machine may get: the commit index, unless a skip promise or a pending machine change comes first. */
 raft_index node_machine_limit(const struct node *node);
 /* Produce answers from this position on, because this node appended those commands; UINT64_MAX = for none. */
 void node_machine_answer_from(struct node *node, log_position first);

@@ -97,7 +97,8 @@ bool node_machine_changes_reach_back(const struct node *node, raft_index base, r
     return false;
 }
 
-int node_machine_changes_skips(const struct node *node, raft_index base, struct skipped_command **ret, size_t *ret_count)
+int node_machine_changes_skips(const struct node *node, raft_index base, struct skipped_command **ret,
+                               size_t *ret_count)
 {
     struct skipped_command *skips = malloc((node->machine_changes->count + 1) * sizeof *skips);
     if (skips == NULL) return LOCKSTEP_ENOMEM;
@@ -150,7 +151,8 @@ static int machine_change_read(struct node *node, raft_index index, struct confi
 int node_machine_changes_recover(struct node *node, raft_index snapshot)
 {
     struct configuration configuration;
-    for (raft_index index = node_machine_change_index(node); index > snapshot; index = configuration.machine.newest.previous) {
+    for (raft_index index = node_machine_change_index(node); index > snapshot;
+         index = configuration.machine.newest.previous) {
         int rc = machine_change_read(node, index, &configuration);
         if (rc == 0) rc = machine_changes_insert(node->machine_changes, 0, &configuration.machine);
         if (rc != 0) return rc;
@@ -163,8 +165,10 @@ void node_machine_changes_commit(struct node *node, const struct storage_configu
     const struct machine_record *record = &configuration->configuration.machine;
     if (!node_is_alive(node) || record->newest.index != configuration->index) return;
     if (machine_changes_insert(node->machine_changes, node->machine_changes->count, record) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64, configuration->index);
-    if (record->newest.kind != MACHINE_CHANGE_SKIP || node->now_ns - node->machine_changes->skipped_ns > BAD_RELEASE_GAP_NS)
+        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
+                  configuration->index);
+    if (record->newest.kind != MACHINE_CHANGE_SKIP ||
+        node->now_ns - node->machine_changes->skipped_ns > BAD_RELEASE_GAP_NS)
         node->machine_changes->skips_in_a_row = 0;
     if (record->newest.kind == MACHINE_CHANGE_SKIP) {
         node->machine_changes->skips_in_a_row += record->newest.at.position >= record->active_from;
@@ -196,19 +200,21 @@ void node_machine_changes_forget(struct node *node, raft_index index)
 /* --- the leader ----------------------------------------------------------------------------------------------- */
 
 /* Make the next configuration: the same members, and a new machine change. */
-static int machine_change_begin(struct node *node, enum machine_change_kind kind, struct log_point at, struct configuration *ret)
+static int machine_change_begin(struct node *node, enum machine_change_kind kind, struct log_point at,
+                                struct configuration *ret)
 {
     int rc = node_machine_change_is_pending(node) ? LOCKSTEP_EUNAVAILABLE : node_configuration_prepare(node, ret);
     if (rc != 0) return rc;
     raft_index index = ring_last(node->ring).index + 1;
     if (at.index == 0) at.index = index;
-    ret->machine.newest = (struct machine_change){.kind = kind, .index = index, .previous = node_machine_change_index(node), .at = at};
+    ret->machine.newest =
+        (struct machine_change){.kind = kind, .index = index, .previous = node_machine_change_index(node), .at = at};
     node_wake(node, NODE_LOOP);
     return 0;
 }
 
-int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version, struct log_point at,
-                        log_position from)
+int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version,
+                               struct log_point at, log_position from)
 {
     struct configuration next;
     struct machine_record *record = &next.machine;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_changes.h - which version applies which commands, and which commands are skipped, by the log (U1, X6).
- * Only committed machine changes count. Thread: loop. */
+ * A machine change is an upgrade, a rollback or a skip. Only committed machine-change entries count. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_MACHINE_CHANGES_H
 #define LOCKSTEP_SERVER_NODE_MACHINE_CHANGES_H
 
@@ -10,7 +10,7 @@
 const struct machine_record *node_record(const struct node *node);
 /* The entry of the newest committed machine change; 0 = none. */
 raft_index node_machine_change_index(const struct node *node);
-/* Whether the log holds a machine change that is not committed yet. */
+/* Whether the log holds a machine-change entry that is not committed yet. */
 bool node_machine_change_is_pending(const struct node *node);
 /* U9: the format level, by the newest configuration that this node knows. */
 uint32_t node_format_level(const struct node *node);
@@ -27,7 +27,8 @@ struct log_point node_version_end(const struct node *node, struct log_point star
 /* Whether one of those machine changes is about an entry up to `index`, and not just about its own entry. */
 bool node_machine_changes_reach_back(const struct node *node, raft_index base, raft_index index);
 /* The skipped commands. The caller frees *ret. Returns 0 or ENOMEM. */
-int node_machine_changes_skips(const struct node *node, raft_index base, struct skipped_command **ret, size_t *ret_count);
+int node_machine_changes_skips(const struct node *node, raft_index base, struct skipped_command **ret,
+                               size_t *ret_count);
 /* The last entry that may be applied before the pending machine changes are committed or truncated; UINT64_MAX = any. */
 raft_index node_machine_changes_limit(const struct node *node);
 
@@ -38,12 +39,12 @@ void node_machine_changes_commit(struct node *node, const struct storage_configu
 /* No machine will apply the entries up to this index again. */
 void node_machine_changes_forget(struct node *node, raft_index index);
 
-/* Append a machine change, as the leader.
+/* Append a machine-change entry, as the leader.
  * at    index 0 = the machine change counts from its own entry on
  * from  the first command of the version; ignored if at.index is 0
  * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */
-int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version, struct log_point at,
-                        log_position from);
+int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version,
+                               struct log_point at, log_position from);
 /* Like that, for the command at which the machine is halted, and for later commands with the same bytes (X7). */
 int node_append_skip(struct node *node);
 

@@ -69,7 +69,7 @@ static void replays_turn(struct node *node)
 {
     struct node_replays *r = node->replays;
     if (r->is.cluster_id != node_cluster_id(node)) r->is = (struct replay_record){.cluster_id = node_cluster_id(node)};
-    /* D2, X6: these hashes are wrong, or of a history that a machine change has changed. */
+    /* D2, X6: these hashes are wrong, or of a history that a machine change has rewritten. */
     if (node_state_differs(node) || node_machine_changes_reach_back(node, r->is.newest.index, r->is.newest.index))
         r->is.newest.index = 0;
     else if (node_machine_child(node) != NULL)

@@ -185,7 +185,8 @@ raft_member node_member_past(struct node *node, struct log_point point, bool to_
         if (member == NULL || (to_lead && member->role != CONFIGURATION_VOTER) ||
             node_report_of(node, member->id) != &peer->report)
             continue;
-        if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.change_index < node_machine_change_index(node)) continue;
+        if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.change_index < node_machine_change_index(node))
+            continue;
         if (report_is_outvoted(peer)) continue;
         if (node_state_differs(node) && (r->own.flags & peer->report.flags & REPORT_REPLAY_DIFFERS) != 0) continue;
         if (to_lead && !node_lag_is_worse(node, node_lag_as_leader_ns(node), peer->report.lag_ns)) continue;

@@ -11,7 +11,7 @@
 enum { REPORT_HASHES = 9 };
 
 enum report_flag {
-    REPORT_HEALTHY = 1,        /* the machine runs, and neither stands nor differs */
+    REPORT_HEALTHY = 1,        /* the machine runs, is not halted, and does not differ */
     REPORT_HAS_ACTIVE = 2,     /* the active version's file is stored */
     REPORT_REPLAY_DIFFERS = 4, /* D5 */
     REPORT_ALARM = 8,          /* the hashes differ from those of another member */

@@ -428,7 +428,7 @@ static void snapshots_turn(struct node *node)
         storage_keep_more(node->storage, node->snapshots->kept_bytes = kept_bytes);
     if (!child_runs(child)) return;
     node_machine_changes_forget(node, status.snapshot < child->status.applied_index ? status.snapshot
-                                                                              : child->status.applied_index);
+                                                                                    : child->status.applied_index);
     bool needed = (node_fetch_holds_snapshot(node) || node_backups_hold_snapshot(node)) &&
                   status.log_bytes < kept_bytes + HOLD_MAX * child->status.snapshot_interval;
     bool allowed = !needed && !node_snapshots_busy(node) && !node_install_runs(node) && node_machine_may_snapshot(node);

@@ -178,7 +178,8 @@ static void verification_status(const struct node *node, struct node_status *ret
 {
     const struct node_verification *v = node->verification;
     if (node_snapshot_flaw(node) == FLAW_LOSES_STATE)
-        node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the machine's snapshots lose state, so the log grows; " NODE_SUBSTITUTE_ADVICE,
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "the machine's snapshots lose state, so the log grows; " NODE_SUBSTITUTE_ADVICE,
                   version_hex(&v->version).text);
     else if (v->flaw == FLAW_NOT_FROZEN)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,

@@ -103,7 +103,8 @@ int node_versions_start(struct node *node, char *why, size_t why_capacity)
                  o->data_directory, lockstep_error_text(rc));
     const struct machine_version *active = &node_record(node)->active;
     if (o->substitute_for[0] != 0 && !version_same(node_version_file(node, active), &configured->id))
-        node_log(node, NODE_LOG_WARN, "--substitute-for does not replace the active version, %.12s with the text \"%s\"",
+        node_log(node, NODE_LOG_WARN,
+                 "--substitute-for does not replace the active version, %.12s with the text \"%s\"",
                  version_hex(&active->id).text, active->text);
     v->used_ns = node->now_ns;
     return rc;
@@ -284,7 +285,8 @@ static const struct version_id *versions_unused(const struct node *node)
     const struct node_versions *v = node->versions;
     const struct machine_record *record = node_record(node);
     if (v->stored.count < 2 || node->now_ns - v->used_ns < FILE_UNUSED_NS || node->leader == 0) return NULL;
-    if (node_machine_change_is_pending(node) || node_machine_status(node)->applied_index < record->newest.index) return NULL;
+    if (node_machine_change_is_pending(node) || node_machine_status(node)->applied_index < record->newest.index)
+        return NULL;
     if (node_machine_can_snapshot(node) && node_snapshot_index(node) < record->active_index) return NULL;
     for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
         if (!version_same(id, &record->active.id) && !version_same(id, &record->previous.id) &&

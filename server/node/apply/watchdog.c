@@ -20,7 +20,7 @@
 #define WATCHDOG_OFFER_NS (1000 * NODE_MS) /* between two offers of leadership */
 
 struct node_watchdog {
-    bool declines_leadership;                      /* the core was told not to lead */
+    bool declines_leadership;              /* the core was told not to lead */
     raft_member avoided[RAFT_MEMBERS_MAX]; /* as told to the core */
     uint64_t leader_ns;                    /* when a leader was last known */
     uint64_t offer_ns;                     /* leadership is not offered before then */
@@ -108,12 +108,12 @@ static struct log_point watchdog_trouble(const struct node *node)
     return (struct log_point){0, 0};
 }
 
-/* Whether both members stand, and the first at a later command. Only that member could decide about its command. */
+/* Whether both members are halted, and the first at a later command. Only that member could decide about its command. */
 static bool watchdog_halted_later(const struct node *node, raft_member id, raft_member other_id)
 {
     const struct report *a = node_report_of(node, id), *b = node_report_of(node, other_id);
-    return a != NULL && b != NULL && a->change_index == b->change_index && a->halted_at.position != 0 && b->halted_at.index != 0 &&
-           log_point_compare(a->halted_at, b->halted_at) > 0;
+    return a != NULL && b != NULL && a->change_index == b->change_index && a->halted_at.position != 0 &&
+           b->halted_at.index != 0 && log_point_compare(a->halted_at, b->halted_at) > 0;
 }
 
 /* A voter that would be a better leader; 0 = none. */
@@ -149,11 +149,13 @@ static void watchdog_decline_leadership(struct node *node, bool in_trouble)
     struct node_watchdog *w = node->watchdog;
     if (node->leader != 0 || w->leader_ns == 0) w->leader_ns = node->now_ns;
     bool waits = node->effects.role == RAFT_FOLLOWER && node->now_ns - w->leader_ns < node->options.election_timeout_ns;
-    bool declines_leadership = node_machine_status(node)->parked ||
-                       (in_trouble && waits && !watchdog_halted_later(node, node->identity.member_id, node->leader));
+    bool declines_leadership =
+        node_machine_status(node)->parked ||
+        (in_trouble && waits && !watchdog_halted_later(node, node->identity.member_id, node->leader));
     if (declines_leadership == w->declines_leadership) return;
     w->declines_leadership = declines_leadership;
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP, .as.decline_leadership.declines_leadership = declines_leadership});
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP,
+                                        .as.decline_leadership.declines_leadership = declines_leadership});
     node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
     node->changed = true;
 }

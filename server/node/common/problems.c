@@ -213,7 +213,7 @@ const struct problem_kind problem_kinds[] = {
             .code = "machine_halted",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
-            .cell = "machine is halted",
+            .cell = "machine halted",
             .sentence = "The machine of NODE cannot apply a command.",
             .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
             .meaning = "The machine has failed twice at the same place in the log. The node applies nothing after "
@@ -276,7 +276,7 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "skip_in_doubt",
             .level = LEVEL_WARN,
-            .cell = "needs a machine change",
+            .cell = "needs an operator",
             .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
             .advice = "Bring all members back, or skip the command yourself.",
             .meaning = "The leader's machine is halted at a command, and the leader cannot prove that no member "
@@ -469,7 +469,8 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Run `lockstep cluster finalize-upgrade` when no member will return to an older build.",
             .meaning = "The leader's build has a newer format level than the cluster.",
             .by_itself = "The cluster works as before, and the older build can still be started.",
-            .to_do = "Restart all members with the new build. To stay with it, run `lockstep cluster finalize-upgrade`.",
+            .to_do =
+                "Restart all members with the new build. To stay with it, run `lockstep cluster finalize-upgrade`.",
         },
     [PROBLEM_NEEDS_SNAPSHOT] =
         {
@@ -638,7 +639,8 @@ const struct problem_kind problem_kinds[] = {
             .meaning =
                 "An entity could not take a message, a timer or the answer to a job, and no rule has handled that.",
             .by_itself = "A dead letter is kept until an operator delivers or drops it.",
-            .to_do = "Read the reasons in `lockstep dead-letters`, and mend the cause. Then run `lockstep dead-letters --again "
+            .to_do = "Read the reasons in `lockstep dead-letters`, and mend the cause. Then run `lockstep dead-letters "
+                     "--again "
                      "ID` or `lockstep dead-letters --drop ID`.",
         },
     [PROBLEM_ENTITIES_STOPPED] =

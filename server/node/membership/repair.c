@@ -173,7 +173,7 @@ static struct storage_incoming repair_incoming(const struct node *node)
 }
 
 /* Check that the received snapshot can be expanded, and is of this machine and the entry that its sender names. If the
- * machine then fails to start from the snapshot, the node is halted and takes another state (D3). */
+ * machine then fails to start from the snapshot, the node halts and asks for a state transfer (D3). */
 static int repair_snapshot_read(struct node *node, struct storage_install_configuration *ret)
 {
     struct storage_reader *reader = NULL;

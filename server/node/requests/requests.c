@@ -47,8 +47,7 @@ static void request_skip(struct node *node, const struct node_machine_request *r
     enum skip_safety safety = node_skip_safety(node, &why);
     if (halt->at.index == 0 || halt->at.position != request->position || halt->fault.call != CALL_APPLY) {
         request_end(ret, LOCKSTEP_EINVAL,
-                    "the leader is not halted at command %" PRIu64
-                    "; `lockstep status` says where a machine is halted",
+                    "the leader is not halted at command %" PRIu64 "; `lockstep status` says where a machine is halted",
                     request->position);
     } else if (node_member_past(node, halt->at, false) != 0 && node_machine_can_snapshot(node)) {
         request_end(ret, LOCKSTEP_EINVAL,

@@ -2,7 +2,7 @@
 /* skip_promises.c - see skip_promises.h.
  * Owns: this node's skip promise, and the leader's knowledge of which entries each member can have.
  *
- *   a majority is halted ──> the leader promises ──> each member that may have the command promises ──> machine change
+ *   a majority is halted ──> the leader promises ──> each member that may have the command promises ──> skip
  *
  * - A skip promise says two things: no machine of this process has passed the place, and none will. An earlier process of the
  *   member may have, so only a process that the leader knew before it appended the command can promise.
@@ -41,13 +41,13 @@ struct exposure {
 
 struct node_skip_promises {
     struct skip_promise own;
-    uint64_t own_ns;                             /* when this node last promised a place */
-    raft_index change_index;                          /* the newest machine change when the skip promise was made */
+    uint64_t own_ns;                             /* when this node last gave a skip promise */
+    raft_index change_index;                     /* the newest machine change when the skip promise was made */
     struct exposure exposures[RAFT_MEMBERS_MAX]; /* by peer number */
     raft_index removed_index;                    /* the highest exposure of all former members */
     log_position unanswered; /* the first command without an answer when this leader last appended a skip */
     uint64_t look_ns;
-    uint64_t halted_ns; /* since when this leader has stood */
+    uint64_t halted_ns; /* since when this leader has been halted */
     enum skip_safety safety;
     char why[NODE_WHY_BYTES_MAX];
 };
@@ -86,7 +86,8 @@ static void skip_promise_expire(struct node *node)
 {
     struct node_skip_promises *p = node->skip_promises;
     if (p->own.at.index == 0) return;
-    if (p->change_index != node_machine_change_index(node) || raft_term_at(node->raft, node->effects.commit) > p->own.term)
+    if (p->change_index != node_machine_change_index(node) ||
+        raft_term_at(node->raft, node->effects.commit) > p->own.term)
         skip_promise_set(node, (struct skip_promise){.term = p->own.term, .round = p->own.round});
 }
 
@@ -94,7 +95,8 @@ static void skip_promise_follow_leader(struct node *node)
 {
     const struct skip_promise *own = &node->skip_promises->own;
     const struct report *leader = node_report_of(node, node->leader);
-    if (leader == NULL || leader->skip_promise.term != raft_current_term(node->raft) || leader->change_index != node_machine_change_index(node))
+    if (leader == NULL || leader->skip_promise.term != raft_current_term(node->raft) ||
+        leader->change_index != node_machine_change_index(node))
         return;
     if (leader->skip_promise.term == own->term ? leader->skip_promise.round > own->round : own->at.index == 0)
         skip_promise_set(node, leader->skip_promise);
@@ -152,7 +154,7 @@ static bool skip_promises_halted_at_version(const struct node *node)
            !version_same(&record->previous.id, &record->active.id);
 }
 
-/* X11: a lack of memory is no reason for a skip. Another version may still take over, or be taken back. */
+/* X11: a lack of memory is no reason for a skip. Another version may still take over, or be rolled back. */
 static bool skip_promises_are_for_skip(const struct node *node)
 {
     return node_machine_halt(node)->fault.call == CALL_APPLY && !node_upgrade_has_priority(node);
@@ -175,9 +177,10 @@ static bool skip_promises_collect(struct node *node, struct log_point at)
 {
     struct node_skip_promises *p = node->skip_promises;
     /* Over a link that works one way, a member reports but follows neither a request nor its withdrawal. */
-    bool is_overdue = p->own.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
+    bool is_overdue =
+        p->own.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
     bool complete = p->own.term == raft_current_term(node->raft) && log_point_compare(p->own.at, at) == 0;
-    /* The skip of an earlier command has taken all results of this command back. A new result needs that machine change. */
+    /* The skip of an earlier command has taken all results of this command back. A new result needs that skip. */
     const struct machine_change *d = &node_record(node)->newest;
     bool follows_skip = d->kind == MACHINE_CHANGE_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
     raft_index since = follows_skip ? d->index : at.index;
@@ -237,7 +240,7 @@ static void skip_promises_lead(struct node *node)
         (void)node_skip_halting_command(node); /* if this fails, the next turn tries again */
     else
         (void)node_append_version_change(node, MACHINE_CHANGE_ROLLBACK, node_record(node)->previous, halt->at,
-                                  node_record(node)->active_from);
+                                         node_record(node)->active_from);
 }
 
 static void skip_promises_turn(struct node *node)

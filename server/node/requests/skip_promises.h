@@ -6,7 +6,7 @@
 
 #include "server/node/core.h"
 
-/* A member does not apply the log from `at` on. The leader's own skip promise asks all members for the same skip promise. */
+/* A member does not apply the log from `at` on. The leader's own promise asks all members for the same promise. */
 struct skip_promise {
     raft_term term;
     uint64_t round;      /* rises whenever the leader asks or takes its request back */
@@ -14,10 +14,10 @@ struct skip_promise {
 };
 
 enum skip_safety {
-    SKIP_NOT_NEEDED,  /* this node does not lead, or is not halted at a command or a new version */
-    SKIP_PENDING,  /* some members have still to fail or to promise */
-    SKIP_IN_DOUBT, /* an answer may exist, so only the operator can decide */
-    SKIP_SAFE, /* nobody has seen a result, and nobody will before a machine change */
+    SKIP_NOT_NEEDED, /* this node does not lead, or is not halted at a command or a new version */
+    SKIP_PENDING,    /* some members have yet to fail, or to give their skip promise */
+    SKIP_IN_DOUBT,   /* an answer may exist, so only the operator can decide */
+    SKIP_SAFE,       /* nobody has seen a result, and nobody will before a machine change is committed */
 };
 
 const struct skip_promise *node_skip_promise(const struct node *node);
@@ -27,7 +27,7 @@ enum skip_safety node_skip_safety(const struct node *node, const char **ret_why)
 void node_member_heard(struct node *node, unsigned peer);
 /* Whether this leader counts the peer as disconnected. The peer must get no log entries until it is heard again. */
 bool node_member_is_silent(const struct node *node, unsigned peer);
-/* Append the machine change to skip the command at which this leader is halted. Errors as node_append_skip(). */
+/* Append the entry that skips the command at which this leader is halted. Errors as node_append_skip(). */
 int node_skip_halting_command(struct node *node);
 
 #endif

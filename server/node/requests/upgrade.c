@@ -2,7 +2,7 @@
 /* upgrade.c - see upgrade.h.
  *
  *   the operator asks ──> DRY_RUN on every member that is heard (U2, U6)
- *       ──> DECIDE: append the machine change ──> SWITCH: wait until the version runs here, or was taken back
+ *       ──> APPEND the machine-change entry ──> SWITCH: wait until the version runs here, or was rolled back
  *
  * The machine change counts from its own entry on. If the machine is halted, it counts from that place (X5). A machine without
  * snapshots cannot hand its state over, so there the machine change counts from the first entry (U6).
@@ -33,10 +33,10 @@ struct node_upgrade {
     struct node_machine_result result;
     raft_term term;
     uint64_t began_ns;
-    struct log_point halted_at;        /* where the machine is halted; index 0 = nowhere */
-    struct log_point confirmed_at;  /* where it was halted when the operator confirmed */
-    bool replays;                   /* the active version has no snapshots */
-    raft_index index;               /* DRY_RUN: compare up to this entry before commands are held; SWITCH: the machine change */
+    struct log_point halted_at;    /* where the machine is halted; index 0 = nowhere */
+    struct log_point confirmed_at; /* where it was halted when the operator confirmed */
+    bool replays;                  /* the active version has no snapshots */
+    raft_index index; /* DRY_RUN: compare up to this entry before commands are held; SWITCH: the machine change */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
 };
 
@@ -147,8 +147,8 @@ static bool upgrade_may_pass_halt(struct node *node)
     enum skip_safety safety = node_skip_safety(node, &why);
     /* D3: another member has come further, and this node is about to take its state. */
     if (node_machine_can_snapshot(node) && node_member_past(node, node->upgrade->halted_at, false) != 0) return false;
-    bool is_confirmed =
-        node->upgrade->request.confirmed && log_point_compare(node->upgrade->confirmed_at, node->upgrade->halted_at) == 0;
+    bool is_confirmed = node->upgrade->request.confirmed &&
+                        log_point_compare(node->upgrade->confirmed_at, node->upgrade->halted_at) == 0;
     if (safety == SKIP_SAFE || (safety == SKIP_IN_DOUBT && is_confirmed)) return true;
     node->upgrade->result.needs_confirmation = safety == SKIP_IN_DOUBT;
     if (safety == SKIP_IN_DOUBT)
@@ -190,8 +190,8 @@ static void upgrade_switch(struct node *node)
     struct node_upgrade *u = node->upgrade;
     const struct machine_record *record = node_record(node);
     const struct machine_halt *halt = node_machine_halt(node);
-    snprintf(u->result.text, sizeof u->result.text, "switching to the new version%s%s",
-             halt->at.index != 0 ? ": " : "", halt->at.index != 0 ? halt->why : "");
+    snprintf(u->result.text, sizeof u->result.text, "switching to the new version%s%s", halt->at.index != 0 ? ": " : "",
+             halt->at.index != 0 ? halt->why : "");
     if (node->effects.commit < u->index) return;
     if (version_same(&record->active.id, &u->request.id)) {
         if (node_machine_status(node)->applied_index >= record->active_index)
@@ -203,7 +203,7 @@ static void upgrade_switch(struct node *node)
         else if (halt->at.index != 0 && !raft_is_leader(node->raft))
             upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the machine is halted here, so the next leader tells the result");
     } else if (record->active_index <= u->index) {
-        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "leadership changed before the machine change was committed");
+        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "leadership changed before the upgrade was committed");
     } else if (record->newest.kind == MACHINE_CHANGE_ROLLBACK) {
         upgrade_end(node, LOCKSTEP_EINVAL,
                     "the new version passed its dry run but then started on no member, so %s %s goes on: %s",

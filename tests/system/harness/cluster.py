@@ -99,7 +99,7 @@ class Node:
     def pause(self):
         """Send SIGSTOP and wait until every thread has stopped."""
         self.popen.send_signal(signal.SIGSTOP)
-        until(lambda: process.is_stopped(self.pid), settings.timeout(15), f"{self.name} stands still")
+        until(lambda: process.is_stopped(self.pid), settings.timeout(15), f"{self.name} is paused")
 
     def resume(self):
         self.popen.send_signal(signal.SIGCONT)

@@ -125,7 +125,7 @@ def _same_logs(logs, reference):
     log = logs[reference]
     for at, logged in enumerate(log):
         if logged.position != at + 1:
-            raise Violation(f"V1: {reference}: position {logged.position} stands where {at + 1} belongs")
+            raise Violation(f"V1: {reference}: position {logged.position} is where {at + 1} belongs")
         if at > 0 and logged.index < log[at - 1].index:
             raise Violation(f"V1: {reference}: index falls at position {logged.position}")
     for name, other in logs.items():
@@ -150,9 +150,9 @@ def _commands(commands, by_payload):
                                 f"position {command.position}")
             if (logged.index, logged.position) != (command.index, command.position):
                 raise Violation(f"V2: {shown(command.payload)} was acknowledged at index {command.index}, position "
-                                f"{command.position}, and stands at {logged.index}, {logged.position}")
+                                f"{command.position}, but is at {logged.index}, {logged.position}")
         elif command.outcome == NOT_APPENDED and logged is not None:
-            raise Violation(f"V3: said to be not appended, and stands at position {logged.position}: "
+            raise Violation(f"V3: said to be not appended, but is at position {logged.position}: "
                             f"{shown(command.payload)}: {command.why}")
     return counts
 

@@ -145,7 +145,7 @@ class Program(unittest.TestCase):
             self.assertEqual(propose.stdout.readline(), b"ok\n")
             os.kill(node["pid"], signal.SIGSTOP)
             try:
-                until(lambda: process.is_stopped(node["pid"]), WAIT_SECONDS, "the node stands still")
+                until(lambda: process.is_stopped(node["pid"]), WAIT_SECONDS, "the node is paused")
                 propose.stdin.write(b"put b 2\n")  # The program sends this line before reading more.
                 propose.stdin.write(b"x" * ((1 << 20) + 4096))  # The pipe takes what the program does not read.
                 propose.stdin.flush()

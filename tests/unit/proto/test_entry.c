@@ -221,7 +221,7 @@ START_TEST(entry_follows_only_the_entry_it_names)
     next.flags = ENTRY_REWINDS;
     ck_assert_int_eq(entry_chain_check(&base, &next), 0);
     next = header;
-    next.time_ns = base.time_ns; /* time may stand still */
+    next.time_ns = base.time_ns; /* time need not advance */
     ck_assert_int_eq(entry_chain_check(&base, &next), 0);
 }
 END_TEST

@@ -597,7 +597,8 @@ END_TEST
 
 static void decline_leadership(struct cores_core *core, bool declines_leadership)
 {
-    struct raft_event event = {.type = RAFT_EVENT_DECLINE_LEADERSHIP, .as.decline_leadership.declines_leadership = declines_leadership};
+    struct raft_event event = {.type = RAFT_EVENT_DECLINE_LEADERSHIP,
+                               .as.decline_leadership.declines_leadership = declines_leadership};
     cores_step(core, &event, false);
 }
 

@@ -30,7 +30,7 @@ struct node {
     unsigned leader; /* slot */
     int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */
     bool hands_over;
-    uint64_t quarantined_seq;                         /* node_propose refuses this command; 0 = none */
+    uint64_t quarantined_seq;                    /* node_propose refuses this command; 0 = none */
     struct node_machine_request machine_request; /* the last one */
     struct node_machine_result machine_result;   /* the result to give */
     bool queries_run;                            /* queries can no longer be cancelled */

@@ -152,7 +152,7 @@ static inline void isolate(unsigned i, bool partitioned)
     }
 }
 
-/* Let a long time pass cheaply: all hosts stand still meanwhile. */
+/* Let a long time pass cheaply: all hosts are paused meanwhile. */
 static inline void sleep_through(uint64_t ns)
 {
     for (unsigned i = 0; i < node_count; i++) cluster_pause(cluster, i, true);

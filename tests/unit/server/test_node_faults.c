@@ -482,7 +482,7 @@ START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_
     fault_everywhere(apply_crashes);
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
     run_until(is_halted(leader), SECOND);
-    /* A follower that promises before its second fault does not stand, so the leader must not hear of a majority yet. */
+    /* A follower that promises before its second fault is not halted, so the leader must not hear of a majority yet. */
     for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, leader, true);
     run_until(is_halted(follower) && is_halted(other), SECOND);
     isolate(leader, false);

@@ -104,7 +104,7 @@ static void little_memory(bool on)
     set_host(follower, (struct node_host){.machine_allocated_bytes = (on ? 930u : 920u) << 20});
 }
 
-/* Simulated time stands still inside a flush, so the test adds the measurements. */
+/* Simulated time does not advance inside a flush, so the test adds the measurements. */
 static void flush_slow(bool on)
 {
     for (unsigned half_s = 0; on && half_s < 124; half_s++) {

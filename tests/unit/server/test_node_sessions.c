@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_sessions.c - exactly-once over whole nodes: clients that send again across leaders that die, sessions that
  * end by log time (M1; T29, T59, T60, T64; Raft thesis 6.3). That no command is applied twice, and that every
- * acknowledged one stands where its answer said, is checked by cluster_check() after every step. */
+ * acknowledged one is where its answer said, is checked by cluster_check() after every step. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

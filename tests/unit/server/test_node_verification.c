@@ -208,7 +208,7 @@ START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 *
     fault_everywhere((struct cluster_fault){
         .call = CALL_SNAPSHOT, .how = CLUSTER_FORGETS, .in_writer = true, .version = CLUSTER_V1_MENDED});
     for (unsigned i = 0; i < node_count; i++) restart_with(i, CLUSTER_V1_MENDED, true);
-    expect_refusal(upgrade(CLUSTER_V2), "--substitute-for"); /* a stand-in with the same fault does not help */
+    expect_refusal(upgrade(CLUSTER_V2), "--substitute-for"); /* a substitute with the same fault does not help */
     fault_everywhere(no_fault);
     expect_done(upgrade(CLUSTER_V2));
     expect_healthy(CLUSTER_V2);

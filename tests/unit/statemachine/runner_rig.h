@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner_rig.h - a runner and a stand-in for its node: a log in memory, the node's end of the channel, doorbells, and a
+/* runner_rig.h - a runner and a fake of its node: a log in memory, the node's end of the channel, doorbells, and a
  * machine that is controlled by its commands.
  * Thread: the functions here are the node's; runner_work() and runner_write() may run on other threads.
  *
