@@ -30,7 +30,7 @@ enum right {
 };
 enum { RIGHTS_ALL = 2 * RIGHT_BACKUP - 1 };
 
-/* X(name, handler, path, right, flags). A file of server/front defines the handler: `const struct method method_...`.
+/* X(name, handler, path, right, flags). A file of server/api defines the handler: `const struct method method_...`.
  * If a row has several rights, any of them opens the call. */
 #define RPCS(X)                                                                                                        \
     X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", RIGHT_WRITE, RPC_FORWARDED)                        \

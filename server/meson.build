@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 subdir('node')
-subdir('front')
+subdir('api')
 
 # --git-dir keeps git from finding another repository above unpacked sources.
 build_c = vcs_tag(input: 'build.c.in', output: 'build.c', fallback: 'unknown',
@@ -21,7 +21,7 @@ lib_server = static_library('server',
   'park.c',
   'processes.c',
   'server.c',
-  'strikes.c',
+  'crash_loop.c',
   'system.c',
   'threads.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',

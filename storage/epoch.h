@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* epoch.h - begin a new life (life.h) of a cluster with a single member, from a backup or from the directory of a
+/* epoch.h - begin a new life (incarnation.h) of a cluster with a single member, from a backup or from the directory of a
  * surviving node.
  *   - The new log continues the old log. All entries that are taken over count as committed.
  *   - The birth record stays, because the log's first entry follows it. New members join later, with empty

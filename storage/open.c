@@ -34,7 +34,7 @@
 #include "lockstep/errors.h"
 #include "storage/advice.h"
 #include "storage/boot.h"
-#include "storage/life.h"
+#include "storage/incarnation.h"
 #include "storage/recovery.h"
 #include "storage/state.h"
 

@@ -19,7 +19,7 @@
 #include "storage/disk.h"
 #include "storage/identity.h"
 #include "storage/kv.h"
-#include "storage/life.h"
+#include "storage/incarnation.h"
 #include "storage/log.h"
 #include "storage/ring.h"
 #include "storage/snapshot.h"

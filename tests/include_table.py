@@ -36,7 +36,7 @@ FOLDERS = {
     "statemachine/sandbox": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/entry.h", "storage/configuration.h", "storage/version_file.h"],
     "server/node": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
-    "server/front": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/node/node.h",
+    "server/api": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/node/node.h",
                      "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h"],
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "client": ["lockstep/", "base/", "proto/"],

@@ -45,7 +45,7 @@ struct node {
     bool in_turn; /* node_drain() runs: its callbacks may not propose or query */
     unsigned parts_open;
 
-    /* start.c; before the node is alive also birth.c and repair.c */
+    /* start.c; before the node is alive also bootstrap.c and repair.c */
     struct identity_directory *directory;
     struct identity identity;
     uint64_t boot; /* number of this start, with a random part */

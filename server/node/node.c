@@ -8,11 +8,11 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "server/node/membership/birth.h"
+#include "server/node/membership/bootstrap.h"
 #include "server/node/apply/children.h"
 #include "server/node/core.h"
 #include "server/node/health/health.h"
-#include "server/node/replication/hello.h"
+#include "server/node/replication/handshake.h"
 #include "server/node/apply/machine.h"
 #include "server/node/replication/messages.h"
 #include "server/node/replication/peers.h"

@@ -7,7 +7,7 @@
  *             ▼
  *            the next life goes on from the cache's contents (kill -9), or from a crash image (power cut)
  *
- * tests/support/lives.h describes the actions and checks, medium.h the images. World 0 tests J3: a process is killed
+ * tests/support/exerciser.h describes the actions and checks, medium.h the images. World 0 tests J3: a process is killed
  * between a write and its flush, the next process shows the cached data, and then the power is cut.
  * Thread: one. Each opening is a separate process, so any failure is reported and the next opening starts clean.
  * An image is named WORLD/LIFE/POINT[/POINT...]. These numbers decide all choices, so the name replays the image. */
@@ -31,7 +31,7 @@
 #include "storage/identity.h"
 #include "tests/powercut/medium.h"
 #include "tests/powercut/recorder.h"
-#include "tests/support/lives.h"
+#include "tests/support/exerciser.h"
 
 enum {
     DEPTH_MAX = 3, /* of power cuts in a row, all but the first during recovery */

@@ -243,7 +243,7 @@ static void happen(struct world *world, enum plan_fault kind)
         unsigned leader = world_leader(m);
         if (leader < world->plan.nodes) m = &world->members[i = leader];
     }
-    if (m == world->survivor.m) return; /* life.c controls the survivor */
+    if (m == world->survivor.m) return; /* incarnation.c controls the survivor */
     unsigned other = (unsigned)random_below(&world->random, world->plan.nodes);
     uint64_t until_ns = world->now_ns + length(world);
     bool runs = m->host.node != NULL;

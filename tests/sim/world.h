@@ -8,7 +8,7 @@
  *   admin.c      an operator who upgrades the machine and skips commands
  *   defects.c    decides which calls of the machine fail
  *   earlier.c    puts back an older copy of a member's directory, or of one file
- *   life.c       a majority is lost for good, and a survivor goes on alone
+ *   incarnation.c       a majority is lost for good, and a survivor goes on alone
  *   memory.c     shared memory between the nodes of one host
  *   observers.c  processes that follow a node's committed commands
  *   watchers.c   clients that follow the events, at any node
@@ -418,7 +418,7 @@ void rot_end(struct world *world);
 void earlier_happen(struct world *world, struct member *m);
 void earlier_forget(struct world *world);
 
-/* life.c */
+/* incarnation.c */
 void majority_lost(struct world *world, struct member *survivor);
 void life_work(struct world *world);
 void life_end(struct world *world); /* if a survivor is waiting, begin the new life now */

@@ -3,9 +3,9 @@
  * Raft core. The first turn starts the machine.
  * Thread: loop. These functions block on the disk.
  *
- *   no complete birth record ──> birth.c ────────────────┐
+ *   no complete birth record ──> bootstrap.c ────────────────┐
  *   damaged entries or snapshot ─> repair.c ─────────────┼──> node_come_alive() ──> alive
- *   level memory, data lost ──> restarts.c ──> birth.c ──┘ */
+ *   level memory, data lost ──> restarts.c ──> bootstrap.c ──┘ */
 #include "server/node/membership/start.h"
 
 #include <stdlib.h>
@@ -17,7 +17,7 @@
 #include "server/node/apply/snapshots.h"
 #include "server/node/apply/versions.h"
 #include "server/node/common/telemetry.h"
-#include "server/node/membership/birth.h"
+#include "server/node/membership/bootstrap.h"
 #include "server/node/membership/repair.h"
 #include "server/node/membership/restarts.h"
 #include "server/node/replication/configurations.h"

@@ -10,7 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/membership/birth.h"
+#include "server/node/membership/bootstrap.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/fetch.h"
 #include "server/node/requests/forwards.h"

@@ -18,10 +18,10 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/membership/birth.h"
+#include "server/node/membership/bootstrap.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/fetch.h"
-#include "server/node/replication/hello.h"
+#include "server/node/replication/handshake.h"
 #include "server/node/membership/limits.h"
 #include "server/node/membership/restarts.h"
 

@@ -7,7 +7,7 @@
 
 #include "proto/grpc_client.h"
 #include "proto/tls_socket.h"
-#include "server/front/front.h"
+#include "server/api/api.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/fake_node.h"
 

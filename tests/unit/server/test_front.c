@@ -9,7 +9,7 @@
 #include "proto/lockstep.pb-c.h"
 #include "proto/messages.h"
 #include "tests/support/unit.h"
-#include "server/front/front_internal.h"
+#include "server/api/internal.h"
 #include "tests/unit/server/front_rig.h"
 
 static struct rig rig;

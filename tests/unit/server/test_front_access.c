@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "proto/lockstep.pb-c.h"
-#include "server/front/front_internal.h"
+#include "server/api/internal.h"
 #include "tests/support/certificates.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"

@@ -6,7 +6,7 @@
 
 #include "proto/lockstep.pb-c.h"
 #include "proto/own_socket.h"
-#include "server/front/front_internal.h"
+#include "server/api/internal.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/front_rig.h"
 

@@ -6,7 +6,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "server/front/front_internal.h"
+#include "server/api/internal.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/front_rig.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_front_watch.c - Watch on the client port, with a fake node and a real history. */
 #include "proto/lockstep.pb-c.h"
-#include "server/front/front_internal.h"
+#include "server/api/internal.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/front_rig.h"
 

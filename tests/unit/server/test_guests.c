@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_guests.c - I4: what the key of a node that is no member can do, and how a node with an old log finds back. */
-#include "server/node/membership/birth.h"
+#include "server/node/membership/bootstrap.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/fetch.h"
 #include "server/node/replication/peers.h"

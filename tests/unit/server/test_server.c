@@ -18,7 +18,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "server/front/front.h"
+#include "server/api/api.h"
 #include "server/machine_process.h"
 #include "server/server.h"
 #include "tests/support/unit.h"

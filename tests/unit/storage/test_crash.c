@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_crash.c - reopens ring, journal and log many times on a disk that loses power at any operation, also during
- * recovery (J3). tests/support/lives.h describes the actions and the checks. */
+ * recovery (J3). tests/support/exerciser.h describes the actions and the checks. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "tests/support/lives.h"
+#include "tests/support/exerciser.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/sim_kv.h"
 #include "tests/support/unit.h"

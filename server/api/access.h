@@ -1,0 +1,46 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* access.h - the table [access] of the configuration file: the rights of each client name, and the names
+ * in certificates that stand for clients and nodes. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_API_ACCESS_H
+#define LOCKSTEP_SERVER_API_ACCESS_H
+
+#include "base/config.h"
+#include "proto/certificate_map.h"
+#include "proto/rpc.h"
+
+enum {
+    ACCESS_LIMITED_MAX = 64,
+    ACCESS_LIMITED_BYTES = 40,
+};
+
+struct access_row {
+    char name[CERTIFICATE_NAME_BYTES_MAX];
+    unsigned rights; /* a set of enum right */
+    /* F10: permissions such as "write:order", sorted and without repetitions, and the rights whose calls they open. */
+    unsigned limited_rights, limited_count;
+    char limited[ACCESS_LIMITED_MAX][ACCESS_LIMITED_BYTES];
+};
+
+/* A zeroed table gives no rights. */
+struct access {
+    struct access_row *rows; /* sorted by name */
+    size_t count;
+    struct certificate_map map; /* the certificate_name of clients, and also of nodes */
+    uint64_t generation;        /* rises with each access_read(), which tells when open calls need another check */
+};
+
+/* Replace the table by the file's. A file without [access] gives no rights.
+ * Errors  EINVAL, ENOMEM: `error` is filled, and the table is unchanged */
+int access_read(struct access *access, const struct config *config, struct config_error *error);
+void access_close(struct access *access);
+
+/* The holder's row; a row without rights if the holder has none. Valid until the next access_read(). O(log count). */
+const struct access_row *access_row_of(const struct access *access, const struct holder *holder);
+/* Whether the row has a limited permission with this word and this name. */
+bool access_row_has(const struct access_row *row, const char *word, const char *name);
+/* The holder's set of rights, without the limited ones. Only clients have rights. O(log count). */
+unsigned access_rights(const struct access *access, const struct holder *holder);
+/* The word for one right, as in the file. */
+const char *access_right_name(enum right right);
+
+#endif

@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* audit.h - JSON lines for the calls of operators (F7), and for refusals (F8). docs/security.md has the format.
+ * Thread: loop. Nothing is recorded without front_options.audit_folder. */
+#ifndef LOCKSTEP_SERVER_API_AUDIT_H
+#define LOCKSTEP_SERVER_API_AUDIT_H
+
+#include <limits.h>
+
+#include <uv.h>
+
+#include "base/buffer.h"
+#include "proto/grpc.h"
+#include "proto/unpack.h"
+
+struct call;
+struct connection;
+struct front;
+
+enum { AUDIT_LINE_BYTES_MAX = 8192, AUDIT_FILE_BYTES_MAX = 16 << 20, AUDIT_REFUSALS_BURST = 256 };
+
+/* A line, or some fields of a line. */
+struct audit_text {
+    char text[AUDIT_LINE_BYTES_MAX];
+};
+
+struct audit_file {
+    struct front *front;
+    char path[PATH_MAX + 16];
+    struct buffer waiting;
+    /* While `writing` has bytes, the following fields belong to a thread of libuv's pool. */
+    uv_work_t work;
+    struct buffer writing;
+    int error; /* errno */
+};
+
+struct audit {
+    struct audit_file calls, backups, refusals;
+    uint32_t refusals_left;     /* lines that may be written now */
+    uint64_t omitted;           /* refusals since the last second that got no line */
+    struct audit_text previous; /* the client, path and arguments of the last call */
+};
+
+void audit_open(struct front *front);
+/* Call this when the front has no handles any more: a running write counts as a handle. */
+void audit_close(struct audit *audit);
+/* Call once a second. */
+void audit_second(struct audit *audit);
+
+/* Keep the arguments of a call that needs `operate` or `recover`.
+ * Returns false if the call must not run, because its line might be lost. */
+bool audit_request(struct call *call, const ProtobufCMessage *request);
+/* Write the line of such a call. Only the first outcome of a call counts. response  may be NULL */
+void audit_outcome(struct call *call, enum grpc_status status, const char *message, const ProtobufCMessage *response);
+/* Write the line of a command for the operator's entity, which the node has just accepted. */
+void audit_command(const struct call *call, const uint8_t *command, size_t bytes);
+/* what  a path, "handshake" or "connection" */
+void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why);
+
+#endif

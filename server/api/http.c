@@ -1,0 +1,194 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* http.c - HTTP/1.1 on the client port and the monitor port: a table of routes, and their answers. Thread: loop.
+ *   - No route changes anything.
+ *   - A handler writes its whole body at once and need not check the buffer: a body that did not fit becomes an error.
+ *   - An answer waits in its connection's memory and leaves in several writes. The next request is parsed only after that, so a
+ *     client that does not read holds a single answer. */
+#include <string.h>
+#include <sys/param.h>
+
+#include "server/api/internal.h"
+#include "server/api/page_policy.h"
+
+enum { HTTP_WRITE_BYTES_MAX = 16384 };
+
+#define HTTP_TEXT "text/plain; charset=utf-8"
+
+/* O5: the page runs its own script alone, cannot turn text into markup, and talks only to this node. No other site may
+ * frame or load an answer. */
+static const char http_headers[] =
+    "Content-Security-Policy: default-src 'none'; connect-src 'self'; img-src data:; "
+    "style-src " PAGE_STYLE_HASH "; script-src " PAGE_SCRIPT_HASH "; require-trusted-types-for 'script'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'\r\n"
+    "Cross-Origin-Resource-Policy: same-origin\r\n"
+    "X-Content-Type-Options: nosniff\r\n"
+    "Cache-Control: no-store\r\n"
+    "Allow: GET, HEAD\r\n";
+static_assert(sizeof http_headers + 256 <= HTTP1_RESPONSE_HEAD_BYTES_MAX, "space for the other lines of the head");
+
+/* page.html, embedded by the build */
+extern const uint8_t front_page[];
+extern const size_t front_page_bytes;
+
+/* --- routes --- */
+
+static int http_page(struct front *front, const struct http1_request *request, struct buffer *body)
+{
+    (void)front, (void)request;
+    buffer_append(body, front_page, front_page_bytes);
+    return 200;
+}
+
+/* Succeeds while the loop runs, whether there is a quorum or not. */
+static int http_livez(struct front *front, const struct http1_request *request, struct buffer *body)
+{
+    (void)front, (void)request;
+    buffer_print(body, "ok\n");
+    return 200;
+}
+
+static int http_readyz(struct front *front, const struct http1_request *request, struct buffer *body)
+{
+    (void)request;
+    node_status_read(front->node, &front->status);
+    bool ready = front->status.ready && !front->stopping;
+    const char *why = front->status.not_ready != NULL ? front->status.not_ready : "not ready";
+    buffer_print(body, "%s\n", ready ? "ok" : front->stopping ? "stopping" : why);
+    return ready ? 200 : 503;
+}
+
+static int http_metrics(struct front *front, const struct http1_request *request, struct buffer *body)
+{
+    (void)request;
+    front_metrics_write(front, body);
+    return 200;
+}
+
+static const struct http_route {
+    const char *path;
+    enum right right;         /* 0: anybody may ask */
+    const char *content_type; /* with the status 200; any other answer is plain text */
+    /* Write the body, and return the status. */
+    int (*handler)(struct front *front, const struct http1_request *request, struct buffer *body);
+} http_routes[] = {
+    {"/", RIGHT_MONITOR, "text/html; charset=utf-8", http_page},
+    {"/status.json", RIGHT_MONITOR, "application/json", http_status_json},
+    {"/metrics", RIGHT_MONITOR, "text/plain; version=0.0.4; charset=utf-8", http_metrics},
+    {"/livez", 0, HTTP_TEXT, http_livez},
+    {"/readyz", 0, HTTP_TEXT, http_readyz},
+};
+
+enum { HTTP_ROUTES = sizeof http_routes / sizeof *http_routes };
+
+static const struct http_route *http_route_find(const struct http1_request *request)
+{
+    for (const struct http_route *route = http_routes; route < http_routes + HTTP_ROUTES; route++)
+        if (request->path_bytes == strlen(route->path) && memcmp(request->path, route->path, request->path_bytes) == 0)
+            return route;
+    return NULL;
+}
+
+/* --- answers --- */
+
+struct http_response {
+    int status;
+    const char *content_type;
+    struct buffer body;
+};
+
+static void http_refuse(struct http_response *response, int status, const char *why)
+{
+    response->status = status;
+    response->content_type = HTTP_TEXT;
+    buffer_clear(&response->body);
+    buffer_print(&response->body, "%s\n", why);
+}
+
+/* O5: a web site can point its own name at 127.0.0.1 (DNS rebinding); a browser then lets that site read our answers. With
+ * TLS the browser would refuse our certificate. */
+static bool http_is_rebound(const struct connection *connection, const struct http1_request *request)
+{
+    return connection->tls == NULL && connection->front->ports[connection->port].is_loopback &&
+           http1_host_is_public(request);
+}
+
+static void http_serve(struct connection *connection, struct http1_request *request, struct http_response *ret)
+{
+    const struct http_route *route = http_route_find(request);
+    if (route == NULL) {
+        http_refuse(ret, 404, "commands and queries use gRPC on the client port; HTTP has these paths:");
+        for (size_t i = 0; i < HTTP_ROUTES; i++) buffer_print(&ret->body, "  %s\n", http_routes[i].path);
+    } else if (request->method == HTTP1_POST) {
+        http_refuse(ret, 405, "use GET or HEAD");
+    } else if (route->right != 0 && (gate_rights(connection) & route->right) == 0) {
+        http_refuse(ret, 403, gate_deny(connection, route->path, route->right).text);
+        buffer_print(&ret->body,
+                     "a browser or Prometheus needs no certificate on the port that listen_monitor opens\n");
+    } else if (route->right != 0 && http_is_rebound(connection, request)) {
+        http_refuse(ret, 403,
+                    "this port is for this computer alone; ask for localhost or an address, not for a public "
+                    "name (a proxy must send Host: localhost)");
+    } else if (route->right != 0 && connection->stranger.is_listed && !connection_admit(connection, NULL)) {
+        http_refuse(ret, 503, "all connections are in use; try again, or ask the port that listen_monitor opens");
+        request->keep_alive = false;
+    } else {
+        ret->status = route->handler(connection->front, request, &ret->body);
+        ret->content_type = ret->status == 200 ? route->content_type : HTTP_TEXT;
+        if (ret->body.incomplete) http_refuse(ret, 500, "the answer is too large for this node's memory");
+    }
+}
+
+/* Put head and body into the connection's memory. Returns false if there is no space. */
+static bool http_keep(struct connection *connection, const struct http1_request *request,
+                      const struct http_response *response)
+{
+    size_t body_bytes = request->method == HTTP1_HEAD ? 0 : buffer_count(&response->body);
+    uint8_t *bytes = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + body_bytes);
+    if (bytes == NULL) return false;
+    size_t head_bytes = http1_response_head((char *)bytes, response->status, response->content_type, http_headers,
+                                            buffer_count(&response->body), request->keep_alive);
+    memcpy(bytes + head_bytes, buffer_bytes(&response->body), body_bytes);
+    connection->http = (struct http_output){.bytes = bytes, .end = head_bytes + body_bytes};
+    return true;
+}
+
+size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n)
+{
+    struct front *front = connection->front;
+    struct http1_request request = {0};
+    struct http_response response;
+    size_t used = n;
+    lk_assert(connection->http.bytes == NULL);
+    int status = http1_parse(bytes, n, &request, &used);
+    if (status == 0) return 0;
+    buffer_open(&response.body, front->options.http_body_bytes_max);
+    front->counters.http_requests++;
+    if (status == 200) {
+        http_serve(connection, &request, &response);
+    } else {
+        front->counters.protocol_errors++;
+        http_refuse(&response, status, http1_reason(status));
+    }
+    if (!http_keep(connection, &request, &response)) {
+        request.keep_alive = false;
+        http_refuse(&response, 503, "there is no memory for the answer now; try again");
+        (void)http_keep(connection, &request, &response);
+    }
+    buffer_close(&response.body);
+    connection->last_answer = !request.keep_alive;
+    return used;
+}
+
+size_t http_send(struct connection *connection, uint8_t *to, size_t capacity)
+{
+    struct http_output *output = &connection->http;
+    size_t n = MIN(output->end - output->first, MIN(capacity, HTTP_WRITE_BYTES_MAX));
+    if (n == 0) return 0;
+    memcpy(to, output->bytes + output->first, n);
+    output->first += n;
+    if (output->first == output->end) {
+        pool_give(&connection->budget, output->bytes);
+        *output = (struct http_output){0};
+    }
+    return n;
+}

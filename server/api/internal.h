@@ -1,0 +1,380 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* internal.h - shared by the files of the client port: api.c (connections), http.c (HTTP/1.1),
+ * service.c (calls, errors) and service_*.c (the methods). Thread: loop. */
+#ifndef LOCKSTEP_SERVER_API_INTERNAL_H
+#define LOCKSTEP_SERVER_API_INTERNAL_H
+
+#include <sys/queue.h>
+
+#include "base/arena.h"
+#include "base/assert.h"
+#include "base/buffer.h"
+#include "proto/grpc_server.h"
+#include "proto/http1.h"
+#include "proto/messages.h"
+#include "proto/rpc.h"
+#include "proto/unpack.h"
+#include "server/api/audit.h"
+#include "server/api/api.h"
+#include "server/api/admission.h"
+#include "server/api/quotas.h"
+#include "server/api/strangers.h"
+
+enum {
+    FRONT_MS = 1000000,                /* ns */
+    FRONT_TICK_MS = 50,                /* how often deadlines are checked; the client also checks its own */
+    FRONT_DEADLINE_DEFAULT_MS = 10000, /* for a unary call without a deadline */
+    /* Longer deadlines of unary calls are capped at this, so that waiting calls do not fill the node. */
+    FRONT_DEADLINE_MAX_MS = 600000,
+    /* Size of the table of deadlines: a deadline within this many ticks is looked at once, when due. */
+    FRONT_TICKS_AHEAD_MAX = 16384,
+    FRONT_WATCHERS_MAX = 16384,
+    FRONT_CALLS_MAX = 1024,               /* open calls per connection */
+    FRONT_CALL_WINDOW_BYTES = 1 << 20,    /* request bytes of a call that wait to be proposed */
+    FRONT_CALL_SEND_BYTES_MAX = 1 << 20,  /* replies of a call that wait to be sent; a single reply always fits */
+    FRONT_CONN_SEND_BYTES_MAX = 16 << 20, /* the same, for all calls of a connection together */
+    /* Answers of a connection's streams that are incomplete or wait for earlier answers. */
+    FRONT_CONN_ANSWER_BYTES_MAX = 128 << 20,
+    FRONT_CONN_SHARE = 4,           /* a connection may use 1/4 of the node's capacity for commands and queries */
+    FRONT_POOL_BYTES_MAX = 1 << 30, /* hard limit of all memory that clients can make this process use */
+    FRONT_IN_BYTES = 65536,         /* bytes per read */
+    FRONT_SLICE_BYTES = 8192,       /* bytes handled before checking whether the turn's time is over */
+    FRONT_OUT_BYTES = 262144,       /* bytes written to a connection at a time */
+    FRONT_HTTP_IN_BYTES_MAX = HTTP1_HEAD_BYTES_MAX + HTTP1_BODY_BYTES_MAX, /* any valid request fits */
+    /* memory for decoding a message of a rarely used method */
+    FRONT_UNPACK_BYTES_MAX = 65536,
+};
+
+static_assert(FRONT_TICKS_AHEAD_MAX * FRONT_TICK_MS > FRONT_DEADLINE_MAX_MS, "those of all unary calls");
+
+#define FRONT_TICK_NS ((uint64_t)FRONT_TICK_MS * FRONT_MS)
+
+struct call;
+struct method;
+struct batch;
+
+/* api.c has the diagram. */
+enum connection_kind {
+    CONNECTION_NEW,     /* the first byte, or the rest of the first TLS record, is still to come */
+    CONNECTION_WAITING, /* for a slot (strangers.h) */
+    CONNECTION_HANDSHAKE,
+    CONNECTION_REFUSED,  /* the handshake has failed; input is dropped */
+    CONNECTION_SNIFFING, /* the first plain text will tell gRPC from HTTP/1.1 */
+    CONNECTION_HTTP1,
+    CONNECTION_GRPC,
+};
+
+/* PORT_OWN is the Unix socket of proto/own_socket.h. libuv treats it like a TCP socket. */
+enum port_kind { PORT_CLIENT, PORT_MONITOR, PORT_OWN, PORTS };
+
+struct port {
+    uv_tcp_t listener;
+    bool is_loopback;
+    bool offered; /* a connection waits to be accepted */
+};
+
+/* An HTTP/1.1 answer, of which bytes[first..end) are still to be sent. */
+struct http_output {
+    uint8_t *bytes; /* memory of the pool; NULL: no answer waits */
+    size_t first, end;
+};
+
+/* A client connection. An idle gRPC connection holds this struct, nghttp2's session (about 40 KiB) and no buffers. */
+struct connection {
+    uv_tcp_t tcp;
+    struct front *front;
+    enum port_kind port;
+    LIST_ENTRY(connection) link; /* in front.connections, then in front.closed */
+    struct share *share;         /* of the connection's client */
+    enum connection_queue queue;
+    TAILQ_ENTRY(connection) share_link, idle_link, monitor_link;
+    enum connection_kind kind;
+    bool writing;     /* libuv is still writing; the next write waits */
+    bool last_answer; /* close the connection when everything is written */
+    bool half_closed; /* HTTP/1.1: the client sends no more; close when all its requests are answered */
+    bool unread;      /* input waits in the socket until the connection is flushed */
+    bool paused;      /* reading is paused, because `in` holds enough or because of `unread` */
+    bool drained;     /* GOAWAY was sent */
+    bool closing;     /* uv_close() was called */
+    /* The socket is closed; the struct stays until the node has finished its commands and queries. */
+    bool closed;
+    bool has_read_backup;
+    bool said_goodbye;           /* TLS: nothing more may be sent */
+    char address[64];            /* the client's HOST:PORT; on the Unix socket, its user and process */
+    char host[INET6_ADDRSTRLEN]; /* names a client without a certificate */
+    struct in6_addr network;     /* tcp_network_of() the host */
+    struct tls *tls;             /* NULL: plain text */
+    struct gate_pass pass;
+    struct stranger stranger;
+    struct grpc_conn *grpc;
+    struct http_output http;
+    uint8_t *in; /* input that was read and not handled yet; memory of the pool */
+    size_t in_first, in_end, in_capacity;
+    struct pool_budget budget;  /* memory of input, writes, calls and batches */
+    struct pool_budget held;    /* memory of messages that wait to be proposed */
+    struct pool_budget answers; /* memory of the streams' answers */
+    /* Commands and queries of this connection in the node, including those of ended calls. */
+    uint32_t asked, asked_queries;
+    uv_write_t write;
+    uint8_t *write_bytes; /* the bytes that libuv is writing */
+    uint64_t active_ns;   /* last complete HTTP/1.1 request; for gRPC, its start or the last time a call was open */
+    uint64_t moved_ns;    /* last time that the client took bytes, or that no bytes waited for the client */
+    size_t write_left;    /* bytes in libuv's queue at moved_ns */
+};
+
+/* A request that the node is working on. Its index in front->works is the tag that the node returns with the
+ * outcome. */
+enum work_kind {
+    WORK_FREE,
+    WORK_PROPOSE,
+    WORK_SESSION,
+    WORK_BATCH,
+    WORK_QUERY,
+    WORK_OUTCOME,
+    WORK_TRANSFER,
+    WORK_REWIND,
+    WORK_BACKUP,
+    WORK_CHANGE
+};
+#define WORK_NONE UINT32_MAX
+
+struct work {
+    enum work_kind kind;
+    uint32_t next_free;
+    uint32_t place;    /* the query's place in the node */
+    size_t bytes;      /* counted in the client's share */
+    struct call *call; /* NULL: the call has ended, and the outcome is dropped */
+    /* The connection that asked; stays allocated until its requests in the node are finished. */
+    struct connection *connection;
+    struct batch *batch; /* for WORK_BATCH */
+};
+
+/* An open gRPC call, from on_open() to its end. */
+struct call {
+    struct grpc_call *grpc;
+    struct connection *connection;
+    enum rpc rpc;
+    const struct method *method;
+    LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
+    uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
+    uint32_t work;              /* a unary call's slot in front->works */
+    bool asked;                 /* the first message has come */
+    bool unary;
+    bool may_forward;
+    unsigned unlimited_rights;  /* of the client, so that no command needs a search in [access] */
+    struct gate_denial *denial; /* why a request was refused with EDENIED; NULL: none was, or there was no memory */
+    enum command_kind session_command; /* of WORK_SESSION */
+    struct audit_text *audit;          /* the begun line of the audit log */
+    bool audited;                      /* the outcome is recorded */
+    bool will_repeat;                  /* the response asks the client to send the request again */
+                                       /* ProposeStream */
+    struct batch *first, *last;        /* in the order sent, which is also the order of the answers */
+    struct batch *unproposed;          /* the first batch with commands that wait for space in the node */
+    uint32_t proposed_count;           /* number of batches before `unproposed` */
+    size_t proposed_bytes;             /* size of their messages */
+    uint32_t outstanding;              /* commands of all batches that are in the node */
+    TAILQ_ENTRY(call) waiting_link;
+    bool waiting; /* in front's list of streams that wait for space in the node */
+    bool half_closed;
+    bool too_many; /* a message had too many commands, which ended the call */
+    /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
+    int ending;
+    struct watcher *watcher; /* Watch */
+                             /* Watch of grpc.health.v1 */
+    LIST_ENTRY(call) watch_link;
+    int service;      /* enum health_service; -1: not chosen yet */
+    int watch_status; /* the last status sent; -1: none */
+};
+
+/* The handler of an RPC. `message` must end a unary call, at once or when the node has answered. */
+struct method {
+    void (*message)(struct call *call, const uint8_t *bytes, size_t n);
+    void (*half_close)(struct call *call); /* NULL: the method takes exactly one message */
+    void (*writable)(struct call *call);   /* space to send again; NULL: the method never waits for space */
+    void (*end)(struct call *call);        /* free the method's part of the call; NULL: nothing to free */
+    void (*review)(struct call *call);     /* F5: end the call if its request is no longer allowed; may be NULL */
+};
+
+#define METHOD(name, handler, path, right, flags) extern const struct method handler;
+RPCS(METHOD)
+#undef METHOD
+
+struct front_counters {
+    uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
+    uint64_t replaced, over_share;
+    uint64_t handshakes, handshakes_failed, denied;
+    uint64_t calls, http_requests;
+};
+
+/* The calls of Watch. */
+struct watchers {
+    /* By history_cursor.commands, in the order of their next timed visits. */
+    TAILQ_HEAD(watcher_queue, watcher) queues[2];
+    uint32_t count;
+    uint64_t tick_ns; /* the time of the last tick; so the bookmarks of a connection leave in one write */
+    uint64_t epoch;   /* rises when every watcher needs a visit */
+    bool is_current;  /* the node's view in the previous turn */
+};
+
+LIST_HEAD(call_list, call);
+
+struct front {
+    struct front_options options;
+    struct port ports[PORTS];
+    uv_timer_t tick;
+    /* Open libuv handles of the front and its connections; closing the last handle frees the front. */
+    unsigned handles;
+    bool stopping, closing;
+    uv_idle_t busy;    /* active while work is left for the next turn, so that the loop does not sleep */
+    uint64_t begun_ns; /* when this turn's reading or writing began; 0: not yet */
+    struct node *node; /* NULL before front_attach() */
+    struct pool pool;
+    struct shares shares;
+    struct strangers strangers;
+    struct gate gate;
+    struct audit audit;
+    LIST_HEAD(, connection) connections, closed;
+    uint32_t connection_count;                     /* of clients, without strangers and the monitor port */
+    TAILQ_HEAD(, connection) monitors;             /* the connections of the monitor port, the oldest first */
+    struct call_list calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
+    uint64_t ticked;                               /* the last tick that was checked */
+    uint32_t call_count;
+    struct work *works;
+    uint32_t work_free, work_count;
+    uint32_t works_waiting;               /* works whose call is still open */
+    TAILQ_HEAD(call_queue, call) waiting; /* streams that wait for space in the node, the oldest first */
+    struct watchers watchers;
+    struct call_list watches;
+    uint8_t health[3]; /* the last status sent to watchers, by service */
+    bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
+    uint64_t scanned_ns;
+    size_t heap_peak_bytes;   /* see front_memory_return() */
+    uint64_t history_base;    /* see view_history(); 0: not chosen yet */
+    uint64_t support_next_ns; /* Support is refused before this time */
+    char code_line[256];      /* U8: the last log line about a request to run code, and the request's ticket */
+    uint64_t code_ticket;
+    struct arena unpack;
+    struct front_counters counters;
+    struct node_status status; /* scratch memory, because the struct is large */
+    uint8_t in[FRONT_IN_BYTES];
+    uint8_t out[FRONT_OUT_BYTES];
+    uint8_t decrypted[FRONT_IN_BYTES + TLS_RECORD_BYTES];
+    uint8_t encrypted[TLS_ENCRYPTED_BYTES(FRONT_OUT_BYTES)];
+};
+
+/* api.c */
+uint64_t front_now_ns(const struct front *front);
+void front_handle_closed(struct front *front);        /* may free a closing front */
+void connection_touch(struct connection *connection); /* flush the connection in the next turn */
+/* Turn a stranger into a connection of the client with this name; NULL = of the client that has only its address. Call
+ * this before any call opens. May close an idle connection. Returns false if the connection must be closed. */
+bool connection_admit(struct connection *connection, const char *name);
+/* Close an idle connection or a stranger for the sake of another connection. */
+void connection_evict(struct connection *connection);
+/* The node has finished a request of this connection. Frees a closed connection after its last request. */
+void connection_answered(struct connection *connection);
+
+/* http.c */
+/* Make the answer to the first request in these bytes; no earlier answer may wait. Returns the number of bytes used, or 0
+ * if the request is not complete yet. */
+size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n);
+/* Take the next bytes of the waiting answer. Returns their count; 0: no answer waits. */
+size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
+
+/* service.c */
+extern const struct grpc_conn_ops service_ops; /* owner: the connection */
+void service_tick(struct front *front, uint64_t now_ns);
+/* Whether this connection's streams must wait, because the connection or its client has its share of the node's capacity. */
+bool has_its_share(const struct connection *connection);
+/* Register a request to the node and count it in the connection's share; the commands of a WORK_BATCH are counted
+ * separately.
+ * ret  its index in front->works; WORK_NONE: no slot is free, or the connection's share is used up */
+uint32_t work_take(struct front *front, enum work_kind kind, struct call *call);
+/* The same for a unary call's command or query of this size, within the client's share. WORK_NONE: the call has ended. */
+uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
+/* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
+ * and the caller must end the call. Returns whether the call waits. */
+bool work_await(struct call *call, uint32_t work, int rc);
+void work_free(struct front *front, uint32_t work);
+/* How long the node may take for this call, from now on. Ends answer_ms before the call's deadline, so that the
+ * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
+ * has its own clock. */
+uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
+/* End the call. The pointer is invalid afterwards. */
+void call_finish(struct call *call, enum grpc_status status, const char *message);
+void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
+                      size_t pair_count);
+/* End the call with an error of the node: status, message and trailers follow from the error.
+ * what  the subject of the message: "the command", "the query" */
+void call_fail(struct call *call, int error, const char *what);
+/* The same for an answer with an error, whose body may hold the reason. */
+void call_fail_reply(struct call *call, const struct reply *reply, const char *what);
+/* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was
+ * appended. */
+void call_fail_full(struct call *call, const char *message);
+/* End the call because its client has reached this limit. Nothing was appended. */
+void call_fail_share(struct call *call, enum share_kind kind);
+/* Decode a request with protobuf-c; the result is valid until the handler returns. NULL: the request is malformed, and
+ * the call has ended. */
+const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n);
+/* End the call with OK and a response: a message of protobuf-c, or encoded bytes. */
+void call_respond(struct call *call, const ProtobufCMessage *response);
+void call_answer(struct call *call, const uint8_t *bytes, size_t n);
+/* Space for a response of this size, for grpc_call_commit(). NULL: there is no space, and the call has ended. */
+uint8_t *call_claim(struct call *call, size_t bytes);
+enum { FRONT_ERROR_TEXT_BYTES_MAX = 512 };
+/* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`. */
+struct propose_result outcome_result(struct front *front, const struct reply *outcome,
+                                     char scratch[FRONT_ERROR_TEXT_BYTES_MAX]);
+/* Whether this error proves that the command is in no log. */
+bool error_is_not_appended(int error);
+/* The cluster's durability, as enum Durability of the client API. */
+uint32_t front_durability(const struct front *front);
+
+/* metrics.c */
+void front_metrics_write(struct front *front, struct buffer *to);
+
+/* service_lockstep.c */
+void propose_answered(struct call *call, const struct reply *outcome);
+void query_answered(struct call *call, const struct reply *answer);
+
+/* service_sessions.c */
+void session_answered(struct call *call, const struct reply *outcome);
+void outcome_answered(struct call *call, const struct reply *answer);
+
+/* service_stream.c */
+void stream_answered(struct front *front, uint32_t work, const struct reply *outcome);
+void stream_propose_waiting(struct front *front);
+/* Free the batches that still wait for the node, which is closed. No call is open. */
+void stream_forget(struct front *front);
+
+/* service_admin.c */
+/* A text as a field of a response. protobuf-c only reads the text, but its structs have non-const pointers. */
+char *response_text(const char *text);
+/* role  enum configuration_role; 0 gives "" */
+const char *member_role_text(unsigned role);
+void transfer_answered(struct call *call, int error);
+void rewind_answered(struct call *call, const struct reply *outcome);
+
+/* service_machine.c */
+/* A version's id as a field of a response, which points into the id; empty if there is no version. */
+ProtobufCBinaryData response_version(struct version_id *id);
+
+/* service_backup.c */
+void backup_call_answered(struct call *call, int error, const struct backup_answer *answer);
+
+/* service_members.c */
+void change_answered(struct call *call, const struct node_change_result *result);
+
+/* service_overview.c: the route /status.json. Returns the HTTP status. */
+int http_status_json(struct front *front, const struct http1_request *request, struct buffer *body);
+/* The same object with all history and the clients. */
+void overview_write_whole(struct front *front, struct buffer *to);
+
+/* service_watch.c */
+bool watchers_serve(struct front *front); /* Make the visits of one turn. Returns whether work is left. */
+
+/* service_health.c */
+void health_tell(struct front *front);
+
+#endif

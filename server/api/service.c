@@ -1,0 +1,541 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* service.c - gRPC calls: their way to a handler (proto/rpc.h), deadlines, and the answers for errors.
+ * Thread: loop. Owns: the calls, and the table of requests that wait for the node.
+ *   - If a call ends early, its query is cancelled while it still waits in the node. Other requests cannot be
+ *     cancelled: the node answers them, and the answer is dropped.
+ *   - Only the trailer `lockstep-outcome: not-appended` proves that a command is in no log. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/api/internal.h"
+
+#define METHOD(name, handler, path, right, flags) &handler,
+static const struct method *const methods[] = {RPCS(METHOD)};
+#undef METHOD
+
+/* ---- work ---- */
+
+static bool connection_has_its_commands(const struct connection *connection)
+{
+    return connection->asked >= connection->front->options.proposals_max / FRONT_CONN_SHARE;
+}
+
+bool has_its_share(const struct connection *connection)
+{
+    return connection_has_its_commands(connection) || share_holds_streams(connection);
+}
+
+static bool is_query(enum work_kind kind)
+{
+    return kind == WORK_QUERY || kind == WORK_OUTCOME;
+}
+
+uint32_t work_take(struct front *front, enum work_kind kind, struct call *call)
+{
+    uint32_t work = front->work_free;
+    struct connection *connection = call->connection;
+    if (work == WORK_NONE) return WORK_NONE;
+    if (is_query(kind)) {
+        if (connection->asked_queries >= front->options.queries_max / FRONT_CONN_SHARE) return WORK_NONE;
+        connection->asked_queries++;
+        connection->share->used[SHARE_QUERIES]++;
+    } else if (kind != WORK_BATCH) {
+        if (connection_has_its_commands(connection)) return WORK_NONE;
+        connection->asked++;
+        connection->share->used[SHARE_COMMANDS]++;
+    }
+    front->work_free = front->works[work].next_free;
+    front->works[work] = (struct work){.kind = kind, .call = call, .connection = connection};
+    front->works_waiting++;
+    return work;
+}
+
+static uint64_t *work_bytes_used(const struct work *work)
+{
+    return &work->connection->share->used[is_query(work->kind) ? SHARE_QUERY_BYTES : SHARE_COMMAND_BYTES];
+}
+
+uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
+{
+    struct front *front = call->connection->front;
+    enum share_kind reached = share_reached(call->connection, is_query(kind), bytes);
+    if (reached != SHARE_NONE) {
+        call_fail_share(call, reached);
+        return WORK_NONE;
+    }
+    uint32_t work = work_take(front, kind, call);
+    if (work == WORK_NONE) {
+        call_fail(call, LOCKSTEP_EFULL, "the request");
+        return WORK_NONE;
+    }
+    share_note_request(call->connection);
+    front->works[work].bytes = bytes;
+    *work_bytes_used(&front->works[work]) += bytes;
+    return work;
+}
+
+bool work_await(struct call *call, uint32_t work, int rc)
+{
+    if (rc == 0)
+        call->work = work;
+    else
+        work_free(call->connection->front, work);
+    return rc == 0;
+}
+
+void work_free(struct front *front, uint32_t work)
+{
+    struct work *w = &front->works[work];
+    lk_assert(w->kind != WORK_FREE);
+    if (w->call != NULL) front->works_waiting--;
+    *work_bytes_used(w) -= w->bytes;
+    if (is_query(w->kind)) {
+        w->connection->asked_queries--;
+        w->connection->share->used[SHARE_QUERIES]--;
+    } else if (w->kind != WORK_BATCH) {
+        w->connection->asked--;
+        w->connection->share->used[SHARE_COMMANDS]--;
+    }
+    if (w->kind != WORK_BATCH) connection_answered(w->connection);
+    *w = (struct work){.kind = WORK_FREE, .next_free = front->work_free};
+    front->work_free = work;
+}
+
+/* A call ended before its answer. A query that still waits in the node is cancelled; any other answer is dropped
+ * when it comes. */
+static void work_abandon(struct front *front, uint32_t work)
+{
+    struct work *w = &front->works[work];
+    if (is_query(w->kind) && !front->closing && node_query_cancel(front->node, w->place, work)) {
+        work_free(front, work);
+        return;
+    }
+    w->call = NULL;
+    front->works_waiting--;
+}
+
+/* ---- the life of a call ---- */
+
+/* The list of calls with a deadline in this tick, or a multiple of FRONT_TICKS_AHEAD_MAX ticks later. */
+static struct call_list *tick_of(struct front *front, uint64_t deadline_ns)
+{
+    return &front->calls[deadline_ns / FRONT_TICK_NS % FRONT_TICKS_AHEAD_MAX];
+}
+
+static void service_call_free(struct call *call)
+{
+    struct front *front = call->connection->front;
+    if (call->method->end != NULL) call->method->end(call);
+    if (call->work != WORK_NONE) work_abandon(front, call->work);
+    if (call->deadline_ns != UINT64_MAX) LIST_REMOVE(call, tick_link);
+    front->call_count--;
+    if (!call->unary) call->connection->share->used[SHARE_STREAMS]--;
+    call->connection->active_ns = front_now_ns(front);
+    connection_touch(call->connection);
+    pool_give(&call->connection->budget, call->denial);
+    pool_give(&call->connection->budget, call);
+}
+
+void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
+                      size_t pair_count)
+{
+    audit_outcome(call, status, message, NULL);
+    grpc_call_finish(call->grpc, status, grpc_text(message), pairs, pair_count);
+    service_call_free(call);
+}
+
+uint64_t call_left_ns(const struct call *call, unsigned answer_ms)
+{
+    uint64_t now_ns = front_now_ns(call->connection->front), answer_ns = (uint64_t)answer_ms * FRONT_MS;
+    if (call->deadline_ns <= now_ns + 1) return 1; /* the call ends with the next tick */
+    uint64_t left_ns = call->deadline_ns - now_ns;
+    return left_ns > 2 * answer_ns ? left_ns - answer_ns : left_ns / 2;
+}
+
+void call_finish(struct call *call, enum grpc_status status, const char *message)
+{
+    call_finish_with(call, status, message, NULL, 0);
+}
+
+const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n)
+{
+    struct arena *arena = &call->connection->front->unpack;
+    arena_reset(arena);
+    const ProtobufCMessage *request = unpack(arena, type, bytes, n);
+    if (request != NULL && audit_request(call, request)) return request;
+    if (request == NULL)
+        call_fail(call, LOCKSTEP_EINVAL, "the request");
+    else
+        call_fail_full(call, "the audit log has no space for this call; try again, and check the node's disk");
+    return NULL;
+}
+
+uint8_t *call_claim(struct call *call, size_t bytes)
+{
+    uint8_t *to;
+    if (grpc_call_claim(call->grpc, bytes, &to) == 0) return to;
+    call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
+    return NULL;
+}
+
+void call_respond(struct call *call, const ProtobufCMessage *response)
+{
+    audit_outcome(call, GRPC_OK, "", response);
+    uint8_t *to = call_claim(call, protobuf_c_message_get_packed_size(response));
+    if (to == NULL) return;
+    grpc_call_commit(call->grpc, protobuf_c_message_pack(response, to));
+    call_finish(call, GRPC_OK, "");
+}
+
+void call_answer(struct call *call, const uint8_t *bytes, size_t n)
+{
+    if (grpc_call_reply(call->grpc, bytes, n) == 0)
+        call_finish(call, GRPC_OK, "");
+    else
+        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
+}
+
+/* ---- errors ---- */
+
+bool error_is_not_appended(int error)
+{
+    switch (error) {
+    case LOCKSTEP_ENOTLEADER:
+    case LOCKSTEP_EFULL:
+    case LOCKSTEP_EUNAVAILABLE:
+    case LOCKSTEP_ETOOBIG:
+    case LOCKSTEP_EQUARANTINED:
+    case LOCKSTEP_EDENIED:
+    case LOCKSTEP_EINVAL: return true;
+    default: return false;
+    }
+}
+
+static uint32_t error_outcome(int error)
+{
+    switch (error) {
+    case 0: return PROPOSE_APPLIED;
+    case LOCKSTEP_EREPLIED: return PROPOSE_REPLY_DROPPED;
+    case LOCKSTEP_ESKIPPED: return PROPOSE_SKIPPED;
+    default: return error_is_not_appended(error) ? PROPOSE_NOT_APPENDED : PROPOSE_UNKNOWN;
+    }
+}
+
+/* The leader's member options; NULL while no leader is known. */
+static const struct node_member_options *leader_of(const struct front *front)
+{
+    unsigned peer = node_leader(front->node);
+    const struct node_options *options = node_options_of(front->node);
+    return peer < options->member_count ? &options->members[peer] : NULL;
+}
+
+static const char *error_text(struct front *front, int error, const char *what,
+                              char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
+{
+    const struct node_member_options *leader;
+    char why[TRANSPORT_REASON_BYTES_MAX];
+    switch (error) {
+    case LOCKSTEP_ENOTLEADER:
+        leader = leader_of(front);
+        if (leader == NULL) return "this node is not the leader and knows none; ask another node";
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "this node is not the leader; ask %s at %s", leader->name,
+                 leader->client);
+        return scratch;
+    case LOCKSTEP_EFULL: return "the node is full; back off and try again";
+    case LOCKSTEP_EUNAVAILABLE:
+        if (front->stopping) return "this node is stopping; ask another node";
+        if (node_machine_refuses(front->node))
+            return "this node's machine has failed and cannot go on yet; try again, and look at `lockstep status` if "
+                   "that lasts";
+        return node_leader(front->node) < RAFT_MEMBERS_MAX ? "not ready to serve this yet; try again"
+                                                           : "no leader is known; try again";
+    case LOCKSTEP_ETOOBIG:
+        leader = leader_of(front);
+        if (node_limits_why(front->node, why))
+            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes: %s; send a smaller one",
+                     what, node_command_bytes_max(front->node), why);
+        else if (leader != NULL && leader != &node_options_of(front->node)->members[node_options_of(front->node)->self])
+            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX,
+                     "%s is over the limit of %u bytes here, or over that of %s, which leads; send a smaller one", what,
+                     node_command_bytes_max(front->node), leader->name);
+        else
+            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes; send a smaller one", what,
+                     node_command_bytes_max(front->node));
+        return scratch;
+    case LOCKSTEP_EINVAL:
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s was refused as malformed", what);
+        return scratch;
+    case LOCKSTEP_EUNKNOWN:
+        return "the command was appended and its outcome is unknown; retry only with the same session and seq";
+    case LOCKSTEP_ENOTFOUND:
+        return "this client has no such session, or it has ended; the outcome of its unanswered commands is not known";
+    case LOCKSTEP_EWINDOW:
+        return "the seq is below the session's window: the client had already confirmed this command's reply";
+    case LOCKSTEP_EDENIED: return "the client lacks a permission for this request; the node's refusals.log names it";
+    case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
+    case LOCKSTEP_EQUARANTINED:
+        return "a command of this client with the same bytes broke the machine less than a minute ago";
+    case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";
+    default:
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error));
+        return scratch;
+    }
+}
+
+/* Like error_text(), with the reason from the reply's body. A forwarded reply's body came over the network. */
+static const char *reply_error_text(struct front *front, const struct reply *reply, const char *what,
+                                    char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
+{
+    struct fault_text why;
+    if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
+        return error_text(front, reply->error, what, scratch);
+    text_printable(why.text, sizeof why.text, reply->body, reply->body_bytes);
+    if (reply->error == LOCKSTEP_ESKIPPED)
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
+    else
+        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "the machine failed at this query: %s", why.text);
+    return scratch;
+}
+
+static enum grpc_status error_status(const struct front *front, int error)
+{
+    if (error == LOCKSTEP_ENOTLEADER && leader_of(front) == NULL) error = LOCKSTEP_EUNAVAILABLE;
+    switch (error) {
+#define STATUS(name, value, grpc_status, exit_code, text)                                                              \
+    case name: return GRPC_##grpc_status;
+        LOCKSTEP_ERRORS(STATUS)
+#undef STATUS
+    default: return GRPC_INTERNAL;
+    }
+}
+
+struct propose_result outcome_result(struct front *front, const struct reply *outcome,
+                                     char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
+{
+    struct propose_result result = {.outcome = error_outcome(outcome->error),
+                                    .response = {.reply = *outcome,
+                                                 .durability = front_durability(front),
+                                                 .cluster_id = node_cluster_id(front->node)}};
+    if (outcome->error == 0) return result;
+    result.response.reply.body_bytes = 0;
+    result.error = reply_error_text(front, outcome, "the command", scratch);
+    result.error_bytes = strlen(result.error);
+    result.status = error_status(front, outcome->error);
+    result.quarantined = outcome->error == LOCKSTEP_EQUARANTINED;
+    return result;
+}
+
+void call_fail(struct call *call, int error, const char *what)
+{
+    call_fail_reply(call, &(struct reply){.error = error}, what);
+}
+
+void call_fail_reply(struct call *call, const struct reply *reply, const char *what)
+{
+    int error = reply->error;
+    struct front *front = call->connection->front;
+    char text[FRONT_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
+    struct grpc_pair pairs[3];
+    size_t count = 0;
+    const struct node_member_options *leader = leader_of(front);
+    if (error == LOCKSTEP_ENOTLEADER && leader != NULL)
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-leader"), grpc_text(leader->client)};
+    if (error == LOCKSTEP_EFULL) {
+        snprintf(retry, sizeof retry, "%u", node_retry_after_ms(front->node));
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-retry-after-ms"), grpc_text(retry)};
+    }
+    if (error_is_not_appended(error))
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("not-appended")};
+    if (error == LOCKSTEP_EQUARANTINED || error == LOCKSTEP_EMACHINE)
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-cause"), grpc_text("machine")};
+    if (error == LOCKSTEP_ESKIPPED) {
+        snprintf(position, sizeof position, "%" PRIu64, reply->position);
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
+    }
+    const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL
+                              ? call->denial->text
+                              : reply_error_text(front, reply, what, text);
+    call_finish_with(call, error_status(front, error), message, pairs, count);
+}
+
+void call_fail_full(struct call *call, const char *message)
+{
+    static const struct grpc_pair pairs[] = {{{"lockstep-retry-after-ms", 23}, {"1000", 4}},
+                                             {{"lockstep-outcome", 16}, {"not-appended", 12}}};
+    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, pairs, 2);
+}
+
+void call_fail_share(struct call *call, enum share_kind kind)
+{
+    char retry[16];
+    bool empties_slowly = kind == SHARE_STREAMS || kind == SHARE_SESSIONS;
+    snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->front->node));
+    const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text(retry)},
+                                      {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
+    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, share_refusal(call->connection, kind).text, pairs, 2);
+}
+
+uint32_t front_durability(const struct front *front)
+{
+    static_assert(DURABILITY_LEVEL_FSYNC == 1 && DURABILITY_LEVEL_OS == 2 && DURABILITY_LEVEL_MEMORY == 3,
+                  "as in the API");
+    return node_options_of(front->node)->level;
+}
+
+static const struct grpc_pair not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
+
+/* End a call whose deadline has passed. The node may still apply the command of a complete request: its outcome is
+ * unknown. */
+static void call_deadline_passed(struct call *call)
+{
+    if (call->asked)
+        call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the outcome was known", NULL, 0);
+    else
+        call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the request was complete",
+                         &not_appended, call->unary ? 1 : 0);
+}
+
+void service_tick(struct front *front, uint64_t now_ns)
+{
+    struct call *next;
+    uint64_t now = now_ns / FRONT_TICK_NS;
+    if (now - front->ticked > FRONT_TICKS_AHEAD_MAX) front->ticked = now - FRONT_TICKS_AHEAD_MAX;
+    /* Including the tick checked last: a part of that tick was still to come. */
+    for (uint64_t tick = front->ticked; tick <= now; tick++)
+        for (struct call *call = LIST_FIRST(tick_of(front, tick * FRONT_TICK_NS)); call != NULL; call = next) {
+            next = LIST_NEXT(call, tick_link);
+            if (call->deadline_ns <= now_ns) call_deadline_passed(call);
+        }
+    front->ticked = now;
+}
+
+/* ---- from the codec ---- */
+
+/* Returns false if no RPC has this path. */
+static bool rpc_find(struct grpc_text path, enum rpc *ret)
+{
+    for (*ret = 0; *ret < sizeof methods / sizeof methods[0]; (*ret)++)
+        if (grpc_text_equals(path, rpc_path(*ret))) return true;
+    return false;
+}
+
+/* Whether the call's metadata contain `lockstep-forward: value`. */
+static bool says_forward(const struct grpc_request *request, const char *value)
+{
+    for (size_t i = 0; i < request->pair_count; i++)
+        if (grpc_text_equals(request->pairs[i].name, "lockstep-forward") &&
+            grpc_text_equals(request->pairs[i].value, value))
+            return true;
+    return false;
+}
+
+static uint64_t deadline_of(const struct front *front, bool unary, uint64_t timeout_ns)
+{
+    static const uint64_t default_ns = (uint64_t)FRONT_DEADLINE_DEFAULT_MS * FRONT_MS;
+    static const uint64_t max_ns = (uint64_t)FRONT_DEADLINE_MAX_MS * FRONT_MS;
+    uint64_t now_ns = front_now_ns(front), deadline_ns;
+    if (timeout_ns == 0 && !unary) return UINT64_MAX;
+    if (timeout_ns == 0) timeout_ns = default_ns;
+    if (unary && timeout_ns > max_ns) timeout_ns = max_ns;
+    return __builtin_add_overflow(now_ns, timeout_ns, &deadline_ns) ? UINT64_MAX : deadline_ns;
+}
+
+/* Count a new call, or end the call if its client has too much. The last eighth of a client's memory is kept for its open
+ * calls and for refusals. */
+static void call_admit(struct call *call)
+{
+    struct share *share = call->connection->share;
+    if (!call->unary && ++share->used[SHARE_STREAMS] > share_limit(call->connection->front, SHARE_STREAMS))
+        call_fail_share(call, SHARE_STREAMS);
+    else if (share->memory.bytes > share->memory.bytes_max / 8 * 7)
+        call_fail_share(call, SHARE_MEMORY);
+}
+
+static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_request *request)
+{
+    struct connection *connection = owner;
+    struct front *front = connection->front;
+    enum rpc rpc;
+    front->counters.calls++;
+    if (!rpc_find(request->path, &rpc)) {
+        grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text("there is no such method"), &not_appended, 1);
+        return;
+    }
+    const unsigned unlimited_rights = gate_unlimited_rights(connection);
+    /* F3: before any message is read */
+    if ((unlimited_rights & rpc_right(rpc)) == 0 && (gate_rights(connection) & rpc_right(rpc)) == 0) {
+        const struct gate_denial denial = gate_deny(connection, rpc_path(rpc), rpc_right(rpc));
+        grpc_call_finish(grpc, denial.status, grpc_text(denial.text), &not_appended, 1);
+        return;
+    }
+    struct call *call = pool_take(&connection->budget, sizeof *call);
+    if (call == NULL) {
+        grpc_call_finish(grpc, GRPC_RESOURCE_EXHAUSTED, grpc_text("out of memory for calls; try again"), &not_appended,
+                         1);
+        return;
+    }
+    bool unary = !rpc_is(rpc, RPC_STREAMING);
+    *call = (struct call){.grpc = grpc,
+                          .connection = connection,
+                          .rpc = rpc,
+                          .method = methods[rpc],
+                          .unary = unary,
+                          .unlimited_rights = unlimited_rights,
+                          .deadline_ns = deadline_of(front, unary, request->timeout_ns),
+                          .work = WORK_NONE,
+                          .may_forward = unary ? !says_forward(request, "no") : says_forward(request, "yes"),
+                          .service = -1,
+                          .watch_status = -1};
+    if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(front, call->deadline_ns), call, tick_link);
+    front->call_count++;
+    grpc_call_user_set(grpc, call);
+    call_admit(call);
+}
+
+static void on_message(void *owner, struct grpc_call *grpc, const uint8_t *bytes, size_t n)
+{
+    (void)owner;
+    struct call *call = grpc_call_user(grpc);
+    if (call->unary && call->asked) {
+        call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
+        return;
+    }
+    call->asked = true;
+    call->method->message(call, bytes, n);
+}
+
+static void on_half_close(void *owner, struct grpc_call *grpc)
+{
+    (void)owner;
+    struct call *call = grpc_call_user(grpc);
+    call->half_closed = true;
+    if (call->method->half_close != NULL)
+        call->method->half_close(call);
+    else if (!call->asked)
+        call_finish_with(call, GRPC_INVALID_ARGUMENT, "this method takes one message", &not_appended,
+                         call->unary ? 1 : 0);
+}
+
+static void on_cancel(void *owner, struct grpc_call *grpc)
+{
+    (void)owner;
+    struct call *call = grpc_call_user(grpc);
+    audit_outcome(call, GRPC_CANCELLED, "the call ended before its outcome was known", NULL);
+    service_call_free(call);
+}
+
+static void on_writable(void *owner, struct grpc_call *grpc)
+{
+    (void)owner;
+    struct call *call = grpc_call_user(grpc);
+    if (call->method->writable != NULL) call->method->writable(call);
+}
+
+const struct grpc_conn_ops service_ops = {.call_open = on_open,
+                                          .call_message = on_message,
+                                          .call_half_close = on_half_close,
+                                          .call_cancel = on_cancel,
+                                          .call_writable = on_writable};

@@ -1,0 +1,142 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* strangers.c - see strangers.h. A stranger can make itself fresher only twice: by its first record or request, and when
+ * this node first reads its handshake. Further bytes buy no time. */
+#include "server/api/strangers.h"
+
+#include "server/api/internal.h"
+
+enum { STRANGER_SLOTS_PER_TURN = 64 };
+
+void strangers_open(struct strangers *strangers)
+{
+    TAILQ_INIT(&strangers->all);
+    TAILQ_INIT(&strangers->in_slots);
+    TAILQ_INIT(&strangers->waiting);
+    strangers->slots = STRANGER_SLOTS;
+}
+
+static void stranger_link(struct connection *connection)
+{
+    TAILQ_INSERT_TAIL(&connection->front->strangers.all, connection, stranger.link);
+    TAILQ_INSERT_TAIL(&connection->share->strangers, connection, stranger.address_link);
+}
+
+static void stranger_unlink(struct connection *connection)
+{
+    TAILQ_REMOVE(&connection->front->strangers.all, connection, stranger.link);
+    TAILQ_REMOVE(&connection->share->strangers, connection, stranger.address_link);
+}
+
+/* F11: strangers borrow the descriptors that clients do not use. An address with more than a quarter of the strangers
+ * replaces its own, so a flood from one address closes no connection of another address. */
+void strangers_add(struct connection *connection)
+{
+    struct front *front = connection->front;
+    struct strangers *strangers = &front->strangers;
+    const uint32_t clients_max = front->options.connections_max;
+    pool_open_part(&connection->stranger.memory, &front->pool, STRANGER_BYTES_MAX);
+    pool_budget_move(&connection->budget, &connection->stranger.memory);
+    if (strangers->count > 0 && strangers->count + front->connection_count >= clients_max + FRONT_SPARE(clients_max)) {
+        const struct share *address = connection->share;
+        bool is_crowd = address->used[SHARE_CONNECTIONS] - 1 > strangers->count / 4;
+        connection_evict(TAILQ_FIRST(is_crowd ? &address->strangers : &strangers->all));
+    }
+    connection->stranger.is_listed = true;
+    strangers->count++;
+    stranger_link(connection);
+}
+
+/* --- slots --- */
+
+static void stranger_seat(struct connection *connection)
+{
+    struct strangers *strangers = &connection->front->strangers;
+    strangers_release(connection);
+    stranger_unlink(connection);
+    stranger_link(connection);
+    TAILQ_INSERT_TAIL(&strangers->in_slots, connection, stranger.slot_link);
+    strangers->slots_used++;
+    connection->stranger.has_slot = true;
+    connection->stranger.since_ns = front_now_ns(connection->front);
+    if (connection->stranger.speaks_tls)
+        gate_begin(connection);
+    else
+        connection->kind = CONNECTION_SNIFFING;
+}
+
+void strangers_enqueue(struct connection *connection)
+{
+    struct strangers *strangers = &connection->front->strangers;
+    struct share *address = connection->share;
+    if (strangers->slots_used < strangers->slots && TAILQ_EMPTY(&strangers->waiting)) {
+        stranger_seat(connection);
+        return;
+    }
+    connection->kind = CONNECTION_WAITING;
+    connection->stranger.waits = true;
+    if (TAILQ_EMPTY(&address->waiting)) TAILQ_INSERT_TAIL(&strangers->waiting, address, waiting_link);
+    TAILQ_INSERT_TAIL(&address->waiting, connection, stranger.slot_link);
+}
+
+/* F2: close the stalest stranger whose grace is over. A handshake or a preface that is unread waits for this node,
+ * and stays. */
+static bool strangers_free_slot(struct front *front)
+{
+    for (struct connection *c = TAILQ_FIRST(&front->strangers.in_slots); c != NULL;
+         c = TAILQ_NEXT(c, stranger.slot_link)) {
+        if (front_now_ns(front) - c->stranger.since_ns < (uint64_t)STRANGER_GRACE_MS * FRONT_MS) break;
+        if (c->unread && (c->kind == CONNECTION_HANDSHAKE || c->kind == CONNECTION_SNIFFING)) continue;
+        if (c->kind == CONNECTION_HANDSHAKE)
+            gate_refuse(c, "the other end did not go on with the handshake while other callers waited");
+        connection_evict(c);
+        return true;
+    }
+    return false;
+}
+
+void strangers_seat(struct front *front)
+{
+    struct strangers *strangers = &front->strangers;
+    for (unsigned i = 0; i < STRANGER_SLOTS_PER_TURN && !TAILQ_EMPTY(&strangers->waiting); i++) {
+        if (strangers->slots_used >= strangers->slots && !strangers_free_slot(front)) return;
+        struct share *address = TAILQ_FIRST(&strangers->waiting);
+        struct connection *connection = TAILQ_FIRST(&address->waiting);
+        TAILQ_REMOVE(&strangers->waiting, address, waiting_link);
+        TAILQ_INSERT_TAIL(&strangers->waiting, address, waiting_link);
+        stranger_seat(connection);
+        connection_touch(connection);
+    }
+}
+
+void strangers_note_read(struct connection *connection)
+{
+    struct connection_list *in_slots = &connection->front->strangers.in_slots;
+    if (!connection->stranger.has_slot || connection->stranger.was_read) return;
+    connection->stranger.was_read = true;
+    connection->stranger.since_ns = front_now_ns(connection->front);
+    TAILQ_REMOVE(in_slots, connection, stranger.slot_link);
+    TAILQ_INSERT_TAIL(in_slots, connection, stranger.slot_link);
+}
+
+void strangers_release(struct connection *connection)
+{
+    struct strangers *strangers = &connection->front->strangers;
+    struct share *address = connection->share;
+    if (connection->stranger.waits) {
+        TAILQ_REMOVE(&address->waiting, connection, stranger.slot_link);
+        if (TAILQ_EMPTY(&address->waiting)) TAILQ_REMOVE(&strangers->waiting, address, waiting_link);
+    } else if (connection->stranger.has_slot) {
+        TAILQ_REMOVE(&strangers->in_slots, connection, stranger.slot_link);
+        strangers->slots_used--;
+    }
+    connection->stranger.waits = connection->stranger.has_slot = false;
+}
+
+void strangers_remove(struct connection *connection)
+{
+    if (!connection->stranger.is_listed) return;
+    strangers_release(connection);
+    stranger_unlink(connection);
+    connection->stranger.is_listed = false;
+    connection->front->strangers.count--;
+}

@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* crash_loop.h - X3: notices a machine whose start gets the whole node killed, as in a container that is too small.
+ * Such a node would never be up long enough to vote for the skip or the upgrade that cures it.
+ * A start counts as a strike from the moment when the machine is large, until the machine has caught up or the node
+ * stops. The size of the file `strikes` is the count. The file is never flushed, because it only decides about a delay.
+ * Thread: loop. */
+#ifndef LOCKSTEP_SERVER_CRASH_LOOP_H
+#define LOCKSTEP_SERVER_CRASH_LOOP_H
+
+#include "server/node/node.h"
+
+struct strikes {
+    char path[4096 + 16];
+    bool counted, over;
+    uint64_t look_ns;
+};
+
+/* Returns how long the node should wait before it starts its machine. */
+uint64_t strikes_open(struct strikes *strikes, const char *directory);
+/* Call this in every turn. Returns the time of the next look; UINT64_MAX = the start is over. */
+uint64_t strikes_look(struct strikes *strikes, struct node *node, uint64_t now_ns);
+/* The start has ended well. */
+void strikes_clear(struct strikes *strikes);
+
+#endif
