@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* assert.c - see assert.h. Any thread. Allocates nothing, because the heap may be damaged. */
+/* assert.c - see assert.h. Any thread. Allocates nothing, because the heap may be corrupt. */
 #include "base/assert.h"
 
 #include <stdio.h>

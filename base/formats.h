@@ -20,7 +20,7 @@ enum {
     /* Records that are stored in files and also sent to peers. */
     FORMAT(ENTRY, 1, 1),          /* proto/entry.h */
     FORMAT(CONFIGURATION, 6, 6),  /* storage/configuration.c */
-    FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
+    FORMAT(BOOTSTRAP, 1, 1),      /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
     FORMAT(SESSIONS, 2, 2),       /* statemachine/sessions.c */
     FORMAT(ENTITIES, 2, 2),       /* statemachine/entities/state.c */

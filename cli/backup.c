@@ -17,11 +17,11 @@
 #include "cli/offline.h"
 #include "lockstep/errors.h"
 
-/* Backups of versions without lives have the cluster id only in the birth record. */
+/* Backups of versions without incarnations have the cluster id only in the bootstrap record. */
 static uint64_t backup_cluster_id(const struct backup_summary *s)
 {
     uint64_t id = s->configuration.configuration.cluster_id;
-    return id != 0 ? id : s->head.birth.cluster_id;
+    return id != 0 ? id : s->head.bootstrap.cluster_id;
 }
 
 static void backup_summary_show(const struct cli *cli, struct json *json, const char *file,
@@ -35,10 +35,10 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
         json_number(json, "made_ns", head->made_ns);
         json_text(json, "node", head->node);
         json_id(json, "member_id", head->member_id);
-        json_text(json, "cluster", head->birth.cluster);
+        json_text(json, "cluster", head->bootstrap.cluster);
         json_id(json, "cluster_id", backup_cluster_id(s));
-        json_text(json, "machine", head->birth.machine);
-        json_text(json, "durability", offline_level_name(head->birth.configuration.level));
+        json_text(json, "machine", head->bootstrap.machine);
+        json_text(json, "durability", offline_level_name(head->bootstrap.configuration.level));
         json_number(json, "snapshot", head->snapshot.base.index);
         json_number(json, "snapshot_bytes", head->snapshot.bytes);
         json_number(json, "last", head->last);
@@ -53,8 +53,8 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
         json_end(json);
         return;
     }
-    printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->birth.cluster, backup_cluster_id(s),
-           head->birth.machine);
+    printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->bootstrap.cluster, backup_cluster_id(s),
+           head->bootstrap.machine);
     printf("made      %s, from %s\n", offline_time(head->made_ns), head->node);
     printf("holds     all committed log entries up to %" PRIu64 ", position %" PRIu64 ", %s\n", head->last,
            s->base.next_position - 1, offline_time(s->base.time_ns));
@@ -343,7 +343,7 @@ static int restore_run(struct cli *cli)
         json_text(&json, "directory", options.storage.directory);
         json_text(&json, "node", options.node);
         json_id(&json, "member_id", result.member_id);
-        json_text(&json, "cluster", result.birth.cluster);
+        json_text(&json, "cluster", result.bootstrap.cluster);
         json_id(&json, "cluster_id", result.configuration.configuration.cluster_id);
         json_id(&json, "old_cluster_id", backup_cluster_id(summary));
         json_number(&json, "last", result.last.index);
@@ -355,7 +355,7 @@ static int restore_run(struct cli *cli)
                offline_time(summary->base.time_ns));
         printf("cluster %s begins again as %016" PRIx64 " (it was %016" PRIx64
                "), with %s alone; members of the old one are refused\n",
-               result.birth.cluster, result.configuration.configuration.cluster_id, backup_cluster_id(summary),
+               result.bootstrap.cluster, result.configuration.configuration.cluster_id, backup_cluster_id(summary),
                options.node);
     }
     offline_epoch_next(cli, &json, &server, config);
@@ -417,7 +417,7 @@ const struct command command_backup_verify = {
         "With --restore, the machine in the backup runs in a child process, with your rights and with the memory\n"
         "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log\n"
         "with its upgrades and skipped commands. Nothing is written.\n"
-        "Exit: 7 damaged, with the place, or the machine fails; 1 of another version, or it cannot be read.\n\n"
+        "Exit: 7 corrupt, with the place, or the machine fails; 1 of another version, or it cannot be read.\n\n"
         "  lockstep backup verify --restore /backup/demo-2026-11-21\n",
     .flags = verify_flags,
     .run = backup_verify_run,
@@ -435,7 +435,7 @@ const struct command command_backup_restore = {
                "DIR is the folder of a continuous backup; - is standard input. --until goes back to before a mistake:\n"
                "'lockstep tail' shows positions, and 'lockstep backup list' what can be reached.\n"
                "Exit: 5 the directory holds a node's files, or that point is not in the backup; 7 the backup is\n"
-               "damaged. Nothing was made then.\n\n"
+               "corrupt. Nothing was made then.\n\n"
                "  lockstep backup restore demo.backup --config lockstep.toml --node n1\n"
                "  lockstep backup restore /backup --node n1 --until 2031-05-17T09:30:00Z\n",
     .flags = restore_flags,

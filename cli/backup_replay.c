@@ -50,14 +50,14 @@ static void replay_plan_version(struct replay *r, struct log_point from, struct 
 static int replay_plan_head(void *context, const struct backup_head *head)
 {
     struct replay *r = context;
-    const struct configuration *first = &head->birth.configuration;
+    const struct configuration *first = &head->bootstrap.configuration;
     const struct machine_record *record =
         head->configuration.index != 0 ? &head->configuration.configuration.machine : &first->machine;
     r->setup =
         (struct runner_setup){.sessions = {first->session_window, first->sessions_max, first->session_replies_bytes,
                                            LOCKSTEP_MILLISECONDS(first->session_expiry_ms)},
                               .constants = first->constants,
-                              .cluster_id = head->birth.cluster_id,
+                              .cluster_id = head->bootstrap.cluster_id,
                               .restores = head->snapshot.base.index != 0};
     r->writer = record->active;
     r->skipped_count = record->skipped_count;

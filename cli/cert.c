@@ -110,8 +110,9 @@ static void cert_print_next(const struct cli *cli, const struct certificate_requ
     if (request->kind == HOLDER_NODE)
         printf("Copy ca.pem, %s.pem and %s.key to the node.\nA running node reads them by itself.\n", name, name);
     else if (request->kind == HOLDER_CLIENT)
-        printf("Give ca.pem, %s.pem and %s.key to the client,\nand list its rights under [access] on every node.\n",
-               name, name);
+        printf(
+            "Give ca.pem, %s.pem and %s.key to the client,\nand list its permissions under [access] on every node.\n",
+            name, name);
     else if (cli->values[ROTATE] != NULL)
         printf("Copy ca.pem to all nodes and clients.\nThen renew every certificate, and run 'cert ca --retire'.\n");
     else if (cli->values[RETIRE] != NULL)
@@ -293,7 +294,7 @@ const struct command command_cert_client = {
     .words_min = 1,
     .words_max = 1,
     .text = "make or renew the certificate of a client",
-    .details = "Writes NAME.pem and NAME.key. The client has the rights that [access] lists for NAME.\n"
+    .details = "Writes NAME.pem and NAME.key. The client has the permissions that [access] lists for NAME.\n"
                "\n  lockstep cert client billing --valid 30d\n",
     .flags = client_flags,
     .run = cert_client_run,

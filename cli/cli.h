@@ -20,7 +20,7 @@ enum {
     EXIT_UNREACHABLE = 4, /* no endpoint answers */
     EXIT_REFUSED = 5,     /* by the machine, or because the cluster's state forbids the command */
     EXIT_UNKNOWN = 6,     /* the command may have been applied or not */
-    EXIT_DIVERGED = 7,    /* damaged data, or nodes with different states */
+    EXIT_DIVERGED = 7,    /* corrupt data, or nodes with different states */
 };
 
 enum { CLI_COMMANDS_MAX = 96, CLI_FLAGS_MAX = 16, CLI_OVERRIDES_MAX = 64 };
@@ -196,7 +196,7 @@ static inline const char *cli_endpoints_flag(const struct command *command)
 
 /* Write why a client or a tail could not be opened. ret  the exit code */
 int cli_fail_open(const struct cli *cli, int error, const char *why);
-/* Whether waiting is useless: no endpoint can be used, or the client lacks a right. */
+/* Whether waiting is useless: no endpoint can be used, or the client lacks a permission. */
 bool cli_is_shut_out(int error);
 /* Open a client for the endpoints in --to. ret  EXIT_OK, or the exit code after writing the error */
 int cli_connect(const struct cli *cli, struct lockstep_client **ret);

@@ -188,7 +188,7 @@ static bool checker_fits_member(struct checker *c, const struct identity *identi
 {
     const struct node_options *o = &c->options.node;
     const struct configuration *first =
-        identity->joined.index != 0 ? &identity->joined.configuration : &identity->birth.configuration;
+        identity->joined.index != 0 ? &identity->joined.configuration : &identity->bootstrap.configuration;
     uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
     if (!folder_has(o->data_directory, "data.mdb"))
         checker_say(c, CHECK_FAILED,
@@ -220,11 +220,12 @@ static enum check_result config_check_directory(struct checker *c)
                            sizeof c->text);
     if (rc != 0) return CHECK_FAILED;
     if (identity.state == IDENTITY_FRESH) return checker_say(c, CHECK_OK, "%s has no data yet", o->data_directory);
-    if (o->plugin != NULL && node_check_birth(o, &identity.birth, c->text, sizeof c->text) != 0) return CHECK_FAILED;
+    if (o->plugin != NULL && node_check_bootstrap(o, &identity.bootstrap, c->text, sizeof c->text) != 0)
+        return CHECK_FAILED;
     if (identity.state == IDENTITY_COMPLETE && !identity.has_old_files && !checker_fits_member(c, &identity))
         return CHECK_FAILED;
     return checker_say(c, CHECK_OK, "%s belongs to %s of cluster %s", o->data_directory, identity.name,
-                       identity.birth.cluster);
+                       identity.bootstrap.cluster);
 }
 
 static enum check_result config_check_disk(struct checker *c)

@@ -362,7 +362,7 @@ static int read_log(struct demo *demo, uint32_t node, struct log_extent *ret)
         code = untrue(demo, "the log of %s: %s: %s", name_of(demo, node), issues[0].file, issues[0].text);
     else if (v->first != 1)
         code = untrue(demo, "the log of %s begins at entry %" PRIu64, name_of(demo, node), v->first);
-    struct entry_base base = birth_record_base(&v->identity.birth);
+    struct entry_base base = bootstrap_record_base(&v->identity.bootstrap);
     for (raft_index index = 1; code == EXIT_OK && index <= v->last; index++) {
         const uint8_t *entry;
         struct entry_header header;

@@ -21,10 +21,10 @@ static const struct error_text {
     int error;
     const char *meaning, *by_itself, *to_do;
 } error_texts[] = {
-    {LOCKSTEP_EFULL, "A queue, a limit of the node, or this client's share is used up. The request was not taken.",
+    {LOCKSTEP_EFULL, "A queue, a limit of the node, or this client's quota is used up. The request was not taken.",
      CLIENT_RETRIES,
      "Send fewer requests at a time. 'lockstep top' shows the fullest queue, and 'lockstep top --clients' shows the "
-     "shares."},
+     "quotas."},
     {LOCKSTEP_ENOTLEADER, "The request needs the leader, but reached another node. Nothing was changed.",
      "The client goes to the leader that the node names.",
      "Check that the client can reach the addresses in 'lockstep member list'."},
@@ -33,7 +33,7 @@ static const struct error_text {
     {LOCKSTEP_EINVAL, "The request is malformed, the cluster's state forbids it, or the node's build does not know it.",
      "", "Correct the request. The message says what is wrong."},
     {LOCKSTEP_ECORRUPT, "Stored or received bytes are not those that were written.",
-     "A running node fetches a damaged log entry or snapshot from another member.",
+     "A running node fetches a corrupt log entry or snapshot from another member.",
      "Run 'lockstep log verify' on the stopped node's directory, and check its disk. If the node cannot start, empty "
      "its directory and run 'lockstep member replace'."},
     {LOCKSTEP_EIO, "The operating system could not read, write or flush.",
@@ -93,8 +93,10 @@ static const struct error_text {
     {LOCKSTEP_EMACHINE, "The machine crashed or hung in this query.",
      "The node starts its machine again, and refuses the same query for a minute.",
      "Repair the machine. The node's log has the reason."},
-    {LOCKSTEP_EDENIED, "The client lacks the right for this request, or it has sent code in plain text over TCP.", "",
-     "Add the right that the message names to the client's line under [access], in each node's configuration file."},
+    {LOCKSTEP_EDENIED, "The client lacks the permission for this request, or it has sent code in plain text over TCP.",
+     "",
+     "Add the permission that the message names to the client's line under [access], in each node's configuration "
+     "file."},
     {LOCKSTEP_EHANDSHAKE, "One side does not trust the other side's certificate, or only one side uses TLS.", "",
      "Give --ca, --certificate and --key. 'lockstep cert show' prints the names and dates in a certificate."},
 };
@@ -117,12 +119,12 @@ static const struct exit_text {
     [EXIT_UNREACHABLE] = {"unreachable", "no endpoint could be reached",
                           "No endpoint took a connection, or every TLS handshake failed.", CHECK_THE_ENDPOINTS},
     [EXIT_REFUSED] = {"refused", "refused by the machine or the cluster",
-                      "The machine refused the command, or the cluster's state or the client's rights forbid it.",
+                      "The machine refused the command, or the cluster's state or the client's permissions forbid it.",
                       "Remove the cause that the message names before you try again."},
     [EXIT_UNKNOWN] = {"unknown", "the outcome is unknown",
                       "The request was sent, but no answer came. It may have been applied, or may be applied later.",
                       CHECK_THE_STATE},
-    [EXIT_DIVERGED] = {"diverged", "damaged data, or nodes with different states",
+    [EXIT_DIVERGED] = {"diverged", "corrupt data, or nodes with different states",
                        "A checksum does not match, or two replicas have different hashes at the same log entry.",
                        "See 'lockstep explain ECORRUPT' and 'lockstep explain state_differs'."},
 };

@@ -89,7 +89,7 @@ static void help_all(void)
     printf("\nA cluster on this host, to try it: lockstep local\n"
            "Every command takes -o json. 'lockstep help COMMAND' says more.\n"
            "Exit: 0 ok, 1 failed, 2 usage, 3 not ready, 4 unreachable, 5 refused,\n"
-           "6 outcome unknown, 7 damage or divergence.\n");
+           "6 outcome unknown, 7 corruption or divergence.\n");
 }
 
 void cli_help(const struct cli *cli, const struct command *command)

@@ -419,7 +419,7 @@ int cluster_start(struct local_cluster *cluster, uint32_t at)
     if (pid < 0) return LOCKSTEP_EIO;
     if (pid == 0) become_node(cluster, node, parent);
     node->pid = pid;
-    node->lives++;
+    node->starts++;
     node->started_ns = cli_now_ns();
     return 0;
 }

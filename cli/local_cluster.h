@@ -43,7 +43,7 @@ struct cluster_node {
     pid_t pid;        /* 0 = not running */
     int exit_code;    /* of its last run; negative: the signal that ended the process */
     uint64_t started_ns, ended_ns;
-    uint32_t lives;
+    uint32_t starts;
 };
 
 struct local_cluster {

@@ -10,11 +10,11 @@
 
 enum { INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS, INSPECT_FRAMES, INSPECT_WIDE };
 
-/* The cluster id of the newest configuration; before the birth, the id that was drawn for the new cluster. */
+/* The cluster id of the newest configuration; before the bootstrap, the id that was drawn for the new cluster. */
 static uint64_t log_cluster_id(const struct inspect_view *v)
 {
-    bool is_born = v->identity.state == IDENTITY_COMPLETE;
-    return is_born ? v->configuration.configuration.cluster_id : v->identity.birth.cluster_id;
+    bool is_bootstrapped = v->identity.state == IDENTITY_COMPLETE;
+    return is_bootstrapped ? v->configuration.configuration.cluster_id : v->identity.bootstrap.cluster_id;
 }
 
 /* --- the summary --------------------------------------------------------------------------------------------------- */
@@ -29,10 +29,10 @@ static void summary_json(struct json *json, struct inspection *inspection, const
         json_id(json, "member_id", v->identity.member_id);
         json_text(json, "state", states[v->identity.state]);
         if (v->identity.state != IDENTITY_FRESH) {
-            json_text(json, "cluster", v->identity.birth.cluster);
+            json_text(json, "cluster", v->identity.bootstrap.cluster);
             json_id(json, "cluster_id", log_cluster_id(v));
-            json_text(json, "machine", v->identity.birth.machine);
-            json_text(json, "durability", offline_level_name(v->identity.birth.configuration.level));
+            json_text(json, "machine", v->identity.bootstrap.machine);
+            json_text(json, "durability", offline_level_name(v->identity.bootstrap.configuration.level));
         }
     }
     if (v->has_boot) json_number(json, "boot", boot_counter(v->boot.boot));
@@ -79,7 +79,7 @@ static void members_show(const struct inspect_view *v)
         printf("\nmembers, by log entry %" PRIu64 "%s\n", c->index,
                c->index > v->commit ? ", not known to be committed" : "");
     else
-        printf("\nmembers, by the birth record\n");
+        printf("\nmembers, by the bootstrap record\n");
     table_begin(&table, "NODE|MEMBER|ROLE|CLIENT|PEER");
     for (uint32_t i = 0; i < c->configuration.member_count; i++) {
         const struct configuration_member *m = &c->configuration.members[i];
@@ -133,9 +133,9 @@ static void log_summary_show(struct inspection *inspection, const char *director
         if (is->state == IDENTITY_FRESH)
             printf("cluster   none: it was never part of one\n");
         else
-            printf("cluster   %s%s, id %016" PRIx64 "\n          machine %s, durable by %s\n", is->birth.cluster,
-                   is->state == IDENTITY_PENDING ? " (not born yet)" : "", log_cluster_id(v), is->birth.machine,
-                   offline_level_name(is->birth.configuration.level));
+            printf("cluster   %s%s, id %016" PRIx64 "\n          machine %s, durable by %s\n", is->bootstrap.cluster,
+                   is->state == IDENTITY_PENDING ? " (not bootstrapped yet)" : "", log_cluster_id(v),
+                   is->bootstrap.machine, offline_level_name(is->bootstrap.configuration.level));
     }
     if (v->has_boot) printf("starts    %" PRIu64 "\n", boot_counter(v->boot.boot));
     if (v->has_table) log_show(v);

@@ -492,9 +492,10 @@ const struct command command_cluster_finalize_upgrade = {
     .name = "cluster finalize-upgrade",
     .words = "",
     .text = "switch to the newest formats, once all members run this build",
-    .details = "A cluster that an older build founded keeps its format level, so that you can go back to that build.\n"
-               "This command raises the level, which cannot be undone.\n"
-               "It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
+    .details =
+        "A cluster that an older build bootstrapped keeps its format level, so that you can go back to that build.\n"
+        "This command raises the level, which cannot be undone.\n"
+        "It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .run = cluster_finalize_upgrade_run,

@@ -114,7 +114,7 @@ static void skipped_print(const struct cli *cli, const void *response)
                 printf(", and the same bytes up to position %" PRIu64, d->skipped[i]->last_position);
             printf(": %s\n", d->skipped[i]->reason);
         }
-        printf("%s %s skipped since the cluster was founded\n", show_count(d->skipped_total),
+        printf("%s %s skipped since the cluster was bootstrapped\n", show_count(d->skipped_total),
                d->skipped_total == 1 ? "command was" : "commands were");
         if (d->n_skipped > 0)
             printf("to see a command's bytes:\n  lockstep tail --from %" PRIu64 " --count 1 --cluster-id %016" PRIx64

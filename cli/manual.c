@@ -154,9 +154,10 @@ static void manual_settings(void)
         if (setting.range[0] != 0) roff_put(".br\nValues: ", setting.range);
     }
     puts(".SS [access]");
-    roff_item("NAME", "= [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", \"backup\"]",
-              "The rights of the client whose certificate has this name. The others are deploy, read:TYPE, write:TYPE "
-              "and work:QUEUE. No right includes another right. Needs [tls].");
+    roff_item(
+        "NAME", "= [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", \"backup\"]",
+        "The permissions of the client whose certificate has this name. The others are deploy, read:TYPE, write:TYPE "
+        "and work:QUEUE. No permission includes another permission. Needs [tls].");
     puts(".SS [access.NAME]");
     roff_item("permissions", NULL, "The same list, for a client that also has a certificate_name.");
     roff_item("certificate_name", "= \"URI:spiffe://example.org/billing\"",

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* offline.c - see offline.h.
- * LMDB does not check its own pages. A damaged page that points outside the file ends the process by a signal; a
+ * LMDB does not check its own pages. A corrupt page that points outside the file ends the process by a signal; a
  * signal handler prints an error and exits with 7. */
 #include "cli/offline.h"
 
@@ -16,7 +16,7 @@
 #include "lockstep/errors.h"
 #include "storage/advice.h"
 
-#define BAD_PAGE "data.mdb: damaged: one of its inner pages points out of the file"
+#define BAD_PAGE "data.mdb: corrupt: one of its inner pages points out of the file"
 
 static bool signals_json;
 

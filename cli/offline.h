@@ -13,7 +13,7 @@
 #define OFFLINE_JOURNAL_FLAG "journal", "DIR", "the folder of its journal, if the configuration names a journal_dir"
 #define OFFLINE_DETAILS                                                                                                \
     "DIR is a node's data directory; the node is stopped. Nothing in it is written.\n"                                 \
-    "Exit: 5 in use by a running node, 7 damaged, with each place; 1 of a newer version, or it cannot be read.\n"
+    "Exit: 5 in use by a running node, 7 corrupt, with each place; 1 of a newer version, or it cannot be read.\n"
 
 /* Open a data directory. journal  its folder; NULL = in the data directory. ret  EXIT_OK, or the exit code after
  * writing the error */
@@ -23,9 +23,9 @@ int offline_exit_of(int error);
 /* Write an error of storage/ that needs no special text. ret  its exit code */
 int offline_fail(const struct cli *cli, int error, const char *why);
 
-/* Print the damage that was found: lines on standard error for people, an array for programs.
+/* Print the corruption that was found: lines on standard error for people, an array for programs.
  * about  only files whose names begin with this text; NULL = all
- * ret  the exit code; EXIT_OK if nothing is damaged */
+ * ret  the exit code; EXIT_OK if nothing is corrupt */
 int offline_issues(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json);
 
 /* Fill the options for beginning a new epoch on the node named by --config and --node: sizes and addresses from the

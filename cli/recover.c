@@ -36,7 +36,7 @@ static void recover_plan_show(const struct plan *plan)
     const struct inspect_view *v = &plan->view;
     char lost[1024];
     members_lost(plan, lost, sizeof lost);
-    printf("plan: cluster %s goes on with %s alone, from %s\n", v->identity.birth.cluster, v->identity.name,
+    printf("plan: cluster %s goes on with %s alone, from %s\n", v->identity.bootstrap.cluster, v->identity.name,
            plan->directory);
     printf("  it leaves behind    %s: their directories are refused from then on\n", lost[0] != 0 ? lost : "nobody");
     printf("  it has              all up to log entry %" PRIu64 " of term %" PRIu64 ", %s\n", v->last,
@@ -55,7 +55,7 @@ static void recover_plan_show(const struct plan *plan)
         printf("                      This host went down, and at durability \"%s\" the newest entries were in its "
                "memory\n"
                "                      alone: the log ends where its journal cannot be read\n",
-               offline_level_name(v->identity.birth.configuration.level));
+               offline_level_name(v->identity.bootstrap.configuration.level));
     printf(
         "better, if it can be done\n%s"
         "  recover another survivor: run 'lockstep log inspect' on each, and compare the last entry; the one with the\n"
@@ -69,7 +69,7 @@ static void recover_plan_json(struct json *json, const struct plan *plan)
     const struct configuration *c = &v->configuration.configuration;
     json_text(json, "directory", plan->directory);
     json_text(json, "node", v->identity.name);
-    json_text(json, "cluster", v->identity.birth.cluster);
+    json_text(json, "cluster", v->identity.bootstrap.cluster);
     json_id(json, "cluster_id", c->cluster_id);
     json_number(json, "last", v->last);
     json_number(json, "last_term", plan->last.index != 0 ? plan->last.term : v->table.base.term);
@@ -97,10 +97,10 @@ static int recover_look(const struct cli *cli, const struct epoch_options *optio
     size_t count;
     (void)inspect_issues(inspection, &count);
     *ret = (struct plan){.directory = options->storage.directory, .view = *inspect_view(inspection)};
-    if (count > ret->view.power_lost) /* a loss of power also counts as an issue, but is no damage */
+    if (count > ret->view.power_lost) /* a loss of power also counts as an issue, but is no corruption */
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
                         "'lockstep log verify' says where; recover another survivor, or restore a backup",
-                        "%s is damaged", word);
+                        "%s is corrupt", word);
     else if (!ret->view.has_tail || ret->view.identity.state != IDENTITY_COMPLETE)
         code = cli_fail(cli, EXIT_REFUSED, "recover", "start it as it is", "%s was never part of a cluster", word);
     else if (ret->view.last >= ret->view.first) {
@@ -130,10 +130,10 @@ static int recover_run(struct cli *cli)
     int code = offline_epoch(cli, config, cli->values[NODE], &server, &options);
     if (code == EXIT_OK) code = recover_look(cli, &options, &plan);
     if (code != EXIT_OK) return code;
-    if (strcmp(plan.view.identity.birth.cluster, options.cluster) != 0)
+    if (strcmp(plan.view.identity.bootstrap.cluster, options.cluster) != 0)
         return cli_fail(cli, EXIT_REFUSED, "recover", "give the file of its own cluster",
                         "%s belongs to cluster \"%s\", %s says \"%s\"", plan.directory,
-                        plan.view.identity.birth.cluster, config, options.cluster);
+                        plan.view.identity.bootstrap.cluster, config, options.cluster);
     struct json json = json_to(stdout);
     if (cli->json) {
         json_object(&json, NULL);
@@ -143,7 +143,7 @@ static int recover_run(struct cli *cli)
     } else {
         recover_plan_show(&plan);
     }
-    code = recover_confirm(cli, plan.view.identity.birth.cluster);
+    code = recover_confirm(cli, plan.view.identity.bootstrap.cluster);
     if (code != EXIT_OK) return code;
     int rc = epoch_recover(&options, &result, why, sizeof why);
     if (rc != 0) return offline_fail(cli, rc, why);
@@ -154,7 +154,7 @@ static int recover_run(struct cli *cli)
         json_number(&json, "last", result.last.index);
         json_number(&json, "term", result.last.term);
     } else {
-        printf("done: cluster %s is %016" PRIx64 " from now on, with %s alone\n", result.birth.cluster,
+        printf("done: cluster %s is %016" PRIx64 " from now on, with %s alone\n", result.bootstrap.cluster,
                result.configuration.configuration.cluster_id, options.node);
     }
     offline_epoch_next(cli, &json, &server, config);
@@ -182,7 +182,7 @@ const struct command command_recover = {
         "With --online the survivor that runs at --to does it: it closes, makes itself the only member, and opens\n"
         "again, in a moment; clients have to connect anew.\n"
         "Exit: 5 not confirmed, in use by a running node, or, online, a majority is heard; 7 the directory is "
-        "damaged:\n"
+        "corrupt:\n"
         "nothing was changed. 6: it was begun, and is not known to be done.\n\n"
         "  lockstep recover --config lockstep.toml --node n2\n"
         "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"

@@ -55,11 +55,12 @@ const struct command command_serve = {
         "Log lines go to standard error. SIGTERM hands leadership over, finishes what runs and exits 0.\n"
         "Certificates and [access] are read again when their files change, and on SIGHUP.\n"
         "Settings: flags beat the environment (LOCKSTEP_LIMITS_RING=32MiB), which beats the file.\n"
-        "A cluster is founded once, when all nodes of the file run. Where the file lists one node, --bootstrap on its\n"
+        "A cluster is bootstrapped once, when all nodes of the file run. Where the file lists one node, --bootstrap on "
+        "its\n"
         "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"
         "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
         "Use --substitute-for only for a file that gives every old command the same effect, reply and hash.\n"
-        "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are damaged; 1 where a "
+        "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are corrupt; 1 where a "
         "later\n"
         "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",
     .overrides = true,

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* support.c - `lockstep support bundle`: asks any node for its files and the members, then each other member, and
- * writes a tar archive. No node fetches another node's files, so each node checks the right and audits the call itself. */
+ * writes a tar archive. No node fetches another node's files, so each node checks the permission and audits the call itself. */
 #include <errno.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -210,7 +210,7 @@ const struct command command_support_bundle = {
     .text = "write one file about all nodes, to ask for help",
     .details =
         "Asks any node for the members, and each member for its status, metrics, last 2,000 log lines, settings,\n"
-        "versions, kernel and mounts. Needs the right \"operate\", but no leader.\n"
+        "versions, kernel and mounts. Needs the permission \"operate\", but no leader.\n"
         "The file is a tar archive of texts, without commands, state and keys. Log lines and error texts that\n"
         "the machine itself has written are left out, because they may quote your data.\n"
         "Exit: 0 if the file was written, even if some members did not answer.\n",

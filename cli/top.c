@@ -17,7 +17,7 @@ enum { TOP_TITLE_COLUMNS = 11, TOP_VALUE_COLUMNS = 10 }; /* left and right of a 
 
 enum { CLIENTS, COUNT };
 static const struct cli_flag flags[] = {
-    [CLIENTS] = {"clients", NULL, "show the clients of the asked node: connections, waiting requests, shares"},
+    [CLIENTS] = {"clients", NULL, "show the clients of the asked node: connections, waiting requests, quotas"},
     [COUNT] = {"count", "N", "print N pictures, one below the other, and end"},
     {NULL, NULL, NULL},
 };
@@ -150,7 +150,7 @@ static void top_draw_cluster(const struct top *top, FILE *to)
 static void top_draw_clients(const struct top *top, FILE *to)
 {
     static struct table table;
-    table_begin(&table, "CLIENT|CONNS|STREAMS|COMMANDS|QUERIES|MEMORY|SHARE USED");
+    table_begin(&table, "CLIENT|CONNS|STREAMS|COMMANDS|QUERIES|MEMORY|QUOTA USED");
     for (size_t i = 0; i < top->overview->n_clients && table.rows < TABLE_ROWS_MAX; i++) {
         const Lockstep__V1__ClientView *client = top->overview->clients[i];
         table_row(&table);
@@ -160,7 +160,7 @@ static void top_draw_clients(const struct top *top, FILE *to)
         table_cell(&table, "%s", show_count(client->commands));
         table_cell(&table, "%s", show_count(client->queries));
         table_cell(&table, "%s", text_about_bytes(client->memory_bytes).text);
-        table_cell(&table, "%" PRIu32 "%%%s%s", client->share_percent, client->share[0] != 0 ? " " : "", client->share);
+        table_cell(&table, "%" PRIu32 "%%%s%s", client->quota_percent, client->quota[0] != 0 ? " " : "", client->quota);
     }
     table_shorten(&table, 0, top->screen.columns);
     fprintf(to, "Clients of %s (--to chooses the node):\n", top->overview->node);

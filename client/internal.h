@@ -168,7 +168,7 @@ enum stream_state {
     STREAM_SEEKING, /* looks for the leader -> ASKING [stream_turn] */
     STREAM_ASKING,  /* a status operation is running -> OPEN, SEEKING [found] */
     STREAM_OPEN,    /* a ProposeStream call is running -> SEEKING [stream_call_end] */
-    STREAM_DENIED,  /* the client lacks the right; final [lose] */
+    STREAM_DENIED,  /* the client lacks the permission; final [lose] */
 };
 
 struct stream_message {
@@ -303,7 +303,7 @@ bool client_may_be_forwarded(const struct lockstep_client *client);
  * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
 int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
                     struct operation **ret);
-/* Ask any node for its ids, its role, the leader and the members' addresses. Needs no right to monitor (K4). */
+/* Ask any node for its ids, its role, the leader and the members' addresses. Needs no permission to monitor (K4). */
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret);
 /* End the operation without calling its callback. */

@@ -729,7 +729,7 @@ int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *req
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
                      void *context, struct operation **ret)
 {
-    /* In plain text Status needs no right, and the node may be of a build without Locate. */
+    /* In plain text Status needs no permission, and the node may be of a build without Locate. */
     int rc =
         operation_admit(client, client->identity.context != NULL ? RPC_LOCATE : RPC_STATUS, 0, deadline_ms, true, ret);
     if (rc != 0) return rc;

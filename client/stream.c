@@ -7,7 +7,7 @@
  *
  * 1  Before a stream opens its call, it looks for the leader with a status request, because other nodes would refuse
  *    the messages. If this client cannot reach the leader, a follower forwards the stream, one command at a time.
- * 2  An answer belongs to the oldest message. If the answer is damaged or has a different number of
+ * 2  An answer belongs to the oldest message. If the answer is corrupt or has a different number of
  *    results, the call ends.
  * 3  Messages are answered in order, so the deadline of the oldest message is the next deadline of the stream.
  * 4  In a session, every message is kept until it is answered or its deadline has passed. After a loss the kept

@@ -3,7 +3,7 @@
  * from the node's log.
  * Thread: the owner's. Owns: a client for status requests, a connection to the node's local socket, the reader.
  *
- *   LOOKING -> GREETING [tail_dial: the local socket accepted our hello]  LOOKING -> PAUSING [the node is not ready]
+ *   LOOKING -> GREETING [tail_dial: the local socket accepted our handshake]  LOOKING -> PAUSING [the node is not ready]
  *   PAUSING -> LOOKING [after RETRY_MS]
  *   GREETING -> FOLLOWING [greeted: ring and page are mapped]
  *   FOLLOWING <-> ASKING [tail_ask: only the log has the entry; told]
@@ -152,10 +152,10 @@ static void no_descriptor(struct lockstep_tail *tail, int number)
 
 static void tail_dial(struct lockstep_tail *tail)
 {
-    const struct local_hello hello = {
+    const struct local_handshake handshake = {
         .kind = LOCAL_OBSERVER, .cluster_id = tail->cluster_id, .wanted_id = tail->member_id};
     struct epoll_event event = {.events = EPOLLIN};
-    int rc = local_dial(&hello, &tail->socket);
+    int rc = local_dial(&handshake, &tail->socket);
     if (rc == LOCKSTEP_ENOMEM || (rc == 0 && epoll_ctl(tail->epoll_fd, EPOLL_CTL_ADD, tail->socket, &event) != 0)) {
         no_descriptor(tail, errno);
     } else if (rc == LOCKSTEP_EUNREACHABLE) {

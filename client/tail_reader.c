@@ -61,7 +61,7 @@ static enum tail_move reader_stop(struct tail_reader *reader, int error, const c
     return TAIL_STOPPED;
 }
 
-static enum tail_move reader_damaged(struct tail_reader *reader, const char *what)
+static enum tail_move reader_corrupt(struct tail_reader *reader, const char *what)
 {
     return reader_stop(reader, LOCKSTEP_ECORRUPT,
                        "%s; look at the node's log ('lockstep log verify'), and begin a new tail", what);
@@ -114,7 +114,7 @@ static enum tail_move reader_take(struct tail_reader *reader, const struct local
     memcpy(reader->buffer + reader->part_bytes, from, bytes);
     reader->part_bytes += bytes;
     if (entry_header_read(reader->buffer, reader->part_bytes, &header) != 0 || header.index != answer->index)
-        return reader_damaged(reader, "the node sent bytes of its log that are not an entry");
+        return reader_corrupt(reader, "the node sent bytes of its log that are not an entry");
     reader->next_index = answer->index;
     if (reader->part_bytes < header.bytes) return reader_ask(reader, ret_ask);
     reader->buffer_at = 0;
@@ -193,13 +193,13 @@ enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *re
         }
         reader->lapped = true;
         return reader_ask(reader, ret_ask);
-    default: return reader_damaged(reader, "the node's ring is damaged");
+    default: return reader_corrupt(reader, "the node's ring is corrupt");
     }
 }
 
 /* --- records ------------------------------------------------------------------------------------------------------ */
 
-/* Check and open the next entry of the buffer. false = there is no entry, or it is damaged. */
+/* Check and open the next entry of the buffer. false = there is no entry, or it is corrupt. */
 static bool entry_open(struct tail_reader *reader)
 {
     struct entry_header header;
@@ -210,11 +210,11 @@ static bool entry_open(struct tail_reader *reader)
     reader->buffer_at = reader->buffer_bytes = 0; /* drop the buffer's content unless the entry is good */
     if (entry_header_read(entry, left, &header) != 0 || header.bytes > left || header.index != reader->next_index ||
         entry_body_check(entry, &header) != 0) {
-        reader_damaged(reader, "a log entry does not match its checksum");
+        reader_corrupt(reader, "a log entry does not match its checksum");
         return false;
     }
     if (reader->chained && entry_chain_check(&reader->base, &header) != 0) {
-        reader_damaged(reader, "the node's log does not continue the last entry that was read");
+        reader_corrupt(reader, "the node's log does not continue the last entry that was read");
         return false;
     }
     if (!reader->chained && header.first_position > reader->from_position &&

@@ -48,7 +48,7 @@ groups:
       lockstep_problem{code!~"no_leader|member_silent|jobs_stuck|jobs_failed",
                        code!~"quota_near|quota_reached|quota_doubled|messages_stuck|timers_late|dead_letters|entities_stopped",
                        code!~"settings_changing|settings_differ",
-                       code!~"not_founded|needs_snapshot|file_differs|tls_optional|versions_differ|upgrade_waits"}
+                       code!~"not_bootstrapped|needs_snapshot|file_differs|tls_optional|versions_differ|upgrade_waits"}
         * on (job, instance) group_left (node) lockstep_node_info == 1
     for: 1m
     labels: {severity: warning}
@@ -63,7 +63,7 @@ groups:
         {{- else if eq $code "disk_stalled" -}} Look for errors of that disk in the kernel's log.
         {{- else if eq $code "disk_low" -}} Free some space, or move its directory.
         {{- else if eq $code "disk_slow" -}} See what else uses that disk.
-        {{- else if eq $code "disk_damaged" -}} Check that disk, then restart {{ $node }}.
+        {{- else if eq $code "disk_corrupt" -}} Check that disk, then restart {{ $node }}.
         {{- else if eq $code "behind" -}} If the lag does not end, lower the load, or look at processor, disk and network.
         {{- else if eq $code "snapshot_refused" -}} See the log lines of {{ $node }} for the reason.
         {{- else if eq $code "machine_slow" -}} {{ $node }} starts the machine again after runner.call_timeout.

@@ -2,7 +2,7 @@
 # registry, name it twice below, and `kubectl apply -f` this file instead of kubernetes.yaml.
 # The driver makes a key for each pod, on the pod's computer, and renews it. No key of a node is in a Secret, so no pod
 # can read another pod's key. But anybody who may create pods or CertificateRequests in this namespace can ask for any
-# name: keep that right to operators, or limit the names with cert-manager's approver-policy.
+# name: keep that permission to operators, or limit the names with cert-manager's approver-policy.
 # A node is no client, so commands run in the pod lockstep-ops. A pod with a new volume waits for
 #   kubectl exec deploy/lockstep-ops -- lockstep member replace lockstep-2
 # A new image does not change the machine's version. When the rollout is over, run

@@ -241,7 +241,7 @@ int x509_list_read(const char *path, struct x509_list *list, char *why)
                            path, CERTIFICATES_MAX);
     }
     if (ERR_GET_REASON(ERR_peek_last_error()) != PEM_R_NO_START_LINE)
-        return tls_explain(why, LOCKSTEP_EINVAL, "%s has a damaged or incomplete certificate; copy the file again",
+        return tls_explain(why, LOCKSTEP_EINVAL, "%s has a corrupt or incomplete certificate; copy the file again",
                            path);
     if (list->count == 0)
         return tls_explain(why, LOCKSTEP_EINVAL, "%s has no certificate; name a PEM file with BEGIN CERTIFICATE", path);

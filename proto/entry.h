@@ -97,11 +97,11 @@ struct command_header {
 };
 _Static_assert(sizeof(struct command_header) == COMMAND_HEADER_BYTES, "the struct must have the layout of the format");
 
-/* The entry before a log begins, to which the next entry must chain. Index 0 = the founding of the cluster. */
+/* The entry before a log begins, to which the next entry must chain. Index 0 = the bootstrapping of the cluster. */
 struct entry_base {
     raft_index index;
     raft_term term;
-    uint32_t crc; /* header_crc of that entry; 0 at the founding */
+    uint32_t crc; /* header_crc of that entry; 0 at the bootstrapping */
     log_position next_position;
     uint64_t time_ns;
 };
@@ -134,7 +134,7 @@ void entry_seal(uint8_t *entry, struct entry_header *header);
 
 /* Copy the header at `at` and check its magic, version, checksum and length. The body is not read.
  * capacity         readable bytes at `at`
- * Errors       LOCKSTEP_EINVAL: fewer than 64 bytes; LOCKSTEP_ECORRUPT: not an entry header, damaged, or a length
+ * Errors       LOCKSTEP_EINVAL: fewer than 64 bytes; LOCKSTEP_ECORRUPT: not an entry header, corrupt, or a length
  *              that is below 64, above ENTRY_BYTES_MAX or no multiple of 8; LOCKSTEP_EVERSION: a newer format, given
  *              in ret->version
  * Any thread. */

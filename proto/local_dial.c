@@ -8,17 +8,17 @@
 #include "base/fds.h"
 #include "lockstep/errors.h"
 
-int local_dial(const struct local_hello *hello, int *ret_socket)
+int local_dial(const struct local_handshake *handshake, int *ret_socket)
 {
     struct sockaddr_un address;
-    uint8_t packet[LOCAL_HELLO_BYTES];
-    socklen_t bytes = local_address(hello->cluster_id, hello->wanted_id, &address);
+    uint8_t packet[LOCAL_HANDSHAKE_BYTES];
+    socklen_t bytes = local_address(handshake->cluster_id, handshake->wanted_id, &address);
     int rc, fd = socket(AF_UNIX, SOCK_SEQPACKET | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) return LOCKSTEP_ENOMEM;
     /* A Unix socket connects at once or fails. EAGAIN means that the backlog is full. */
     rc = connect(fd, (const struct sockaddr *)&address, bytes) == 0 ? 0 : LOCKSTEP_EUNREACHABLE;
     if (rc == 0 && !fds_is_same_user(fd)) rc = LOCKSTEP_EFOREIGN;
-    local_hello_write(hello, packet);
+    local_handshake_write(handshake, packet);
     if (rc == 0 && fds_send(fd, packet, sizeof packet, NULL, 0) != 0) rc = LOCKSTEP_ECLOSED;
     if (rc != 0) {
         close(fd);

@@ -7,12 +7,12 @@
 
 #include "proto/local_packet.h"
 
-/* Connect to the member hello->wanted_id and send the hello.
+/* Connect to the member handshake->wanted_id and send the handshake.
  * ret_socket  owned by the caller: SOCK_SEQPACKET, close-on-exec, non-blocking. Read the reply with local_greeted().
  * EUNREACHABLE: no process of this host and network namespace has the member's name, or the process is busy;
  * EFOREIGN: the process runs as another user; ECLOSED: the process closed the connection; ENOMEM: no socket
  * available, see errno. */
-int local_dial(const struct local_hello *hello, int *ret_socket);
+int local_dial(const struct local_handshake *handshake, int *ret_socket);
 
 /* Read the node's reply. 0: *ret holds a valid reply. If ret->error is 0, the reply brought the ring and the page:
  * ret_fds  owned by the caller, close-on-exec; unchanged if ret->error is not 0

@@ -11,20 +11,20 @@
 #include "lockstep/errors.h"
 
 enum {
-    HELLO_MAGIC = 0x4c48534c,  /* "LSHL" */
-    REPLY_MAGIC = 0x5248534c,  /* "LSHR" */
-    ASK_MAGIC = 0x5141534c,    /* "LSAQ" */
-    ANSWER_MAGIC = 0x5241534c, /* "LSAR" */
+    HANDSHAKE_MAGIC = 0x4c48534c, /* "LSHL" */
+    REPLY_MAGIC = 0x5248534c,     /* "LSHR" */
+    ASK_MAGIC = 0x5141534c,       /* "LSAQ" */
+    ANSWER_MAGIC = 0x5241534c,    /* "LSAR" */
 };
 
 /* The layout of the packets. */
-struct hello_packet {
+struct handshake_packet {
     uint32_t magic, version;
     uint32_t kind, group;
     uint64_t cluster_id, member_id, boot, wanted_id, wanted_boot;
     uint64_t zero;
 };
-static_assert(sizeof(struct hello_packet) == LOCAL_HELLO_BYTES,
+static_assert(sizeof(struct handshake_packet) == LOCAL_HANDSHAKE_BYTES,
               "padding would send old memory content to another process");
 
 struct reply_packet {
@@ -63,18 +63,18 @@ socklen_t local_address(uint64_t cluster_id, raft_member member_id, struct socka
     return (socklen_t)(offsetof(struct sockaddr_un, sun_path) + 1 + (size_t)length);
 }
 
-void local_hello_write(const struct local_hello *hello, uint8_t to[LOCAL_HELLO_BYTES])
+void local_handshake_write(const struct local_handshake *handshake, uint8_t to[LOCAL_HANDSHAKE_BYTES])
 {
-    const struct hello_packet p = {
-        .magic = HELLO_MAGIC,
+    const struct handshake_packet p = {
+        .magic = HANDSHAKE_MAGIC,
         .version = LOCAL_PACKET_VERSION,
-        .kind = hello->kind,
-        .group = hello->group,
-        .cluster_id = hello->cluster_id,
-        .member_id = hello->member_id,
-        .boot = hello->boot,
-        .wanted_id = hello->wanted_id,
-        .wanted_boot = hello->wanted_boot,
+        .kind = handshake->kind,
+        .group = handshake->group,
+        .cluster_id = handshake->cluster_id,
+        .member_id = handshake->member_id,
+        .boot = handshake->boot,
+        .wanted_id = handshake->wanted_id,
+        .wanted_boot = handshake->wanted_boot,
     };
     memcpy(to, &p, sizeof p);
 }
@@ -90,21 +90,21 @@ static int head_check(const uint8_t *at, size_t bytes, uint32_t magic, size_t wh
     return bytes == whole_bytes ? 0 : LOCKSTEP_EPROTO;
 }
 
-int local_hello_read(const uint8_t *at, size_t bytes, struct local_hello *ret)
+int local_handshake_read(const uint8_t *at, size_t bytes, struct local_handshake *ret)
 {
-    struct hello_packet p;
-    int rc = head_check(at, bytes, HELLO_MAGIC, sizeof p);
+    struct handshake_packet p;
+    int rc = head_check(at, bytes, HANDSHAKE_MAGIC, sizeof p);
     if (rc != 0) return rc;
     memcpy(&p, at, sizeof p);
     if (p.kind != LOCAL_FOLLOWER && p.kind != LOCAL_OBSERVER) return LOCKSTEP_EPROTO;
     if (p.zero != 0) return LOCKSTEP_EPROTO;
-    *ret = (struct local_hello){.kind = p.kind,
-                                .group = p.group,
-                                .cluster_id = p.cluster_id,
-                                .member_id = p.member_id,
-                                .boot = p.boot,
-                                .wanted_id = p.wanted_id,
-                                .wanted_boot = p.wanted_boot};
+    *ret = (struct local_handshake){.kind = p.kind,
+                                    .group = p.group,
+                                    .cluster_id = p.cluster_id,
+                                    .member_id = p.member_id,
+                                    .boot = p.boot,
+                                    .wanted_id = p.wanted_id,
+                                    .wanted_boot = p.wanted_boot};
     return 0;
 }
 

@@ -3,7 +3,7 @@
  * owns nothing.
  *
  *   dialler                                     node
- *   hello {sender, receiver, group} ----------->
+ *   handshake {sender, receiver, group} ----------->
  *            <------------ reply {node} + two descriptors: the node's ring, and a page for the dialler; or a refusal
  *   bell  <------------------------------------> bell         a single byte: look at the shared memory
  *   ask {entries that have left the ring} ----->              only observers, with a single open question
@@ -24,7 +24,7 @@
 #include "base/ids.h"
 
 enum {
-    LOCAL_HELLO_BYTES = 64,
+    LOCAL_HANDSHAKE_BYTES = 64,
     LOCAL_WHY_BYTES_MAX = 128,
     LOCAL_REPLY_BYTES = 48 + LOCAL_WHY_BYTES_MAX,
     LOCAL_FDS = 2, /* descriptors of an accepting reply: the ring and the page */
@@ -39,7 +39,7 @@ enum local_kind {
     LOCAL_OBSERVER = 2, /* any process of the same user; reads the committed log */
 };
 
-struct local_hello {
+struct local_handshake {
     uint32_t kind, group;
     uint64_t cluster_id;
     raft_member member_id; /* the sender; 0 for an observer */
@@ -80,10 +80,10 @@ struct local_answer {
 /* The socket address on which a member listens. */
 socklen_t local_address(uint64_t cluster_id, raft_member member_id, struct sockaddr_un *ret);
 
-void local_hello_write(const struct local_hello *hello, uint8_t to[LOCAL_HELLO_BYTES]);
+void local_handshake_write(const struct local_handshake *handshake, uint8_t to[LOCAL_HANDSHAKE_BYTES]);
 void local_reply_write(const struct local_reply *reply, uint8_t to[LOCAL_REPLY_BYTES]);
 /* EVERSION: another version of this protocol; EPROTO: not a valid packet. */
-int local_hello_read(const uint8_t *at, size_t bytes, struct local_hello *ret);
+int local_handshake_read(const uint8_t *at, size_t bytes, struct local_handshake *ret);
 int local_reply_read(const uint8_t *at, size_t bytes, struct local_reply *ret);
 
 void local_ask_write(const struct local_ask *ask, uint8_t to[LOCAL_ASK_BYTES]);

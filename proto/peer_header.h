@@ -54,7 +54,7 @@ void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_
 /* Copy the header at `at`, and check header and fields. The body is not read.
  * capacity    readable bytes at `at`
  * Errors  LOCKSTEP_EINVAL: header and fields are not complete yet; call again with more bytes
- *         LOCKSTEP_ECORRUPT: not a message, or damaged; the connection cannot be used any more
+ *         LOCKSTEP_ECORRUPT: not a message, or corrupt; the connection cannot be used any more
  *         LOCKSTEP_EVERSION: a newer format */
 int peer_header_read(const uint8_t *at, size_t capacity, struct peer_header *ret);
 

@@ -17,80 +17,80 @@ enum rpc_flag {
     RPC_AT_MOST_ONCE = 8,
 };
 
-/* The rights that [access] gives to a client's name, as bits of a set. No right includes another right. */
-enum right {
-    RIGHT_MONITOR = 1,
-    RIGHT_READ = 2,
-    RIGHT_WRITE = 4,
-    RIGHT_OPERATE = 8,
-    RIGHT_RECOVER = 16,
-    RIGHT_TAIL = 32,
-    RIGHT_DEPLOY = 64,
-    RIGHT_BACKUP = 128,
+/* The permissions that [access] gives to a client's name, as bits of a set. No permission includes another permission. */
+enum permission {
+    PERMISSION_MONITOR = 1,
+    PERMISSION_READ = 2,
+    PERMISSION_WRITE = 4,
+    PERMISSION_OPERATE = 8,
+    PERMISSION_RECOVER = 16,
+    PERMISSION_TAIL = 32,
+    PERMISSION_DEPLOY = 64,
+    PERMISSION_BACKUP = 128,
 };
-enum { RIGHTS_ALL = 2 * RIGHT_BACKUP - 1 };
+enum { PERMISSIONS_ALL = 2 * PERMISSION_BACKUP - 1 };
 
-/* X(name, handler, path, right, flags). A file of server/api defines the handler: `const struct method method_...`.
- * If a row has several rights, any of them opens the call. */
+/* X(name, handler, path, permission, flags). A file of server/api defines the handler: `const struct method method_...`.
+ * If a row has several permissions, any of them opens the call. */
 #define RPCS(X)                                                                                                        \
-    X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", RIGHT_WRITE, RPC_FORWARDED)                        \
-    X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", RIGHT_WRITE,                   \
+    X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", PERMISSION_WRITE, RPC_FORWARDED)                   \
+    X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", PERMISSION_WRITE,              \
       RPC_STREAMING | RPC_FORWARDED)                                                                                   \
-    X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", RIGHT_READ, RPC_FORWARDED | RPC_IDEMPOTENT)              \
-    X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", RIGHT_READ | RIGHT_TAIL, RPC_STREAMING)                  \
-    X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate", RIGHT_READ | RIGHT_WRITE | RIGHT_TAIL,                \
+    X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", PERMISSION_READ, RPC_FORWARDED | RPC_IDEMPOTENT)         \
+    X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", PERMISSION_READ | PERMISSION_TAIL, RPC_STREAMING)        \
+    X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate", PERMISSION_READ | PERMISSION_WRITE | PERMISSION_TAIL, \
       RPC_IDEMPOTENT)                                                                                                  \
-    X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", RIGHT_WRITE,                         \
+    X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", PERMISSION_WRITE,                    \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
-    X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", RIGHT_WRITE,                               \
+    X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", PERMISSION_WRITE,                          \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
-    X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", RIGHT_WRITE,                      \
+    X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", PERMISSION_WRITE,                 \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
-    X(RPC_OUTCOME, method_outcome, "/lockstep.v1.Lockstep/Outcome", RIGHT_READ, RPC_FORWARDED | RPC_IDEMPOTENT)        \
-    X(RPC_STATUS, method_status, "/lockstep.v1.Admin/Status", RIGHT_MONITOR, RPC_IDEMPOTENT)                           \
-    X(RPC_OVERVIEW, method_overview, "/lockstep.v1.Admin/Overview", RIGHT_MONITOR, RPC_IDEMPOTENT)                     \
-    X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", RIGHT_OPERATE, RPC_AT_MOST_ONCE)             \
-    X(RPC_REWIND_TIME, method_rewind_time, "/lockstep.v1.Admin/RewindTime", RIGHT_OPERATE, RPC_IDEMPOTENT)             \
-    X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", RIGHT_OPERATE, 0)                    \
-    X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", RIGHT_RECOVER, RPC_AT_MOST_ONCE)                      \
-    X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine", RIGHT_OPERATE | RIGHT_DEPLOY,     \
+    X(RPC_OUTCOME, method_outcome, "/lockstep.v1.Lockstep/Outcome", PERMISSION_READ, RPC_FORWARDED | RPC_IDEMPOTENT)   \
+    X(RPC_STATUS, method_status, "/lockstep.v1.Admin/Status", PERMISSION_MONITOR, RPC_IDEMPOTENT)                      \
+    X(RPC_OVERVIEW, method_overview, "/lockstep.v1.Admin/Overview", PERMISSION_MONITOR, RPC_IDEMPOTENT)                \
+    X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", PERMISSION_OPERATE, RPC_AT_MOST_ONCE)        \
+    X(RPC_REWIND_TIME, method_rewind_time, "/lockstep.v1.Admin/RewindTime", PERMISSION_OPERATE, RPC_IDEMPOTENT)        \
+    X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", PERMISSION_OPERATE, 0)               \
+    X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", PERMISSION_RECOVER, RPC_AT_MOST_ONCE)                 \
+    X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine",                                   \
+      PERMISSION_OPERATE | PERMISSION_DEPLOY, RPC_IDEMPOTENT)                                                          \
+    X(RPC_DESCRIBE_MACHINE, method_describe_machine, "/lockstep.v1.Admin/DescribeMachine", PERMISSION_MONITOR,         \
       RPC_IDEMPOTENT)                                                                                                  \
-    X(RPC_DESCRIBE_MACHINE, method_describe_machine, "/lockstep.v1.Admin/DescribeMachine", RIGHT_MONITOR,              \
-      RPC_IDEMPOTENT)                                                                                                  \
-    X(RPC_SUPPORT, method_support, "/lockstep.v1.Admin/Support", RIGHT_OPERATE, RPC_IDEMPOTENT)                        \
-    X(RPC_BACKUP, method_backup, "/lockstep.v1.Admin/Backup", RIGHT_BACKUP, RPC_IDEMPOTENT)                            \
-    X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", RIGHT_MONITOR, RPC_IDEMPOTENT)            \
-    X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", RIGHT_MONITOR, RPC_STREAMING)             \
-    X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", RIGHT_MONITOR,   \
-      RPC_STREAMING)                                                                                                   \
+    X(RPC_SUPPORT, method_support, "/lockstep.v1.Admin/Support", PERMISSION_OPERATE, RPC_IDEMPOTENT)                   \
+    X(RPC_BACKUP, method_backup, "/lockstep.v1.Admin/Backup", PERMISSION_BACKUP, RPC_IDEMPOTENT)                       \
+    X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", PERMISSION_MONITOR, RPC_IDEMPOTENT)       \
+    X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", PERMISSION_MONITOR, RPC_STREAMING)        \
+    X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",                  \
+      PERMISSION_MONITOR, RPC_STREAMING)                                                                               \
     X(RPC_REFLECTION_ALPHA, method_reflection, "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",       \
-      RIGHT_MONITOR, RPC_STREAMING)
+      PERMISSION_MONITOR, RPC_STREAMING)
 
 enum rpc {
-#define RPC_NAME(name, handler, path, right, flags) name,
+#define RPC_NAME(name, handler, path, permission, flags) name,
     RPCS(RPC_NAME)
 #undef RPC_NAME
 };
 
 static inline const char *rpc_path(enum rpc rpc)
 {
-#define RPC_PATH(name, handler, path, right, flags) path,
+#define RPC_PATH(name, handler, path, permission, flags) path,
     static const char *const paths[] = {RPCS(RPC_PATH)};
 #undef RPC_PATH
     return paths[rpc];
 }
 
-static inline enum right rpc_right(enum rpc rpc)
+static inline enum permission rpc_permission(enum rpc rpc)
 {
-#define RPC_RIGHT(name, handler, path, right, flags) right,
-    static const enum right rights[] = {RPCS(RPC_RIGHT)};
-#undef RPC_RIGHT
-    return rights[rpc];
+#define RPC_PERMISSION(name, handler, path, permission, flags) permission,
+    static const enum permission permissions[] = {RPCS(RPC_PERMISSION)};
+#undef RPC_PERMISSION
+    return permissions[rpc];
 }
 
 static inline bool rpc_is(enum rpc rpc, enum rpc_flag flag)
 {
-#define RPC_FLAGS(name, handler, path, right, flags) flags,
+#define RPC_FLAGS(name, handler, path, permission, flags) flags,
     static const unsigned flags[] = {RPCS(RPC_FLAGS)};
 #undef RPC_FLAGS
     return (flags[rpc] & flag) != 0;

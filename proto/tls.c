@@ -118,7 +118,7 @@ static int tls_explain_library(struct tls *tls)
     if (reason > SSL_AD_REASON_OFFSET && reason <= SSL_AD_REASON_OFFSET + UINT8_MAX)
         return tls_explain_alert(&tls->context->own, reason - SSL_AD_REASON_OFFSET, tls->why);
     if (tls->established)
-        return tls_explain(tls->why, LOCKSTEP_EPROTO, "a TLS record is damaged or forged (%s); check the network",
+        return tls_explain(tls->why, LOCKSTEP_EPROTO, "a TLS record is corrupt or forged (%s); check the network",
                            tls_library_reason());
     if (reason == SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE)
         return tls_explain(tls->why, LOCKSTEP_EHANDSHAKE,

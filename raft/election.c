@@ -253,7 +253,7 @@ void raft_handle_vote_response(struct raft *r, const struct raft_message *m)
     count_votes(r);
 }
 
-/* R12: a message was refused because its term is too far above ours. Most such messages are forged or damaged. But if
+/* R12: a message was refused because its term is too far above ours. Most such messages are forged or corrupt. But if
  * this node is new or was away for long, the two nodes would refuse each other forever. So our term rises by one step
  * if this node hears no leader, or if this node leads and does not hear the sender, which is a member. A higher term
  * promises nothing, so this is always safe. */

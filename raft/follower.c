@@ -9,7 +9,7 @@
  *   fits.
  * - The log is truncated only at an entry that contradicts ours. Late and repeated AppendEntries do not remove matching entries
  *   (T20).
- * - A leader that contradicts a committed entry, or an entry that was validated in this term, proves damage. So does a
+ * - A leader that contradicts a committed entry, or an entry that was validated in this term, proves corruption. So does a
  *   second leader in one term. Both return EPROTO and change nothing (T14).
  * - Each take sends at most one ack, for all messages and flushes before it. Entries that are not durable are
  *   acknowledged when their flush is done; heartbeats are acknowledged at once. */
@@ -150,7 +150,7 @@ int raft_handle_heartbeat(struct raft *r, const struct raft_message *m)
     int rc = raft_follow(r, m);
     if (rc != 0) return rc;
     raft_follow_round(r, h->round);
-    /* we have acknowledged this entry in this term: a missing entry is damage */
+    /* we have acknowledged this entry in this term: a missing entry is corruption */
     if (h->match_index >= r->log.base_index &&
         (h->match_index > r->log.last_index || raft_log_term_at(&r->log, h->match_index) != h->match_term))
         return LOCKSTEP_EPROTO;

@@ -21,7 +21,7 @@ enum {
     LEASE_ROUNDS = 64, /* so many rounds' begin times are kept for leases; the lease of an older round is over */
 };
 
-/* The highest valid term and index. A higher number is damage. Sums of a few valid numbers fit into 64 bits. */
+/* The highest valid term and index. A higher number is corruption. Sums of a few valid numbers fit into 64 bits. */
 #define RAFT_NUMBER_MAX (UINT64_MAX / 4)
 
 enum vote_answer { VOTE_NOT_ASKED, VOTE_ASK, VOTE_ASKED, VOTE_GRANTED, VOTE_REFUSED };

@@ -5,7 +5,7 @@
  *   truncated, the predecessor returns (T31, T32).
  * - A leader starts a change only if the previous change is finished and an entry of its own term is committed (T30). So
  *   in every log, all configurations except the newest are committed and cannot be truncated. Therefore remembering two is
- *   enough. A request to truncate an older configuration proves damage: EPROTO.
+ *   enough. A request to truncate an older configuration proves corruption: EPROTO.
  * - Voters change only through a joint configuration. The leader ends this state; if that leader fails, the next leader
  *   does (T36).
  * - A learner becomes a voter only after storing all entries that our log had a heartbeat ago. Then its ack for the next

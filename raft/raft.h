@@ -106,11 +106,11 @@ struct raft_start {
     bool campaigns_at_once; /* skip the first election timeout; only in term 0, when no leader can have a promise */
     const struct raft_term_run *runs; /* the terms of entries base_index + 1 to last_index, ascending; copied */
     uint32_t run_count;
-    /* R6: the newest configuration up to last_index, from an entry, the base record or the birth record; and the
+    /* R6: the newest configuration up to last_index, from an entry, the base record or the bootstrap record; and the
      * configuration before, which returns if the newest is truncated. configuration_before may be empty (count 0) if the
      * newest is committed. A joining node starts with both empty. The caller has checked that they are valid. */
     struct raft_configuration configuration, configuration_before;
-    raft_index configuration_index, configuration_before_index; /* their entries; 0 = the birth record */
+    raft_index configuration_index, configuration_before_index; /* their entries; 0 = the bootstrap record */
 };
 
 /* An entry of an AppendEntries. The caller has checked the entry. */
@@ -221,7 +221,7 @@ struct raft_result {
      *   EINVAL        the message is malformed or makes no sense here. Dropped; count this error
      *   EPROTO        the message proves that safety was lost somewhere: there are two leaders in a term, a leader
      *                 contradicts a committed entry, or an entry that we acknowledged is gone. Nothing was changed. Log
-     *                 the error and exit, because continuing would hide the damage (T14) */
+     *                 the error and exit, because continuing would hide the corruption (T14) */
     int error;
     raft_index
         truncated_from; /* not 0: the log was truncated. Drop all entries from this index on. raft_must_take() is true */

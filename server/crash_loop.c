@@ -6,35 +6,35 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum { STRIKES_MAX = 3, STRIKE_BYTES_MIN = 128 << 20 };
-#define STRIKES_LOOK_NS  UINT64_C(50000000)
-#define STRIKES_DELAY_NS UINT64_C(60000000000)
+enum { CRASH_LOOP_CRASHES_MAX = 3, CRASH_LOOP_BYTES_MIN = 128 << 20 };
+#define CRASH_LOOP_LOOK_NS  UINT64_C(50000000)
+#define CRASH_LOOP_DELAY_NS UINT64_C(60000000000)
 
-uint64_t strikes_open(struct strikes *strikes, const char *directory)
+uint64_t crash_loop_open(struct crash_loop *crash_loop, const char *directory)
 {
     struct stat file;
-    *strikes = (struct strikes){.over = false};
-    snprintf(strikes->path, sizeof strikes->path, "%s/strikes", directory);
-    return stat(strikes->path, &file) == 0 && file.st_size >= STRIKES_MAX ? STRIKES_DELAY_NS : 0;
+    *crash_loop = (struct crash_loop){.over = false};
+    snprintf(crash_loop->path, sizeof crash_loop->path, "%s/strikes", directory);
+    return stat(crash_loop->path, &file) == 0 && file.st_size >= CRASH_LOOP_CRASHES_MAX ? CRASH_LOOP_DELAY_NS : 0;
 }
 
-void strikes_clear(struct strikes *strikes)
+void crash_loop_clear(struct crash_loop *crash_loop)
 {
-    if (!strikes->over) (void)unlink(strikes->path);
-    strikes->over = true;
+    if (!crash_loop->over) (void)unlink(crash_loop->path);
+    crash_loop->over = true;
 }
 
-uint64_t strikes_look(struct strikes *strikes, struct node *node, uint64_t now_ns)
+uint64_t crash_loop_look(struct crash_loop *crash_loop, struct node *node, uint64_t now_ns)
 {
-    if (strikes->over) return UINT64_MAX;
-    if (now_ns < strikes->look_ns) return strikes->look_ns;
+    if (crash_loop->over) return UINT64_MAX;
+    if (now_ns < crash_loop->look_ns) return crash_loop->look_ns;
     if (node_machine_has_caught_up(node)) {
-        strikes_clear(strikes);
-    } else if (!strikes->counted && node_machine_resident_bytes(node) >= STRIKE_BYTES_MIN) {
-        FILE *file = fopen(strikes->path, "ae");
-        strikes->counted = true;
+        crash_loop_clear(crash_loop);
+    } else if (!crash_loop->counted && node_machine_resident_bytes(node) >= CRASH_LOOP_BYTES_MIN) {
+        FILE *file = fopen(crash_loop->path, "ae");
+        crash_loop->counted = true;
         if (file != NULL) (void)fputc('x', file);
         if (file != NULL) (void)fclose(file);
     }
-    return strikes->look_ns = now_ns + STRIKES_LOOK_NS;
+    return crash_loop->look_ns = now_ns + CRASH_LOOP_LOOK_NS;
 }

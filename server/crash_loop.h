@@ -9,17 +9,17 @@
 
 #include "server/node/node.h"
 
-struct strikes {
+struct crash_loop {
     char path[4096 + 16];
     bool counted, over;
     uint64_t look_ns;
 };
 
 /* Returns how long the node should wait before it starts its machine. */
-uint64_t strikes_open(struct strikes *strikes, const char *directory);
+uint64_t crash_loop_open(struct crash_loop *crash_loop, const char *directory);
 /* Call this in every turn. Returns the time of the next look; UINT64_MAX = the start is over. */
-uint64_t strikes_look(struct strikes *strikes, struct node *node, uint64_t now_ns);
+uint64_t crash_loop_look(struct crash_loop *crash_loop, struct node *node, uint64_t now_ns);
 /* The start has ended well. */
-void strikes_clear(struct strikes *strikes);
+void crash_loop_clear(struct crash_loop *crash_loop);
 
 #endif

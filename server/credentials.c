@@ -132,7 +132,7 @@ static bool credentials_read_access(struct credentials *credentials, struct outc
     struct config *config = NULL;
     struct config_error error = {""};
     struct access fresh = {.generation = credentials->access.generation};
-    /* The whole file is checked, because a misspelt table or key would silently drop rights or names. */
+    /* The whole file is checked, because a misspelt table or key would silently drop permissions or names. */
     bool good = config_read(credentials->options->config_path, &config, &error) == 0 &&
                 server_file_check(config, outcome->text) == 0 && access_read(&fresh, config, &error) == 0;
     config_close(config);
@@ -221,16 +221,16 @@ int credentials_open(const struct server_options *options, struct credentials **
     if (!tls->on) return credentials_check_exposure(options, why, why_capacity);
     struct credentials *credentials = malloc(sizeof *credentials);
     if (credentials == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_capacity, "out of memory");
-    *credentials =
-        (struct credentials){.options = options,
-                             .policy = {.peers = tls->peers, .clients = tls->clients},
-                             .sources = {
-                                 /* first, because the map says whose certificate this node has */
-                                 {.name = "rights", .read = credentials_read_access, .paths = {options->config_path}},
-                                 {.name = "certificates",
-                                  .read = credentials_read_certificates,
-                                  .paths = {tls->ca, tls->certificate, tls->key, tls->crl}},
-                             }};
+    *credentials = (struct credentials){
+        .options = options,
+        .policy = {.peers = tls->peers, .clients = tls->clients},
+        .sources = {
+            /* first, because the map says whose certificate this node has */
+            {.name = "permissions", .read = credentials_read_access, .paths = {options->config_path}},
+            {.name = "certificates",
+             .read = credentials_read_certificates,
+             .paths = {tls->ca, tls->certificate, tls->key, tls->crl}},
+        }};
     for (unsigned i = 0; i < SOURCES; i++) {
         struct credentials_source *source = &credentials->sources[i];
         struct outcome_text outcome = {0};

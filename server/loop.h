@@ -38,7 +38,7 @@ struct threads **loop_threads(struct loop *loop);
 void loop_run(struct loop *loop, const struct loop_owner *owner);
 /* End loop_run() after this round. Call from a turn or a callback. */
 void loop_end(struct loop *loop);
-/* Run the loop, without turns, until all its handles are closed, including those of transports and fronts that are
+/* Run the loop, without turns, until all its handles are closed, including those of transports and API servers that are
  * closing. Takes NULL. */
 void loop_close(struct loop *loop);
 

@@ -26,5 +26,5 @@ lib_server = static_library('server',
   'threads.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   include_directories: inc,
-  dependencies: [dep_node, dep_front, dep_uv])
-dep_server = declare_dependency(include_directories: inc, link_with: lib_server, dependencies: [dep_node, dep_front, dep_uv])
+  dependencies: [dep_node, dep_api, dep_uv])
+dep_server = declare_dependency(include_directories: inc, link_with: lib_server, dependencies: [dep_node, dep_api, dep_uv])

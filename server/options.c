@@ -92,7 +92,7 @@ enum {
     RING,
     APPEND_INFLIGHT,
     CONNECTIONS,
-    CLIENT_SHARE,
+    CLIENT_QUOTA,
     SESSIONS,
     SESSION_EXPIRY,
     EVENTS,
@@ -130,7 +130,7 @@ static const struct setting settings[SETTINGS] = {
     [DURABILITY] = {"durability", KIND_LEVEL, PLACE(node.level), 0, 0, "fsync",
                     "When a member counts a command as stored. fsync: flushed to its disk. os: written, but not "
                     "flushed, so a node whose computer crashes must be replaced. memory: as os, and the leader "
-                    "replaces that node by itself. Fixed when the cluster is founded."},
+                    "replaces that node by itself. Fixed when the cluster is bootstrapped."},
     [INSECURE] = {"insecure", KIND_SWITCH, PLACE(insecure), 0, 1, "false",
                   "Allow addresses other than loopback without [tls]. Anybody who reaches them controls the cluster."},
     [CHECK_FILE_MODES] = {"check_file_modes", KIND_SWITCH, PLACE(checks_file_modes), 0, 1, "true",
@@ -162,13 +162,13 @@ static const struct setting settings[SETTINGS] = {
                          "16MiB", "How much the leader sends to a follower ahead of the follower's answers."},
     [CONNECTIONS] = {"limits.connections", KIND_COUNT, PLACE(connections_max), 1, 1000000, "10000",
                      "Connections of clients at a time; fewer if the process may not open so many files."},
-    [CLIENT_SHARE] =
-        {"limits.client_share", KIND_COUNT, PLACE(client_share_percent), 1, 100, "25",
+    [CLIENT_QUOTA] =
+        {"limits.client_quota", KIND_COUNT, PLACE(client_quota_percent), 1, 100, "25",
          "The percentage of the node that one client may use. Without [tls] and insecure, the default is 100."},
     [SESSIONS] = {"limits.sessions", KIND_COUNT, PLACE(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536",
-                  "Open sessions at a time. Fixed when the cluster is founded."},
+                  "Open sessions at a time. Fixed when the cluster is bootstrapped."},
     [SESSION_EXPIRY] = {"limits.session_expiry", KIND_DURATION, PLACE(node.sessions.expiry_ns), 100 * MS, 86400000 * MS,
-                        "60s", "A session ends after this long without use. Fixed when the cluster is founded."},
+                        "60s", "A session ends after this long without use. Fixed when the cluster is bootstrapped."},
     [EVENTS] = {"limits.events", KIND_BYTES, PLACE(node.events_bytes), 64 * KIB, TIB, "64MiB",
                 "Memory for the newest events and commands, which watchers read; a power of two."},
     [MAP] = {"storage.map", KIND_BYTES, PLACE(node.map_bytes), TIB / 64, 64 * TIB, "1TiB",
@@ -849,14 +849,16 @@ void server_values_visit(const struct server_options *options, const struct acce
         visit(context, key, member->peer, options->origins.peer[i].text);
     }
     for (size_t i = 0; access != NULL && i < access->count; i++) {
-        char rights[128 + ACCESS_LIMITED_MAX * ACCESS_LIMITED_BYTES] = "";
-        for (unsigned right = 1; right <= RIGHTS_ALL; right *= 2)
-            if ((access->rows[i].rights & right) != 0)
-                text_append(rights, sizeof rights, "%s%s", rights[0] != 0 ? "," : "", access_right_name(right));
+        char permissions[128 + ACCESS_LIMITED_MAX * ACCESS_LIMITED_BYTES] = "";
+        for (unsigned permission = 1; permission <= PERMISSIONS_ALL; permission *= 2)
+            if ((access->rows[i].permissions & permission) != 0)
+                text_append(permissions, sizeof permissions, "%s%s", permissions[0] != 0 ? "," : "",
+                            access_permission_name(permission));
         for (unsigned k = 0; k < access->rows[i].limited_count; k++)
-            text_append(rights, sizeof rights, "%s%s", rights[0] != 0 ? "," : "", access->rows[i].limited[k]);
+            text_append(permissions, sizeof permissions, "%s%s", permissions[0] != 0 ? "," : "",
+                        access->rows[i].limited[k]);
         (void)snprintf(key, sizeof key, "access.%s", access->rows[i].name);
-        visit(context, key, rights, "file");
+        visit(context, key, permissions, "file");
     }
     for (size_t i = 0; access != NULL && i < access->map.count; i++) {
         const struct certificate_mapping *row = &access->map.rows[i];
@@ -943,8 +945,8 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = tls_options_finish(&reader);
     if (rc != 0) goto out;
     /* Such a node has only local clients, which all have the same address. */
-    if (!options->tls.on && !options->insecure && reader.sources[CLIENT_SHARE].origin == ORIGIN_DEFAULT)
-        options->client_share_percent = 100;
+    if (!options->tls.on && !options->insecure && reader.sources[CLIENT_QUOTA].origin == ORIGIN_DEFAULT)
+        options->client_quota_percent = 100;
     origins_keep(&reader);
     why[0] = 0;
     *ret = *options;

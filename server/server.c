@@ -5,11 +5,11 @@
  *   machine's file -> log -> loop -> client port -> node -> peer port (-> fault filter | shared memory) -> threads -> turns
  *
  * Start: an error goes to stderr, with the advice on a second line, and everything opened is closed again.
- * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the front answers
+ * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the API server answers
  * them. Then everything is closed in reverse order and the process exits with 0. A second signal, or STOP_MS, ends
- * the waiting. Recover (a client's call): stop as above. Then the storage begins a new life of the cluster with this
- * node alone (epoch.h), and everything is opened again in the same process. If the new life cannot begin, the node
- * opens with its directory as it was. Failure of a running node (R8, damage): the reason goes to the log and
+ * the waiting. Recover (a client's call): stop as above. Then the storage begins a new incarnation of the cluster with this
+ * node alone (epoch.h), and everything is opened again in the same process. If the new incarnation cannot begin, the node
+ * opens with its directory as it was. Failure of a running node (R8, corruption): the reason goes to the log and
  * the process ends at once, without closing. Closing could hang, since a thread may be in a flush that never
  * returns; and nothing was promised that is not durable. */
 #include "server/server.h"
@@ -48,7 +48,7 @@ enum { STOP_MS = 8000, FILES_BESIDES_CONNECTIONS = 256 };
 struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
     struct plugin_file plugin;
-    struct strikes strikes;
+    struct crash_loop crash_loop;
     struct notify notify;
     struct credentials *credentials; /* NULL without [tls] */
     struct setting_digests digests;
@@ -57,7 +57,7 @@ struct server {
     struct host *host;
     uint64_t host_due_ns; /* when the node is next told about its host */
     struct loop *loop;
-    struct front *front;
+    struct api *api;
     struct node *node;
     struct transport *transport;
     bool journal_folder_made; /* this start created the journal's folder */
@@ -78,7 +78,7 @@ static void on_bus_error(int number)
                                "the kernel's log and the data directory, then start again\n";
     (void)number;
     (void)!write(STDERR_FILENO, text, sizeof text - 1);
-    _exit(SERVER_EXIT_DAMAGED);
+    _exit(SERVER_EXIT_CORRUPT);
 }
 
 /* SIGHUP asks the next turn to read the credentials again. The handler is not libuv's, because a node has no loop while
@@ -97,7 +97,7 @@ static uint32_t process_prepare(const struct server_options *options)
 {
     const uint32_t connections = options->connections_max;
     const rlim_t besides =
-        FILES_BESIDES_CONNECTIONS + (options->listen_monitor[0] != 0 ? FRONT_MONITOR_CONNECTIONS_MAX : 0);
+        FILES_BESIDES_CONNECTIONS + (options->listen_monitor[0] != 0 ? API_MONITOR_CONNECTIONS_MAX : 0);
     const struct sigaction bus = {.sa_handler = on_bus_error, .sa_flags = (int)SA_RESETHAND};
     const struct sigaction ignore = {.sa_handler = SIG_IGN};
     const struct sigaction reload = {.sa_handler = on_reload_signal, .sa_flags = SA_RESTART};
@@ -106,7 +106,7 @@ static uint32_t process_prepare(const struct server_options *options)
     (void)sigaction(SIGPIPE, &ignore, NULL);
     struct rlimit files;
     if (getrlimit(RLIMIT_NOFILE, &files) != 0) return connections;
-    rlim_t wanted = connections + FRONT_SPARE(connections) + besides;
+    rlim_t wanted = connections + API_SPARE(connections) + besides;
     if (files.rlim_cur >= wanted) return connections;
     rlim_t before = files.rlim_cur;
     files.rlim_cur = wanted < files.rlim_max ? wanted : files.rlim_max;
@@ -114,7 +114,7 @@ static uint32_t process_prepare(const struct server_options *options)
     if (files.rlim_cur >= wanted) return connections;
     bool few = files.rlim_cur < 2 * besides;
     uint32_t sockets = (uint32_t)(few ? files.rlim_cur / 2 : files.rlim_cur - besides);
-    return MIN(connections, sockets - MIN(FRONT_SPARE(sockets), sockets / 2));
+    return MIN(connections, sockets - MIN(API_SPARE(sockets), sockets / 2));
 }
 
 /* --- turns --- */
@@ -124,7 +124,7 @@ static int server_exit_code(int error)
     switch (error) {
     case 0: return SERVER_EXIT_OK;
     case LOCKSTEP_EINVAL: return SERVER_EXIT_USAGE;
-    case LOCKSTEP_ECORRUPT: return SERVER_EXIT_DAMAGED;
+    case LOCKSTEP_ECORRUPT: return SERVER_EXIT_CORRUPT;
     default: return SERVER_EXIT_FAILED;
     }
 }
@@ -134,7 +134,7 @@ _Noreturn static void end_failed(struct server *server, int error, const char *w
     diagnostics_format(server->log, NODE_LOG_ERROR, "server", "the node ends: %s", why);
     diagnostics_close(server->log);
     /* In a running node EINVAL is no usage error. */
-    _exit(error == LOCKSTEP_ECORRUPT ? SERVER_EXIT_DAMAGED : SERVER_EXIT_FAILED);
+    _exit(error == LOCKSTEP_ECORRUPT ? SERVER_EXIT_CORRUPT : SERVER_EXIT_FAILED);
 }
 
 static void stop_begin(struct server *server, const char *why)
@@ -145,7 +145,7 @@ static void stop_begin(struct server *server, const char *why)
     if (server->recover_id == 0) notify_stop(&server->notify);
     server->stop_deadline_ns = env->now_ns(env->context) + STOP_MS * UINT64_C(1000000);
     node_stop(server->node);
-    front_stop(server->front);
+    api_stop(server->api);
 }
 
 /* Once a second, give the node the facts that the node cannot find out itself. */
@@ -155,7 +155,7 @@ static void server_host_tell(struct server *server)
     struct node_host facts = host_read(server->host, processes_spent_ns(loop_processes(server->loop)));
     facts.machine_memory_bytes = node_machine_resident_bytes(server->node);
     facts.machine_allocated_bytes = node_machine_allocated_bytes(server->node);
-    facts.connections = front_connection_count(server->front);
+    facts.connections = api_connection_count(server->api);
     facts.connections_max = server->options.connections_max;
     facts.log_lines_dropped = diagnostics_dropped(server->log);
     size_t monitor_bytes = strlen(server->options.listen_monitor) + 1;
@@ -174,7 +174,7 @@ static uint64_t server_turn(void *context)
     struct server *server = context;
     const char *why = NULL;
     node_drain(server->node);
-    front_flush(server->front);
+    api_flush(server->api);
     int failed = node_failed(server->node, &why);
     if (failed != 0) end_failed(server, failed, why);
     const struct node_env *env = loop_env(server->loop);
@@ -182,7 +182,7 @@ static uint64_t server_turn(void *context)
     uint64_t now_ns = env->now_ns(env->context);
     if (now_ns >= server->host_due_ns) server_host_tell(server);
     const uint64_t looks_ns[] = {
-        server->host_due_ns, strikes_look(&server->strikes, server->node, now_ns),
+        server->host_due_ns, crash_loop_look(&server->crash_loop, server->node, now_ns),
         credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns),
         notify_look(&server->notify, server->node, now_ns)};
     for (size_t i = 0; i < sizeof looks_ns / sizeof *looks_ns; i++) deadline = MIN(deadline, looks_ns[i]);
@@ -198,7 +198,7 @@ static uint64_t server_turn(void *context)
     bool late = env->now_ns(env->context) >= server->stop_deadline_ns;
     if (late)
         diagnostics_line(server->log, NODE_LOG_WARN, "server", "not everything finished in time: stopping anyway");
-    if (late || (node_drained(server->node) && front_drained(server->front))) loop_end(server->loop);
+    if (late || (node_drained(server->node) && api_drained(server->api))) loop_end(server->loop);
     return MIN(deadline, server->stop_deadline_ns);
 }
 
@@ -242,19 +242,19 @@ static void peer_port_log(void *context, const char *text)
 static void peer_port_audit(void *context, const char *host, const char *why)
 {
     const struct server *server = context;
-    front_audit_peer(server->front, host, why);
+    api_audit_peer(server->api, host, why);
 }
 
-static void front_log(void *context, enum node_log_level level, const char *part, const char *text)
+static void api_log(void *context, enum node_log_level level, const char *part, const char *text)
 {
     diagnostics_line(context, level, part, text);
 }
 
-static bool server_file_write(void *context, enum front_file file, struct buffer *to)
+static bool server_file_write(void *context, enum api_file file, struct buffer *to)
 {
     const struct server *server = context;
-    if (file == FRONT_FILE_LOG) return diagnostics_copy_kept(server->log, to);
-    if (file == FRONT_FILE_SYSTEM) return buffer_append(to, server->system, strlen(server->system));
+    if (file == API_FILE_LOG) return diagnostics_copy_kept(server->log, to);
+    if (file == API_FILE_SYSTEM) return buffer_append(to, server->system, strlen(server->system));
     server_values_visit(&server->options, credentials_access(server->credentials), server_value_print, to);
     return true;
 }
@@ -296,12 +296,12 @@ static int server_files_prepare(struct server *server, char *why, size_t why_cap
 static int client_port_open(struct server *server, char *why, size_t why_capacity)
 {
     const struct server_options *o = &server->options;
-    const struct front_options options = {
+    const struct api_options options = {
         .loop = loop_uv(server->loop),
         .listen = o->listen_client,
         .listen_monitor = o->listen_monitor[0] != 0 ? o->listen_monitor : NULL,
         .connections_max = o->connections_max,
-        .share_percent = o->client_share_percent,
+        .quota_percent = o->client_quota_percent,
         .grpc_message_bytes_max = o->grpc_message_bytes_max,
         .proposals_max = o->node.proposals_max,
         .queries_max = o->node.queries_max,
@@ -313,9 +313,9 @@ static int client_port_open(struct server *server, char *why, size_t why_capacit
         .file_context = server,
         .file_write = server_file_write,
         .log_context = server->log,
-        .log = front_log,
+        .log = api_log,
     };
-    return front_open(&options, &server->front, why, why_capacity);
+    return api_open(&options, &server->api, why, why_capacity);
 }
 
 /* M10: a state may reach twice its quota, and a snapshot may double its memory. The host also needs memory for the node,
@@ -340,11 +340,11 @@ static int server_node_start(struct server *server, char *why, size_t why_capaci
     o->confinement = server->options.confines ? confinement_available() : CONFINEMENT_OFF;
     if (o->confinement != CONFINEMENT_FULL)
         diagnostics_line(server->log, NODE_LOG_INFO, "server", confinement_gap(o->confinement));
-    o->machine_delay_ns = strikes_open(&server->strikes, o->data_directory);
+    o->machine_delay_ns = crash_loop_open(&server->crash_loop, o->data_directory);
     o->first_quota_bytes = server_first_quota_bytes(o);
     o->disk = disk_posix();
     o->kv = kv_lmdb();
-    const struct node_owner owner = front_node_owner(server->front);
+    const struct node_owner owner = api_node_owner(server->api);
     return node_open(o, loop_env(server->loop), &owner, &server->node, why, why_capacity);
 }
 
@@ -354,7 +354,7 @@ static int shared_memory_open(struct server *server, const struct tcp_options *t
     struct local_options local = {
         .owner = tcp->owner,
         .inner = server->transport,
-        .hello = tcp->hello,
+        .handshake = tcp->handshake,
         .self = tcp->self,
         .spin_ns = server->options.spin_ns,
         .inner_has_tls = tcp->tls != NULL,
@@ -392,7 +392,7 @@ static int peer_port_open(struct server *server, char *why, size_t why_capacity)
         .report_context = server->log,
         .report = report_transport,
     };
-    node_transport_hello(server->node, &tcp.hello);
+    node_transport_handshake(server->node, &tcp.handshake);
     for (unsigned i = 0; i < tcp.peer_count; i++) {
         tcp.peers[i].name = fault.peers[i] = node->members[i].name;
         tcp.peers[i].address = node->members[i].peer;
@@ -420,7 +420,7 @@ static int parts_open(struct server *server, char *why, size_t why_capacity)
     server_host_tell(server);
     rc = threads_open(server_thread_work, server->node, loop_threads(server->loop));
     if (rc != 0) (void)snprintf(why, why_capacity, "threads: the system refused to start another thread");
-    if (rc == 0) front_attach(server->front, server->node);
+    if (rc == 0) api_attach(server->api, server->node);
     return rc;
 }
 
@@ -433,11 +433,11 @@ static void parts_close(struct server *server)
     }
     if (server->stopping) node_finish(server->node);
     if (server->transport != NULL) server->transport->ops->close(server->transport);
-    front_close(server->front);
+    api_close(server->api);
     loop_close(server->loop);
     node_close(server->node);
     server->transport = NULL;
-    server->front = NULL;
+    server->api = NULL;
     server->loop = NULL;
     server->node = NULL;
     server->stopping = false;
@@ -478,7 +478,7 @@ static int parts_open_again(struct server *server, char *why, size_t why_capacit
 }
 
 /* Recover, after everything has stopped. ret  0: the node is open again, as the only member of the cluster's next
- * life. Or with its directory as it was, if a majority came back meanwhile or the new life could not begin. Else the
+ * incarnation. Or with its directory as it was, if a majority came back meanwhile or the new incarnation could not begin. Else the
  * process must end, and `why` says what to do. */
 static int server_recover(struct server *server, char *why, size_t why_capacity)
 {
@@ -497,7 +497,7 @@ static int server_recover(struct server *server, char *why, size_t why_capacity)
     else
         diagnostics_format(server->log, NODE_LOG_WARN, "server",
                            "recovered: cluster=%s id=%016llx member=%016llx last=%llu: this node is its only member",
-                           result.birth.cluster, (unsigned long long)result.configuration.configuration.cluster_id,
+                           result.bootstrap.cluster, (unsigned long long)result.configuration.configuration.cluster_id,
                            (unsigned long long)result.member_id, (unsigned long long)result.last.index);
     return parts_open_again(server, why, why_capacity);
 }
@@ -546,7 +546,7 @@ int server_run(const struct server_options *options)
         if (rc != 0) end_failed(server, rc, why);
     }
     notify_close(&server->notify);
-    strikes_clear(&server->strikes);
+    crash_loop_clear(&server->crash_loop);
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
     return server_close(server, SERVER_EXIT_OK, NULL);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* server.h - a node as a process: the work of `lockstep serve`.
  * Exit codes: 0 stopped by SIGTERM or SIGINT after draining · 1 failed, and a later start may succeed · 2 wrong usage or
- * configuration, nothing was created · 7 damage in the data directory, or states that differ between nodes. */
+ * configuration, nothing was created · 7 corruption in the data directory, or states that differ between nodes. */
 #ifndef LOCKSTEP_SERVER_SERVER_H
 #define LOCKSTEP_SERVER_SERVER_H
 
@@ -12,7 +12,7 @@
 #include "server/node/node.h"
 #include "storage/epoch.h"
 
-enum { SERVER_EXIT_OK = 0, SERVER_EXIT_FAILED = 1, SERVER_EXIT_USAGE = 2, SERVER_EXIT_DAMAGED = 7 };
+enum { SERVER_EXIT_OK = 0, SERVER_EXIT_FAILED = 1, SERVER_EXIT_USAGE = 2, SERVER_EXIT_CORRUPT = 7 };
 
 struct server_tls_options {
     bool on; /* the file has [tls], or a flag or the environment sets a key of [tls] */
@@ -46,7 +46,7 @@ struct server_options {
     char listen_monitor[NODE_ADDRESS_BYTES_MAX]; /* "" = no monitor port */
     uint32_t grpc_message_bytes_max;
     uint32_t connections_max;
-    uint32_t client_share_percent;
+    uint32_t client_quota_percent;
     bool shared_memory; /* peers on this host may read this node's ring; off where a test injects faults */
     uint64_t spin_ns;   /* how long to poll the shared memory before sleeping; 0 = do not poll */
     char faults[4096];  /* for tests, from LOCKSTEP_FAULTS: rules of the fault filter, or @FILE; "" = no filter */

@@ -42,7 +42,7 @@ struct runner_setup {
     uint64_t queries_bytes; /* size of `queries`; a power of two */
     struct session_limits sessions;
     struct machine_constants constants;
-    uint64_t cluster_id; /* the cluster id in the birth record */
+    uint64_t cluster_id; /* the cluster id in the bootstrap record */
 
     bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and entry 1 comes first */
     bool converts;       /* U3: another version wrote the snapshot, so the hash of its state cannot be checked */

@@ -359,7 +359,7 @@ static void open_session(struct runner *runner, struct reply *ret)
     if (command->seq != 0 &&
         sessions_count_owned(runner->sessions, command->client, address) >= command->seq) { /* E9 */
         ret->error = LOCKSTEP_EFULL;
-        ret->code = SESSIONS_CODE_SHARE;
+        ret->code = SESSIONS_CODE_QUOTA;
         return;
     }
     ret->error = sessions_begin(runner->sessions, command->session, command->client, address);

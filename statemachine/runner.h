@@ -42,7 +42,7 @@ void runner_write(struct runner *runner);
 
 /* The body of a configuration entry. */
 struct runner_configuration {
-    raft_index index; /* 0 = none: the configuration of the birth record is in force */
+    raft_index index; /* 0 = none: the configuration of the bootstrap record is in force */
     uint32_t count;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
 };

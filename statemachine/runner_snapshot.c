@@ -74,7 +74,7 @@ static void base_set(struct runner *runner, struct entry_base base)
 
 /* --- taking a snapshot: the machine's thread --------------------------------------------------------------------- */
 
-/* E7: if the configuration has a new cluster id, another life begins, and all sessions end. */
+/* E7: if the configuration has a new cluster id, another incarnation begins, and all sessions end. */
 static int apply_configuration(struct runner *runner, raft_index index, const uint8_t *body, uint32_t count)
 {
     struct configuration configuration;

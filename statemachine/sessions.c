@@ -882,7 +882,7 @@ static int session_read(struct sessions *s, const uint8_t *from)
     return seen == found && (state.highest == 0 || is_seen(session, state.highest)) ? 0 : LOCKSTEP_ECORRUPT;
 }
 
-/* Read a reply from a snapshot. ret  the number of bytes read; 0 = damaged */
+/* Read a reply from a snapshot. ret  the number of bytes read; 0 = corrupt */
 static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t bytes, uint64_t end)
 {
     struct kept_reply reply;
@@ -935,23 +935,23 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
     sessions->floor_ns = header.floor_ns;
     sessions->skipped_count = header.skipped_count;
     for (uint32_t i = 0; i < header.count; i++) {
-        if (session_read(sessions, from) != 0) goto damaged;
+        if (session_read(sessions, from) != 0) goto corrupt;
         from += sizeof(struct state_session);
         bytes -= sizeof(struct state_session);
     }
     for (uint64_t i = 0; i < header.reply_count; i++) {
         uint64_t took = reply_read(sessions, from, bytes, header.end);
-        if (took == 0) goto damaged;
+        if (took == 0) goto corrupt;
         from += took;
         bytes -= took;
     }
-    if (bytes != 0) goto damaged;
+    if (bytes != 0) goto corrupt;
     if (sessions->first == sessions->end)
         sessions->first = sessions->end = header.end;
     else
         fill_to(sessions, header.end);
     return 0;
-damaged:
+corrupt:
     empty(sessions);
     return LOCKSTEP_ECORRUPT;
 }

@@ -9,7 +9,7 @@
  *   replies  | oldest ... | {session, seq, code, index, position, bytes} | newest |     the last replies_bytes of them
  *
  * Rules, worded in README.md: E1 unique-ids; E2 window; E3 seen-outlives-the-reply; E4 expiry; E5 no-eviction; E6
- * equal-bytes; E7 end-of-a-life; E8 private-sessions; E9 session-quota.
+ * equal-bytes; E7 end-of-an-incarnation; E8 private-sessions; E9 session-quota.
  * Source: Raft thesis 6.3; RIFL (Lee et al., SOSP 2015). */
 #ifndef LOCKSTEP_STATEMACHINE_SESSIONS_H
 #define LOCKSTEP_STATEMACHINE_SESSIONS_H
@@ -25,7 +25,7 @@ enum {
     SESSIONS_WINDOW_MAX = 1024,
     SESSIONS_MAX = 1 << 20,
     SESSIONS_REPLIES_BYTES_MIN = 4096,
-    SESSIONS_CODE_SHARE = 1, /* the code beside EFULL if the owner has its share */
+    SESSIONS_CODE_QUOTA = 1, /* the code beside EFULL if the owner has reached its quota */
 };
 
 /* These limits must be the same on all replicas, because they decide which commands are applied. */

@@ -134,7 +134,7 @@ void archive_close(struct archive *a)
 int archive_base_add(struct archive *a, const struct backup_head *head)
 {
     const struct archive_base base = {backup_head_base(head), head->made_ns, head->snapshot.bytes,
-                                      head->birth.cluster_id};
+                                      head->bootstrap.cluster_id};
     if (!buffer_append(&a->bases, &base, sizeof base)) return LOCKSTEP_ENOMEM;
     archive_sort(&a->bases, sizeof base);
     return 0;

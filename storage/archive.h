@@ -33,7 +33,7 @@ struct archive_folder {
 struct archive_base {
     struct entry_base snapshot;
     uint64_t made_ns, snapshot_bytes;
-    uint64_t first_cluster_id; /* of the birth record, and so the same in all incarnations */
+    uint64_t first_cluster_id; /* of the bootstrap record, and so the same in all incarnations */
 };
 
 struct archive_log {

@@ -35,7 +35,7 @@ struct head_bytes {
     uint64_t snapshot_bytes;
     uint32_t snapshot_checksum, zero;
     uint64_t last, configuration_index;
-    uint32_t birth_bytes, configuration_bytes;
+    uint32_t bootstrap_bytes, configuration_bytes;
 };
 static_assert(sizeof(struct head_bytes) == 176, "as documented");
 
@@ -74,10 +74,11 @@ uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEA
                            .last = head->last,
                            .configuration_index = head->configuration.index};
     memcpy(h.node, head->node, strlen(head->node));
-    h.birth_bytes = birth_record_write(&head->birth, to + sizeof h);
+    h.bootstrap_bytes = bootstrap_record_write(&head->bootstrap, to + sizeof h);
     if (head->configuration.index != 0)
-        h.configuration_bytes = configuration_write(&head->configuration.configuration, to + sizeof h + h.birth_bytes);
-    h.bytes = (uint32_t)sizeof h + h.birth_bytes + h.configuration_bytes;
+        h.configuration_bytes =
+            configuration_write(&head->configuration.configuration, to + sizeof h + h.bootstrap_bytes);
+    h.bytes = (uint32_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes;
     memcpy(to, &h, sizeof h);
     h.crc = crc32c(to + CRC_FROM, h.bytes - CRC_FROM);
     memcpy(to, &h, sizeof h);
@@ -108,13 +109,13 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
                                 .last = h.last,
                                 .configuration.index = h.configuration_index};
     if (!FORMAT_IS_READ(BACKUP, h.version)) return LOCKSTEP_EVERSION;
-    if ((uint64_t)sizeof h + h.birth_bytes + h.configuration_bytes != h.bytes || h.zero != 0 || h.base_zero != 0 ||
+    if ((uint64_t)sizeof h + h.bootstrap_bytes + h.configuration_bytes != h.bytes || h.zero != 0 || h.base_zero != 0 ||
         !name_valid(h.node, sizeof h.node) || (h.configuration_index != 0) != (h.configuration_bytes != 0))
         return LOCKSTEP_ECORRUPT;
     memcpy(ret->node, h.node, sizeof ret->node);
-    int rc = birth_record_read(bytes + sizeof h, h.birth_bytes, &ret->birth);
+    int rc = bootstrap_record_read(bytes + sizeof h, h.bootstrap_bytes, &ret->bootstrap);
     if (rc == 0 && h.configuration_bytes != 0)
-        rc = configuration_read(bytes + sizeof h + h.birth_bytes, h.configuration_bytes,
+        rc = configuration_read(bytes + sizeof h + h.bootstrap_bytes, h.configuration_bytes,
                                 &ret->configuration.configuration);
     raft_index base = ret->snapshot.base.index;
     bool is_possible = (base == 0) == (h.snapshot_bytes == 0) && base <= h.last && h.configuration_index <= base;
@@ -123,7 +124,7 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
 
 struct entry_base backup_head_base(const struct backup_head *head)
 {
-    return head->snapshot.base.index != 0 ? head->snapshot.base : birth_record_base(&head->birth);
+    return head->snapshot.base.index != 0 ? head->snapshot.base : bootstrap_record_base(&head->bootstrap);
 }
 
 void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head)
@@ -132,7 +133,7 @@ void backup_summary_begin(struct backup_summary *summary, const struct backup_he
                                        .base = backup_head_base(head),
                                        .configuration = head->configuration,
                                        .versions.base = head->snapshot.base.index};
-    if (head->configuration.index == 0) summary->configuration.configuration = head->birth.configuration;
+    if (head->configuration.index == 0) summary->configuration.configuration = head->bootstrap.configuration;
     version_needs_follow(&summary->versions, &summary->configuration);
 }
 
@@ -317,7 +318,7 @@ static int backup_write_all(struct backup_writer *w, struct inspection *inspecti
         rc = inspect_snapshot_read(inspection, STORAGE_SNAPSHOT_NEWEST, backup_write_chunk, w, &offset);
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) {
             snprintf(why, why_capacity,
-                     "its snapshot is damaged at byte %" PRIu64 "; make the backup from another node", offset);
+                     "its snapshot is corrupt at byte %" PRIu64 "; make the backup from another node", offset);
             return LOCKSTEP_ECORRUPT;
         }
         if (rc != 0 && w->error == 0) {
@@ -365,7 +366,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     (void)inspect_issues(inspection, &issues);
     if (issues != 0) {
         snprintf(why, why_capacity,
-                 "the directory is damaged: 'lockstep log verify' says where; make the backup from another node");
+                 "the directory is corrupt: 'lockstep log verify' says where; make the backup from another node");
         return LOCKSTEP_ECORRUPT;
     }
     if (!v->has_tail || v->identity.state != IDENTITY_COMPLETE) {
@@ -382,7 +383,7 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
     struct backup_head head = {.made_ns = now_ns,
                                .version = BACKUP_VERSION,
                                .member_id = v->identity.member_id,
-                               .birth = v->identity.birth,
+                               .bootstrap = v->identity.bootstrap,
                                .last = v->commit};
     struct backup_writer writer;
     char reason[512] = "";
@@ -426,7 +427,7 @@ __attribute__((format(printf, 3, 4))) static int backup_refuse(struct reading *r
     return rc;
 }
 
-static int backup_damaged(struct reading *r, const char *what)
+static int backup_corrupt(struct reading *r, const char *what)
 {
     return backup_refuse(r, LOCKSTEP_ECORRUPT, "%s; take another backup", what);
 }
@@ -449,13 +450,13 @@ static int reserve(struct reading *r, size_t bytes)
     return 0;
 }
 
-/* Read exactly `bytes`. A shorter file is damaged. */
+/* Read exactly `bytes`. A shorter file is corrupt. */
 static int read_exactly(struct reading *r, void *to, size_t bytes, uint64_t offset)
 {
     size_t count = 0;
     int rc = r->source->read(r->source->context, to, bytes, offset, &count);
     if (rc != 0) return backup_refuse(r, rc, "cannot be read: %s; look at the disk", lockstep_error_text(rc));
-    return count == bytes ? 0 : backup_damaged(r, "it ends here: it was truncated, or never finished");
+    return count == bytes ? 0 : backup_corrupt(r, "it ends here: it was truncated, or never finished");
 }
 
 static int backup_read_head(struct reading *r)
@@ -466,7 +467,7 @@ static int backup_read_head(struct reading *r)
     if (rc != 0) return rc;
     if (h.magic != HEAD_MAGIC)
         return backup_refuse(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
-    if (h.bytes < sizeof h || h.bytes > BACKUP_HEAD_BYTES_MAX) return backup_damaged(r, "its head is damaged");
+    if (h.bytes < sizeof h || h.bytes > BACKUP_HEAD_BYTES_MAX) return backup_corrupt(r, "its head is corrupt");
     rc = reserve(r, h.bytes);
     if (rc == 0) rc = read_exactly(r, r->buffer, h.bytes, 0);
     if (rc != 0) return rc;
@@ -477,7 +478,7 @@ static int backup_read_head(struct reading *r)
             r, rc, "made by another version of lockstep (format %" PRIu32 ", this one knows %d); use that version",
             head.version, BACKUP_VERSION);
     }
-    if (rc != 0) return backup_damaged(r, "its head is damaged");
+    if (rc != 0) return backup_corrupt(r, "its head is corrupt");
     backup_summary_begin(&r->summary, &head);
     if (r->sink != NULL && r->sink->head != NULL) {
         rc = r->sink->head(r->sink->context, &head);
@@ -492,12 +493,12 @@ static int backup_take_chunk(struct reading *r, uint32_t count)
     const struct storage_snapshot *is = &r->summary.head.snapshot;
     if (r->summary.entries != 0 || count == 0 || count > BACKUP_SNAPSHOT_CHUNK_BYTES_MAX ||
         count > is->bytes - r->snapshot_bytes)
-        return backup_damaged(r, "a chunk of the snapshot where none can be");
+        return backup_corrupt(r, "a chunk of the snapshot where none can be");
     r->snapshot_checksum = crc32c_extend(r->snapshot_checksum, r->buffer, count);
     r->snapshot_bytes += count;
     bool last = r->snapshot_bytes == is->bytes;
     if (last && r->snapshot_checksum != is->checksum)
-        return backup_damaged(r, "the snapshot is not the one that the head names");
+        return backup_corrupt(r, "the snapshot is not the one that the head names");
     int rc = 0;
     if (r->sink != NULL && r->sink->chunk != NULL) rc = r->sink->chunk(r->sink->context, r->buffer, count);
     if (rc == 0 && last && r->sink != NULL && r->sink->snapshot_end != NULL)
@@ -509,20 +510,20 @@ static int backup_take_entry(struct reading *r, uint32_t count)
 {
     struct entry_header header;
     if (r->snapshot_bytes != r->summary.head.snapshot.bytes)
-        return backup_damaged(r, "the end of the snapshot is missing");
-    if (r->entries_ended) return backup_damaged(r, "an entry follows a machine's file");
+        return backup_corrupt(r, "the end of the snapshot is missing");
+    if (r->entries_ended) return backup_corrupt(r, "an entry follows a machine's file");
     int rc = backup_entry_read(r->buffer, count, &header);
     if (rc == LOCKSTEP_EVERSION)
         return backup_refuse(
             r, rc, "an entry of a newer version of lockstep (format %d, this one reads up to %d); use that version",
             header.version, ENTRY_VERSION);
-    if (rc != 0 || header.bytes != count) return backup_damaged(r, "an entry is damaged");
+    if (rc != 0 || header.bytes != count) return backup_corrupt(r, "an entry is corrupt");
     if (entry_chain_check(&r->summary.base, &header) != 0)
         return backup_refuse(r, LOCKSTEP_ECORRUPT,
                              "entry %" PRIu64 " does not follow entry %" PRIu64 "; take another backup", header.index,
                              r->summary.base.index);
     if (backup_summary_add(&r->summary, r->buffer, &header) != 0)
-        return backup_damaged(r, "a configuration is damaged");
+        return backup_corrupt(r, "a configuration is corrupt");
     if (r->sink == NULL || r->sink->entry == NULL) return 0;
     rc = r->sink->entry(r->sink->context, r->buffer, &header);
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
@@ -531,7 +532,7 @@ static int backup_take_entry(struct reading *r, uint32_t count)
 static int backup_take_file_chunk(struct reading *r, uint32_t count)
 {
     if (count == 0 || count > VERSION_FILE_BYTES_MAX - r->file.count)
-        return backup_damaged(r, "a chunk of a machine's file where none can be");
+        return backup_corrupt(r, "a chunk of a machine's file where none can be");
     uint8_t *more = realloc(r->file.bytes, r->file.count + count);
     if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");
     memcpy(more + r->file.count, r->buffer, count);
@@ -544,9 +545,9 @@ static int backup_take_file_chunk(struct reading *r, uint32_t count)
 static int backup_take_file_end(struct reading *r, uint32_t count)
 {
     struct version_file *file = &r->file;
-    if (file->count == 0 || count != sizeof file->id) return backup_damaged(r, "a machine's file is damaged");
+    if (file->count == 0 || count != sizeof file->id) return backup_corrupt(r, "a machine's file is corrupt");
     file->id = version_id_of(file->bytes, file->count);
-    if (memcmp(&file->id, r->buffer, count) != 0) return backup_damaged(r, "a machine's file is damaged");
+    if (memcmp(&file->id, r->buffer, count) != 0) return backup_corrupt(r, "a machine's file is corrupt");
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         r->has_file[i] |= version_same(&r->summary.versions.of[i].version.id, &file->id);
     int rc = r->sink != NULL && r->sink->file != NULL ? r->sink->file(r->sink->context, file) : 0;
@@ -557,12 +558,12 @@ static int backup_take_file_end(struct reading *r, uint32_t count)
 static int take_end(struct reading *r, uint32_t count)
 {
     struct end_bytes end;
-    if (count != sizeof end || r->file.count != 0) return backup_damaged(r, "its end is damaged");
+    if (count != sizeof end || r->file.count != 0) return backup_corrupt(r, "its end is corrupt");
     memcpy(&end, r->buffer, sizeof end);
     struct entry_base base = base_from_bytes(&end.base);
     if (end.zero != 0 || end.entries != r->summary.entries || !base_same(&base, &r->summary.base) ||
         base.index != r->summary.head.last || r->snapshot_bytes != r->summary.head.snapshot.bytes)
-        return backup_damaged(r, "it is not all that its head names");
+        return backup_corrupt(r, "it is not all that its head names");
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         if (!r->has_file[i])
             return backup_refuse(r, LOCKSTEP_ECORRUPT, "version %.12s of the machine is missing; take another backup",
@@ -577,18 +578,18 @@ static int read_part(struct reading *r)
     int rc = read_exactly(r, &part, sizeof part, r->offset);
     if (rc != 0) return rc;
     if (part.magic != PART_MAGIC || part.bytes > PART_BYTES_MAX || part.number != r->number + 1)
-        return backup_damaged(r, "a part is damaged or missing");
+        return backup_corrupt(r, "a part is corrupt or missing");
     rc = reserve(r, part.bytes);
     if (rc == 0) rc = read_exactly(r, r->buffer, part.bytes, r->offset + sizeof part);
     if (rc != 0) return rc;
-    if (part.crc != part_crc(&part, r->buffer)) return backup_damaged(r, "a part is damaged");
+    if (part.crc != part_crc(&part, r->buffer)) return backup_corrupt(r, "a part is corrupt");
     switch (part.kind) {
     case PART_CHUNK: rc = backup_take_chunk(r, part.bytes); break;
     case PART_ENTRY: rc = backup_take_entry(r, part.bytes); break;
     case PART_FILE_CHUNK: rc = backup_take_file_chunk(r, part.bytes); break;
     case PART_FILE_END: rc = backup_take_file_end(r, part.bytes); break;
     case PART_END: rc = take_end(r, part.bytes); break;
-    default: rc = backup_damaged(r, "a part of an unknown kind");
+    default: rc = backup_corrupt(r, "a part of an unknown kind");
     }
     if (rc != 0) return rc;
     r->number = part.number;
@@ -605,7 +606,7 @@ int backup_read(const struct backup_source *source, const struct backup_sink *si
     uint8_t more;
     size_t count = 0;
     if (rc == 0) rc = source->read(source->context, &more, 1, r.offset, &count);
-    if (rc == 0 && count != 0) rc = backup_damaged(&r, "there is more after its end");
+    if (rc == 0 && count != 0) rc = backup_corrupt(&r, "there is more after its end");
     free(r.buffer);
     free(r.file.bytes);
     r.summary.bytes = r.offset;

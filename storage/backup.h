@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup.h - a cluster's committed state in one file: the birth record, the newest snapshot, the entries after the
+/* backup.h - a cluster's committed state in one file: the bootstrap record, the newest snapshot, the entries after the
  * snapshot, and the files of the machine's versions that apply those entries (U2).
  *
  *   head    0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 bytes u32  16 made_ns u64  24 member_id u64
  *          32 node[64]  96 snapshot: base (40 bytes), bytes u64, checksum u32, zero u32   152 last u64
  *         160 configuration_index u64
- *         168 birth_bytes u32  172 configuration_bytes u32   176 the birth record, the configuration
+ *         168 bootstrap_bytes u32  172 configuration_bytes u32   176 the bootstrap record, the configuration
  *   part    0 magic u32  4 crc u32 (bytes 8.., with the content)  8 kind u32  12 bytes u32  16 number u64, from 1
  *          24 the content: a chunk of the snapshot | an entry | a chunk of a file | that file's SHA-256 | the end
  *   end     0 entries u64  8 the base after the last entry (40 bytes)
@@ -39,17 +39,17 @@ struct backup_head {
     uint64_t made_ns;                   /* wall clock */
     raft_member member_id;              /* of the directory that the backup was made from */
     char node[IDENTITY_NAME_BYTES_MAX]; /* name of that directory's node */
-    struct birth_record birth;
+    struct bootstrap_record bootstrap;
     struct storage_snapshot snapshot;           /* index 0 = none */
     raft_index last;                            /* newest entry in the backup, or in its snapshot's state */
-    struct storage_configuration configuration; /* in force at the snapshot; index 0 = the birth record's */
+    struct storage_configuration configuration; /* in force at the snapshot; index 0 = the bootstrap record's */
 };
 
 struct backup_summary {
     struct backup_head head;
     uint64_t entries, bytes;                    /* number of entries; size of the file */
     struct entry_base base;                     /* after the last entry */
-    struct storage_configuration configuration; /* in force after the last entry; index 0 = the birth record's */
+    struct storage_configuration configuration; /* in force after the last entry; index 0 = the bootstrap record's */
     struct version_needs versions;
 };
 
@@ -62,7 +62,7 @@ int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, con
 /* Read and check the log entry at the beginning of these bytes. EINVAL: the entry is incomplete; ECORRUPT, EVERSION. */
 int backup_entry_read(const uint8_t *bytes, size_t count, struct entry_header *ret);
 
-enum { BACKUP_HEAD_BYTES_MAX = 176 + (int)BIRTH_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX };
+enum { BACKUP_HEAD_BYTES_MAX = 176 + (int)BOOTSTRAP_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX };
 /* Returns the number of bytes. */
 uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX]);
 /* Read the head at the beginning of these bytes. ECORRUPT; EVERSION: see ret->version. */

@@ -133,10 +133,10 @@ static int follow_check_owner(struct backup_follow *f, const struct buffer *fold
         if (buffer_count(&other.bases) > 0) owner = ARCHIVE_ITEMS(struct archive_base, other.bases)->first_cluster_id;
         archive_close(&other);
     }
-    if (rc != 0 || owner == 0 || owner == head->birth.cluster_id) return rc;
+    if (rc != 0 || owner == 0 || owner == head->bootstrap.cluster_id) return rc;
     return text_fail(LOCKSTEP_EEXIST, f->fetch.why, f->fetch.why_capacity,
                      "%s: has the backup of another cluster than this cluster %s; name another folder",
-                     f->options.directory, head->birth.cluster);
+                     f->options.directory, head->bootstrap.cluster);
 }
 
 static void follow_begin_after(struct backup_follow *f, const struct backup_head *head)

@@ -203,7 +203,7 @@ static int heal_beside(struct builder *b, raft_index index)
     storage_install_beside(b->storage);
     rc = builder_work(b);
     storage_status_read(b->storage, &status);
-    if (rc != 0 || status.damaged_snapshot == 0) return rc;
+    if (rc != 0 || status.corrupt_snapshot == 0) return rc;
     return builder_refuse(b, LOCKSTEP_ENOSPC, "no space for the name of the snapshot of entry %" PRIu64 "; free some",
                           index);
 }

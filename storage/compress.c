@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* compress.c - see compress.h.
  * Level 1: the same processors apply commands at the same time, so speed matters more than size. The window limits how
- * much memory a reader allocates, even for damaged input. */
+ * much memory a reader allocates, even for corrupt input. */
 #include "storage/compress.h"
 
 #include <stdint.h>

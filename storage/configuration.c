@@ -4,7 +4,7 @@
  * configuration  0 magic u32   4 crc u32 (bytes 8..)   8 version u32   12 bytes u32 (all)
  *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u16   30 removed_count u16
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
- *               48 cluster_id u64   56 life u32   60 format_level u32
+ *               48 cluster_id u64   56 incarnation u32   60 format_level u32
  *               64 first_quota_bytes u64   72 secret[32]
  *              104 members, then removed names[64], then a struct machine_record (machine_change.h)
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
@@ -28,7 +28,7 @@ struct head_bytes {
     uint16_t member_count, removed_count;
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     uint64_t cluster_id;
-    uint32_t life, format_level;
+    uint32_t incarnation, format_level;
     struct machine_constants constants;
 };
 
@@ -68,7 +68,7 @@ bool configuration_valid(const struct configuration *c)
     unsigned before = 0, after = 0;
     if (c->member_count == 0 || c->member_count > RAFT_MEMBERS_MAX) return false;
     if (c->level < DURABILITY_LEVEL_FSYNC || c->level > DURABILITY_LEVEL_MEMORY) return false;
-    if ((c->cluster_id == 0) != (c->life == 0)) return false;
+    if ((c->cluster_id == 0) != (c->incarnation == 0)) return false;
     if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
     for (uint32_t i = 0; i < c->removed_count; i++)
         if (!text_valid(c->removed[i], sizeof c->removed[i])) return false;
@@ -92,7 +92,8 @@ bool configuration_is_joint(const struct configuration *c)
 
 bool configuration_is_newer(const struct storage_configuration *a, const struct storage_configuration *b)
 {
-    if (a->configuration.life != b->configuration.life) return a->configuration.life > b->configuration.life;
+    if (a->configuration.incarnation != b->configuration.incarnation)
+        return a->configuration.incarnation > b->configuration.incarnation;
     return a->index > b->index;
 }
 
@@ -163,7 +164,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         .session_replies_bytes = c->session_replies_bytes,
         .session_expiry_ms = c->session_expiry_ms,
         .cluster_id = c->cluster_id,
-        .life = c->life,
+        .incarnation = c->incarnation,
         .format_level = c->format_level,
         .constants = c->constants,
     };
@@ -236,7 +237,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .session_replies_bytes = head.session_replies_bytes,
         .session_expiry_ms = head.session_expiry_ms,
         .cluster_id = head.cluster_id,
-        .life = head.life,
+        .incarnation = head.incarnation,
         .member_count = head.member_count,
         .removed_count = head.removed_count,
         .format_level = head.format_level,

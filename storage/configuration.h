@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* configuration.h - the members of the group, their roles, and the settings that all members agreed on at the cluster's
- * birth. The same bytes are the body of a configuration entry, a part of the birth record, and a row in data.mdb.
+ * bootstrap. The same bytes are the body of a configuration entry, a part of the bootstrap record, and a row in data.mdb.
  *   - A configuration is in force from the moment when its entry is appended until the next configuration (R6). The
- *     birth record holds the configuration of index 0.
+ *     bootstrap record holds the configuration of index 0.
  *   - While a configuration is joint, decisions need two majorities: of the voters before the change, and of those
  *     after it.
  * Pure functions; any thread. configuration_read() treats its input as untrusted: a configuration that it returns
@@ -59,10 +59,10 @@ struct configuration {
     /* M1: limits of exactly-once sessions. They never change in a group, so all replicas decide alike. */
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     struct machine_constants constants;
-    /* The cluster of these members. Each `recover` or `backup restore` begins a new life of the cluster, with a new
-     * cluster id and the next life number. Life 1 began at the cluster's birth. */
+    /* The cluster of these members. Each `recover` or `backup restore` begins a new incarnation of the cluster, with a new
+     * cluster id and the next incarnation number. Incarnation 1 began at the cluster's bootstrap. */
     uint64_t cluster_id;
-    uint32_t life;
+    uint32_t incarnation;
     uint32_t format_level; /* U9 */
     uint32_t member_count;
     struct configuration_member members[RAFT_MEMBERS_MAX];
@@ -78,14 +78,14 @@ struct storage_configuration {
     struct configuration configuration;
 };
 
-/* Whether a is newer than b: a has a higher life, or the same life and a higher index. The life has to count first: a
- * member that began a new life may know a configuration of the old life whose index is higher than any index in its
+/* Whether a is newer than b: a has a higher incarnation, or the same incarnation and a higher index. The incarnation has to count first: a
+ * member that began a new incarnation may know a configuration of the old incarnation whose index is higher than any index in its
  * log. */
 bool configuration_is_newer(const struct storage_configuration *a, const struct storage_configuration *b);
 
 /* Whether the configuration fulfils these rules: 1 to RAFT_MEMBERS_MAX members with known roles and different ids, none
  * of them 0; a voter before the change, and a voter after; printable, non-empty names and addresses; a
- * known level; cluster id and life both set or both 0. Names may repeat: a replaced node and its replacement have the
+ * known level; cluster id and incarnation both set or both 0. Names may repeat: a replaced node and its replacement have the
  * same name. */
 bool configuration_valid(const struct configuration *configuration);
 bool configuration_is_joint(const struct configuration *configuration);
@@ -107,7 +107,7 @@ enum {
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */
 uint32_t configuration_write(const struct configuration *configuration, uint8_t to[CONFIGURATION_BYTES_MAX]);
-/* ECORRUPT: damaged, or not a valid configuration; EVERSION: another version. */
+/* ECORRUPT: corrupt, or not a valid configuration; EVERSION: another version. */
 int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *ret);
 /* The version number, after configuration_read() has returned EVERSION. */
 uint32_t configuration_version(const uint8_t *at);

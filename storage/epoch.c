@@ -18,34 +18,34 @@ static struct storage_options storage_of(const struct epoch_options *options, co
     storage.member_id = identity->member_id;
     storage.random_id = options->random_id;
     storage.start_random = (uint32_t)options->cluster_id; /* cluster_id is random and used only once */
-    storage.level = (enum durability_level)identity->birth.configuration.level;
-    storage.birth = birth_record_base(&identity->birth);
-    storage.uncommitted_bytes_max = identity->birth.configuration.uncommitted_bytes_max;
+    storage.level = (enum durability_level)identity->bootstrap.configuration.level;
+    storage.bootstrap = bootstrap_record_base(&identity->bootstrap);
+    storage.uncommitted_bytes_max = identity->bootstrap.configuration.uncommitted_bytes_max;
     return storage;
 }
 
-/* Open the storage once; that start begins the new life. */
+/* Open the storage once; that start begins the new incarnation. */
 static int epoch_begin(const struct epoch_options *options, const struct identity *identity, struct epoch_result *ret,
                        char *why, size_t why_capacity)
 {
-    struct life life = {.cluster_id = options->cluster_id,
-                        .member = {.id = identity->member_id, .role = CONFIGURATION_VOTER},
-                        .life_before = identity->joined.configuration.life,
-                        .birth = identity->birth.configuration};
-    snprintf(life.member.name, sizeof life.member.name, "%s", options->node);
-    snprintf(life.member.client, sizeof life.member.client, "%s", options->client);
-    snprintf(life.member.peer, sizeof life.member.peer, "%s", options->peer);
+    struct incarnation incarnation = {.cluster_id = options->cluster_id,
+                                      .member = {.id = identity->member_id, .role = CONFIGURATION_VOTER},
+                                      .number_before = identity->joined.configuration.incarnation,
+                                      .bootstrap = identity->bootstrap.configuration};
+    snprintf(incarnation.member.name, sizeof incarnation.member.name, "%s", options->node);
+    snprintf(incarnation.member.client, sizeof incarnation.member.client, "%s", options->client);
+    snprintf(incarnation.member.peer, sizeof incarnation.member.peer, "%s", options->peer);
     struct storage_options storage = storage_of(options, identity);
     struct builder *builder = NULL;
-    storage.new_life = &life;
+    storage.new_incarnation = &incarnation;
     int rc = builder_open(&storage, &builder, why, why_capacity);
     if (rc != 0) return rc;
     const struct storage_recovered *recovered = builder_recovered(builder);
-    *ret = (struct epoch_result){.birth = identity->birth,
+    *ret = (struct epoch_result){.bootstrap = identity->bootstrap,
                                  .member_id = identity->member_id,
                                  .configuration = recovered->configurations[recovered->configuration_count - 1],
                                  .last = recovered->last};
-    /* The new life has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the node
+    /* The new incarnation has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the node
      * stores them later. */
     struct entry_base last;
     (void)builder_finish(builder, &last);
@@ -68,9 +68,9 @@ struct restoring {
 static int take_head(void *context, const struct backup_head *head)
 {
     struct restoring *r = context;
-    r->identity.birth = head->birth;
-    memset(r->identity.birth.cluster, 0, sizeof r->identity.birth.cluster);
-    snprintf(r->identity.birth.cluster, sizeof r->identity.birth.cluster, "%s", r->options->cluster);
+    r->identity.bootstrap = head->bootstrap;
+    memset(r->identity.bootstrap.cluster, 0, sizeof r->identity.bootstrap.cluster);
+    snprintf(r->identity.bootstrap.cluster, sizeof r->identity.bootstrap.cluster, "%s", r->options->cluster);
     r->snapshot = head->snapshot;
     struct storage_options storage = storage_of(r->options, &r->identity);
     r->configuration.index = head->configuration.index;
@@ -155,7 +155,7 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
     builder_close(r.builder);
     if (rc == 0) rc = epoch_begin(options, &r.identity, ret, why, why_capacity);
     if (rc == 0) {
-        /* The birth record names members of the old cluster. This member was admitted by the new configuration. */
+        /* The bootstrap record names members of the old cluster. This member was admitted by the new configuration. */
         r.identity.joined = ret->configuration;
         rc = identity_store(directory, &r.identity);
         if (rc != 0)

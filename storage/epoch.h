@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* epoch.h - begin a new life (incarnation.h) of a cluster with a single member, from a backup or from the directory of a
+/* epoch.h - begin a new incarnation (incarnation.h) of a cluster with a single member, from a backup or from the directory of a
  * surviving node.
  *   - The new log continues the old log. All entries that are taken over count as committed.
- *   - The birth record stays, because the log's first entry follows it. New members join later, with empty
+ *   - The bootstrap record stays, because the log's first entry follows it. New members join later, with empty
  *     directories.
  * Thread: the caller's. Waits for the disk; allocates. */
 #ifndef LOCKSTEP_STORAGE_EPOCH_H
@@ -15,14 +15,15 @@
 #include "storage/storage.h"
 
 struct epoch_options {
-    struct storage_options storage; /* epoch_restore() and epoch_recover() set member_id, random_id, level and birth */
-    const char *cluster, *node;     /* names */
-    const char *client, *peer;      /* addresses of the node */
+    struct storage_options
+        storage;                /* epoch_restore() and epoch_recover() set member_id, random_id, level and bootstrap */
+    const char *cluster, *node; /* names */
+    const char *client, *peer;  /* addresses of the node */
     uint64_t cluster_id, random_id; /* new random numbers */
 };
 
 struct epoch_result {
-    struct birth_record birth;
+    struct bootstrap_record bootstrap;
     raft_member member_id;
     struct storage_configuration configuration; /* the only member, and the new cluster id */
     struct entry_base last;                     /* the configuration's entry */
@@ -34,7 +35,7 @@ struct epoch_result {
 int epoch_restore(const struct epoch_options *options, struct backup_plan *backup, struct epoch_result *ret, char *why,
                   size_t why_capacity);
 
-/* Make the directory's node the only member. After an error or a crash, either nothing has changed or the new life has
+/* Make the directory's node the only member. After an error or a crash, either nothing has changed or the new incarnation has
  * fully begun. Also accepts a directory that counts as wiped at level os or memory.
  * Errors of storage_open and identity_open; EFULL: the old configuration has too many voters to add a step of the
  * change. */

@@ -12,7 +12,7 @@
  *
  * A frame starts on a page of 4 KiB, and its header fits a sector of 512 bytes, so a crash never leaves half a header.
  * A group's record is the group's state after the frame. A repeat is the record of the previous frame: if that frame is
- * damaged, no vote is lost, and its last entry is known (J1).
+ * corrupt, no vote is lost, and its last entry is known (J1).
  * Little-endian, like the machine; entry.c asserts this. */
 #ifndef LOCKSTEP_STORAGE_FRAME_H
 #define LOCKSTEP_STORAGE_FRAME_H
@@ -67,9 +67,9 @@ uint64_t frame_bytes(const struct frame_header *header);
 void frame_header_write(struct frame_header *header, uint8_t to[FRAME_HEADER_BYTES_MAX]);
 
 /* Read and check a header. capacity: bytes readable at `at`. The caller checks whether the frame belongs at this place.
- * ECORRUPT: no frame, or damaged; EVERSION: a newer format. */
+ * ECORRUPT: no frame, or corrupt; EVERSION: a newer format. */
 int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *ret);
-/* Whether a damaged header still contains the id of this journal. The id is random, so no client's payload can imitate
+/* Whether a corrupt header still contains the id of this journal. The id is random, so no client's payload can imitate
  * a header. */
 bool frame_names_journal(const uint8_t *at, size_t capacity, uint64_t journal_id);
 

@@ -4,9 +4,9 @@
  *
  * The file `identity` stores its record twice (record_file.h).
  * identity    0 magic u32    4 crc u32 (bytes 8..)    8 format u32    12 bytes u32 (whole record)
- *            16 member_id u64   24 state u32   28 birth_bytes u32   32 name[64]   96 joined.index u64
- *           104 joined_bytes u32   108 flags u32   112 the birth record and joined.configuration, if present
- * birth       0 magic u32    4 crc u32 (bytes 8..)    8 version u32   12 bytes u32 (whole record)
+ *            16 member_id u64   24 state u32   28 bootstrap_bytes u32   32 name[64]   96 joined.index u64
+ *           104 joined_bytes u32   108 flags u32   112 the bootstrap record and joined.configuration, if present
+ * bootstrap       0 magic u32    4 crc u32 (bytes 8..)    8 version u32   12 bytes u32 (whole record)
  *            16 cluster_id u64   24 time_ns u64   32 cluster[64]   96 machine[64]   160 configuration (configuration.c)
  * Names are padded with zeros to 64 bytes; the last byte is always 0. */
 #include "storage/identity.h"
@@ -28,14 +28,14 @@
 enum {
     IDENTITY_MAGIC = 0x4449534c, /* "LSID" */
     IDENTITY_HEADER_BYTES = 112,
-    BIRTH_MAGIC = 0x5442534c, /* "LSBT" */
-    BIRTH_HEADER_BYTES = 160,
+    BOOTSTRAP_MAGIC = 0x5442534c, /* "LSBT" */
+    BOOTSTRAP_HEADER_BYTES = 160,
     CRC_FROM = 8,
 };
 enum identity_flag { HAS_OLD_FILES = 1, HAS_HEARD = 2 };
-static_assert((int)BIRTH_RECORD_BYTES_MAX == BIRTH_HEADER_BYTES + (int)CONFIGURATION_BYTES_MAX,
+static_assert((int)BOOTSTRAP_RECORD_BYTES_MAX == BOOTSTRAP_HEADER_BYTES + (int)CONFIGURATION_BYTES_MAX,
               "the header promises space for every record");
-static_assert(IDENTITY_HEADER_BYTES + (int)BIRTH_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX <=
+static_assert(IDENTITY_HEADER_BYTES + (int)BOOTSTRAP_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX <=
                   (int)RECORD_FILE_BYTES_MAX,
               "fits its file");
 
@@ -65,16 +65,16 @@ static int get_name(const uint8_t *at, char ret[IDENTITY_NAME_BYTES_MAX])
     return 0;
 }
 
-struct entry_base birth_record_base(const struct birth_record *record)
+struct entry_base bootstrap_record_base(const struct bootstrap_record *record)
 {
     return (struct entry_base){.next_position = 1, .time_ns = record->time_ns};
 }
 
-uint32_t birth_record_write(const struct birth_record *record, uint8_t to[BIRTH_RECORD_BYTES_MAX])
+uint32_t bootstrap_record_write(const struct bootstrap_record *record, uint8_t to[BOOTSTRAP_RECORD_BYTES_MAX])
 {
-    uint32_t bytes = BIRTH_HEADER_BYTES + configuration_write(&record->configuration, to + BIRTH_HEADER_BYTES);
-    little_put32(to, BIRTH_MAGIC);
-    little_put32(to + 8, BIRTH_VERSION);
+    uint32_t bytes = BOOTSTRAP_HEADER_BYTES + configuration_write(&record->configuration, to + BOOTSTRAP_HEADER_BYTES);
+    little_put32(to, BOOTSTRAP_MAGIC);
+    little_put32(to + 8, BOOTSTRAP_VERSION);
     little_put32(to + 12, bytes);
     little_put64(to + 16, record->cluster_id);
     little_put64(to + 24, record->time_ns);
@@ -84,36 +84,38 @@ uint32_t birth_record_write(const struct birth_record *record, uint8_t to[BIRTH_
     return bytes;
 }
 
-int birth_record_read(const uint8_t *at, uint32_t bytes, struct birth_record *ret)
+int bootstrap_record_read(const uint8_t *at, uint32_t bytes, struct bootstrap_record *ret)
 {
-    if (bytes < BIRTH_HEADER_BYTES || little_get32(at) != BIRTH_MAGIC) return LOCKSTEP_ECORRUPT;
+    if (bytes < BOOTSTRAP_HEADER_BYTES || little_get32(at) != BOOTSTRAP_MAGIC) return LOCKSTEP_ECORRUPT;
     if (little_get32(at + 12) != bytes || little_get32(at + 4) != crc32c(at + CRC_FROM, bytes - CRC_FROM)) {
         return LOCKSTEP_ECORRUPT;
     }
-    if (!FORMAT_IS_READ(BIRTH, little_get32(at + 8))) return LOCKSTEP_EVERSION;
-    struct birth_record record = {.cluster_id = little_get64(at + 16), .time_ns = little_get64(at + 24)};
+    if (!FORMAT_IS_READ(BOOTSTRAP, little_get32(at + 8))) return LOCKSTEP_EVERSION;
+    struct bootstrap_record record = {.cluster_id = little_get64(at + 16), .time_ns = little_get64(at + 24)};
     int rc = get_name(at + 32, record.cluster);
     if (rc == 0) rc = get_name(at + 96, record.machine);
-    if (rc == 0) rc = configuration_read(at + BIRTH_HEADER_BYTES, bytes - BIRTH_HEADER_BYTES, &record.configuration);
+    if (rc == 0)
+        rc = configuration_read(at + BOOTSTRAP_HEADER_BYTES, bytes - BOOTSTRAP_HEADER_BYTES, &record.configuration);
     if (rc == 0) *ret = record;
     return rc;
 }
 
 static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_FILE_BYTES_MAX])
 {
-    uint32_t birth_bytes = 0, joined_bytes = 0;
+    uint32_t bootstrap_bytes = 0, joined_bytes = 0;
     if (identity->state != IDENTITY_FRESH)
-        birth_bytes = birth_record_write(&identity->birth, to + IDENTITY_HEADER_BYTES);
+        bootstrap_bytes = bootstrap_record_write(&identity->bootstrap, to + IDENTITY_HEADER_BYTES);
     if (identity->state == IDENTITY_COMPLETE && identity->joined.index != 0)
-        joined_bytes = configuration_write(&identity->joined.configuration, to + IDENTITY_HEADER_BYTES + birth_bytes);
-    uint32_t bytes = IDENTITY_HEADER_BYTES + birth_bytes + joined_bytes;
+        joined_bytes =
+            configuration_write(&identity->joined.configuration, to + IDENTITY_HEADER_BYTES + bootstrap_bytes);
+    uint32_t bytes = IDENTITY_HEADER_BYTES + bootstrap_bytes + joined_bytes;
     memset(to, 0, IDENTITY_HEADER_BYTES);
     little_put32(to, IDENTITY_MAGIC);
     little_put32(to + 8, STORAGE_VERSION);
     little_put32(to + 12, bytes);
     little_put64(to + 16, identity->member_id);
     little_put32(to + 24, identity->state);
-    little_put32(to + 28, birth_bytes);
+    little_put32(to + 28, bootstrap_bytes);
     put_name(to + 32, identity->name);
     little_put64(to + 96, joined_bytes != 0 ? identity->joined.index : 0);
     little_put32(to + 104, joined_bytes);
@@ -131,22 +133,25 @@ static int identity_read(const uint8_t *at, size_t capacity, struct identity *re
         return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(STORAGE, little_get32(at + 8))) return LOCKSTEP_EVERSION;
     struct identity identity = {.member_id = little_get64(at + 16)};
-    uint32_t state = little_get32(at + 24), birth_bytes = little_get32(at + 28), joined_bytes = little_get32(at + 104);
+    uint32_t state = little_get32(at + 24), bootstrap_bytes = little_get32(at + 28),
+             joined_bytes = little_get32(at + 104);
     uint32_t flags = little_get32(at + 108);
     uint32_t known_flags = state == IDENTITY_COMPLETE ? HAS_OLD_FILES : HAS_HEARD;
     if (state > IDENTITY_COMPLETE || (flags & ~known_flags) != 0) return LOCKSTEP_ECORRUPT;
-    if ((uint64_t)birth_bytes + joined_bytes != bytes - IDENTITY_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
+    if ((uint64_t)bootstrap_bytes + joined_bytes != bytes - IDENTITY_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
     identity.joined.index = little_get64(at + 96);
     if ((identity.joined.index != 0) != (joined_bytes != 0)) return LOCKSTEP_ECORRUPT;
     if (joined_bytes != 0 && state != IDENTITY_COMPLETE) return LOCKSTEP_ECORRUPT;
-    if (identity.member_id == 0 || (state == IDENTITY_FRESH) != (birth_bytes == 0)) return LOCKSTEP_ECORRUPT;
+    if (identity.member_id == 0 || (state == IDENTITY_FRESH) != (bootstrap_bytes == 0)) return LOCKSTEP_ECORRUPT;
     identity.state = (enum identity_state)state;
     identity.has_old_files = (flags & HAS_OLD_FILES) != 0;
     identity.has_heard = (flags & HAS_HEARD) != 0;
     int rc = get_name(at + 32, identity.name);
-    if (rc == 0 && birth_bytes != 0) rc = birth_record_read(at + IDENTITY_HEADER_BYTES, birth_bytes, &identity.birth);
+    if (rc == 0 && bootstrap_bytes != 0)
+        rc = bootstrap_record_read(at + IDENTITY_HEADER_BYTES, bootstrap_bytes, &identity.bootstrap);
     if (rc == 0 && joined_bytes != 0)
-        rc = configuration_read(at + IDENTITY_HEADER_BYTES + birth_bytes, joined_bytes, &identity.joined.configuration);
+        rc = configuration_read(at + IDENTITY_HEADER_BYTES + bootstrap_bytes, joined_bytes,
+                                &identity.joined.configuration);
     if (rc == 0) *ret = identity;
     return rc;
 }
@@ -161,17 +166,17 @@ struct identity_parsed {
 
 static void name_other_part(const uint8_t *at, struct identity_parsed *ret)
 {
-    const uint8_t *birth = at + IDENTITY_HEADER_BYTES, *joined = birth + little_get32(at + 28);
+    const uint8_t *bootstrap = at + IDENTITY_HEADER_BYTES, *joined = bootstrap + little_get32(at + 28);
     ret->part = "the record";
     ret->format = little_get32(at + 8);
     ret->known = STORAGE_VERSION;
     if (ret->format != ret->known) return;
-    ret->part = "the birth record";
-    ret->format = little_get32(birth + 8);
-    ret->known = BIRTH_VERSION;
+    ret->part = "the bootstrap record";
+    ret->format = little_get32(bootstrap + 8);
+    ret->known = BOOTSTRAP_VERSION;
     if (ret->format > ret->known) return;
     ret->part = "a configuration";
-    ret->format = configuration_version(birth + BIRTH_HEADER_BYTES);
+    ret->format = configuration_version(bootstrap + BOOTSTRAP_HEADER_BYTES);
     ret->known = CONFIGURATION_VERSION;
     if (FORMAT_IS_READ(CONFIGURATION, ret->format)) ret->format = configuration_version(joined);
 }
@@ -249,7 +254,7 @@ static int identity_check_name(const struct identity_directory *directory, const
     return LOCKSTEP_EFOREIGN;
 }
 
-/* ret_alike  false: one of the file's two copies is damaged
+/* ret_alike  false: one of the file's two copies is corrupt
  * ENOTFOUND: there is no such file; `why` is not set. */
 static int identity_load(struct identity_directory *directory, struct identity *ret, bool *ret_alike, char *why,
                          size_t why_capacity)
@@ -269,7 +274,7 @@ static int identity_load(struct identity_directory *directory, struct identity *
                  directory->path, parsed.part, parsed.format, parsed.known);
         return rc;
     case LOCKSTEP_ECORRUPT:
-        snprintf(why, why_capacity, "data directory %s: both copies in its file 'identity' are damaged; %s",
+        snprintf(why, why_capacity, "data directory %s: both copies in its file 'identity' are corrupt; %s",
                  directory->path, ADVICE_LOST);
         return rc;
     default:
@@ -292,7 +297,7 @@ static int identity_of(struct identity_directory *directory, const char *name, u
     rc = identity_check_name(directory, &identity, name, why, why_capacity);
     if (rc != 0) return rc;
     directory->state = identity.state;
-    if (!alike) rc = identity_renew(directory, &identity); /* repair the damaged copy while the other copy is good */
+    if (!alike) rc = identity_renew(directory, &identity); /* repair the corrupt copy while the other copy is good */
     if (rc != 0) {
         snprintf(why, why_capacity, "data directory %s: cannot store its identity: %s; %s", directory->path,
                  lockstep_error_text(rc), ADVICE_DISK);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* identity.h - the identity of a data directory: its lock, its member id, its birth record.
+/* identity.h - the identity of a data directory: its lock, its member id, its bootstrap record.
  * I1: the member id, 64 random bits, is durable before use.
- * I2: the birth record is missing (IDENTITY_FRESH), then pending, then complete and final.
+ * I2: the bootstrap record is missing (IDENTITY_FRESH), then pending, then complete and final.
  * I3: opening refuses a locked, foreign or newer directory.
  * Files: `lock`, `identity` (a checksummed record, stored twice, replaced by rename + directory flush). Thread: loop,
  * at start. */
@@ -23,23 +23,23 @@ enum {
 
 enum identity_state { IDENTITY_FRESH = 0, IDENTITY_PENDING = 1, IDENTITY_COMPLETE = 2 };
 
-/* The base record at index 0. Identical on all members, also on those that joined later, and in every life of the
+/* The base record at index 0. Identical on all members, also on those that joined later, and in every incarnation of the
  * cluster. */
-struct birth_record {
-    uint64_t cluster_id; /* of the first life; `configuration` has the same id */
+struct bootstrap_record {
+    uint64_t cluster_id; /* of the first incarnation; `configuration` has the same id */
     uint64_t time_ns;    /* log time before the first entry; 0, so that no single clock sets it (M11) */
     char cluster[IDENTITY_NAME_BYTES_MAX];
     char machine[IDENTITY_NAME_BYTES_MAX];
-    struct configuration configuration; /* at the birth */
+    struct configuration configuration; /* at the bootstrap */
 };
 
 struct identity {
     raft_member member_id;              /* of this directory */
     char name[IDENTITY_NAME_BYTES_MAX]; /* the node's name at its first start */
     enum identity_state state;
-    struct birth_record birth; /* with PENDING and COMPLETE */
+    struct bootstrap_record bootstrap; /* with PENDING and COMPLETE */
     /* With COMPLETE, for a member that joined later: the committed configuration that admitted this member. The node
-     * finds the other members there until it has the log. Index 0 = the birth record names this member. */
+     * finds the other members there until it has the log. Index 0 = the bootstrap record names this member. */
     struct storage_configuration joined;
     /* With COMPLETE: this member replaced another member in the same directory, and the old member's files are still
      * there. storage_forget() removes them before any other file is opened. */
@@ -75,18 +75,18 @@ void identity_close(struct identity_directory *directory); /* releases the lock;
 int identity_claim(const struct disk *disk, const char *path, struct identity_directory **ret, char *why,
                    size_t why_capacity);
 
-/* Store the identity durably. EIO, ENOSPC. Asserts that no complete birth record is replaced. */
+/* Store the identity durably. EIO, ENOSPC. Asserts that no complete bootstrap record is replaced. */
 int identity_store(struct identity_directory *directory, const struct identity *identity);
 /* Like identity_store(), but may replace a complete record: a new member takes over the old member's directory
  * (forget.h). */
 int identity_renew(struct identity_directory *directory, const struct identity *identity);
 
 /* The base that the log's first entry follows. */
-struct entry_base birth_record_base(const struct birth_record *record);
+struct entry_base bootstrap_record_base(const struct bootstrap_record *record);
 
-/* The birth record as bytes, for frames and files: little-endian, versioned, checksummed. */
-enum { BIRTH_RECORD_BYTES_MAX = 32 + 2 * IDENTITY_NAME_BYTES_MAX + CONFIGURATION_BYTES_MAX };
-uint32_t birth_record_write(const struct birth_record *record, uint8_t to[BIRTH_RECORD_BYTES_MAX]);
-int birth_record_read(const uint8_t *at, uint32_t bytes, struct birth_record *ret); /* ECORRUPT, EVERSION */
+/* The bootstrap record as bytes, for frames and files: little-endian, versioned, checksummed. */
+enum { BOOTSTRAP_RECORD_BYTES_MAX = 32 + 2 * IDENTITY_NAME_BYTES_MAX + CONFIGURATION_BYTES_MAX };
+uint32_t bootstrap_record_write(const struct bootstrap_record *record, uint8_t to[BOOTSTRAP_RECORD_BYTES_MAX]);
+int bootstrap_record_read(const uint8_t *at, uint32_t bytes, struct bootstrap_record *ret); /* ECORRUPT, EVERSION */
 
 #endif

@@ -2,13 +2,14 @@
 /* incarnation.c - see incarnation.h. */
 #include "storage/incarnation.h"
 
-uint32_t life_steps(const struct life *life, const struct configuration *newest,
-                    struct configuration ret[LIFE_STEPS_MAX])
+uint32_t incarnation_steps(const struct incarnation *incarnation, const struct configuration *newest,
+                           struct configuration ret[INCARNATION_STEPS_MAX])
 {
     struct configuration now = *newest;
-    uint32_t count = 0, before = newest->life > life->life_before ? newest->life : life->life_before;
-    now.cluster_id = life->cluster_id;
-    now.life = before + 1;
+    uint32_t count = 0, before = newest->incarnation > incarnation->number_before ? newest->incarnation
+                                                                                  : incarnation->number_before;
+    now.cluster_id = incarnation->cluster_id;
+    now.incarnation = before + 1;
     if (configuration_is_joint(&now)) {
         configuration_end_joint(&now);
         ret[count++] = now;
@@ -17,12 +18,12 @@ uint32_t life_steps(const struct life *life, const struct configuration *newest,
     struct configuration *joint = &ret[count], alone = now;
     *joint = now;
     alone.member_count = joint->member_count = 1;
-    alone.members[0] = joint->members[0] = life->member;
+    alone.members[0] = joint->members[0] = incarnation->member;
     alone.members[0].role = CONFIGURATION_VOTER;
     joint->members[0].role = CONFIGURATION_INCOMING;
     for (uint32_t i = 0; i < now.member_count; i++) {
         if (now.members[i].role != CONFIGURATION_VOTER) continue;
-        if (now.members[i].id == life->member.id) {
+        if (now.members[i].id == incarnation->member.id) {
             joint->members[0].role = CONFIGURATION_VOTER;
             continue;
         }

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* incarnation.h - the next life of a cluster, which begins with a single member.
- *   - A new life has a new cluster id and the next life number; both are in its configurations. Because of the new id,
- *     no node listens to members of the old life (I1).
- *   - The new life begins with up to three configurations after the log's last entry. They lead in legal steps (R6)
+/* incarnation.h - the next incarnation of a cluster, which begins with a single member.
+ *   - A new incarnation has a new cluster id and the next incarnation number; both are in its configurations. Because of the new id,
+ *     no node listens to members of the old incarnation (I1).
+ *   - The new incarnation begins with up to three configurations after the log's last entry. They lead in legal steps (R6)
  *     from the old members to the single member, so every node that receives this log later can follow them.
- *   - storage_open() appends these configurations (storage_options.new_life). They take effect in the same transaction
- *     that makes the start count. A crash before that transaction leaves the old life unchanged.
+ *   - storage_open() appends these configurations (storage_options.new_incarnation). They take effect in the same transaction
+ *     that makes the start count. A crash before that transaction leaves the old incarnation unchanged.
  * Pure functions; any thread. */
 #ifndef LOCKSTEP_STORAGE_INCARNATION_H
 #define LOCKSTEP_STORAGE_INCARNATION_H
@@ -14,18 +14,18 @@
 
 #include "storage/configuration.h"
 
-enum { LIFE_STEPS_MAX = 3 };
+enum { INCARNATION_STEPS_MAX = 3 };
 
-struct life {
+struct incarnation {
     uint64_t cluster_id;                /* a new random number */
     struct configuration_member member; /* the only member; its id is the directory's */
-    uint32_t life_before;               /* the highest life number that this node knows from outside its log */
-    struct configuration birth;         /* used if the log holds no configuration */
+    uint32_t number_before;             /* the highest incarnation number that this node knows from outside its log */
+    struct configuration bootstrap;     /* used if the log holds no configuration */
 };
 
-/* Write the configurations that lead from `newest` to the new life. The last of them has the single member.
+/* Write the configurations that lead from `newest` to the new incarnation. The last of them has the single member.
  * Returns their number; 0: `newest` has so many voters that the steps have no space for another member. */
-uint32_t life_steps(const struct life *life, const struct configuration *newest,
-                    struct configuration ret[LIFE_STEPS_MAX]);
+uint32_t incarnation_steps(const struct incarnation *incarnation, const struct configuration *newest,
+                           struct configuration ret[INCARNATION_STEPS_MAX]);
 
 #endif

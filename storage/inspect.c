@@ -2,7 +2,7 @@
 /* inspect.c - see inspect.h.
  * Takes the same steps as a start, but writes nothing: identity, boot, state record, journal page, replay of the
  * journal (recovery.c). A start stops at the first problem. Here each problem becomes an issue, and the steps that do
- * not depend on the damaged part still run. */
+ * not depend on the corrupt part still run. */
 #include "storage/inspect.h"
 
 #include <inttypes.h>
@@ -28,7 +28,7 @@ struct inspection {
     struct kv_txn *txn;
     struct journal journal;
     struct recovery recovery;
-    struct entry_base stored; /* after the last entry in data.mdb; only index and crc if that entry is damaged */
+    struct entry_base stored; /* after the last entry in data.mdb; only index and crc if that entry is corrupt */
     struct inspect_view view;
     uint8_t *entry; /* ENTRY_BYTES_MAX: an entry from the journal, or a chunk of a snapshot */
     char snapshot_name[SNAPSHOT_NAME_BYTES];
@@ -103,7 +103,7 @@ static void look_at_boot(struct inspection *i)
                   "is missing, and the node was part of a cluster: it never started, or promises were lost; %s",
                   ADVICE_LOST);
         return;
-    case LOCKSTEP_ECORRUPT: found(i, rc, "boot", 0, 0, "is damaged; %s", ADVICE_LOST); return;
+    case LOCKSTEP_ECORRUPT: found(i, rc, "boot", 0, 0, "is corrupt; %s", ADVICE_LOST); return;
     case LOCKSTEP_EVERSION: found_format(i, "boot", 0, 0, "is", boot.version, BOOT_VERSION); return;
     default:
         found(i, rc, "boot", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
@@ -112,7 +112,8 @@ static void look_at_boot(struct inspection *i)
     i->view.has_boot = true;
     i->view.boot = boot;
     uint64_t host_boot = 0;
-    enum durability_level level = v->has_identity ? (enum durability_level)v->identity.birth.configuration.level : 0;
+    enum durability_level level =
+        v->has_identity ? (enum durability_level)v->identity.bootstrap.configuration.level : 0;
     (void)i->options.disk->host_boot(i->options.disk->context, &host_boot);
     i->view.power_lost = boot.stored != 0 && boot_counts_as_wiped(&boot, level, host_boot);
     if (i->view.power_lost)
@@ -151,7 +152,7 @@ static void look_at_table(struct inspection *i)
         found_format(i, "data.mdb", UINT64_MAX, 0, "its state record is", table.format, STORAGE_VERSION);
         return;
     case LOCKSTEP_ECORRUPT:
-        found(i, rc, "data.mdb", UINT64_MAX, 0, "its state record is damaged, votes may be lost; %s", ADVICE_LOST);
+        found(i, rc, "data.mdb", UINT64_MAX, 0, "its state record is corrupt, votes may be lost; %s", ADVICE_LOST);
         return;
     default:
         found(i, rc, "data.mdb", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
@@ -201,7 +202,7 @@ static void look_at_journal(struct inspection *i)
                   "it; if not, promises were lost: %s",
                   directory, ADVICE_LOST);
         return;
-    case LOCKSTEP_ECORRUPT: found(i, rc, "journal", 0, 0, "its first page is damaged; %s", ADVICE_LOST); return;
+    case LOCKSTEP_ECORRUPT: found(i, rc, "journal", 0, 0, "its first page is corrupt; %s", ADVICE_LOST); return;
     case LOCKSTEP_EVERSION: found_format(i, "journal", 0, 0, "is", i->journal.version, JOURNAL_VERSION); return;
     default:
         found(i, rc, "journal", UINT64_MAX, 0, "cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
@@ -221,7 +222,7 @@ static void look_at_journal(struct inspection *i)
     if (rc != 0) {
         uint64_t lap, offset;
         journal_next(&v->table.shape, &i->recovery.end, &lap, &offset); /* the frame at which the replay stopped */
-        /* the text begins with the damaged file's name */
+        /* the text begins with the corrupt file's name */
         bool log = strncmp(why, "log: ", 5) == 0;
         const char *text = log ? why + 5 : strncmp(why, "journal: ", 9) == 0 ? why + 9 : why;
         found(i, rc, log ? "data.mdb" : "journal", log ? UINT64_MAX : offset, 0, "%s", text);
@@ -250,12 +251,13 @@ static void look_at_versions(struct inspection *i)
             version_needs_follow(needs, &next);
 }
 
-/* Find the newest readable configuration: in the journal's tail, else in data.mdb, else in the birth record. */
+/* Find the newest readable configuration: in the journal's tail, else in data.mdb, else in the bootstrap record. */
 static void look_at_configuration(struct inspection *i)
 {
     struct inspect_view *v = &i->view;
     struct storage_configuration *to = &v->configuration;
-    if (v->has_identity && v->identity.state == IDENTITY_COMPLETE) to->configuration = v->identity.birth.configuration;
+    if (v->has_identity && v->identity.state == IDENTITY_COMPLETE)
+        to->configuration = v->identity.bootstrap.configuration;
     if (v->has_identity && v->identity.joined.index != 0) *to = v->identity.joined;
     if (!v->has_table) return;
     raft_index index = v->table.configuration_index;
@@ -264,7 +266,7 @@ static void look_at_configuration(struct inspection *i)
     if (index != 0) rc = table_configuration_read(i->options.kv, i->txn, index, &read.configuration);
     if (rc == 0 && !configuration_is_newer(to, &read)) *to = read;
     if (rc == LOCKSTEP_ECORRUPT)
-        found(i, rc, "data.mdb", UINT64_MAX, index, "the configuration of entry %" PRIu64 " is damaged or missing; %s",
+        found(i, rc, "data.mdb", UINT64_MAX, index, "the configuration of entry %" PRIu64 " is corrupt or missing; %s",
               index, ADVICE_LOST);
     if (rc == LOCKSTEP_EVERSION) {
         const void *value;
@@ -381,7 +383,7 @@ int inspect_entry(struct inspection *i, raft_index index, const uint8_t **ret_en
 void inspect_configuration(struct inspection *i, raft_index at, struct storage_configuration *ret)
 {
     uint64_t index = 0;
-    *ret = (struct storage_configuration){.configuration = i->view.identity.birth.configuration};
+    *ret = (struct storage_configuration){.configuration = i->view.identity.bootstrap.configuration};
     if (!i->view.has_table) return;
     while (i->options.kv->seek(i->txn, TABLE_CONFIGURATIONS, index + 1, &index) == 0 && index <= at) {
         struct configuration read;
@@ -405,7 +407,7 @@ static void found_entry(struct inspection *i, raft_index index, int rc, const st
         found(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; look at the disk", index);
     else
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", offset, index, "entry %" PRIu64 " is %s; %s", index,
-              value == NULL ? "missing" : "damaged", ADVICE_LOST);
+              value == NULL ? "missing" : "corrupt", ADVICE_LOST);
 }
 
 /* Check the rows that belong to an entry: the run of its term, and its configuration. */
@@ -434,7 +436,7 @@ static int verify_log(struct inspection *i)
     struct storage_term_run *runs = NULL;
     int rc = table_runs_read(i->options.kv, i->txn, &v->table, 0, &runs);
     if (rc == LOCKSTEP_ENOMEM) return rc;
-    if (rc != 0) found(i, rc, "data.mdb", UINT64_MAX, 0, "the table of terms is damaged; %s", ADVICE_LOST);
+    if (rc != 0) found(i, rc, "data.mdb", UINT64_MAX, 0, "the table of terms is corrupt; %s", ADVICE_LOST);
     const struct storage_term_run *run = runs, *end = runs != NULL ? runs + v->table.run_count : NULL;
     struct entry_base base = v->table.base;
     bool chained = true;
@@ -522,11 +524,11 @@ void inspect_verify_snapshot(struct inspection *i)
               "is missing, and data.mdb names it; %s", ADVICE_LOST);
         return;
     }
-    uint64_t at = 0; /* of the damaged chunk in the file */
+    uint64_t at = 0; /* of the corrupt chunk in the file */
     if (head.chunk_bytes != 0)
         at = SNAPSHOT_FILE_HEAD_BYTES + offset / head.chunk_bytes * (SNAPSHOT_CHUNK_HEAD_BYTES + head.chunk_bytes);
     found(i, rc, i->snapshot_name, at, is.base.index,
-          "the state after entry %" PRIu64 " is damaged at its byte %" PRIu64 "; %s", is.base.index, offset,
+          "the state after entry %" PRIu64 " is corrupt at its byte %" PRIu64 "; %s", is.base.index, offset,
           ADVICE_LOST);
 }
 
@@ -561,7 +563,7 @@ int inspect_verify(struct inspection *i)
         uint64_t offset = UINT64_MAX;
         rc = inspect_entry(i, index, &entry, &header, NULL, &offset);
         if (rc != 0)
-            found(i, LOCKSTEP_ECORRUPT, "journal", offset, index, "entry %" PRIu64 " is damaged; %s", index,
+            found(i, LOCKSTEP_ECORRUPT, "journal", offset, index, "entry %" PRIu64 " is corrupt; %s", index,
                   ADVICE_LOST);
     }
     inspect_verify_snapshot(i);

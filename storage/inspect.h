@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* inspect.h - examine a data directory while no node runs: read its content and find damage.
+/* inspect.h - examine a data directory while no node runs: read its content and find corruption.
  *   - Nothing is written or repaired. The result is the state that the next start would find.
  *   - The directory stays locked, so no node can start there.
- *   - Damage is not an error: each damage becomes an issue, and the undamaged parts are still read.
+ *   - Corruption is not an error: each corruption becomes an issue, and the intact parts are still read.
  * Thread: the caller's; one at a time. Owns: the lock and the open files. Allocates. */
 #ifndef LOCKSTEP_STORAGE_INSPECT_H
 #define LOCKSTEP_STORAGE_INSPECT_H
@@ -33,10 +33,10 @@ struct inspect_options {
 
 /* A problem in the directory. */
 struct inspect_issue {
-    int error; /* ECORRUPT: damage; EVERSION: a newer format; EIO: unreadable; EFOREIGN: another directory's file */
+    int error; /* ECORRUPT: corruption; EVERSION: a newer format; EIO: unreadable; EFOREIGN: another directory's file */
     const char *file; /* name within the directory */
     uint64_t offset;  /* within the file; UINT64_MAX = unknown, or the whole file */
-    raft_index index; /* of the damaged entry; 0 = none, or unknown */
+    raft_index index; /* of the corrupt entry; 0 = none, or unknown */
     char text[512];   /* the problem and the next step */
 };
 
@@ -45,7 +45,7 @@ struct inspect_issue {
 struct inspect_view {
     bool has_identity, has_boot, has_table, has_journal;
     bool has_tail; /* the journal was replayed: hard_state, commit and last are as the next start will find them */
-    /* The host went down at level os or memory; also an issue. The other fields are as a new life would find them. */
+    /* The host went down at level os or memory; also an issue. The other fields are as a new incarnation would find them. */
     bool power_lost;
     struct identity identity;
     struct boot boot;
@@ -57,7 +57,7 @@ struct inspect_view {
     raft_index first, stored, last, commit;     /* the log is first..last; data.mdb holds the entries up to `stored` */
     raft_term last_term;                        /* of entry `last` */
     uint64_t tail_bytes;                        /* of entries that only the journal holds */
-    struct storage_configuration configuration; /* the newest, committed or not; index 0 = the birth record's */
+    struct storage_configuration configuration; /* the newest, committed or not; index 0 = the bootstrap record's */
     struct storage_configuration committed;     /* the newest that is known to be committed */
     struct version_needs versions;              /* for the committed entries after the snapshot */
 };
@@ -81,16 +81,16 @@ void inspect_verify_versions(struct inspection *inspection);
 int inspect_version(struct inspection *inspection, const struct version_id *id, struct version_file *ret);
 
 /* Read and check an entry; valid until the next call. ret_file, ret_offset: where the entry was found; may be NULL.
- * ENOTFOUND: not in first..last; ECORRUPT: damaged or missing; EVERSION; EIO. */
+ * ENOTFOUND: not in first..last; ECORRUPT: corrupt or missing; EVERSION; EIO. */
 int inspect_entry(struct inspection *inspection, raft_index index, const uint8_t **ret_entry,
                   struct entry_header *ret_header, const char **ret_file, uint64_t *ret_offset);
 
-/* The committed configuration in force at entry `at`, which data.mdb holds or has compacted; index 0 = the birth
+/* The committed configuration in force at entry `at`, which data.mdb holds or has compacted; index 0 = the bootstrap
  * record's. */
 void inspect_configuration(struct inspection *inspection, raft_index at, struct storage_configuration *ret);
 
 /* Call `frame` for each frame after Q, in order: the frames that the next start replays. Stops at the first frame that
- * does not chain. That is the journal's end or damage; inspect_verify() finds out which. */
+ * does not chain. That is the journal's end or corruption; inspect_verify() finds out which. */
 struct inspect_frame {
     struct frame_header header;
     uint64_t offset, bytes;
@@ -104,7 +104,7 @@ void inspect_snapshot(struct inspection *inspection, enum storage_which which, s
 /* Read a snapshot and call `chunk` for each chunk, in order. Each chunk is checked before the call; the checksum of the
  * whole snapshot is checked at the end.
  * chunk  an error from this function ends the reading and is returned
- * ENOTFOUND: no snapshot, or an incomplete one; ECORRUPT: *ret_offset is the damaged chunk's place; EIO. */
+ * ENOTFOUND: no snapshot, or an incomplete one; ECORRUPT: *ret_offset is the corrupt chunk's place; EIO. */
 int inspect_snapshot_read(struct inspection *inspection, enum storage_which which,
                           int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
                           uint64_t *ret_offset);

@@ -64,7 +64,7 @@ void journal_next(const struct journal_shape *shape, const struct journal_place 
     *ret_offset = wraps ? FIRST_OFFSET : last->offset;
 }
 
-struct journal_place journal_birth(void)
+struct journal_place journal_bootstrap(void)
 {
     return (struct journal_place){.lap = 1, .offset = FIRST_OFFSET};
 }

@@ -65,7 +65,7 @@ uint64_t journal_linear(const struct journal_shape *shape, uint64_t lap, uint64_
 void journal_next(const struct journal_shape *shape, const struct journal_place *last, uint64_t *ret_lap,
                   uint64_t *ret_offset);
 /* The place before the first frame of a new journal. */
-struct journal_place journal_birth(void);
+struct journal_place journal_bootstrap(void);
 
 /* Create an empty journal, which replaces an existing journal in the directory. Does not open the file. EIO, ENOSPC,
  * EINVAL. */

@@ -2,7 +2,7 @@
 /* kv.h - an ordered map with transactions. Two implementations: LMDB (kv_lmdb.c) and the simulator's.
  * A key is a small table number and a u64. Only one write transaction at a time; its changes are flushed when commit
  * returns 0. Every error of commit but ENOSPC is final (R8). A read transaction is cheap and sees one committed state.
- * Its values are valid until the transaction ends, and are not aligned. The map does not detect damage: callers check
+ * Its values are valid until the transaction ends, and are not aligned. The map does not detect corruption: callers check
  * the values. */
 #ifndef LOCKSTEP_STORAGE_KV_H
 #define LOCKSTEP_STORAGE_KV_H

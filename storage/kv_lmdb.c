@@ -4,10 +4,10 @@
  * J6  Always full sync: never NOSYNC, NOMETASYNC, MAPASYNC or WRITEMAP. The map's address space is reserved once and
  *     never resized. data.mdb grows ahead of its use, in zero-filled, flushed steps.
  *
- * LMDB maps the file and follows the page numbers in its pages, so a damaged page could cause a SIGBUS later. Therefore
+ * LMDB maps the file and follows the page numbers in its pages, so a corrupt page could cause a SIGBUS later. Therefore
  * all trees are checked before LMDB opens the file (kv_lmdb_check.h). A new map is created as data.mdb.new, flushed,
- * and then renamed. So a data.mdb without a good meta page is always damage, never an unfinished creation.
- * LMDB does not detect damaged values; the callers check each value.
+ * and then renamed. So a data.mdb without a good meta page is always corruption, never an unfinished creation.
+ * LMDB does not detect corrupt values; the callers check each value.
  *
  * LMDB writes to its lock file through a map. On a full copy-on-write disk, such a write causes a SIGBUS. So the lock
  * file is in memory: while LMDB opens data.mdb-lock, that name is a link to the file in memory. No other process needs
@@ -523,7 +523,7 @@ static uint64_t lmdb_offset_of(struct kv_txn *txn, const void *value)
     const struct kv_map *map = txn->map;
     uint64_t in_page = (uint64_t)(uintptr_t)value & (map->page_bytes - 1), page;
     memcpy(&page, (const uint8_t *)value - in_page, sizeof page);
-    if (page >= map->file_bytes / map->page_bytes) return UINT64_MAX; /* the page is damaged */
+    if (page >= map->file_bytes / map->page_bytes) return UINT64_MAX; /* the page is corrupt */
     return page * map->page_bytes + in_page;
 }
 

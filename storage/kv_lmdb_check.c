@@ -114,7 +114,7 @@ struct tree {
     uint16_t depth;
 };
 
-__attribute__((format(printf, 3, 4))) static int damaged(const struct walk *w, uint64_t page, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static int corrupt(const struct walk *w, uint64_t page, const char *format, ...)
 {
     char what[160];
     va_list args;
@@ -122,7 +122,7 @@ __attribute__((format(printf, 3, 4))) static int damaged(const struct walk *w, u
     vsnprintf(what, sizeof what, format, args);
     va_end(args);
     snprintf(w->why, w->why_capacity,
-             "%s: damaged: page %" PRIu64
+             "%s: corrupt: page %" PRIu64
              " %s; keep it for examination, give the node an empty directory and run member replace",
              w->path, page, what);
     return LOCKSTEP_ECORRUPT;
@@ -133,7 +133,7 @@ static int walk_read_at(const struct walk *w, uint64_t offset, void *to, size_t 
     for (size_t done = 0; done < bytes;) {
         ssize_t n = pread(w->fd, (uint8_t *)to + done, bytes - done, (off_t)(offset + done));
         if (n < 0 && errno == EINTR) continue;
-        if (n == 0) return damaged(w, offset / w->page_bytes, "lies after the end of the file");
+        if (n == 0) return corrupt(w, offset / w->page_bytes, "lies after the end of the file");
         if (n < 0) {
             snprintf(w->why, w->why_capacity, "%s: cannot be read: %s; check the disk", w->path, strerror(errno));
             return LOCKSTEP_EIO;
@@ -147,10 +147,10 @@ static int walk_read_at(const struct walk *w, uint64_t offset, void *to, size_t 
 static int walk_take_pages(struct walk *w, uint64_t page, uint64_t count, uint64_t from)
 {
     if (page < META_FIRST_PAGES || page > w->last_page || count - 1 > w->last_page - page)
-        return damaged(w, from, "names page %" PRIu64 ", which there is not", page);
+        return corrupt(w, from, "names page %" PRIu64 ", which there is not", page);
     for (uint64_t p = page; p < page + count; p++) {
         uint8_t bit = (uint8_t)(1u << (p & 7));
-        if ((w->used[p >> 3] & bit) != 0) return damaged(w, from, "names page %" PRIu64 ", which is in use", p);
+        if ((w->used[p >> 3] & bit) != 0) return corrupt(w, from, "names page %" PRIu64 ", which is in use", p);
         w->used[p >> 3] |= bit;
     }
     return 0;
@@ -166,7 +166,7 @@ static int take_large(struct walk *w, const struct node *node, uint64_t from)
     if (rc == 0) rc = walk_read_at(w, node->page * w->page_bytes, &header, sizeof header);
     if (rc != 0) return rc;
     if (header.page != node->page || header.flags != PAGE_OVERFLOW || header.pages < least)
-        return damaged(w, node->page, "is not the first one of a large value");
+        return corrupt(w, node->page, "is not the first one of a large value");
     return header.pages == 1 ? 0 : walk_take_pages(w, node->page + 1, header.pages - 1, from);
 }
 
@@ -176,18 +176,18 @@ static int take_free(struct walk *w, const struct node *node, uint64_t page)
     uint64_t numbers[64], count = 0, before = UINT64_MAX;
     uint64_t at = node->large ? node->page * w->page_bytes + PAGE_HEADER_BYTES : page * w->page_bytes + node->offset;
     if (node->key == 0 || node->key > w->transaction)
-        return damaged(w, page, "holds what transaction %" PRIu64 " freed, the newest is %" PRIu64, node->key,
+        return corrupt(w, page, "holds what transaction %" PRIu64 " freed, the newest is %" PRIu64, node->key,
                        w->transaction);
     int rc = walk_read_at(w, at, &count, sizeof count);
     if (rc != 0) return rc;
     if (node->value_bytes < sizeof count || count > node->value_bytes / sizeof count - 1)
-        return damaged(w, page, "holds a list of free pages that is longer than the page allows");
+        return corrupt(w, page, "holds a list of free pages that is longer than the page allows");
     while (count > 0) {
         uint64_t some = count < 64 ? count : 64;
         at += sizeof count;
         rc = walk_read_at(w, at, numbers, some * sizeof numbers[0]);
         for (uint64_t i = 0; rc == 0 && i < some; i++) {
-            if (numbers[i] >= before) return damaged(w, page, "holds a list of free pages out of order");
+            if (numbers[i] >= before) return corrupt(w, page, "holds a list of free pages out of order");
             before = numbers[i];
             rc = walk_take_pages(w, before, 1, page);
         }
@@ -202,9 +202,9 @@ static int walk_take_name(struct walk *w, const struct node *node, const uint8_t
 {
     struct table table;
     if (node->large || node->value_bytes != sizeof table || w->table_count == sizeof w->tables / sizeof table)
-        return damaged(w, page, "holds a name without a tree");
+        return corrupt(w, page, "holds a name without a tree");
     memcpy(&table, bytes + node->offset, sizeof table);
-    if (table.flags != TABLE_INTEGER_KEYS) return damaged(w, page, "holds a tree of another kind");
+    if (table.flags != TABLE_INTEGER_KEYS) return corrupt(w, page, "holds a tree of another kind");
     w->tables[w->table_count++] = table;
     return 0;
 }
@@ -220,7 +220,7 @@ static int walk_node_read(struct walk *w, const uint8_t *bytes, enum tree_kind k
     bool leaf = header.flags == PAGE_LEAF;
     memcpy(&place, bytes + PAGE_HEADER_BYTES + i * sizeof place, sizeof place);
     if ((place & 1) != 0 || place < header.upper || place > w->page_bytes - NODE_HEADER_BYTES)
-        return damaged(w, header.page, "has node %u at byte %u", i, place);
+        return corrupt(w, header.page, "has node %u at byte %u", i, place);
     memcpy(&low, bytes + place, sizeof low);
     memcpy(&high, bytes + place + 2, sizeof high);
     memcpy(&flags, bytes + place + 4, sizeof flags);
@@ -232,17 +232,17 @@ static int walk_node_read(struct walk *w, const uint8_t *bytes, enum tree_kind k
         ret->large = (flags & NODE_LARGE) != 0;
         inline_bytes = ret->large ? sizeof ret->page : ret->value_bytes;
         if ((flags & ~NODE_LARGE) != (kind == TREE_NAMES ? NODE_TABLE : 0))
-            return damaged(w, header.page, "has node %u of another kind", i);
+            return corrupt(w, header.page, "has node %u of another kind", i);
     } else {
         ret->page = low | (uint64_t)high << 16 | (uint64_t)flags << 32;
     }
     bool first_of_branch = !leaf && i == 0; /* LMDB never reads this key, and may leave it out */
     bool key_good = kind == TREE_NAMES ? key_bytes >= 1 && key_bytes <= sizeof ret->key : key_bytes == sizeof ret->key;
     if (!key_good && !(first_of_branch && key_bytes == 0))
-        return damaged(w, header.page, "has a key of %u bytes in node %u", key_bytes, i);
+        return corrupt(w, header.page, "has a key of %u bytes in node %u", key_bytes, i);
     ret->end = ret->offset + inline_bytes;
     ret->end += ret->end & 1;
-    if (ret->end > w->page_bytes) return damaged(w, header.page, "has node %u over its end", i);
+    if (ret->end > w->page_bytes) return corrupt(w, header.page, "has node %u over its end", i);
     memcpy(&ret->key, bytes + place + NODE_HEADER_BYTES, key_bytes);
     if (kind == TREE_NAMES) ret->key = __builtin_bswap64(ret->key);
     if (ret->large) memcpy(&ret->page, bytes + ret->offset, sizeof ret->page);
@@ -257,25 +257,25 @@ static int page_check(struct walk *w, const uint8_t *bytes, uint64_t page, const
     struct node node;
     memcpy(&header, bytes, sizeof header);
     if (header.page != page || header.flags != (leaf ? PAGE_LEAF : PAGE_BRANCH))
-        return damaged(w, page, "is not the %s page that it should be", leaf ? "leaf" : "branch");
+        return corrupt(w, page, "is not the %s page that it should be", leaf ? "leaf" : "branch");
     if (header.lower <= PAGE_HEADER_BYTES || (header.lower & 1) != 0 || header.upper < header.lower ||
         header.upper > w->page_bytes)
-        return damaged(w, page, "has its nodes from byte %u to byte %u", header.lower, header.upper);
+        return corrupt(w, page, "has its nodes from byte %u to byte %u", header.lower, header.upper);
     unsigned count = (header.lower - PAGE_HEADER_BYTES) / 2u;
-    if (!leaf && count < 2 && tree->kind != TREE_FREE_PAGES) return damaged(w, page, "is a branch with one child");
+    if (!leaf && count < 2 && tree->kind != TREE_FREE_PAGES) return corrupt(w, page, "is a branch with one child");
     memset(w->covered, 0, w->page_bytes / 2);
     for (unsigned i = 0; i < count; i++) {
         int rc = walk_node_read(w, bytes, tree->kind, i, &node);
         if (rc != 0) return rc;
         for (uint64_t at = node.begin; at < node.end; at += 2)
-            if (w->covered[at / 2]++ != 0) return damaged(w, page, "has node %u over another one", i);
+            if (w->covered[at / 2]++ != 0) return corrupt(w, page, "has node %u over another one", i);
         if (!leaf && i == 0) continue;
-        if (node.key < first || node.key > last) return damaged(w, page, "has key %" PRIu64 " out of order", node.key);
-        if (i + 1 < count && node.key == UINT64_MAX) return damaged(w, page, "has a key after the last one");
+        if (node.key < first || node.key > last) return corrupt(w, page, "has key %" PRIu64 " out of order", node.key);
+        if (i + 1 < count && node.key == UINT64_MAX) return corrupt(w, page, "has a key after the last one");
         first = node.key + 1;
     }
     for (uint64_t at = header.upper; at < w->page_bytes; at += 2)
-        if (w->covered[at / 2] == 0) return damaged(w, page, "has a hole at byte %" PRIu64, at);
+        if (w->covered[at / 2] == 0) return corrupt(w, page, "has a hole at byte %" PRIu64, at);
     *ret_count = count;
     return 0;
 }
@@ -311,7 +311,7 @@ static int walk_tree(struct walk *w, const struct table *table, enum tree_kind k
 {
     const struct tree tree = {.kind = kind, .depth = table->depth};
     if ((table->root == NO_PAGE) != (table->depth == 0) || table->depth > DEPTH_MAX)
-        return damaged(w, from, "has a tree of depth %u", table->depth);
+        return corrupt(w, from, "has a tree of depth %u", table->depth);
     return table->root == NO_PAGE ? 0 : walk_page(w, &tree, 0, table->root, from, 0, UINT64_MAX);
 }
 
@@ -342,7 +342,7 @@ static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
 {
     int rc = walk_read_at(w, page * w->page_bytes, ret, sizeof *ret);
     if (rc != 0) return rc;
-    if (ret->magic != META_MAGIC) return damaged(w, page, "is not one of a map's first two");
+    if (ret->magic != META_MAGIC) return corrupt(w, page, "is not one of a map's first two");
     if (ret->version > META_VERSION) {
         snprintf(w->why, w->why_capacity,
                  "%s: written by a newer version of LMDB (format %" PRIu32 ", this one reads up to %d); "
@@ -357,7 +357,7 @@ static int meta_read(struct walk *w, uint64_t page, struct meta_page *ret)
     if (!size_good || ret->page != page || ret->page_flags != PAGE_META || ret->version != META_VERSION ||
         (tables[FREE_PAGES].flags & TABLE_FLAGS) != TABLE_INTEGER_KEYS || tables[NAMES].flags != 0 ||
         ret->last_page >= (uint64_t)INT64_MAX / page_bytes)
-        return damaged(w, page, "is not one of a map's first two");
+        return corrupt(w, page, "is not one of a map's first two");
     w->page_bytes = page_bytes;
     return 0;
 }
@@ -374,7 +374,7 @@ int kv_lmdb_check(int fd, const char *path, uint64_t file_bytes, uint64_t *ret_p
     const struct meta_page *newest = &metas[second], *older = &metas[!second];
     if (metas[0].tables[FREE_PAGES].pad != metas[1].tables[FREE_PAGES].pad ||
         newest->transaction - older->transaction != 1 || (metas[0].transaction & 1) != 0)
-        return damaged(&w, newest->page, "and the other one of the first two are not of one map");
+        return corrupt(&w, newest->page, "and the other one of the first two are not of one map");
     uint64_t least = (newest->last_page + 1) * w.page_bytes;
     if (file_bytes < least) {
         snprintf(why, why_capacity,

@@ -68,7 +68,7 @@ enum fault_cause {
     CAUSE_GARBAGE, /* the memory that the node shares with the process makes no sense */
     /* The detail of the following causes is an error of lockstep/errors.h. */
     CAUSE_PROCESS,  /* the system has no space for the process */
-    CAUSE_FILE,     /* the version's file is missing, damaged, or no machine */
+    CAUSE_FILE,     /* the version's file is missing, corrupt, or no machine */
     CAUSE_STATE,    /* the snapshot cannot be read */
     CAUSE_LOG,      /* an entry cannot be read or understood */
     CAUSE_OUTDATED, /* X6: a machine change or a newer snapshot has overtaken this start of the machine */
@@ -127,10 +127,10 @@ enum { SKIPPED_KEPT = 64 };
 
 struct machine_record {
     struct machine_version previous, active;
-    raft_index active_index;  /* the machine change that named the active version; 0 = the birth record */
+    raft_index active_index;  /* the machine change that named the active version; 0 = the bootstrap record */
     log_position active_from; /* the first command of the active version */
     struct machine_change newest;
-    uint64_t skipped_count; /* machine changes that are skips, since the cluster's birth */
+    uint64_t skipped_count; /* machine changes that are skips, since the cluster's bootstrap */
     /* Newest first. Only the elements in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };

@@ -52,7 +52,7 @@ struct opening {
     struct recovery recovery;
     struct storage_missing missing[STORAGE_MISSING_MAX];
     uint32_t missing_count;
-    bool snapshot_damaged;
+    bool snapshot_corrupt;
     char *why;
     size_t why_capacity;
 };
@@ -162,7 +162,7 @@ static int boot_look(struct opening *o)
     }
     switch (rc) {
     case 0: break;
-    case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "both copies in its file 'boot' are damaged; %s", ADVICE_LOST);
+    case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "both copies in its file 'boot' are corrupt; %s", ADVICE_LOST);
     case LOCKSTEP_EVERSION: return refuse_format(o, "its file 'boot' is", boot.version, BOOT_VERSION);
     default:
         return opening_refuse(o, rc, "its file 'boot' cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
@@ -173,7 +173,7 @@ static int boot_look(struct opening *o)
                               "its file 'boot' belongs to member %016" PRIx64 ", this is %016" PRIx64 "; %s",
                               boot.member_id, options->member_id, ADVICE_LOST);
     o->power_lost = boot.stored != 0 && boot_counts_as_wiped(&boot, options->level, o->host_boot);
-    if (o->power_lost && options->new_life == NULL)
+    if (o->power_lost && options->new_incarnation == NULL)
         return opening_refuse(
             o, LOCKSTEP_ECORRUPT,
             "its host started anew without a clean stop of this node: what it promised last was not flushed and may be "
@@ -181,7 +181,7 @@ static int boot_look(struct opening *o)
     if (boot.outdated) return opening_refuse(o, LOCKSTEP_ECORRUPT, "%s", ADVICE_OUTDATED);
     o->next = boot;
     boot_advance(&o->next, options->start_random);
-    /* A wiped directory keeps its old host_boot, and so counts as wiped, until the new life has begun: the old life
+    /* A wiped directory keeps its old host_boot, and so counts as wiped, until the new incarnation has begun: the old incarnation
      * must not vote. */
     if (!o->power_lost) o->next.host_boot = o->host_boot;
     o->next.clean = false;
@@ -221,7 +221,7 @@ static int table_open(struct opening *o)
     case LOCKSTEP_EVERSION:
         return refuse_format(o, "the state record in data.mdb is", s->table.format, STORAGE_VERSION);
     default:
-        return opening_refuse(o, rc, "the state record in data.mdb is damaged, votes may be lost; %s", ADVICE_LOST);
+        return opening_refuse(o, rc, "the state record in data.mdb is corrupt, votes may be lost; %s", ADVICE_LOST);
     }
     if (s->table.member_id != options->member_id || s->table.group != options->group)
         return opening_refuse(o, LOCKSTEP_EFOREIGN,
@@ -244,14 +244,14 @@ static int table_open(struct opening *o)
 }
 
 /* Read the whole newest snapshot, because the state machine starts from it. This check comes last: if only the snapshot
- * is damaged, the directory can be repaired (J7). */
+ * is corrupt, the directory can be repaired (J7). */
 static int snapshots_check(struct opening *o)
 {
     char name[SNAPSHOT_NAME_BYTES] = "";
     uint32_t version = 0;
     if (!o->has_table) return 0;
     int rc = storage_snapshot_check(o->storage, o->options->without_snapshot, name, &version);
-    o->snapshot_damaged = rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO;
+    o->snapshot_corrupt = rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO;
     switch (rc) {
     case 0: return 0;
     case LOCKSTEP_EVERSION: {
@@ -259,7 +259,7 @@ static int snapshots_check(struct opening *o)
         snprintf(what, sizeof what, "%s is", name);
         return refuse_format(o, what, version, SNAPSHOT_FILE_VERSION);
     }
-    case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "%s is damaged or missing; %s", name, ADVICE_STATE);
+    case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "%s is corrupt or missing; %s", name, ADVICE_STATE);
     case LOCKSTEP_EIO:
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "%s cannot be read: %s; %s", name, lockstep_error_text(rc),
                               ADVICE_STATE);
@@ -275,16 +275,16 @@ static int snapshots_recover(struct opening *o)
                           lockstep_error_text(rc), ADVICE_DISK);
 }
 
-static void table_birth(struct opening *o)
+static void table_bootstrap(struct opening *o)
 {
     const struct storage_options *options = o->options;
     o->storage->table = (struct table_state){.group = options->group,
                                              .member_id = options->member_id,
                                              .journal_id = o->boot.journal_id,
-                                             .base = options->birth,
-                                             .last_index = options->birth.index,
-                                             .last_crc = options->birth.crc,
-                                             .q = journal_birth()};
+                                             .base = options->bootstrap,
+                                             .last_index = options->bootstrap.index,
+                                             .last_crc = options->bootstrap.crc,
+                                             .q = journal_bootstrap()};
 }
 
 static void missing_add(struct opening *o, const struct storage_missing *missing)
@@ -292,7 +292,7 @@ static void missing_add(struct opening *o, const struct storage_missing *missing
     if (o->missing_count < STORAGE_MISSING_MAX) o->missing[o->missing_count++] = *missing;
 }
 
-/* Store patches for entries that are damaged or missing in data.mdb. The state record, or the next entry, has named the
+/* Store patches for entries that are corrupt or missing in data.mdb. The state record, or the next entry, has named the
  * checksum of each such entry. */
 static int log_patch(struct opening *o)
 {
@@ -317,13 +317,13 @@ static int log_patch(struct opening *o)
         s->kv->abort(txn);
         if (rc == 0) rc = s->kv->begin_read(s->map, &o->txn);
         if (rc != 0)
-            return opening_refuse(o, rc, "entry %" PRIu64 " in data.mdb was damaged and cannot be put right: %s; %s",
+            return opening_refuse(o, rc, "entry %" PRIu64 " in data.mdb was corrupt and cannot be put right: %s; %s",
                                   patch->index, lockstep_error_text(rc), ADVICE_LOST);
     }
     return 0;
 }
 
-/* Read the whole log from its end down. Each entry names its predecessor, so a damaged or missing entry can be
+/* Read the whole log from its end down. Each entry names its predecessor, so a corrupt or missing entry can be
  * identified. The state machine would read the log now anyway. */
 static int log_check(struct opening *o)
 {
@@ -354,7 +354,7 @@ static int log_check(struct opening *o)
     if (bad == 0 && o->has_table && expected != table->base.crc)
         bad = table->base.index + 1; /* no other record names this entry's checksum */
     if (bad == 0) return 0;
-    return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is damaged or missing; %s", bad,
+    return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is corrupt or missing; %s", bad,
                           ADVICE_LOST);
 }
 
@@ -375,7 +375,7 @@ static int table_last(struct opening *o)
     if (rc == LOCKSTEP_EIO)
         return opening_refuse(o, rc, "data.mdb cannot be read: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
     if (rc != 0 || last != s->table.last_index || header.header_crc != s->table.last_crc)
-        return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is damaged or missing; %s",
+        return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in data.mdb is corrupt or missing; %s",
                               s->table.last_index, ADVICE_LOST);
     s->stored_base = entry_base_after(&header);
     return 0;
@@ -408,7 +408,7 @@ static int journal_find(struct opening *o)
             "its journal in %s is in use by another process, which runs in a copy of this directory; stop that "
             "one first, and keep one of the two",
             o->journal_directory);
-    case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "the first page of its journal is damaged; %s", ADVICE_LOST);
+    case LOCKSTEP_ECORRUPT: return opening_refuse(o, rc, "the first page of its journal is corrupt; %s", ADVICE_LOST);
     case LOCKSTEP_EVERSION: return refuse_format(o, "its journal is", s->journal.version, JOURNAL_VERSION);
     default:
         return opening_refuse(o, rc, "its journal in %s cannot be opened: %s; %s", o->journal_directory,
@@ -475,7 +475,7 @@ static int configuration_stored(struct opening *o)
     size_t count = 0;
     if (rc == LOCKSTEP_EVERSION && s->kv->get(o->txn, TABLE_CONFIGURATIONS, stored->index, &value, &count) == 0)
         return refuse_format(o, "data.mdb holds a configuration", configuration_version(value), CONFIGURATION_VERSION);
-    return opening_refuse(o, rc, "the configuration of entry %" PRIu64 " in data.mdb is damaged or missing; %s",
+    return opening_refuse(o, rc, "the configuration of entry %" PRIu64 " in data.mdb is corrupt or missing; %s",
                           stored->index, ADVICE_LOST);
 }
 
@@ -533,14 +533,14 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
                 return LOCKSTEP_EINVAL;
         }
         if (rc != 0)
-            return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in its journal is damaged; %s", from->index,
+            return opening_refuse(o, LOCKSTEP_ECORRUPT, "entry %" PRIu64 " in its journal is corrupt; %s", from->index,
                                   ADVICE_LOST);
         ring_publish(s->ring, &header);
     }
     return 0;
 }
 
-/* --- a new life --------------------------------------------------------------------------------------------------- */
+/* --- a new incarnation --------------------------------------------------------------------------------------------------- */
 
 static int configuration_append(struct opening *o, const struct configuration *configuration, raft_term term)
 {
@@ -567,16 +567,16 @@ static int configuration_append(struct opening *o, const struct configuration *c
     return 0;
 }
 
-/* Begin a new life with its first configurations. Their entries have a term of their own, as if this node had won an
- * election alone: one above the last entry's term. A higher term that this node heard of belongs to the old life. */
-static int life_begin(struct opening *o, uint32_t *run_count)
+/* Begin a new incarnation with its first configurations. Their entries have a term of their own, as if this node had won an
+ * election alone: one above the last entry's term. A higher term that this node heard of belongs to the old incarnation. */
+static int incarnation_begin(struct opening *o, uint32_t *run_count)
 {
     struct storage *s = o->storage;
-    const struct life *life = o->options->new_life;
-    struct configuration steps[LIFE_STEPS_MAX];
-    const struct configuration *newest = &life->birth;
+    const struct incarnation *incarnation = o->options->new_incarnation;
+    struct configuration steps[INCARNATION_STEPS_MAX];
+    const struct configuration *newest = &incarnation->bootstrap;
     if (s->configuration_count != 0) newest = &s->configurations[s->configuration_count - 1].configuration;
-    uint32_t count = life_steps(life, newest, steps);
+    uint32_t count = incarnation_steps(incarnation, newest, steps);
     if (count == 0)
         return opening_refuse(o, LOCKSTEP_EFULL,
                               "the cluster has %d voters: there is no space for a step to another one",
@@ -678,15 +678,15 @@ static int check_options(struct opening *o)
 }
 
 /* The ring's size: as configured, but at least large enough for the live entries. They may come from a larger ring, or
- * from a full ring after which a new life begins. */
+ * from a full ring after which a new incarnation begins. */
 static uint64_t ring_bytes_needed(const struct opening *o)
 {
     uint64_t bytes = o->recovery.entries_bytes, count = o->recovery.entry_count + 1,
              ring_bytes = o->options->ring_bytes;
     lk_assert(ring_bytes != 0);
-    if (o->options->new_life != NULL) {
-        bytes += LIFE_STEPS_MAX * (ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX);
-        count += LIFE_STEPS_MAX;
+    if (o->options->new_incarnation != NULL) {
+        bytes += INCARNATION_STEPS_MAX * (ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MAX);
+        count += INCARNATION_STEPS_MAX;
     }
     while (ring_bytes < bytes || ring_segment_slots(ring_bytes) < count) ring_bytes *= 2;
     return ring_bytes;
@@ -747,14 +747,14 @@ static int recovered_runs(struct opening *o, uint32_t *ret_count)
 {
     struct storage *s = o->storage;
     const struct recovery *recovery = &o->recovery;
-    uint32_t more = (uint32_t)recovery->entry_count + 1; /* + 1 for a new life */
+    uint32_t more = (uint32_t)recovery->entry_count + 1; /* + 1 for a new incarnation */
     int rc = table_runs_read(s->kv, o->txn, &s->table, more, &s->runs);
     if (rc == LOCKSTEP_ENOMEM) return opening_refuse(o, rc, "out of memory; free some");
     uint32_t count = (uint32_t)s->table.run_count;
     raft_index base = s->table.base.index;
     raft_term term = count != 0 && rc == 0 ? s->runs[count - 1].term : s->table.base.term;
     if (rc != 0 || term != s->stored_base.term)
-        return opening_refuse(o, LOCKSTEP_ECORRUPT, "the terms of the log in data.mdb are damaged; %s", ADVICE_LOST);
+        return opening_refuse(o, LOCKSTEP_ECORRUPT, "the terms of the log in data.mdb are corrupt; %s", ADVICE_LOST);
     /* data.mdb keeps whole runs. Drop those that end at or below the base. */
     uint32_t gone = 0;
     while (gone < count && (gone + 1 < count ? s->runs[gone + 1].first_index - 1 : s->stored_base.index) <= base)
@@ -787,7 +787,7 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     if (rc == 0 && s->configuration_count != 0)
         rc = ring_check(o, s->configurations[0].configuration.uncommitted_bytes_max);
     if (rc != 0) return rc;
-    if (!o->has_table) table_birth(o);
+    if (!o->has_table) table_bootstrap(o);
     /* An existing journal never shrinks, even if a smaller size is configured. */
     uint64_t bytes = options->journal_bytes > s->table.shape.bytes ? options->journal_bytes : s->table.shape.bytes;
     s->shape = journal_shape(bytes, entry_bytes_max);
@@ -804,7 +804,7 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     ring_start(s->ring, &s->stored_base);
     rc = ring_fill(o, entry_bytes_max);
     if (rc == 0) rc = snapshots_check(o);
-    if (rc == 0 && options->new_life != NULL) rc = life_begin(o, &run_count);
+    if (rc == 0 && options->new_incarnation != NULL) rc = incarnation_begin(o, &run_count);
     if (rc == 0) rc = journal_reserve(o);
     if (rc == 0 && o->boot.boot != o->next.boot) rc = boot_store(o, o->has_table ? s->table.boot : 0);
     if (rc != 0) return rc;
@@ -892,7 +892,7 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
             ret_recovered->counts_as_wiped = o.power_lost;
             ret_recovered->missing_count = o.missing_count;
             memcpy(ret_recovered->missing, o.missing, sizeof o.missing);
-            ret_recovered->snapshot_damaged = o.snapshot_damaged;
+            ret_recovered->snapshot_corrupt = o.snapshot_corrupt;
             ret_recovered->base = o.storage->table.base;
             uint32_t count = o.storage->configuration_count;
             if (count != 0) ret_recovered->members = o.storage->configurations[count - 1];

@@ -45,7 +45,7 @@ static int copies_read(const struct disk *disk, struct disk_file *file, uint64_t
     *ret_alike = !is_unreadable(rc) && !is_unreadable(other) && sum == other_sum;
     if (is_unreadable(rc)) rc = other;
     /* Before format 3, files had a single copy. Parse such a file, too, so that the error names its format, not
-     * damage. */
+     * corruption. */
     if (is_unreadable(rc)) rc = copy_read(disk, file, 0, size, parse, context, &sum);
     return rc;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* record_file.h - small files with a single record that is always replaced as a whole: identity, boot, an empty
  * journal. After a crash at any instruction, the file holds the old record or the new record.
- * A file can store its record twice, on separate pages, so that a damaged page does not lose the record. Both copies
+ * A file can store its record twice, on separate pages, so that a corrupt page does not lose the record. Both copies
  * are flushed before the file gets its name, so both are always equally new. Thread: any. */
 #ifndef LOCKSTEP_STORAGE_RECORD_FILE_H
 #define LOCKSTEP_STORAGE_RECORD_FILE_H
@@ -23,10 +23,10 @@ int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const c
 
 /* Read a file with two copies of its record, and use the first good copy. The file and its name are flushed, and its
  * cached pages dropped, before the read; so the result is certainly on the disk (J3).
- * parse  reads the record at `at`, where `capacity` bytes are readable. ECORRUPT: damaged, try the other copy. Any other
+ * parse  reads the record at `at`, where `capacity` bytes are readable. ECORRUPT: corrupt, try the other copy. Any other
  *        result is returned to the caller.
- * ret_alike  whether both copies are equal. If not, replace the file, before the good copy is damaged, too
- * ENOTFOUND: no such file. ECORRUPT: both copies are damaged. EIO, EINVAL. */
+ * ret_alike  whether both copies are equal. If not, replace the file, before the good copy is corrupt, too
+ * ENOTFOUND: no such file. ECORRUPT: both copies are corrupt. EIO, EINVAL. */
 int record_file_read(const struct disk *disk, const char *directory, const char *name,
                      int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, bool *ret_alike);
 

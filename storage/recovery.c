@@ -17,7 +17,7 @@
  * An entry that the list already holds, with the same checksum, truncates nothing. A truncation always puts a different entry
  * at its index; only a pack writes the same entry again. Such a copy must not remove the entries above, because the
  * pack's next frame may be missing.
- * Source: etcd#22442 (T50); TigerBeetle's journal recovery (torn or damaged is a decision, not a guess). */
+ * Source: etcd#22442 (T50); TigerBeetle's journal recovery (torn or corrupt is a decision, not a guess). */
 #include "storage/recovery.h"
 
 #include <inttypes.h>
@@ -50,7 +50,7 @@ struct replay {
     bool holed;                /* the list has missing entries; entries below them may have been overwritten, too */
     bool power_lost;
     bool skipping;     /* entries are dead until the record of the install that the state record names */
-    bool at_crc_known; /* false after a frame whose header is damaged */
+    bool at_crc_known; /* false after a frame whose header is corrupt */
     uint8_t *buffer;   /* for a frame */
     uint8_t *scan;
     struct recovery_entry *parsed;
@@ -59,7 +59,7 @@ struct replay {
     size_t list_count, list_capacity;
 };
 
-/* A frame as read from the journal, good or damaged. */
+/* A frame as read from the journal, good or corrupt. */
 struct read_frame {
     struct frame_header header; /* valid if header_good */
     bool header_good, good;
@@ -196,7 +196,7 @@ struct evidence {
     uint64_t lap, offset;     /* of s + 1 */
     uint64_t newest_seq;      /* highest seq of this boot's frames */
     uint64_t unknown_boot;    /* start of a frame that the file `boot` does not know; 0 = none */
-    bool damaged_header;      /* a damaged frame was found, which may be the newest frame */
+    bool corrupt_header;      /* a corrupt frame was found, which may be the newest frame */
     bool overwritten;         /* frames that data.mdb still needs were overwritten */
 };
 
@@ -208,7 +208,7 @@ static void look_at_page(const struct replay *r, const uint8_t *page, size_t cap
     const struct journal_place *q = &r->state->q;
     int rc = frame_header_read(page, capacity, &header);
     if (rc != 0) {
-        evidence->damaged_header |=
+        evidence->corrupt_header |=
             rc == LOCKSTEP_ECORRUPT && frame_names_journal(page, capacity, r->state->journal_id);
         return;
     }
@@ -228,7 +228,7 @@ static void look_at_page(const struct replay *r, const uint8_t *page, size_t cap
 }
 
 /* Read every page of the journal, because frames after the bad frame can lie anywhere. So each start reads the whole
- * file once to be certain that a torn tail is not damage. */
+ * file once to be certain that a torn tail is not corruption. */
 static int look_after_gap(struct replay *r, struct evidence *ret)
 {
     uint64_t bad_seq = r->at.seq + 1;
@@ -255,7 +255,7 @@ static int times_check(struct replay *r, const struct evidence *evidence)
                              "journal: holds what start %" PRIu64
                              " wrote, which the file 'boot' does not know: " ADVICE_TIMES,
                              boot_counter(evidence->unknown_boot));
-    if (evidence->newest_seq < r->state->flushed_seq && !evidence->damaged_header)
+    if (evidence->newest_seq < r->state->flushed_seq && !evidence->corrupt_header)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: ends with frame %" PRIu64 " of start %" PRIu64
                              ", but data.mdb knows frame %" PRIu64 ": " ADVICE_TIMES,
@@ -279,7 +279,7 @@ static int stored_crc(struct replay *r, raft_index index, uint32_t *ret)
     int rc = table_entry_read(r->kv, r->txn, index, &entry, &header);
     if (rc != 0)
         return replay_refuse(r, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc,
-                             "log: entry %" PRIu64 " is damaged or missing in data.mdb; %s", index, ADVICE_LOST);
+                             "log: entry %" PRIu64 " is corrupt or missing in data.mdb; %s", index, ADVICE_LOST);
     *ret = header.header_crc;
     return 0;
 }
@@ -295,8 +295,8 @@ static raft_index list_last(const struct replay *r)
     return r->list_count != 0 ? r->list[r->list_count - 1].index : r->stored->index;
 }
 
-/* Frame bad_seq was flushed and is damaged. Write an error that names the lost entries. */
-static int name_damage(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+/* Frame bad_seq was flushed and is corrupt. Write an error that names the lost entries. */
+static int name_corruption(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     uint64_t bad_seq = r->at.seq + 1;
     raft_index first = list_last(r) + 1, last = 0;
@@ -305,13 +305,13 @@ static int name_damage(struct replay *r, const struct read_frame *bad, const str
     if (evidence->next && evidence->head.has_repeat) last = evidence->head.repeat.last_index;
     if (!evidence->next && !bad->header_good)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                             "journal: damaged: frame %" PRIu64 " at byte %" PRIu64
+                             "journal: corrupt: frame %" PRIu64 " at byte %" PRIu64
                              " and the one after it cannot be read, "
                              "entries from %" PRIu64 " on and votes may be lost; %s",
                              bad_seq, bad->offset, first, ADVICE_LOST);
     if (last < first) first = last; /* the frame truncated the tail, and its last entry replaced an older entry */
     return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                         "journal: damaged: entry %" PRIu64 " (of those up to %" PRIu64 ") in frame %" PRIu64
+                         "journal: corrupt: entry %" PRIu64 " (of those up to %" PRIu64 ") in frame %" PRIu64
                          " at byte %" PRIu64 "; %s",
                          first, last, bad_seq, bad->offset, ADVICE_LOST);
 }
@@ -326,7 +326,7 @@ static void take_hard_state(struct recovery *out, const struct frame_group *grou
     if (group->commit > out->commit) out->commit = group->commit;
 }
 
-/* Replace the damaged entries of a frame with a good header by the same entries from data.mdb. A damaged entry's index
+/* Replace the corrupt entries of a frame with a good header by the same entries from data.mdb. A corrupt entry's index
  * follows from the previous entry, or from the frame's last index; its length is the stored entry's. True: all entries
  * are now good, and r->parsed is complete. */
 static bool frame_heal(struct replay *r, struct read_frame *frame)
@@ -382,7 +382,7 @@ static struct recovery_entry missing_entry(raft_index index, uint32_t crc)
 static int bad_chain(struct replay *r, const struct recovery_entry *entry)
 {
     return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                         "journal: damaged: entry %" PRIu64 " at byte %" PRIu64 " does not follow entry %" PRIu64
+                         "journal: corrupt: entry %" PRIu64 " at byte %" PRIu64 " does not follow entry %" PRIu64
                          "; " ADVICE_LOST,
                          entry->index, entry->offset, entry->index - 1);
 }
@@ -483,7 +483,7 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
         if (last->index != h->group.last_index || last->crc != h->group.last_crc) return bad_chain(r, last);
     } else if (h->type == FRAME_RECORDS && h->has_group && h->group.last_index > r->stored->index) {
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
-                             "journal: damaged: entry %" PRIu64 " is missing before byte %" PRIu64 "; " ADVICE_LOST,
+                             "journal: corrupt: entry %" PRIu64 " is missing before byte %" PRIu64 "; " ADVICE_LOST,
                              h->group.last_index, frame->offset);
     }
     r->at = (struct journal_place){.seq = h->seq,
@@ -542,7 +542,7 @@ static int list_end_at(struct replay *r, const struct frame_group *group)
 static int leave_hole(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     if (!r->holed) {
-        (void)name_damage(r, bad, evidence); /* `why` names the first damaged frame */
+        (void)name_corruption(r, bad, evidence); /* `why` names the first corrupt frame */
         r->hole = r->at;
     }
     const struct frame_group *group = group_after(bad, evidence);
@@ -563,7 +563,7 @@ static int leave_hole(struct replay *r, const struct read_frame *bad, const stru
 
 /* A flushed frame cannot be read. Continue without the frame if data.mdb holds its entries; else mark the entries as
  * missing. */
-static int pass_damage(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
+static int pass_corruption(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     if (!evidence->next) return leave_hole(r, bad, evidence);
     if (!evidence->head.has_repeat) {
@@ -576,7 +576,7 @@ static int pass_damage(struct replay *r, const struct read_frame *bad, const str
         uint32_t crc = 0;
         int rc = stored_crc(r, group->last_index, &crc);
         if (rc != 0) return rc;
-        if (crc != group->last_crc) return name_damage(r, bad, evidence);
+        if (crc != group->last_crc) return name_corruption(r, bad, evidence);
     }
     /* the bad frame may be the record of the install */
     if (group->last_index == r->state->install_index) r->skipping = false;
@@ -606,7 +606,7 @@ static int replay_frames(struct replay *r)
         if (frame.header_good && frame_heal(r, &frame))
             rc = take_frame(r, &frame);
         else
-            rc = pass_damage(r, &frame, &evidence);
+            rc = pass_corruption(r, &frame, &evidence);
         if (rc != 0) return rc;
     }
 }
@@ -635,7 +635,7 @@ static int fill_holes(struct replay *r)
                 r->out->missing =
                     (struct storage_missing){.index = entry->index, .first = r->list[low].index, .crc = entry->crc};
                 r->at = r->hole;
-                return LOCKSTEP_ECORRUPT; /* `why` already names the damaged frame */
+                return LOCKSTEP_ECORRUPT; /* `why` already names the corrupt frame */
             }
             *entry = given;
             entry->patch = patch->entry;

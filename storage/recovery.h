@@ -2,7 +2,7 @@
 /* recovery.h - reads the journal at a start: the live entries that are not in data.mdb yet, the hard state, the commit
  * index.
  * Thread: the opener's. Reads only; storage_open() then makes the result durable (J3).
- * J2: flushed_seq tells a damaged frame from a torn tail. J7: patches supply the missing entries.
+ * J2: flushed_seq tells a corrupt frame from a torn tail. J7: patches supply the missing entries.
  * J4: the frames after Q are replayed in order. The higher term wins; within a term, a vote wins over no vote. */
 #ifndef LOCKSTEP_STORAGE_RECOVERY_H
 #define LOCKSTEP_STORAGE_RECOVERY_H
@@ -41,7 +41,7 @@ struct recovery {
  * boot  the directory's starts: a frame of any other start is refused (I3). NULL: the file `boot` cannot be read
  * power_lost  the host went down before frames were flushed: the first unreadable frame ends the journal, even if
  *             frames follow. Where data.mdb contradicts an older frame, data.mdb is right
- * why   on error a sentence for the user that names the damage
+ * why   on error a sentence for the user that names the corruption
  * ECORRUPT, EVERSION, EIO, ENOMEM. Allocates. */
 int recovery_replay(const struct journal *journal, const struct kv *kv, struct kv_txn *txn,
                     const struct table_state *state, const struct entry_base *stored, const struct boot *boot,

@@ -17,8 +17,8 @@
  *   is older than the snapshot by more than `keep_ns` of log time.
  * - An install moves the base forward at once; the entries below are erased later.
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
- * - J7: for the sake of a damaged snapshot no entry is removed. The next snapshot replaces it, even one of the same
- *   entry. Damaged entries are removed once a snapshot contains them.
+ * - J7: for the sake of a corrupt snapshot no entry is removed. The next snapshot replaces it, even one of the same
+ *   entry. Corrupt entries are removed once a snapshot contains them.
  * - J8: without space for its chunks, only the snapshot fails. R8: any other error of its file is final. */
 #include "storage/snapshot.h"
 
@@ -279,7 +279,7 @@ static int transact_failed(struct storage *s, int rc)
     storage_fail(
         s, rc,
         rc == LOCKSTEP_ECORRUPT
-            ? "an entry or a term in data.mdb that was to be compacted is damaged or missing; the other nodes "
+            ? "an entry or a term in data.mdb that was to be compacted is corrupt or missing; the other nodes "
               "have it: keep this directory for looking at its disk, give the node an empty one and run member replace"
             : "data.mdb could not be written or flushed: the log is not safe on this disk; replace the disk, "
               "then start again");
@@ -376,7 +376,7 @@ static bool newest_replace(struct storage *s, const char *name, const struct sto
     if (rc == LOCKSTEP_ENOSPC) file_replaced(s, &next);
     if (rc != 0) return false;
     file_replaced(s, &before);
-    atomic_store_explicit(&s->damaged_snapshot, 0, memory_order_relaxed);
+    atomic_store_explicit(&s->corrupt_snapshot, 0, memory_order_relaxed);
     compact_begin(s);
     show_snapshot(s);
     return true;
@@ -398,7 +398,7 @@ static bool taken_count(struct storage *s)
     if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_WHOLE) return false;
     const struct storage_snapshot *is = &s->taking.is;
     raft_index newest = s->table.snapshot.base.index;
-    bool heals = is->base.index == newest && storage_snapshot_is_damaged(s, newest);
+    bool heals = is->base.index == newest && storage_snapshot_is_corrupt(s, newest);
     if (!taken_may_count(s, is->base.index)) return false;
     if (is->base.index <= newest && !heals) /* an install was faster (T41) */
         (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
@@ -575,10 +575,10 @@ static int fill_dead_entries(struct storage *s, struct kv_txn *txn, struct table
 struct compaction {
     bool due;
     uint64_t bytes_due;
-    raft_index damaged; /* J7: remove all entries up to this index, whatever keep_bytes says; 0 = none */
+    raft_index corrupt; /* J7: remove all entries up to this index, whatever keep_bytes says; 0 = none */
 };
 
-/* Erase entries that the snapshot contains, and move the base. A damaged entry cannot become the base; then compaction
+/* Erase entries that the snapshot contains, and move the base. A corrupt entry cannot become the base; then compaction
  * continues to the next good entry, or to the snapshot's entry (J7). */
 static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_state *next, void *context)
 {
@@ -596,7 +596,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
         if (whole && follows) whole = entry_chain_check(&next->base, &header) == 0;
         /* An entry from before a rewind of log time may be later than the snapshot. It counts as old, too. */
         bool is_old = whole && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
-        if (whole && follows && !is_old && count > going->bytes_due && erased >= going->damaged) {
+        if (whole && follows && !is_old && count > going->bytes_due && erased >= going->corrupt) {
             going->due = false;
             break;
         }
@@ -624,9 +624,9 @@ static bool clean_up(struct storage *s)
         return true;
     }
     struct compaction going = {.due = true, .bytes_due = s->compact_bytes_due};
-    going.damaged = atomic_load_explicit(&s->damaged_entry, memory_order_relaxed);
-    if (going.damaged <= s->table.base.index || going.damaged > s->table.snapshot.base.index) going.damaged = 0;
-    if ((!s->compact_due && going.damaged == 0) || storage_snapshot_is_damaged(s, s->table.snapshot.base.index))
+    going.corrupt = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
+    if (going.corrupt <= s->table.base.index || going.corrupt > s->table.snapshot.base.index) going.corrupt = 0;
+    if ((!s->compact_due && going.corrupt == 0) || storage_snapshot_is_corrupt(s, s->table.snapshot.base.index))
         return false;
     if (transact(s, 0, fill_compact, &going) != 0) {
         show_snapshot(s); /* restores base_index */
@@ -662,7 +662,7 @@ int storage_snapshot_check(struct storage *s, bool without, char name[SNAPSHOT_N
     struct snapshot_file_head head = {0};
     raft_index newest = s->table.snapshot.base.index;
     int rc = 0;
-    if (without) atomic_store_explicit(&s->damaged_snapshot, newest, memory_order_relaxed);
+    if (without) atomic_store_explicit(&s->corrupt_snapshot, newest, memory_order_relaxed);
     snapshot_file_name(name, newest);
     if (newest != 0 && !without) rc = newest_read(s, name, ret_version);
     if (rc != 0) return rc;

@@ -60,14 +60,14 @@ enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE
 /* Read and check the chunk at `offset`.
  * to            space for SNAPSHOT_CHUNK_BYTES_MAX
  * ret_snapshot  the present snapshot: a newer snapshot may have replaced the one that the caller is reading
- * ENOTFOUND: no snapshot, or no chunk begins at `offset`; ECORRUPT: damaged or missing, or INCOMING is not complete;
+ * ENOTFOUND: no snapshot, or no chunk begins at `offset`; ECORRUPT: corrupt or missing, or INCOMING is not complete;
  * EVERSION; EIO. Any thread. Opens the file at each call, so a replaced file is never kept open.
  * J7: if the newest snapshot cannot be read, none of its chunks is returned any more, and the storage's status names
  * it. */
 int storage_chunk_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count);
 
-/* The configuration in force at the entry of a snapshot. If that is the birth record's, *ret is unchanged. ECORRUPT, EIO. */
+/* The configuration in force at the entry of a snapshot. If that is the bootstrap record's, *ret is unchanged. ECORRUPT, EIO. */
 int storage_configuration_at(struct storage_reader *reader, raft_index at, struct storage_configuration *ret);
 
 /* Drop the newest snapshot from the page cache, so that the next reads come from the disk. Any thread. */
@@ -95,7 +95,7 @@ struct storage_incoming {
     struct storage_snapshot snapshot; /* base.index 0 = none */
     uint64_t offset;                  /* written up to here; after a crash, a start finds out how much is left */
     bool complete;                    /* whole, flushed, and with the right checksum */
-    uint32_t discarded;               /* number of snapshots that arrived whole but damaged, since start */
+    uint32_t discarded;               /* number of snapshots that arrived whole but corrupt, since start */
 };
 /* The state of the snapshot from the leader. False: a command is in progress, and *ret is unchanged. */
 bool storage_incoming(const struct storage *storage, struct storage_incoming *ret);
@@ -103,7 +103,7 @@ bool storage_incoming(const struct storage *storage, struct storage_incoming *re
 /* Drop the snapshot from the leader. Not while a command is in progress. */
 void storage_install_drop(struct storage *storage);
 
-/* The configuration in force at the snapshot's entry (R6), as in its entry; index 0 = the birth record's. */
+/* The configuration in force at the snapshot's entry (R6), as in its entry; index 0 = the bootstrap record's. */
 struct storage_install_configuration {
     raft_index index;
     uint32_t count;

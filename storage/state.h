@@ -213,9 +213,9 @@ struct storage {
     _Atomic bool install_full;    /* no space for the newest chunk or install of a leader's snapshot */
 
     /* --- any thread --- */
-    /* Damage that a reader found on this disk: the highest damaged snapshot, and the highest damaged entry. They matter
+    /* Corruption that a reader found on this disk: the highest corrupt snapshot, and the highest corrupt entry. They matter
      * only while the state record names that snapshot, or the log still contains that entry. */
-    _Atomic uint64_t damaged_snapshot, damaged_entry;
+    _Atomic uint64_t corrupt_snapshot, corrupt_entry;
     _Atomic int failed;
     _Atomic(const char *) failed_why;
     _Atomic uint64_t flushes, frame_count, entry_count, entry_bytes, transactions, packs, snapshots, installs;
@@ -240,15 +240,15 @@ void storage_fail(struct storage *storage, int error, const char *why);
 /* snapshot.c */
 int storage_snapshot_open(struct storage *storage); /* ENOMEM */
 void storage_snapshot_close(struct storage *storage);
-/* Read and check the newest snapshot. without: the snapshot is known to be damaged, so skip it. Opener.
+/* Read and check the newest snapshot. without: the snapshot is known to be corrupt, so skip it. Opener.
  * ECORRUPT, EVERSION, EIO, EINVAL, ENOMEM: `name` is the file; after EVERSION, *ret_version is its version. */
 int storage_snapshot_check(struct storage *storage, bool without, char name[SNAPSHOT_NAME_BYTES],
                            uint32_t *ret_version);
 /* Continue or remove the snapshot files that an earlier process left unfinished. Opener, after all checks.
  * EIO, EINVAL. */
 int storage_snapshot_recover(struct storage *storage);
-/* Whether a reader found the snapshot of this entry damaged. Any thread. */
-bool storage_snapshot_is_damaged(const struct storage *storage, raft_index index);
+/* Whether a reader found the snapshot of this entry corrupt. Any thread. */
+bool storage_snapshot_is_corrupt(const struct storage *storage, raft_index index);
 /* Do a bounded piece of work for snapshots or compaction. False: nothing to do. Log thread. */
 bool storage_snapshot_work(struct storage *storage);
 /* Show the loop the state of the incoming snapshot. Log thread, while a command is in progress; and the opener. */

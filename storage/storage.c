@@ -280,9 +280,9 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
         .journal_full = atomic_load_explicit(&s->journal_full, memory_order_relaxed),
         .log_stalled = atomic_load_explicit(&s->log_stalled, memory_order_relaxed),
     };
-    raft_index entry = atomic_load_explicit(&s->damaged_entry, memory_order_relaxed);
-    if (storage_snapshot_is_damaged(s, ret->snapshot)) ret->damaged_snapshot = ret->snapshot;
-    if (entry > ret->base) ret->damaged_entry = entry;
+    raft_index entry = atomic_load_explicit(&s->corrupt_entry, memory_order_relaxed);
+    if (storage_snapshot_is_corrupt(s, ret->snapshot)) ret->corrupt_snapshot = ret->snapshot;
+    if (entry > ret->base) ret->corrupt_entry = entry;
 }
 
 /* --- the reader --------------------------------------------------------------------------------------------------- */
@@ -321,14 +321,14 @@ void storage_read_end(struct storage_reader *reader)
     reader->active = false;
 }
 
-bool storage_snapshot_is_damaged(const struct storage *s, raft_index index)
+bool storage_snapshot_is_corrupt(const struct storage *s, raft_index index)
 {
-    return index != 0 && atomic_load_explicit(&s->damaged_snapshot, memory_order_relaxed) == index;
+    return index != 0 && atomic_load_explicit(&s->corrupt_snapshot, memory_order_relaxed) == index;
 }
 
-/* J7: a reader found the snapshot or the entry `index` damaged or unreadable. The loop has a new snapshot taken; then
- * the log thread removes the damaged data. */
-static void damage_note(struct storage *s, _Atomic uint64_t *highest, raft_index index)
+/* J7: a reader found the snapshot or the entry `index` corrupt or unreadable. The loop has a new snapshot taken; then
+ * the log thread removes the corrupt data. */
+static void corruption_note(struct storage *s, _Atomic uint64_t *highest, raft_index index)
 {
     uint64_t held = atomic_load_explicit(highest, memory_order_relaxed);
     do {
@@ -358,8 +358,8 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
     reader->active = true;
     rc = table_entry_read(s->kv, reader->txn, index, ret_entry, ret_header);
     if (rc == LOCKSTEP_ENOTFOUND && is_gone(s, index)) return LOCKSTEP_EGONE; /* compacted in the meantime */
-    if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;                     /* a gap is damage, not the end */
-    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) damage_note(s, &s->damaged_entry, index);
+    if (rc == LOCKSTEP_ENOTFOUND) rc = LOCKSTEP_ECORRUPT;                     /* a gap is corruption, not the end */
+    if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO) corruption_note(s, &s->corrupt_entry, index);
     return rc;
 }
 
@@ -418,7 +418,7 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
     struct snapshot_file_head head;
     bool newest = which == STORAGE_SNAPSHOT_NEWEST;
     raft_index index = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed); /* or a newer one */
-    if (newest && storage_snapshot_is_damaged(s, index)) return LOCKSTEP_ECORRUPT;
+    if (newest && storage_snapshot_is_corrupt(s, index)) return LOCKSTEP_ECORRUPT;
     const char *name = which == STORAGE_SNAPSHOT_WRITTEN ? SNAPSHOT_NAME_TAKEN : SNAPSHOT_NAME_INCOMING;
     int rc = newest ? newest_open(reader, &file, &head)
                     : snapshot_file_open(s->disk, s->directory, name, false, &file, &head);
@@ -427,7 +427,7 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
         snapshot_file_close(file);
         *ret_snapshot = head.is;
     }
-    if (newest && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO)) damage_note(s, &s->damaged_snapshot, index);
+    if (newest && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO)) corruption_note(s, &s->corrupt_snapshot, index);
     return rc;
 }
 

@@ -26,7 +26,7 @@
 
 enum storage_part { STORAGE_LOOP, STORAGE_JOURNAL, STORAGE_LOG };
 
-/* J7: an entry that is damaged or missing here, to be fetched from any node that has it. header_crc identifies the
+/* J7: an entry that is corrupt or missing here, to be fetched from any node that has it. header_crc identifies the
  * entry. All entries from `first` on may be supplied together, because each entry names its predecessor. */
 struct storage_missing {
     raft_index index, first;
@@ -47,7 +47,7 @@ struct storage_options {
     uint64_t journal_bytes; /* at least 4 rings */
     uint64_t map_bytes;
     uint32_t entry_bytes_max; /* largest accepted, ENTRY_BYTES_MAX */
-    /* R10: from the birth record, or from the configuration that admitted this member. storage_open() refuses a ring that
+    /* R10: from the bootstrap record, or from the configuration that admitted this member. storage_open() refuses a ring that
      * is too small for this number, or for the number in the log's newest configuration, before it writes anything. */
     uint64_t uncommitted_bytes_max;
     uint32_t chunk_bytes; /* of snapshots taken here; 0 = SNAPSHOT_CHUNK_BYTES; at most SNAPSHOT_CHUNK_BYTES_MAX */
@@ -58,8 +58,8 @@ struct storage_options {
     uint64_t random_id; /* for a new journal's id. Because the id is random, no client's payload can imitate a frame */
     uint32_t start_random; /* distinguishes this start from starts of copies of the directory */
     enum durability_level level;
-    uint64_t promise_ns;     /* R5: how long a leader may rely on an answer of this process; 0 = no leases */
-    struct entry_base birth; /* base at index 0, from the birth record */
+    uint64_t promise_ns;         /* R5: how long a leader may rely on an answer of this process; 0 = no leases */
+    struct entry_base bootstrap; /* base at index 0, from the bootstrap record */
     const struct disk *disk;
     const struct kv *kv;
     /* Wakes a thread: JOURNAL or LOG have a new request, or LOOP has a completion. Called from any thread. */
@@ -68,13 +68,13 @@ struct storage_options {
     /* The journal's thread adds how long each frame took to write and flush, by this clock. NULL = not measured. */
     struct durations *flush_times;
     uint64_t (*clock_ns)(void *wake_context);
-    const struct storage_patch *patches; /* entries from other nodes that replace damaged entries */
+    const struct storage_patch *patches; /* entries from other nodes that replace corrupt entries */
     uint32_t patch_count;
-    /* Begin the cluster's next life, with this member alone; all entries here then count as committed. NULL = no new
-     * life. This also works in a directory that counts as wiped: its log ends at the first unreadable frame of the
+    /* Begin the cluster's next incarnation, with this member alone; all entries here then count as committed. NULL = no new
+     * incarnation. This also works in a directory that counts as wiped: its log ends at the first unreadable frame of the
      * journal. */
-    const struct life *new_life;
-    /* J7: the newest snapshot is damaged, and builder_heal() will replace it. Open the storage without reading that
+    const struct incarnation *new_incarnation;
+    /* J7: the newest snapshot is corrupt, and builder_heal() will replace it. Open the storage without reading that
      * snapshot. */
     bool without_snapshot;
 };
@@ -92,7 +92,7 @@ struct storage_term_run {
 /* The recovered state. All of it is durable when storage_open() returns (J3). */
 struct storage_recovered {
     struct storage_hard_state hard_state;
-    struct entry_base base;              /* last compacted entry, or birth */
+    struct entry_base base;              /* last compacted entry, or bootstrap */
     struct storage_snapshot snapshot;    /* at or above the base; the state machine starts from here; index 0 = none */
     struct entry_base last;              /* last live entry */
     raft_index commit;                   /* highest index known to be committed, from data.mdb or the newest frame */
@@ -102,7 +102,7 @@ struct storage_recovered {
     const struct storage_term_run *runs; /* of entries base+1..last; owned by storage, valid until storage_close */
     uint32_t run_count;
     /* R6: all configurations to which a truncation can return, ascending: the newest in data.mdb, and those of later
-     * entries. Below them is the birth record's. Owned by storage, valid until storage_close. */
+     * entries. Below them is the bootstrap record's. Owned by storage, valid until storage_close. */
     const struct storage_configuration *configurations;
     uint32_t configuration_count;
     /* After ECORRUPT only: entries that would repair the log, if given as patches at the next attempt; none = no entry
@@ -110,17 +110,17 @@ struct storage_recovered {
      * nodes. */
     struct storage_missing missing[STORAGE_MISSING_MAX];
     uint32_t missing_count;
-    /* After ECORRUPT: only the newest snapshot is damaged. A snapshot of entry `base` or a later entry can replace
+    /* After ECORRUPT: only the newest snapshot is corrupt. A snapshot of entry `base` or a later entry can replace
      * it. */
-    bool snapshot_damaged;
-    /* After ECORRUPT: the newest readable configuration. Its members may have the missing data. Index 0 = the birth
+    bool snapshot_corrupt;
+    /* After ECORRUPT: the newest readable configuration. Its members may have the missing data. Index 0 = the bootstrap
      * record's. */
     struct storage_configuration members;
     bool counts_as_wiped; /* after ECORRUPT: boot_counts_as_wiped() was true, and only `members` was read */
 };
 
 /* Open the storage, recover the log, and make the result durable. Entries after `stored` are published in the ring.
- * why: on error, a sentence for the user. ECORRUPT (names the damaged entry), EVERSION, EFOREIGN, EIO, ENOSPC, EINVAL
+ * why: on error, a sentence for the user. ECORRUPT (names the corrupt entry), EVERSION, EFOREIGN, EIO, ENOSPC, EINVAL
  * (journal smaller than 4 rings; live tail larger than the ring: both sizes are named), ENOMEM. Blocks; before the
  * loop. */
 int storage_open(const struct storage_options *options, struct storage **ret, struct storage_recovered *ret_recovered,
@@ -186,9 +186,9 @@ struct storage_status {
     uint64_t snapshots, installs;             /* since start */
     bool snapshot_failed;                     /* no space for the newest snapshot that this node tried to take */
     bool install_full; /* no space for the newest chunk of a leader's snapshot, or to install the snapshot */
-    /* J7: damage that a reader found on this disk: the newest snapshot, and the highest entry of the log; 0 = none. The
+    /* J7: corruption that a reader found on this disk: the newest snapshot, and the highest entry of the log; 0 = none. The
      * next snapshot at or above these indexes replaces both. */
-    raft_index damaged_snapshot, damaged_entry;
+    raft_index corrupt_snapshot, corrupt_entry;
     uint64_t packs; /* how often live entries were copied to free space in the journal */
     uint64_t journal_bytes, journal_used_bytes;
     bool journal_full; /* no space for the journal's next frame: nothing becomes durable until there is */

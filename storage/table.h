@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* table.h - the tables in data.mdb: committed entries by index, term runs by first index, configurations by the index of
  * their entry, and the state record, which is always written in the same transaction as the entries that it describes
- * (J4). Every value carries a checksum, because LMDB does not detect damage. A gap in the indexes is damage, too.
+ * (J4). Every value carries a checksum, because LMDB does not detect corruption. A gap in the indexes is corruption, too.
  *
  * state   0 magic u32  4 crc u32 (bytes 8..)  8 format u32  12 group u32  16 member_id  24 journal_id  32 boot
  *        40 journal bytes  48 frame_bytes_max  56 term  64 vote
@@ -41,9 +41,9 @@ struct table_state {
     raft_index last_index; /* newest entry in data.mdb; base.index if there is none */
     uint32_t last_crc;
     struct journal_place q; /* up to here, all entries are stored or dead, and no hard state is newer than hard_state */
-    uint64_t flushed_seq;   /* newest frame known to be flushed: a bad frame up to this seq is damage */
+    uint64_t flushed_seq;   /* newest frame known to be flushed: a bad frame up to this seq is corruption */
     uint64_t run_count;     /* the first run may begin at or below the base */
-    raft_index configuration_index;   /* of the newest configuration entry; 0 = the birth record's configuration */
+    raft_index configuration_index;   /* of the newest configuration entry; 0 = the bootstrap record's configuration */
     uint64_t entries_bytes;           /* of entries base + 1 .. last_index */
     raft_index install_index;         /* entries in frames before this install's record are dead; 0 = Q has passed it */
     struct storage_snapshot snapshot; /* in force; index 0 = none */
@@ -63,14 +63,14 @@ int table_entry_put(const struct kv *kv, struct kv_txn *txn, raft_index index, c
 int table_run_put(const struct kv *kv, struct kv_txn *txn, const struct storage_term_run *run);
 /* Erase the runs that end at or below the base; with `everything`, all runs. */
 int table_runs_trim(const struct kv *kv, struct kv_txn *txn, struct table_state *state, bool everything);
-/* Read all runs, ascending; free() them. ECORRUPT: damaged, or not state->run_count runs. ENOMEM. */
+/* Read all runs, ascending; free() them. ECORRUPT: corrupt, or not state->run_count runs. ENOMEM. */
 int table_runs_read(const struct kv *kv, struct kv_txn *txn, const struct table_state *state, uint32_t space_for_more,
                     struct storage_term_run **ret);
 
 /* Store the row of the configuration entry at this index. */
 int table_configuration_put(const struct kv *kv, struct kv_txn *txn, raft_index index, const void *body,
                             uint32_t bytes);
-/* ECORRUPT: damaged or missing; EVERSION; EIO. */
+/* ECORRUPT: corrupt or missing; EVERSION; EIO. */
 int table_configuration_read(const struct kv *kv, struct kv_txn *txn, raft_index index, struct configuration *ret);
 /* The configuration in force at entry `at`. Without a row up to there, *ret is unchanged. Errors as above. */
 int table_configuration_at(const struct kv *kv, struct kv_txn *txn, raft_index at, struct storage_configuration *ret);

@@ -86,7 +86,7 @@ int version_file_read(const struct disk *disk, const char *directory, const stru
 
 const char *version_file_problem(int error)
 {
-    return error == LOCKSTEP_ENOTFOUND ? "is missing" : error == LOCKSTEP_ECORRUPT ? "is damaged" : "cannot be read";
+    return error == LOCKSTEP_ENOTFOUND ? "is missing" : error == LOCKSTEP_ECORRUPT ? "is corrupt" : "cannot be read";
 }
 
 static int version_file_write(const struct disk *disk, const char *directory, const struct version_file *from)

@@ -50,7 +50,7 @@ const char *version_file_problem(int error);
 /* Read up to `capacity` bytes from `offset` on, unchecked. *ret_total is the size of the whole file. ENOTFOUND, EIO. */
 int version_file_chunk(const struct disk *disk, const char *directory, const struct version_id *id, uint64_t offset,
                        void *to, size_t capacity, size_t *ret_count, uint64_t *ret_total);
-/* Store a file durably. An intact copy stays, so this also works on a full disk; a damaged copy is replaced.
+/* Store a file durably. An intact copy stays, so this also works on a full disk; a corrupt copy is replaced.
  * ECORRUPT: the bytes do not have the id; ENOSPC, EIO. */
 int version_file_store(const struct disk *disk, const char *directory, const struct version_file *file);
 /* Remove a file. Returns 0 if there is none. EIO. */

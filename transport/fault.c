@@ -429,9 +429,9 @@ static int fault_peer_set(struct transport *t, unsigned peer, const char *name, 
     return 0;
 }
 
-static void fault_hello_set(struct transport *t, const struct transport_hello *hello)
+static void fault_handshake_set(struct transport *t, const struct transport_handshake *handshake)
 {
-    fault_of(t)->inner->ops->hello_set(fault_of(t)->inner, hello);
+    fault_of(t)->inner->ops->handshake_set(fault_of(t)->inner, handshake);
 }
 
 static void fault_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
@@ -472,7 +472,7 @@ static const struct transport_ops fault_ops = {
     .consume = fault_consume,
     .flush = fault_flush,
     .peer_set = fault_peer_set,
-    .hello_set = fault_hello_set,
+    .handshake_set = fault_handshake_set,
     .peer_status = fault_peer_status,
     .frames_refused = fault_frames_refused,
     .close = fault_close,

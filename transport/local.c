@@ -21,7 +21,7 @@
  * S7  The ring changes first, then sleepers are rung (bells_ring_all). A node that goes to sleep says so first and
  *     then checks for news (sleep_begin).
  *
- * Why a filter: founding, votes, forwards, snapshots and old entries need a network transport in any case, which can
+ * Why a filter: bootstrapping, votes, forwards, snapshots and old entries need a network transport in any case, which can
  * take over at any moment without a handshake. */
 #include "transport/local.h"
 
@@ -75,7 +75,7 @@ struct local {
     struct transport *inner;
     struct local_link *link;
     struct transport_owner owner;
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     unsigned self;
     uint64_t spin_ns;
     bool inner_has_tls;
@@ -186,43 +186,45 @@ static void link_wake(void *context)
 
 /* Find the place for a new reader. A follower gets a place only if the inner transport is connected to the same
  * member id and start. */
-static struct reader *reader_place(struct local *local, const struct local_hello *hello)
+static struct reader *reader_place(struct local *local, const struct local_handshake *handshake)
 {
     struct transport_peer_status status;
-    if (hello->kind == LOCAL_OBSERVER) {
+    if (handshake->kind == LOCAL_OBSERVER) {
         for (unsigned i = RAFT_MEMBERS_MAX; i < READERS_MAX; i++)
             if (local->readers[i].connection == NO_CONNECTION) return &local->readers[i];
         return NULL;
     }
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX && hello->member_id != 0; i++) {
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX && handshake->member_id != 0; i++) {
         if (i == local->self) continue;
         local->inner->ops->peer_status(local->inner, i, &status);
-        if (!status.connected_in || status.member_id != hello->member_id) continue;
-        return status.boot == 0 || status.boot == hello->boot ? &local->readers[i] : NULL;
+        if (!status.connected_in || status.member_id != handshake->member_id) continue;
+        return status.boot == 0 || status.boot == handshake->boot ? &local->readers[i] : NULL;
     }
     return NULL;
 }
 
-static int link_judge(void *context, unsigned connection, const struct local_hello *hello,
+static int link_judge(void *context, unsigned connection, const struct local_handshake *handshake,
                       struct local_reply *ret_reply, struct local_grant *ret_grant)
 {
     struct local *local = context;
     struct ring *ring = local_ring(local);
-    *ret_reply = (struct local_reply){
-        .cluster_id = local->hello.cluster_id, .member_id = local->hello.member_id, .boot = local->hello.boot};
-    if (ring == NULL || local->own == NULL || local->hello.cluster_id == 0) {
+    *ret_reply = (struct local_reply){.cluster_id = local->handshake.cluster_id,
+                                      .member_id = local->handshake.member_id,
+                                      .boot = local->handshake.boot};
+    if (ring == NULL || local->own == NULL || local->handshake.cluster_id == 0) {
         (void)snprintf(ret_reply->why, sizeof ret_reply->why, "this node is not ready yet");
         return LOCKSTEP_EUNAVAILABLE;
     }
     ret_reply->group = ring_reader_identity(local->own).group;
-    if (hello->cluster_id != local->hello.cluster_id || hello->wanted_id != local->hello.member_id ||
-        (hello->wanted_boot != 0 && hello->wanted_boot != local->hello.boot) || hello->group != ret_reply->group) {
+    if (handshake->cluster_id != local->handshake.cluster_id || handshake->wanted_id != local->handshake.member_id ||
+        (handshake->wanted_boot != 0 && handshake->wanted_boot != local->handshake.boot) ||
+        handshake->group != ret_reply->group) {
         (void)snprintf(ret_reply->why, sizeof ret_reply->why, "this is another cluster, member, start or group");
         return LOCKSTEP_EFOREIGN;
     }
-    struct reader *reader = reader_place(local, hello);
+    struct reader *reader = reader_place(local, handshake);
     if (reader == NULL) {
-        bool observes = hello->kind == LOCAL_OBSERVER;
+        bool observes = handshake->kind == LOCAL_OBSERVER;
         (void)snprintf(ret_reply->why, sizeof ret_reply->why,
                        observes ? "there are %d observers already" : "no such member is connected to this node",
                        LOCAL_OBSERVERS_MAX);
@@ -236,7 +238,7 @@ static int link_judge(void *context, unsigned connection, const struct local_hel
         return LOCKSTEP_ENOMEM;
     }
     reader_end(local, reader); /* the newer connection belongs to the living process */
-    raft_member member = hello->kind == LOCAL_FOLLOWER ? hello->member_id : 0;
+    raft_member member = handshake->kind == LOCAL_FOLLOWER ? handshake->member_id : 0;
     *reader = (struct reader){.connection = connection, .member = member, .page = page, .page_fd = page_fd};
     local->parties[connection] = (struct party){PARTY_READER, (uint8_t)(reader - local->readers)};
     *ret_grant = (struct local_grant){.ring_fd = ring_fd(ring), .page_fd = page_fd};
@@ -246,7 +248,8 @@ static int link_judge(void *context, unsigned connection, const struct local_hel
 static int source_map(struct local *local, struct source *source, const struct local_reply *reply,
                       const struct local_grant *grant)
 {
-    if (reply->cluster_id != local->hello.cluster_id || reply->member_id != source->member) return LOCKSTEP_EFOREIGN;
+    if (reply->cluster_id != local->handshake.cluster_id || reply->member_id != source->member)
+        return LOCKSTEP_EFOREIGN;
     int rc = ring_reader_open(grant->ring_fd, &source->reader);
     if (rc != 0) return rc;
     struct ring_identity identity = ring_reader_identity(source->reader);
@@ -306,12 +309,12 @@ static void link_ended(void *context, unsigned connection, const char *why)
 static void source_dial(struct local *local, unsigned index, const struct transport_peer_status *status)
 {
     struct source *source = &local->sources[index];
-    const struct local_hello hello = {
+    const struct local_handshake handshake = {
         .kind = LOCAL_FOLLOWER,
         .group = ring_reader_identity(local->own).group,
-        .cluster_id = local->hello.cluster_id,
-        .member_id = local->hello.member_id,
-        .boot = local->hello.boot,
+        .cluster_id = local->handshake.cluster_id,
+        .member_id = local->handshake.member_id,
+        .boot = local->handshake.boot,
         .wanted_id = status->member_id,
         .wanted_boot = status->boot,
     };
@@ -319,7 +322,7 @@ static void source_dial(struct local *local, unsigned index, const struct transp
     source->retry_ns = local->link->ops->now_ns(local->link) + LOCAL_RETRY_MS * UINT64_C(1000000);
     unsigned connection;
     /* Usually the peer is on another host. */
-    if (local->link->ops->dial(local->link, &hello, &connection) != 0) return;
+    if (local->link->ops->dial(local->link, &handshake, &connection) != 0) return;
     source->connection = connection;
     local->parties[connection] = (struct party){PARTY_SOURCE, (uint8_t)index};
 }
@@ -327,7 +330,7 @@ static void source_dial(struct local *local, unsigned index, const struct transp
 static void listen_again(struct local *local, uint64_t now)
 {
     local->listen_ns = now + LOCAL_RETRY_MS * UINT64_C(1000000);
-    int rc = local->link->ops->listen(local->link, local->hello.cluster_id, local->hello.member_id);
+    int rc = local->link->ops->listen(local->link, local->handshake.cluster_id, local->handshake.member_id);
     local->listening = rc == 0;
     if (rc == 0 || local->listen_told) return;
     local->listen_told = true;
@@ -343,7 +346,7 @@ static void local_connect(struct local *local, struct ring *ring)
     uint64_t now = local->link->ops->now_ns(local->link);
     if (now < local->look_ns || local->unfit) return;
     local->look_ns = now + LOCAL_LOOK_MS * UINT64_C(1000000);
-    if (local->hello.cluster_id == 0) return; /* the cluster is not founded yet */
+    if (local->handshake.cluster_id == 0) return; /* the cluster is not bootstrapped yet */
     int rc = 0;
     if (local->own == NULL) rc = ring_fd(ring) >= 0 ? ring_reader_open(ring_fd(ring), &local->own) : LOCKSTEP_EINVAL;
     if (rc == LOCKSTEP_ENOMEM) return; /* try again later */
@@ -432,7 +435,7 @@ static bool next_ack(struct local *local, struct transport_message *ret)
         *ret = (struct transport_message){.peer = i, .member_id = reader->member, .type = MESSAGE_RAFT};
         ret->raft = (struct raft_message){.type = RAFT_APPEND_ENTRIES_RESPONSE,
                                           .from = reader->member,
-                                          .to = local->hello.member_id,
+                                          .to = local->handshake.member_id,
                                           .term = local->led_term};
         ret->raft.as.ack = (struct raft_append_entries_response){
             .durable_index = ack.durable, .validated_index = ack.validated, .round = ack.round};
@@ -447,7 +450,7 @@ static bool next_ack(struct local *local, struct transport_message *ret)
 static bool source_next_message(struct local *local, unsigned index, struct transport_message *ret)
 {
     struct source *source = &local->sources[index];
-    int rc = source_pull(source, local->hello.member_id, local->buffer, ret);
+    int rc = source_pull(source, local->handshake.member_id, local->buffer, ret);
     if (rc == 0) {
         ret->peer = index;
         if (ret->body_bytes > 0) source->told = false;
@@ -645,7 +648,7 @@ static void local_flush(struct transport *t)
     struct local *local = local_of(t);
     struct ring *ring = local_ring(local);
     local->inner->ops->flush(local->inner);
-    if (ring == NULL) return; /* the cluster is not founded yet */
+    if (ring == NULL) return; /* the cluster is not bootstrapped yet */
     local_connect(local, ring);
     if (local->beat_due && ring_epoch(ring) == local->beat_epoch) ring_beat(ring, local->beat_round);
     local->beat_due = false;
@@ -672,13 +675,13 @@ static int local_peer_set(struct transport *t, unsigned peer, const char *name, 
     return 0;
 }
 
-static void local_hello_set(struct transport *t, const struct transport_hello *hello)
+static void local_handshake_set(struct transport *t, const struct transport_handshake *handshake)
 {
     struct local *local = local_of(t);
-    bool other = local->hello.cluster_id != hello->cluster_id || local->hello.member_id != hello->member_id ||
-                 local->hello.boot != hello->boot;
-    local->hello = *hello;
-    local->inner->ops->hello_set(local->inner, hello);
+    bool other = local->handshake.cluster_id != handshake->cluster_id ||
+                 local->handshake.member_id != handshake->member_id || local->handshake.boot != handshake->boot;
+    local->handshake = *handshake;
+    local->inner->ops->handshake_set(local->inner, handshake);
     if (!other) return;
     connections_end_all(local);
     local->listening = local->listen_told = false;
@@ -788,7 +791,7 @@ static const struct transport_ops local_ops = {
     .consume = local_consume,
     .flush = local_flush,
     .peer_set = local_peer_set,
-    .hello_set = local_hello_set,
+    .handshake_set = local_handshake_set,
     .peer_status = local_peer_status,
     .frames_refused = local_frames_refused,
     .observers = local_observers,
@@ -810,7 +813,7 @@ int local_open(const struct local_options *options, struct transport **ret)
     local->inner = options->inner;
     local->link = options->link;
     local->owner = options->owner;
-    local->hello = options->hello;
+    local->handshake = options->handshake;
     local->self = options->self;
     local->spin_ns = options->spin_ns;
     local->inner_has_tls = options->inner_has_tls;

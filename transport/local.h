@@ -11,10 +11,10 @@
 enum { LOCAL_LOOK_MS = 50, LOCAL_RETRY_MS = 1000 };
 
 struct local_options {
-    struct transport_owner owner; /* the same as the inner transport's */
-    struct transport *inner;      /* closed with this transport */
-    struct local_link *link;      /* closed with this transport */
-    struct transport_hello hello; /* the same as the inner transport's */
+    struct transport_owner owner;         /* the same as the inner transport's */
+    struct transport *inner;              /* closed with this transport */
+    struct local_link *link;              /* closed with this transport */
+    struct transport_handshake handshake; /* the same as the inner transport's */
     unsigned self;
     uint64_t spin_ns;   /* how long to poll the shared memory before sleeping; 0 = not at all */
     bool inner_has_tls; /* P4: memory is shared with a peer only while the inner transport is connected */

@@ -25,7 +25,7 @@
 
 enum {
     LOCAL_OBSERVERS_MAX = 16,
-    LOCAL_STRANGERS_MAX = 8, /* accepted connections without a hello yet */
+    LOCAL_STRANGERS_MAX = 8, /* accepted connections without a handshake yet */
     LOCAL_CONNECTIONS_MAX = 2 * RAFT_MEMBERS_MAX + LOCAL_OBSERVERS_MAX + LOCAL_STRANGERS_MAX,
 };
 
@@ -37,11 +37,11 @@ struct local_link_owner {
     void *context;
     /* A bell was rung or a connection has changed: the node must run a turn. */
     void (*wake)(void *context);
-    /* Judge the hello of a process of the same user. The function always fills *ret_reply, except `error`, which is
+    /* Judge the handshake of a process of the same user. The function always fills *ret_reply, except `error`, which is
      * the return value. 0: accepted, and the dialler gets *ret_grant. Otherwise the dialler gets the reason in
      * ret_reply->why and the connection ends. */
-    int (*judge)(void *context, unsigned connection, const struct local_hello *hello, struct local_reply *ret_reply,
-                 struct local_grant *ret_grant);
+    int (*judge)(void *context, unsigned connection, const struct local_handshake *handshake,
+                 struct local_reply *ret_reply, struct local_grant *ret_grant);
     /* A node that we dialled has granted its memory. Nonzero: we cannot use the memory; the link ends the connection
      * without calling `ended`. */
     int (*granted)(void *context, unsigned connection, const struct local_reply *reply,
@@ -62,9 +62,9 @@ struct local_link_ops {
     /* Listen under this name instead of the previous name; with cluster_id 0 stop listening. EEXIST: another process
      * has the name; EIO. */
     int (*listen)(struct local_link *link, uint64_t cluster_id, raft_member member_id);
-    /* Connect to the member that the hello names. 0: `granted` or `ended` follows within some seconds. EUNREACHABLE:
+    /* Connect to the member that the handshake names. 0: `granted` or `ended` follows within some seconds. EUNREACHABLE:
      * no process of this host and user has that name. EFULL: no connection is free. */
-    int (*dial)(struct local_link *link, const struct local_hello *hello, unsigned *ret_connection);
+    int (*dial)(struct local_link *link, const struct local_handshake *handshake, unsigned *ret_connection);
     /* Ring the other side's bell. Never blocks. A bell that was not read yet is enough, so no second bell is sent.
      * False: the system has no memory for the packet; ring again later. */
     bool (*bell)(struct local_link *link, unsigned connection);

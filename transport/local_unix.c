@@ -3,8 +3,8 @@
  * connections.
  *
  *   dialled                                              accepted
- *   FREE -> GREETING [unix_dial: connected, HELLO]       FREE -> STRANGER    [unix_accept_all: same user]
- *   GREETING -> OPEN [place_greeted: granted]            STRANGER -> OPEN    [place_hello: judged, answered]
+ *   FREE -> GREETING [unix_dial: connected, HANDSHAKE]       FREE -> STRANGER    [unix_accept_all: same user]
+ *   GREETING -> OPEN [place_greeted: granted]            STRANGER -> OPEN    [place_handshake: judged, answered]
  *   any -> CLOSING -> FREE  [refused, slow, invalid, hung up, ended by the owner]
  *
  * A place in the table is free again only after its handle is closed. The owner may reuse a connection's number
@@ -14,7 +14,7 @@
  * could clear O_NONBLOCK and fill or empty the counter, and then our write or read would block for ever.
  * MSG_DONTWAIT belongs to our call alone, so no process can make us wait (S6). A process that does not read its
  * bells gets no more of them: a single unread bell is enough.
- * Bounded: LOCAL_STRANGERS_MAX strangers for HELLO_MS each, BELLS_MAX bells at a time, a single other packet in a
+ * Bounded: LOCAL_STRANGERS_MAX strangers for HANDSHAKE_MS each, BELLS_MAX bells at a time, a single other packet in a
  * turn.
  * Source: unix(7): abstract names, SO_PEERCRED, SCM_RIGHTS. */
 #include "transport/local_unix.h"
@@ -33,7 +33,7 @@
 #include "proto/local_dial.h"
 
 enum {
-    HELLO_MS = 2000,       /* for the hello on an accepted connection, and for the answer to ours */
+    HANDSHAKE_MS = 2000,   /* for the handshake on an accepted connection, and for the answer to ours */
     LATE_MS = 100,         /* a timer that is later than this means that this process was stopped */
     LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
     ACCEPTS_A_TURN_MAX = 16,
@@ -110,7 +110,7 @@ static struct place *place_open(struct unix_link *link, int fd, enum place_state
         place->fd = fd;
         place->number = number;
         place->bells = 0;
-        place->deadline_ms = uv_now(link->loop) + HELLO_MS;
+        place->deadline_ms = uv_now(link->loop) + HANDSHAKE_MS;
         link->numbers[number] = place;
         link->handles++;
         if (state == PLACE_STRANGER) link->stranger_count++;
@@ -156,10 +156,10 @@ static struct unix_link *link_of(struct local_link *link)
     return (struct unix_link *)link; /* base is the first member */
 }
 
-static int unix_dial(struct local_link *base, const struct local_hello *hello, unsigned *ret_connection)
+static int unix_dial(struct local_link *base, const struct local_handshake *handshake, unsigned *ret_connection)
 {
     struct unix_link *link = link_of(base);
-    int fd, rc = local_dial(hello, &fd);
+    int fd, rc = local_dial(handshake, &fd);
     if (rc == LOCKSTEP_EFOREIGN) link->refused++;
     if (rc != 0) return rc == LOCKSTEP_ENOMEM ? LOCKSTEP_EFULL : LOCKSTEP_EUNREACHABLE;
     struct place *place = place_open(link, fd, PLACE_GREETING);
@@ -203,7 +203,7 @@ static void place_greeted(struct place *place)
 
 /* --- accepted --- */
 
-static void place_hello(struct place *place);
+static void place_handshake(struct place *place);
 
 /* The oldest stranger makes space. A handshake that has come meanwhile is served, because a crowd that is accepted in
  * the same turn must not cost an honest process its place. */
@@ -216,7 +216,7 @@ static void unix_strangers_crowd_out(struct unix_link *link)
         if (oldest == NULL || place->deadline_ms < oldest->deadline_ms) oldest = place;
     }
     lk_assert(oldest != NULL);
-    place_hello(oldest);
+    place_handshake(oldest);
     if (oldest->state == PLACE_STRANGER) place_lost(oldest, "");
 }
 
@@ -243,21 +243,21 @@ static void unix_accept_all(struct unix_link *link)
     }
 }
 
-static void place_hello(struct place *place)
+static void place_handshake(struct place *place)
 {
     struct unix_link *link = place->link;
     uint8_t packet[LOCAL_REPLY_BYTES];
-    struct local_hello hello;
+    struct local_handshake handshake;
     struct local_reply reply = {0};
     struct local_grant grant = {.ring_fd = -1, .page_fd = -1};
     ssize_t got = fds_receive(place->fd, packet, sizeof packet, NULL, 0);
     if (got == LOCKSTEP_EUNAVAILABLE) return;
-    int rc = got < 0 ? (int)got : local_hello_read(packet, (size_t)got, &hello);
+    int rc = got < 0 ? (int)got : local_handshake_read(packet, (size_t)got, &handshake);
     if (rc == LOCKSTEP_EVERSION)
         (void)snprintf(reply.why, sizeof reply.why, "this node speaks version %d of the local protocol",
                        LOCAL_PACKET_VERSION);
     if (rc == 0) {
-        rc = link->owner.judge(link->owner.context, place->number, &hello, &reply, &grant);
+        rc = link->owner.judge(link->owner.context, place->number, &handshake, &reply, &grant);
         if (rc == 0) { /* the connection belongs to the owner from here on */
             place->state = PLACE_OPEN;
             link->stranger_count--;
@@ -323,7 +323,7 @@ static void place_event(uv_poll_t *poll, int status, int events)
     (void)events;
     switch (place->state) {
     case PLACE_GREETING: place_greeted(place); break;
-    case PLACE_STRANGER: place_hello(place); break;
+    case PLACE_STRANGER: place_handshake(place); break;
     case PLACE_OPEN: place_packets(place); break;
     default: lk_unreachable();
     }
@@ -349,7 +349,7 @@ static void unix_tick(uv_timer_t *timer)
         if (now < place->deadline_ms + LATE_MS)
             place_lost(place, "it does not answer");
         else
-            place->deadline_ms = now + HELLO_MS; /* this process was stopped: the other side gets its time again */
+            place->deadline_ms = now + HANDSHAKE_MS; /* this process was stopped: the other side gets its time again */
     }
     if (link->listen_paused_until_ms != 0 && now >= link->listen_paused_until_ms) {
         link->listen_paused_until_ms = 0;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* peer_message.c - encodes and decodes the fields of peer messages. Any thread; owns nothing.
- * The message's checksum was checked before, so damage is excluded here. A faulty or hostile peer is not. */
+ * The message's checksum was checked before, so corruption is excluded here. A faulty or hostile peer is not. */
 #include "transport/peer_message.h"
 
 #include <string.h>
@@ -9,12 +9,12 @@
 #include "base/little.h"
 #include "lockstep/errors.h"
 
-enum { REPLY_HELLO_AT = 40 };
+enum { REPLY_HANDSHAKE_AT = 40 };
 enum {
     MESSAGE_HEAD_BYTES = 32,
-    HELLO_TEXTS_AT = 64,
-    HELLO_ADDRESS_AT = HELLO_TEXTS_AT + 4 * TRANSPORT_NAME_BYTES_MAX,
-    HELLO_CLIENT_AT = HELLO_ADDRESS_AT + TRANSPORT_ADDRESS_BYTES_MAX
+    HANDSHAKE_TEXTS_AT = 64,
+    HANDSHAKE_ADDRESS_AT = HANDSHAKE_TEXTS_AT + 4 * TRANSPORT_NAME_BYTES_MAX,
+    HANDSHAKE_CLIENT_AT = HANDSHAKE_ADDRESS_AT + TRANSPORT_ADDRESS_BYTES_MAX
 };
 
 /* A member of struct raft_message. */
@@ -125,29 +125,29 @@ static void put_text(uint8_t *at, const char *text, size_t capacity)
     memset(at + length, 0, capacity - length);
 }
 
-void peer_hello_write(const struct transport_hello *hello, uint8_t to[PEER_HELLO_BYTES])
+void peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES])
 {
-    little_put32(to, hello->protocol);
-    little_put32(to + 4, hello->format);
-    little_put32(to + 8, hello->feature_level);
-    little_put32(to + 12, hello->level);
-    little_put64(to + 16, hello->cluster_id);
-    little_put64(to + 24, hello->member_id);
-    little_put64(to + 32, hello->boot);
-    little_put64(to + 40, hello->configuration_index);
-    little_put64(to + 48, hello->promise_ns);
-    little_put64(to + 56, hello->ring_bytes);
-    const char *texts[] = {hello->cluster, hello->name, hello->machine, hello->machine_version};
+    little_put32(to, handshake->protocol);
+    little_put32(to + 4, handshake->format);
+    little_put32(to + 8, handshake->feature_level);
+    little_put32(to + 12, handshake->level);
+    little_put64(to + 16, handshake->cluster_id);
+    little_put64(to + 24, handshake->member_id);
+    little_put64(to + 32, handshake->boot);
+    little_put64(to + 40, handshake->configuration_index);
+    little_put64(to + 48, handshake->promise_ns);
+    little_put64(to + 56, handshake->ring_bytes);
+    const char *texts[] = {handshake->cluster, handshake->name, handshake->machine, handshake->machine_version};
     for (size_t i = 0; i < 4; i++)
-        put_text(to + HELLO_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, texts[i], TRANSPORT_NAME_BYTES_MAX);
-    put_text(to + HELLO_ADDRESS_AT, hello->address, TRANSPORT_ADDRESS_BYTES_MAX);
-    put_text(to + HELLO_CLIENT_AT, hello->client, TRANSPORT_ADDRESS_BYTES_MAX);
+        put_text(to + HANDSHAKE_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, texts[i], TRANSPORT_NAME_BYTES_MAX);
+    put_text(to + HANDSHAKE_ADDRESS_AT, handshake->address, TRANSPORT_ADDRESS_BYTES_MAX);
+    put_text(to + HANDSHAKE_CLIENT_AT, handshake->client, TRANSPORT_ADDRESS_BYTES_MAX);
 }
 
-int peer_hello_read(const uint8_t *at, size_t bytes, struct transport_hello *ret)
+int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret)
 {
-    if (bytes != PEER_HELLO_BYTES) return LOCKSTEP_EPROTO;
-    struct transport_hello h = {
+    if (bytes != PEER_HANDSHAKE_BYTES) return LOCKSTEP_EPROTO;
+    struct transport_handshake h = {
         .protocol = little_get32(at),
         .format = little_get32(at + 4),
         .feature_level = little_get32(at + 8),
@@ -161,17 +161,17 @@ int peer_hello_read(const uint8_t *at, size_t bytes, struct transport_hello *ret
     };
     char *texts[] = {h.cluster, h.name, h.machine, h.machine_version};
     for (size_t i = 0; i < 4; i++) {
-        memcpy(texts[i], at + HELLO_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, TRANSPORT_NAME_BYTES_MAX);
+        memcpy(texts[i], at + HANDSHAKE_TEXTS_AT + i * TRANSPORT_NAME_BYTES_MAX, TRANSPORT_NAME_BYTES_MAX);
         if (!text_ok(texts[i], TRANSPORT_NAME_BYTES_MAX)) return LOCKSTEP_EPROTO;
     }
-    memcpy(h.address, at + HELLO_ADDRESS_AT, sizeof h.address);
-    memcpy(h.client, at + HELLO_CLIENT_AT, sizeof h.client);
+    memcpy(h.address, at + HANDSHAKE_ADDRESS_AT, sizeof h.address);
+    memcpy(h.client, at + HANDSHAKE_CLIENT_AT, sizeof h.client);
     if (!text_ok(h.address, sizeof h.address) || !text_ok(h.client, sizeof h.client)) return LOCKSTEP_EPROTO;
     *ret = h;
     return 0;
 }
 
-void peer_hello_reply_write(const struct peer_hello_reply *reply, uint8_t to[PEER_HELLO_REPLY_BYTES])
+void peer_handshake_reply_write(const struct peer_handshake_reply *reply, uint8_t to[PEER_HANDSHAKE_REPLY_BYTES])
 {
     little_put32(to, reply->accepted ? 1 : 0);
     little_put32(to + 4, (uint32_t)reply->code);
@@ -179,29 +179,29 @@ void peer_hello_reply_write(const struct peer_hello_reply *reply, uint8_t to[PEE
     little_put64(to + 16, reply->known.index);
     little_put64(to + 24, reply->known.term);
     little_put64(to + 32, reply->known.from);
-    struct transport_hello hello = reply->hello;
-    if (!reply->accepted) memcpy(hello.name, reply->known.leader, sizeof hello.name);
-    peer_hello_write(&hello, to + REPLY_HELLO_AT);
-    put_text(to + REPLY_HELLO_AT + PEER_HELLO_BYTES, reply->reason, TRANSPORT_REASON_BYTES_MAX);
+    struct transport_handshake handshake = reply->handshake;
+    if (!reply->accepted) memcpy(handshake.name, reply->known.leader, sizeof handshake.name);
+    peer_handshake_write(&handshake, to + REPLY_HANDSHAKE_AT);
+    put_text(to + REPLY_HANDSHAKE_AT + PEER_HANDSHAKE_BYTES, reply->reason, TRANSPORT_REASON_BYTES_MAX);
 }
 
-int peer_hello_reply_read(const uint8_t *at, size_t bytes, struct peer_hello_reply *ret)
+int peer_handshake_reply_read(const uint8_t *at, size_t bytes, struct peer_handshake_reply *ret)
 {
-    if (bytes != PEER_HELLO_REPLY_BYTES) return LOCKSTEP_EPROTO;
-    struct peer_hello_reply r = {.accepted = little_get32(at) == 1,
-                                 .code = (int32_t)little_get32(at + 4),
-                                 .known = {.boot = little_get64(at + 8),
-                                           .index = little_get64(at + 16),
-                                           .term = little_get64(at + 24),
-                                           .from = little_get64(at + 32)}};
+    if (bytes != PEER_HANDSHAKE_REPLY_BYTES) return LOCKSTEP_EPROTO;
+    struct peer_handshake_reply r = {.accepted = little_get32(at) == 1,
+                                     .code = (int32_t)little_get32(at + 4),
+                                     .known = {.boot = little_get64(at + 8),
+                                               .index = little_get64(at + 16),
+                                               .term = little_get64(at + 24),
+                                               .from = little_get64(at + 32)}};
     if ((!r.accepted && little_get32(at) != 0) || r.code > 0 || r.accepted != (r.code == 0)) return LOCKSTEP_EPROTO;
-    int rc = peer_hello_read(at + REPLY_HELLO_AT, PEER_HELLO_BYTES, &r.hello);
+    int rc = peer_handshake_read(at + REPLY_HANDSHAKE_AT, PEER_HANDSHAKE_BYTES, &r.handshake);
     if (rc != 0) return rc;
     if (!r.accepted) {
-        memcpy(r.known.leader, r.hello.name, sizeof r.known.leader);
-        memset(r.hello.name, 0, sizeof r.hello.name);
+        memcpy(r.known.leader, r.handshake.name, sizeof r.known.leader);
+        memset(r.handshake.name, 0, sizeof r.handshake.name);
     }
-    memcpy(r.reason, at + REPLY_HELLO_AT + PEER_HELLO_BYTES, sizeof r.reason);
+    memcpy(r.reason, at + REPLY_HANDSHAKE_AT + PEER_HANDSHAKE_BYTES, sizeof r.reason);
     if (!text_ok(r.reason, sizeof r.reason)) return LOCKSTEP_EPROTO;
     *ret = r;
     return 0;

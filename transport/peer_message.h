@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* peer_message.h - encodes and decodes the fields of peer messages: Raft messages, hellos and their replies.
+/* peer_message.h - encodes and decodes the fields of peer messages: Raft messages, handshakes and their replies.
  * Little-endian.
  *
  *   message   0 type u8   1 flags u8   2 zero (6 bytes)   8 from   16 to   24 term   32 numbers
  *             layouts[] in peer_message.c lists the flags and numbers of each type.
- *   hello     0 protocol u32  4 format u32  8 feature_level u32  12 level u32  16 cluster_id  24 member_id  32 boot
+ *   handshake     0 protocol u32  4 format u32  8 feature_level u32  12 level u32  16 cluster_id  24 member_id  32 boot
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64 bytes
  *             each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
  *   reply     0 accepted u32  4 error code of a refusal, i32  8 known.boot  16 known.index  24 known.term
- *             32 known.from  40 hello of the answering node, or if refused zeros with known.leader as the name
+ *             32 known.from  40 handshake of the answering node, or if refused zeros with known.leader as the name
  *             904 reason: 256 bytes
  *
  * The length of a message is determined by its type; any other length is an error. Any thread; pure functions. */
@@ -24,30 +24,30 @@
 
 enum {
     PEER_RAFT_BYTES_MAX = 32 + 8 * 8,
-    PEER_HELLO_BYTES = 64 + 4 * TRANSPORT_NAME_BYTES_MAX + 2 * TRANSPORT_ADDRESS_BYTES_MAX,
-    PEER_HELLO_REPLY_BYTES = 40 + PEER_HELLO_BYTES + TRANSPORT_REASON_BYTES_MAX,
+    PEER_HANDSHAKE_BYTES = 64 + 4 * TRANSPORT_NAME_BYTES_MAX + 2 * TRANSPORT_ADDRESS_BYTES_MAX,
+    PEER_HANDSHAKE_REPLY_BYTES = 40 + PEER_HANDSHAKE_BYTES + TRANSPORT_REASON_BYTES_MAX,
 };
-_Static_assert((int)PEER_HELLO_REPLY_BYTES <= (int)PEER_FIELDS_BYTES_MAX,
-               "a hello reply must fit into the fields of a message");
+_Static_assert((int)PEER_HANDSHAKE_REPLY_BYTES <= (int)PEER_FIELDS_BYTES_MAX,
+               "a handshake reply must fit into the fields of a message");
 
 /* Returns the size of the message; the rest of `to` is zeroed. The type must be in enum raft_message_type. */
 size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RAFT_BYTES_MAX]);
 /* Errors: LOCKSTEP_EPROTO: unknown type, wrong length, or a flag that this type does not have. */
 int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret);
 
-void peer_hello_write(const struct transport_hello *hello, uint8_t to[PEER_HELLO_BYTES]);
+void peer_handshake_write(const struct transport_handshake *handshake, uint8_t to[PEER_HANDSHAKE_BYTES]);
 /* Errors: LOCKSTEP_EPROTO: wrong length, or a text that is not terminated or not printable ASCII. */
-int peer_hello_read(const uint8_t *at, size_t bytes, struct transport_hello *ret);
+int peer_handshake_read(const uint8_t *at, size_t bytes, struct transport_handshake *ret);
 
-struct peer_hello_reply {
+struct peer_handshake_reply {
     bool accepted;
-    int code;                     /* 0 if accepted, else an error of errors.h */
-    struct transport_known known; /* facts about the dialler */
-    struct transport_hello hello; /* hello of the answering node */
+    int code;                             /* 0 if accepted, else an error of errors.h */
+    struct transport_known known;         /* facts about the dialler */
+    struct transport_handshake handshake; /* handshake of the answering node */
     char reason[TRANSPORT_REASON_BYTES_MAX];
 };
-void peer_hello_reply_write(const struct peer_hello_reply *reply, uint8_t to[PEER_HELLO_REPLY_BYTES]);
-/* Errors as peer_hello_read(). */
-int peer_hello_reply_read(const uint8_t *at, size_t bytes, struct peer_hello_reply *ret);
+void peer_handshake_reply_write(const struct peer_handshake_reply *reply, uint8_t to[PEER_HANDSHAKE_REPLY_BYTES]);
+/* Errors as peer_handshake_read(). */
+int peer_handshake_reply_read(const uint8_t *at, size_t bytes, struct peer_handshake_reply *ret);
 
 #endif

@@ -5,7 +5,7 @@
  *
  * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() a turn,
  * a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
- * Every wait is limited: connecting and greeting by CONNECT_MS, the hello of a stranger by HELLO_MS, unacknowledged
+ * Every wait is limited: connecting and greeting by CONNECT_MS, the handshake of a stranger by HANDSHAKE_MS, unacknowledged
  * bytes by PROGRESS_MS (TCP_USER_TIMEOUT), a silent dead host by the keepalive.
  * Source: tcp(7); Raft thesis 10.2 (pipelining: several AppendEntries are under way at a time). */
 #include "transport/tcp.h"
@@ -422,12 +422,13 @@ static int tcp_peer_set(struct transport *t, unsigned number, const char *name, 
     return 0;
 }
 
-static void tcp_hello_set(struct transport *t, const struct transport_hello *hello)
+static void tcp_handshake_set(struct transport *t, const struct transport_handshake *handshake)
 {
     struct tcp *tcp = tcp_of(t);
-    bool started = tcp->hello.boot != hello->boot;
-    bool other = tcp->hello.cluster_id != hello->cluster_id || tcp->hello.member_id != hello->member_id || started;
-    tcp->hello = *hello;
+    bool started = tcp->handshake.boot != handshake->boot;
+    bool other = tcp->handshake.cluster_id != handshake->cluster_id ||
+                 tcp->handshake.member_id != handshake->member_id || started;
+    tcp->handshake = *handshake;
     for (unsigned i = 0; other && i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &tcp->peers[i];
         if (started) tcp_in_lost(peer); /* the peer knows our previous start and must dial again */
@@ -475,7 +476,7 @@ static const struct transport_ops tcp_ops = {
     .consume = tcp_consume,
     .flush = tcp_flush,
     .peer_set = tcp_peer_set,
-    .hello_set = tcp_hello_set,
+    .handshake_set = tcp_handshake_set,
     .peer_status = tcp_peer_status,
     .frames_refused = tcp_frames_refused,
     .close = tcp_close,
@@ -540,7 +541,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     tcp->base.ops = &tcp_ops;
     tcp->loop = options->loop;
     tcp->owner = options->owner;
-    tcp->hello = options->hello;
+    tcp->handshake = options->handshake;
     tcp->self = options->self;
     tcp->tls = options->tls;
     tcp->look_ms = options->tls != NULL ? 0 : UINT64_MAX;

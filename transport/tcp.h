@@ -12,18 +12,18 @@
 struct tcp_reporter {
     void *context;
     void (*log)(void *context, const char *text);
-    /* Called for every failed handshake of an accepted connection. May be NULL. */
+    /* Called for every failed TLS handshake of an accepted connection. May be NULL. */
     void (*audit)(void *context, const char *host, const char *why);
 };
 
 struct tcp_options {
     uv_loop_t *loop;
     struct transport_owner owner;
-    struct transport_hello hello; /* sent to every peer; hello_set() changes it later */
-    unsigned self;                /* this node's own number, which is never dialled */
-    unsigned peer_count;          /* elements of `peers`; peer_set() changes them and adds more */
+    struct transport_handshake handshake; /* sent to every peer; handshake_set() changes it later */
+    unsigned self;                        /* this node's own number, which is never dialled */
+    unsigned peer_count;                  /* elements of `peers`; peer_set() changes them and adds more */
     struct {
-        const char *name; /* must match the name in the peer's hello; "" = the number is free */
+        const char *name; /* must match the name in the peer's handshake; "" = the number is free */
         /* HOST:PORT or [IPV6]:PORT, resolved at each attempt to connect; "" = not dialled */
         const char *address;
     } peers[RAFT_MEMBERS_MAX]; /* the strings are copied */

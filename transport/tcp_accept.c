@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tcp_accept.c - accepted connections, on which this node receives. Thread: loop.
  *
- *   STRANGER -> IN                [stranger_greet: the owner accepts the hello; replaces the peer's IN]
+ *   STRANGER -> IN                [stranger_greet: the owner accepts the handshake; replaces the peer's IN]
  *   STRANGER -> SUCCESSOR -> IN   [stranger_renew, then in_hand_over: continues the stream of the peer's IN]
  *   any -> CLOSING                [refused, slow, displaced; end, error, bad message, invalid certificate] */
 #include <arpa/inet.h>
@@ -95,7 +95,7 @@ void tcp_in_check_certificates(struct peer *peer)
         c->renewal_requested = tcp_connection_say(c, &(uint8_t){RENEWAL_REQUEST}, 1);
 }
 
-/* --- the hello --- */
+/* --- the handshake --- */
 
 /* P6: tell the log and the audit why a stranger could not prove a name, or is no member. */
 static void stranger_report(struct connection *c, const char *why)
@@ -111,18 +111,18 @@ static void stranger_report(struct connection *c, const char *why)
 }
 
 /* Send the reply. False: the reply is a refusal or cannot be sent, and the connection is closed. */
-static bool stranger_answer(struct connection *c, struct peer_hello_reply *reply)
+static bool stranger_answer(struct connection *c, struct peer_handshake_reply *reply)
 {
     uint8_t message[REPLY_MESSAGE_BYTES];
     reply->accepted = reply->code == 0;
-    peer_hello_reply_write(reply, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, MESSAGE_HELLO_REPLY, 0, PEER_HELLO_REPLY_BYTES, 0, 0);
+    peer_handshake_reply_write(reply, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HANDSHAKE_REPLY, 0, PEER_HANDSHAKE_REPLY_BYTES, 0, 0);
     if (tcp_connection_say(c, message, sizeof message) && reply->accepted) return true;
     tcp_stranger_refuse(c);
     return false;
 }
 
-static void in_begin(struct peer *peer, struct connection *c, const struct transport_hello *hello)
+static void in_begin(struct peer *peer, struct connection *c, const struct transport_handshake *handshake)
 {
     struct tcp *tcp = peer->tcp;
     lk_assert(peer->number != tcp->self);
@@ -134,72 +134,72 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
     receive_reset(&peer->receive);
     peer->status.connected_in = true;
     if (tcp->owner.connected != NULL) tcp->owner.connected(tcp->owner.context, peer->number);
-    peer->status.member_id = peer->in_member = hello->member_id;
-    peer->status.boot = peer->in_boot = hello->boot;
-    peer->status.received_bytes += HELLO_MESSAGE_BYTES;
+    peer->status.member_id = peer->in_member = handshake->member_id;
+    peer->status.boot = peer->in_boot = handshake->boot;
+    peer->status.received_bytes += HANDSHAKE_MESSAGE_BYTES;
     if (peer->out == NULL && peer->attempt == NULL) tcp_dial_soon(peer); /* the peer is alive */
     tcp_wake(tcp);
 }
 
-static void stranger_greet(struct connection *c, const struct transport_hello *hello)
+static void stranger_greet(struct connection *c, const struct transport_handshake *handshake)
 {
     struct tcp *tcp = c->tcp;
-    struct peer_hello_reply reply = {0}; /* I1: a refusal gives the reason, but not this node's hello */
+    struct peer_handshake_reply reply = {0}; /* I1: a refusal gives the reason, but not this node's handshake */
     unsigned number = RAFT_MEMBERS_MAX;
-    reply.code = tcp->owner.hello_check(tcp->owner.context, &number, hello, reply.reason);
-    if (reply.code == 0) reply.hello = tcp->hello;
+    reply.code = tcp->owner.handshake_check(tcp->owner.context, &number, handshake, reply.reason);
+    if (reply.code == 0) reply.handshake = tcp->handshake;
     bool is_no_member = reply.code == LOCKSTEP_EDENIED || reply.code == LOCKSTEP_EGONE;
     if (is_no_member && c->socket.tls != NULL) stranger_report(c, reply.reason); /* P7 */
-    if (hello->cluster_id == 0) reply.hello.cluster_id = 0; /* I1: only a dialler that names the id learns it */
-    if (tcp->owner.peer_known != NULL) tcp->owner.peer_known(tcp->owner.context, hello, &reply.known);
+    if (handshake->cluster_id == 0) reply.handshake.cluster_id = 0; /* I1: only a dialler that names the id learns it */
+    if (tcp->owner.peer_known != NULL) tcp->owner.peer_known(tcp->owner.context, handshake, &reply.known);
     if (!stranger_answer(c, &reply)) return;
     lk_assert(number < RAFT_MEMBERS_MAX);
-    in_begin(&tcp->peers[number], c, hello);
+    in_begin(&tcp->peers[number], c, handshake);
 }
 
 /* P5: only the process that sends on a connection may renew that connection. The owner has judged the process already. */
-static void stranger_renew(struct connection *c, const struct transport_hello *hello)
+static void stranger_renew(struct connection *c, const struct transport_handshake *handshake)
 {
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &c->tcp->peers[i];
-        if (peer->in == NULL || strcmp(peer->name, hello->name) != 0) continue;
-        if (peer->in_member != hello->member_id || peer->in_boot != hello->boot) continue;
-        if (!stranger_answer(c, &(struct peer_hello_reply){0})) return;
+        if (peer->in == NULL || strcmp(peer->name, handshake->name) != 0) continue;
+        if (peer->in_member != handshake->member_id || peer->in_boot != handshake->boot) continue;
+        if (!stranger_answer(c, &(struct peer_handshake_reply){0})) return;
         tcp_connection_close(&peer->successor);
         tcp_stranger_admit(c, peer, CONNECTION_SUCCESSOR);
         peer->successor = c;
         return;
     }
-    struct peer_hello_reply reply = {.code = LOCKSTEP_EUNAVAILABLE, .reason = "the old connection has ended"};
+    struct peer_handshake_reply reply = {.code = LOCKSTEP_EUNAVAILABLE, .reason = "the old connection has ended"};
     (void)stranger_answer(c, &reply);
 }
 
-static void stranger_refuse_name(struct connection *c, const struct transport_hello *hello)
+static void stranger_refuse_name(struct connection *c, const struct transport_handshake *handshake)
 {
-    struct peer_hello_reply reply = {.code = LOCKSTEP_EHANDSHAKE};
+    struct peer_handshake_reply reply = {.code = LOCKSTEP_EHANDSHAKE};
     text_append(reply.reason, sizeof reply.reason,
-                "the hello names %s, but the certificate is of node %s; each node needs its own certificate",
-                hello->name, tls_other(c->socket.tls)->name);
+                "the handshake names %s, but the certificate is of node %s; each node needs its own certificate",
+                handshake->name, tls_other(c->socket.tls)->name);
     stranger_report(c, reply.reason);
     (void)stranger_answer(c, &reply);
 }
 
 void tcp_stranger_read(struct connection *c)
 {
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     uint16_t type;
     /* P1: TLS delivers no byte before the certificate has proven to be of a node of this cluster. */
-    int rc = tcp_greeting_read(c, HELLO_MESSAGE_BYTES, &type);
+    int rc = tcp_greeting_read(c, HANDSHAKE_MESSAGE_BYTES, &type);
     struct tls *tls = c->socket.tls;
     if (rc == 0) return;
     if (rc == LOCKSTEP_EHANDSHAKE) stranger_report(c, tls_socket_error(&c->socket, EPROTO));
-    bool is_hello = rc == 1 && (type == MESSAGE_HELLO || (type == RENEWAL_HELLO && tls != NULL));
-    if (!is_hello || peer_hello_read(c->greeting + PEER_HEADER_BYTES, PEER_HELLO_BYTES, &hello) != 0)
+    bool is_handshake = rc == 1 && (type == MESSAGE_HANDSHAKE || (type == RENEWAL_HANDSHAKE && tls != NULL));
+    if (!is_handshake || peer_handshake_read(c->greeting + PEER_HEADER_BYTES, PEER_HANDSHAKE_BYTES, &handshake) != 0)
         tcp_stranger_refuse(c);
-    else if (tls != NULL && strcmp(hello.name, tls_other(tls)->name) != 0)
-        stranger_refuse_name(c, &hello);
-    else if (type == RENEWAL_HELLO)
-        stranger_renew(c, &hello);
+    else if (tls != NULL && strcmp(handshake.name, tls_other(tls)->name) != 0)
+        stranger_refuse_name(c, &handshake);
+    else if (type == RENEWAL_HANDSHAKE)
+        stranger_renew(c, &handshake);
     else
-        stranger_greet(c, &hello);
+        stranger_greet(c, &handshake);
 }

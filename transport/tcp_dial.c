@@ -20,7 +20,7 @@
 #include "transport/tcp_internal.h"
 
 enum {
-    CONNECT_MS = 1000, /* from connect() to the accepted hello; a finished handshake starts this time again */
+    CONNECT_MS = 1000, /* from connect() to the accepted handshake; a finished TLS handshake starts this time again */
     BACKOFF_MS_MAX = 1000,
     IOV_MAX_A_WRITE = 64,
 };
@@ -204,13 +204,13 @@ void tcp_dial_tick(struct peer *peer)
         peer_dial(peer);
 }
 
-/* --- handshake and hello --- */
+/* --- TLS handshake and handshake --- */
 
-static void attempt_say_hello(struct peer *peer)
+static void attempt_send_handshake(struct peer *peer)
 {
-    uint8_t message[HELLO_MESSAGE_BYTES];
-    peer_hello_write(&peer->tcp->hello, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, peer->out != NULL ? RENEWAL_HELLO : MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
+    uint8_t message[HANDSHAKE_MESSAGE_BYTES];
+    peer_handshake_write(&peer->tcp->handshake, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, peer->out != NULL ? RENEWAL_HANDSHAKE : MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
     if (!tcp_connection_say(peer->attempt, message, sizeof message)) {
         attempt_fail_with(peer, errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO);
         return;
@@ -237,14 +237,14 @@ static void attempt_connected(struct peer *peer)
     if (error != 0)
         attempt_fail(peer, "cannot connect to %s: %s", peer->address, strerror(error));
     else if (plain)
-        attempt_say_hello(peer);
+        attempt_send_handshake(peer);
     else if (tls_socket_dial(socket, socket->fd, tcp_context(peer->tcp), TLS_PEER_DIALS, peer->name) != 0) /* P1 */
         attempt_fail(peer, "no memory for TLS");
     else
-        peer->attempt->state = CONNECTION_HANDSHAKING;
+        peer->attempt->state = CONNECTION_TLS_HANDSHAKE;
 }
 
-static void attempt_handshake(struct peer *peer)
+static void attempt_tls_handshake(struct peer *peer)
 {
     struct connection *c = peer->attempt;
     ssize_t got = tcp_connection_read(c, c->greeting, sizeof c->greeting);
@@ -252,7 +252,7 @@ static void attempt_handshake(struct peer *peer)
         attempt_fail_with(peer, got < 0 ? (int)got : LOCKSTEP_EPROTO);
     } else if (tls_socket_is_ready(&c->socket) && !tls_socket_has_output(&c->socket)) {
         c->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
-        attempt_say_hello(peer);
+        attempt_send_handshake(peer);
     }
 }
 
@@ -268,7 +268,7 @@ static void attempt_succeed(struct peer *peer)
     peer->status.reason[0] = 0;
 }
 
-static void attempt_judge_reply(struct peer *peer, const struct peer_hello_reply *reply)
+static void attempt_judge_reply(struct peer *peer, const struct peer_handshake_reply *reply)
 {
     const struct transport_owner *owner = &peer->tcp->owner;
     char reason[TRANSPORT_REASON_BYTES_MAX] = "";
@@ -280,15 +280,16 @@ static void attempt_judge_reply(struct peer *peer, const struct peer_hello_reply
     } else if (!reply->accepted) {
         peer->status.refused = reply->code;
         attempt_fail(peer, "%s", reply->reason);
-    } else if (strcmp(reply->hello.name, peer->name) != 0) {
-        attempt_fail(peer, "%s answers as node %s, not %s", peer->address, reply->hello.name, peer->name);
-    } else if ((peer->status.refuses = owner->hello_check(owner->context, &number, &reply->hello, reason)) != 0) {
+    } else if (strcmp(reply->handshake.name, peer->name) != 0) {
+        attempt_fail(peer, "%s answers as node %s, not %s", peer->address, reply->handshake.name, peer->name);
+    } else if ((peer->status.refuses = owner->handshake_check(owner->context, &number, &reply->handshake, reason)) !=
+               0) {
         attempt_fail(peer, "%s", reason);
     } else {
         attempt_succeed(peer);
         if (owner->connected != NULL) owner->connected(owner->context, number);
-        peer->status.member_id = reply->hello.member_id;
-        peer->status.boot = reply->hello.boot;
+        peer->status.member_id = reply->handshake.member_id;
+        peer->status.boot = reply->handshake.boot;
     }
     tcp_wake(peer->tcp);
 }
@@ -308,14 +309,14 @@ static void attempt_take_over(struct peer *peer)
 static void attempt_greeted(struct peer *peer)
 {
     struct connection *c = peer->attempt;
-    struct peer_hello_reply reply;
+    struct peer_handshake_reply reply;
     uint16_t type;
     int rc = tcp_greeting_read(c, REPLY_MESSAGE_BYTES, &type);
     if (rc == 0) return;
     if (rc < 0)
         attempt_fail_with(peer, rc);
-    else if (type != MESSAGE_HELLO_REPLY ||
-             peer_hello_reply_read(c->greeting + PEER_HEADER_BYTES, PEER_HELLO_REPLY_BYTES, &reply) != 0)
+    else if (type != MESSAGE_HANDSHAKE_REPLY ||
+             peer_handshake_reply_read(c->greeting + PEER_HEADER_BYTES, PEER_HANDSHAKE_REPLY_BYTES, &reply) != 0)
         attempt_fail_with(peer, LOCKSTEP_EPROTO);
     else if (peer->out == NULL)
         attempt_judge_reply(peer, &reply);
@@ -350,7 +351,7 @@ void tcp_out_write(struct peer *peer)
     tcp_connection_poll(peer->out, sendq_empty(peer->queue) ? UV_READABLE : UV_READABLE | UV_WRITABLE);
 }
 
-/* After the hello reply, a peer may only request a renewal. All other input ends the connection. */
+/* After the handshake reply, a peer may only request a renewal. All other input ends the connection. */
 static void out_read(struct peer *peer)
 {
     struct connection *c = peer->out;
@@ -378,7 +379,7 @@ void tcp_dialled_event(struct connection *c, bool readable, bool failed)
     struct peer *peer = c->peer;
     switch (c->state) {
     case CONNECTION_CONNECTING: attempt_connected(peer); break;
-    case CONNECTION_HANDSHAKING: attempt_handshake(peer); break;
+    case CONNECTION_TLS_HANDSHAKE: attempt_tls_handshake(peer); break;
     case CONNECTION_GREETING: attempt_greeted(peer); break;
     case CONNECTION_OUT:
         if (readable) out_read(peer);

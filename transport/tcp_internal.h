@@ -5,8 +5,8 @@
  *
  *   dialler                                                    acceptor
  *      <-- old connection: RENEWAL_REQUEST ------------------- only if the acceptor's files have changed
- *      --- new connection: handshake, RENEWAL_HELLO --------->
- *      <-- new connection: MESSAGE_HELLO_REPLY --------------- until here a failure leaves the old connection in use
+ *      --- new connection: TLS handshake, RENEWAL_HANDSHAKE --------->
+ *      <-- new connection: MESSAGE_HANDSHAKE_REPLY --------------- until here a failure leaves the old connection in use
  *      --- new connection: u64 N, the rest of the stream ----> reads the old connection up to byte N, and closes it */
 #ifndef LOCKSTEP_TRANSPORT_TCP_INTERNAL_H
 #define LOCKSTEP_TRANSPORT_TCP_INTERNAL_H
@@ -25,10 +25,10 @@ enum {
     STRANGERS_MAX = 32,
     /* Four for each peer during renewals, the strangers, and as many again for connections that close in this turn. */
     CONNECTIONS_MAX = 2 * (4 * RAFT_MEMBERS_MAX + STRANGERS_MAX),
-    HELLO_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HELLO_BYTES,
-    REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES,
-    RENEWAL_REQUEST = 'R',              /* a single byte */
-    RENEWAL_HELLO = MESSAGE_HANGUP - 1, /* a type of message, with the fields of a hello */
+    HANDSHAKE_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES,
+    REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES,
+    RENEWAL_REQUEST = 'R',                  /* a single byte */
+    RENEWAL_HANDSHAKE = MESSAGE_HANGUP - 1, /* a type of message, with the fields of a handshake */
     RENEWAL_COUNT_BYTES = 8,
     COMPLAINTS_MAX = 16,
     COMPLAINT_BYTES_MAX = TRANSPORT_ADDRESS_BYTES_MAX + TLS_WHY_BYTES_MAX,
@@ -37,7 +37,7 @@ enum {
 enum connection_state {
     CONNECTION_FREE,
     CONNECTION_CONNECTING, /* dialled: tcp_dial.c */
-    CONNECTION_HANDSHAKING,
+    CONNECTION_TLS_HANDSHAKE,
     CONNECTION_GREETING,
     CONNECTION_OUT,
     CONNECTION_RETIRED,
@@ -77,7 +77,7 @@ struct peer {
     struct in6_addr host; /* that was dialled last */
 
     struct connection *out;     /* NULL = not connected */
-    struct connection *attempt; /* the next `out`, until the hello is accepted; a renewal if `out` exists */
+    struct connection *attempt; /* the next `out`, until the handshake is accepted; a renewal if `out` exists */
     struct connection *retired; /* the `out` before a renewal, until the peer has read all bytes */
     bool renewal_due;
     bool plain_next; /* P2: the next attempt does not use TLS */
@@ -109,7 +109,7 @@ struct tcp {
     struct transport base;
     uv_loop_t *loop;
     struct transport_owner owner;
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     unsigned self;
     uint64_t queued_bytes_max;
     struct peer peers[RAFT_MEMBERS_MAX];
@@ -161,7 +161,7 @@ bool tcp_connection_say(struct connection *c, const void *bytes, size_t count);
 /* Returns the bytes that were read, which may be 0, or an error after which the connection must be closed.
  * EHANDSHAKE: TLS failed, see tls_socket_error(). ECLOSED: the other end has closed. EIO: see errno. */
 ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity);
-/* Read more of a hello or its reply. 1: complete, with the type in *ret; 0: not complete; else an error as above, or of
+/* Read more of a handshake or its reply. 1: complete, with the type in *ret; 0: not complete; else an error as above, or of
  * the message's form. */
 int tcp_greeting_read(struct connection *c, size_t whole_bytes, uint16_t *ret_type);
 /* P4: whether the other end's certificate has been invalid for too long. If so, logs the reason and fills `why`. */
@@ -183,7 +183,7 @@ void tcp_out_check_certificates(struct peer *peer);
 
 /* --- tcp_accept.c --- */
 
-/* Continue a stranger's handshake or hello. */
+/* Continue a stranger's TLS handshake or handshake. */
 void tcp_stranger_read(struct connection *c);
 void tcp_successor_event(struct peer *peer, bool failed);
 void tcp_in_event(struct peer *peer, bool failed);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tcp_strangers.c - P3: gives places and time to accepted connections that have not said hello yet. Thread: loop.
- * A handshake takes two round trips and much computing, so a flood could displace the members' connections or delay
+/* tcp_strangers.c - P3: gives places and time to accepted connections that have not sent a handshake yet. Thread: loop.
+ * A TLS handshake takes two round trips and much computing, so a flood could displace the members' connections or delay
  * consensus. A single measure, the suspicion, decides which stranger is closed first and which is served first. */
 #include <errno.h>
 #include <sys/param.h>
@@ -9,7 +9,7 @@
 #include "transport/tcp_internal.h"
 
 enum {
-    HELLO_MS = 2000,        /* for handshake and hello */
+    HANDSHAKE_MS = 2000,    /* for TLS handshake and handshake */
     LISTEN_PAUSE_MS = 100,  /* after accept() failed for want of descriptors */
     ACCEPTS_A_TURN_MAX = 8, /* well below STRANGERS_MAX, so that a stranger is heard before being displaced */
     WORK_NS = 2000000,      /* this much work for strangers is followed by a rest */
@@ -86,7 +86,7 @@ static void stranger_add(struct tcp *tcp, int fd, const struct sockaddr *from)
         return;
     }
     tcp->strangers[tcp->stranger_count++] = c;
-    c->deadline_ms = uv_now(tcp->loop) + HELLO_MS;
+    c->deadline_ms = uv_now(tcp->loop) + HANDSHAKE_MS;
     c->host = tcp_host_of(from);
     stranger_peek(c);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)

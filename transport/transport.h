@@ -3,7 +3,7 @@
  *
  * A peer message has a header, fields and a body. Each peer has a number from 0
  * to RAFT_MEMBERS_MAX - 1. The owner of the transport, which is the node, assigns the numbers with peer_set() and
- * hello_check(). The member id comes from the peer's hello.
+ * handshake_check(). The member id comes from the peer's handshake.
  * Each connection carries messages in a single direction. Every node dials all its peers, sends on the connections
  * that it dialled and receives on those that it accepted. If the network fails in one direction, only that direction
  * stops.
@@ -32,12 +32,12 @@ enum {
 }; /* most bytes of entries in an AppendEntries; a single larger entry is allowed */
 
 enum transport_message_type {
-    MESSAGE_UNKNOWN = 0,     /* never sent: a type of a newer version, which the node counts and ignores */
-    MESSAGE_HELLO = 1,       /* the dialler's first message on every connection */
-    MESSAGE_HELLO_REPLY = 2, /* the only message from acceptor to dialler: accepted, or refused with a reason */
-    MESSAGE_RAFT = 3,        /* a raft_message; an AppendEntries has entries as its body */
-    MESSAGE_BIRTH = 4,       /* founds the cluster; the node defines the body */
-    MESSAGE_FORWARD = 5,     /* a client's command or query, for the leader */
+    MESSAGE_UNKNOWN = 0,         /* never sent: a type of a newer version, which the node counts and ignores */
+    MESSAGE_HANDSHAKE = 1,       /* the dialler's first message on every connection */
+    MESSAGE_HANDSHAKE_REPLY = 2, /* the only message from acceptor to dialler: accepted, or refused with a reason */
+    MESSAGE_RAFT = 3,            /* a raft_message; an AppendEntries has entries as its body */
+    MESSAGE_BOOTSTRAP = 4,       /* bootstraps the cluster; the node defines the body */
+    MESSAGE_FORWARD = 5,         /* a client's command or query, for the leader */
     MESSAGE_FORWARD_REPLY = 6,
     MESSAGE_FETCH = 7, /* asks for an entry, or for a chunk of a snapshot or of a version's file */
     MESSAGE_FETCH_REPLY = 8,
@@ -50,12 +50,12 @@ enum transport_message_type {
 };
 
 /* How a node introduces itself. Nodes with a different cluster, protocol, format or machine refuse each other. */
-struct transport_hello {
+struct transport_handshake {
     uint32_t protocol;
     uint32_t format;
     uint32_t feature_level;
     uint32_t level;      /* enum durability_level */
-    uint64_t cluster_id; /* 0 = the cluster is not founded yet */
+    uint64_t cluster_id; /* 0 = the cluster is not bootstrapped yet */
     raft_member member_id;
     uint64_t boot;                  /* number of the node's start (base/ids.h); reveals copies of a data directory */
     raft_index configuration_index; /* newest configuration that the node knows to be committed */
@@ -71,7 +71,7 @@ struct transport_hello {
     char client[TRANSPORT_ADDRESS_BYTES_MAX];
 };
 
-/* The facts that a running node remembers about a peer. They are sent in the answer to the peer's hello, so that the
+/* The facts that a running node remembers about a peer. They are sent in the answer to the peer's handshake, so that the
  * peer can tell whether its data directory still holds all acknowledged entries. */
 struct transport_known {
     uint64_t boot;    /* newest start that answered at the peer's address; 0 = none */
@@ -85,8 +85,8 @@ struct transport_known {
  * `partial` set, when only header and fields have arrived, and again when it is complete. */
 struct transport_message {
     unsigned peer;         /* number of the peer */
-    raft_member member_id; /* of the peer, from its hello */
-    uint8_t type;          /* enum transport_message_type, except the two hellos */
+    raft_member member_id; /* of the peer, from its handshake */
+    uint8_t type;          /* enum transport_message_type, except the two handshakes */
     bool partial;
     struct raft_message raft; /* for MESSAGE_RAFT */
     const uint8_t *body;      /* MESSAGE_RAFT: entries, not checked yet; other types: the checked body */
@@ -110,11 +110,11 @@ struct transport_send {
 };
 
 struct transport_peer_status {
-    bool connected_out; /* the peer accepted our hello */
+    bool connected_out; /* the peer accepted our handshake */
     bool connected_in;
-    raft_member member_id; /* 0 = no hello received yet */
-    uint64_t boot;         /* number of the peer's start, from its hello; 0 = not known */
-    /* Error code with which the peer refused our hello, and with which we refused the peer; 0 = no refusal. */
+    raft_member member_id; /* 0 = no handshake received yet */
+    uint64_t boot;         /* number of the peer's start, from its handshake; 0 = not known */
+    /* Error code with which the peer refused our handshake, and with which we refused the peer; 0 = no refusal. */
     int refused, refuses;
     /* Why there is no connection: the error of the attempt, or the text of the refusal. */
     char reason[TRANSPORT_REASON_BYTES_MAX];
@@ -165,11 +165,11 @@ struct transport_ops {
      * EINVAL: the address is not HOST:PORT. ENOMEM. Nothing has changed after an error. Allocates when a number is
      * used for the first time. */
     int (*peer_set)(struct transport *t, unsigned peer, const char *name, const char *address);
-    /* Set the hello for later connections. If cluster id, member id or start changed, existing connections are
+    /* Set the handshake for later connections. If cluster id, member id or start changed, existing connections are
      * closed and made again. */
-    void (*hello_set)(struct transport *t, const struct transport_hello *hello);
+    void (*handshake_set)(struct transport *t, const struct transport_handshake *handshake);
     void (*peer_status)(struct transport *t, unsigned peer, struct transport_peer_status *ret);
-    /* Number of damaged or malformed messages and of refused connections since the start. */
+    /* Number of corrupt or malformed messages and of refused connections since the start. */
     uint64_t (*frames_refused)(struct transport *t);
     /* observers, asked and answer are NULL in transports without observers. */
     void (*observers)(struct transport *t, struct transport_observers *ret);
@@ -192,19 +192,19 @@ struct transport_owner {
     void *context;
     /* Messages have arrived or a connection has changed: the node must run a turn. Never calls the transport. */
     void (*wake)(void *context);
-    /* The ring to which messages refer; NULL before the cluster is founded. */
+    /* The ring to which messages refer; NULL before the cluster is bootstrapped. */
     struct ring *(*ring)(void *context);
-    /* Judge a peer's hello. *peer is the number of the peer that was dialled. For an accepted connection *peer is
+    /* Judge a peer's handshake. *peer is the number of the peer that was dialled. For an accepted connection *peer is
      * RAFT_MEMBERS_MAX, and the owner sets it to the peer's number.
      * 0: accepted. Otherwise the error code and the reason are sent to the dialler, which shows them in its status. */
-    int (*hello_check)(void *context, unsigned *peer, const struct transport_hello *hello,
-                       char reason[TRANSPORT_REASON_BYTES_MAX]);
+    int (*handshake_check)(void *context, unsigned *peer, const struct transport_handshake *handshake,
+                           char reason[TRANSPORT_REASON_BYTES_MAX]);
     /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
     void (*connected)(void *context, unsigned peer);
     /* P3: the cluster's secret and its size; NULL = not known yet. May be NULL. */
     const void *(*secret)(void *context, size_t *ret_bytes);
-    /* Get the facts that the owner remembers about the peer with this hello. May be NULL: nothing is remembered. */
-    void (*peer_known)(void *context, const struct transport_hello *hello, struct transport_known *ret);
+    /* Get the facts that the owner remembers about the peer with this handshake. May be NULL: nothing is remembered. */
+    void (*peer_known)(void *context, const struct transport_handshake *handshake, struct transport_known *ret);
     /* Judge the facts that a peer remembers about this node, before anything else is sent to the peer. 0, or an
      * error with its reason, which ends the connection. May be NULL: not checked. */
     int (*self_known)(void *context, unsigned peer, const struct transport_known *known,

@@ -36,7 +36,7 @@ const FINAL = [grpc.status.INVALID_ARGUMENT, grpc.status.UNIMPLEMENTED, grpc.sta
 class NotApplied extends Error {} // the command was surely not applied, or the query was not answered
 class Skipped extends NotApplied {} // the command breaks the machine, so no replica applies it: do not send it again
 class HandshakeFailed extends NotApplied {} // no endpoint can be used, and TLS is a cause
-class Denied extends NotApplied {} // the name in the client's certificate lacks a right
+class Denied extends NotApplied {} // the name in the client's certificate lacks a permission
 class OutcomeUnknown extends Error {} // timeout or end of session: the command may be applied, now or later
 class ReplyGone extends Error {} // the command was applied once, but the cluster no longer keeps the reply
 class Refused extends Error { // the machine refused the request with its own code

@@ -42,7 +42,7 @@ class HandshakeFailed(Error):
 
 
 class Denied(Error):
-    """The name in the client's certificate lacks a right."""
+    """The name in the client's certificate lacks a permission."""
 
 
 class OutcomeUnknown(Exception):

@@ -74,7 +74,7 @@ struct lockstep_client_options {
     size_t memory_bytes_max;
     /* Paths of PEM files; they are read again for each connection. NULL = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE,
      * $LOCKSTEP_KEY; "" = none. Without any file, the client connects in plain text. An operation ends with EHANDSHAKE
-     * if no endpoint works and a handshake has failed, and with EDENIED if the certificate's name lacks a right. */
+     * if no endpoint works and a handshake has failed, and with EDENIED if the certificate's name lacks a permission. */
     const char *ca, *certificate, *key;
     const char *crl; /* revocation lists, for the certificates of nodes. NULL = $LOCKSTEP_CRL; "" = none */
     /* For nodes whose certificates name no host: URIs with commas, such as SPIFFE ids. A node must have one of them.
@@ -294,7 +294,7 @@ struct lockstep_status {
     uint64_t cluster_id;
     char name[LOCKSTEP_NAME_BYTES_MAX];
     uint64_t member_id;
-    char role[16]; /* leader, candidate, follower, unborn, stopped */
+    char role[16]; /* leader, candidate, follower, starting, stopped */
     uint64_t term;
     char leader[LOCKSTEP_NAME_BYTES_MAX]; /* "" = no leader is known */
     char leader_client[LOCKSTEP_ENDPOINT_BYTES_MAX];
@@ -313,7 +313,7 @@ struct lockstep_status {
     struct lockstep_member members[LOCKSTEP_MEMBERS_MAX];
     char warnings[8][LOCKSTEP_TEXT_BYTES_MAX];
     /* of the log entry that lists the current members. 0 = the members are still those with which the
-     * cluster was founded */
+     * cluster was bootstrapped */
     uint64_t configuration_index;
     bool joint; /* a change of the voters is in progress */
     /* known only to the leader: the progress of a member change. "" = no change is running */
@@ -459,7 +459,7 @@ void lockstep_tail_close(struct lockstep_tail *tail); /* takes NULL */
  * EGONE            the log no longer has this position; the tail's status has the oldest position
  * EFOREIGN         another cluster answers at this address, or the cluster began again (C6)
  * EVERSION         the versions of node and library do not fit together
- * ECORRUPT, EPROTO the node's data is damaged
+ * ECORRUPT, EPROTO the node's data is corrupt
  * ETIMEDOUT        the node was not found in time
  * ENOMEM, EIO */
 int lockstep_tail_next(struct lockstep_tail *tail, struct lockstep_tail_record *ret, int timeout_ms);

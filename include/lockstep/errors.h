@@ -12,7 +12,7 @@
     X(LOCKSTEP_ENOTLEADER, -2, FAILED_PRECONDITION, NOT_READY, "not the leader, ask the leader")                       \
     X(LOCKSTEP_EUNAVAILABLE, -3, UNAVAILABLE, NOT_READY, "no leader, starting or draining, retry")                     \
     X(LOCKSTEP_EINVAL, -4, INVALID_ARGUMENT, REFUSED, "invalid argument, do not retry")                                \
-    X(LOCKSTEP_ECORRUPT, -5, INTERNAL, DIVERGED, "damaged: a checksum or a chain does not match")                      \
+    X(LOCKSTEP_ECORRUPT, -5, INTERNAL, DIVERGED, "corrupt: a checksum or a chain does not match")                      \
     X(LOCKSTEP_EIO, -6, INTERNAL, FAILED, "input/output error, final for this process")                                \
     X(LOCKSTEP_ENOSPC, -7, INTERNAL, FAILED, "no space left, free some")                                               \
     X(LOCKSTEP_ENOMEM, -8, INTERNAL, FAILED, "out of memory")                                                          \
@@ -37,7 +37,7 @@
     X(LOCKSTEP_EQUARANTINED, -26, INVALID_ARGUMENT, REFUSED,                                                           \
       "the same bytes broke the machine less than a minute ago")                                                       \
     X(LOCKSTEP_EMACHINE, -27, INTERNAL, FAILED, "the machine failed at this query, do not retry")                      \
-    X(LOCKSTEP_EDENIED, -28, PERMISSION_DENIED, REFUSED, "permission denied, ask the operator for the right")          \
+    X(LOCKSTEP_EDENIED, -28, PERMISSION_DENIED, REFUSED, "permission denied, ask the operator for the permission")     \
     X(LOCKSTEP_EHANDSHAKE, -29, UNAUTHENTICATED, UNREACHABLE, "the TLS handshake failed, check the certificates")
 
 enum lockstep_error {

@@ -10,20 +10,21 @@
 #include "lockstep/errors.h"
 #include "statemachine/entities/record.h"
 
-static const char *const right_names[] = {"monitor", "read", "write", "operate", "recover", "tail", "deploy", "backup"};
-enum { RIGHT_COUNT = sizeof right_names / sizeof *right_names };
-_Static_assert(RIGHTS_ALL == (1 << RIGHT_COUNT) - 1, "each right has a name");
+static const char *const permission_names[] = {"monitor", "read", "write",  "operate",
+                                               "recover", "tail", "deploy", "backup"};
+enum { PERMISSION_COUNT = sizeof permission_names / sizeof *permission_names };
+_Static_assert(PERMISSIONS_ALL == (1 << PERMISSION_COUNT) - 1, "each permission has a name");
 
-const char *access_right_name(enum right right)
+const char *access_permission_name(enum permission permission)
 {
-    return right_names[__builtin_ctz(right)];
+    return permission_names[__builtin_ctz(permission)];
 }
 
-/* Returns 0 if the value names no right. */
-static unsigned access_right_parse(const struct config_value *value)
+/* Returns 0 if the value names no permission. */
+static unsigned access_permission_parse(const struct config_value *value)
 {
-    for (unsigned i = 0; value->type == CONFIG_STRING && i < RIGHT_COUNT; i++)
-        if (strcmp(value->as.string.text, right_names[i]) == 0) return 1u << i;
+    for (unsigned i = 0; value->type == CONFIG_STRING && i < PERMISSION_COUNT; i++)
+        if (strcmp(value->as.string.text, permission_names[i]) == 0) return 1u << i;
     return 0;
 }
 
@@ -32,13 +33,14 @@ static unsigned access_limited_parse(const struct config_value *value)
 {
     static const struct {
         const char *prefix;
-        unsigned rights;
-    } kinds[] = {{"read:", RIGHT_READ}, {"write:", RIGHT_WRITE}, {"work:", RIGHT_READ | RIGHT_WRITE}};
+        unsigned permissions;
+    } kinds[] = {
+        {"read:", PERMISSION_READ}, {"write:", PERMISSION_WRITE}, {"work:", PERMISSION_READ | PERMISSION_WRITE}};
     static_assert(sizeof "write" + LOCKSTEP_WORD_BYTES <= ACCESS_LIMITED_BYTES, "the longest permission fits");
     for (size_t i = 0; value->type == CONFIG_STRING && i < sizeof kinds / sizeof *kinds; i++) {
         const char *text = value->as.string.text;
         size_t bytes = strlen(kinds[i].prefix);
-        if (strncmp(text, kinds[i].prefix, bytes) == 0 && name_is_valid(text + bytes)) return kinds[i].rights;
+        if (strncmp(text, kinds[i].prefix, bytes) == 0 && name_is_valid(text + bytes)) return kinds[i].permissions;
     }
     return 0;
 }
@@ -64,31 +66,32 @@ static bool access_row_read(const struct config *config, const struct config_val
         return false;
     }
     if (list->type != CONFIG_ARRAY) {
-        config_complain(config, list->place, error, "%s is %s; write a list of rights, such as [\"read\", \"write\"]",
-                        list->key, config_type_name(list->type));
+        config_complain(config, list->place, error,
+                        "%s is %s; write a list of permissions, such as [\"read\", \"write\"]", list->key,
+                        config_type_name(list->type));
         return false;
     }
     text_append(row->name, sizeof row->name, "%s", list->key);
     for (const struct config_value *value = list->as.children.first; value != NULL; value = value->next) {
-        unsigned right = access_right_parse(value), limited = access_limited_parse(value);
+        unsigned permission = access_permission_parse(value), limited = access_limited_parse(value);
         if (limited != 0 && !access_limited_add(row, value->as.string.text)) {
             config_complain(config, value->place, error,
                             "%s has more than %d limited permissions; grant \"read\" or \"write\" instead", list->key,
                             ACCESS_LIMITED_MAX);
             return false;
         }
-        if (right == 0 && limited == 0) {
+        if (permission == 0 && limited == 0) {
             char known[128] = "";
-            for (unsigned i = 0; i < RIGHT_COUNT; i++)
-                text_append(known, sizeof known, "%s\"%s\"", i == 0 ? "" : ", ", right_names[i]);
+            for (unsigned i = 0; i < PERMISSION_COUNT; i++)
+                text_append(known, sizeof known, "%s\"%s\"", i == 0 ? "" : ", ", permission_names[i]);
             config_complain(
                 config, value->place, error,
                 "%s has an unknown permission; write one of %s, \"read:TYPE\", \"write:TYPE\", \"work:QUEUE\"",
                 list->key, known);
             return false;
         }
-        row->rights |= right;
-        row->limited_rights |= limited;
+        row->permissions |= permission;
+        row->limited_permissions |= limited;
     }
     return true;
 }
@@ -208,7 +211,7 @@ bool access_row_has(const struct access_row *row, const char *word, const char *
     return false;
 }
 
-unsigned access_rights(const struct access *access, const struct holder *holder)
+unsigned access_permissions(const struct access *access, const struct holder *holder)
 {
-    return access_row_of(access, holder)->rights;
+    return access_row_of(access, holder)->permissions;
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admission.h - TLS and rights on the client port: handshakes, and what a connection may do, for how long.
+/* admission.h - TLS and permissions on the client port: handshakes, and what a connection may do, for how long.
  * Thread: loop. api.c does the reading and writing. The rules F1 to F11 are worded in docs/security.md. */
 #ifndef LOCKSTEP_SERVER_API_ADMISSION_H
 #define LOCKSTEP_SERVER_API_ADMISSION_H
@@ -11,23 +11,23 @@
 
 struct call;
 struct connection;
-struct front;
+struct api;
 struct history_cursor;
 
-struct gate {
+struct admission {
     uint32_t handshakes;     /* running */
     uint64_t quiet_until_ns; /* no failed handshake is logged before this time */
     int64_t warned_s;        /* when the warnings were logged; 0 = there are none */
 };
 
-/* The gate's part of a connection. */
-struct gate_pass {
+/* Admission control's part of a connection. */
+struct admission_state {
     uint64_t generation;      /* of the [access] that the open calls were checked against */
     int64_t renew_s;          /* when to ask the client for a new connection; INT64_MAX = never, or done */
     unsigned invalid_seconds; /* how long the certificate has been expired or untrusted */
 };
 
-struct gate_denial {
+struct admission_denial {
     enum grpc_status status;
     char text[320];
 };
@@ -35,34 +35,34 @@ struct gate_denial {
 /* --- handshakes --- */
 
 /* Begin the handshake of a stranger that has got a slot. */
-void gate_begin(struct connection *connection);
+void admission_begin(struct connection *connection);
 /* The handshake is complete: count the connection for its client. Returns false if the connection must be closed. */
-bool gate_welcome(struct connection *connection);
+bool admission_welcome(struct connection *connection);
 /* The handshake has failed: record the reason, and make the connection CONNECTION_REFUSED. */
-void gate_refuse(struct connection *connection, const char *why);
+void admission_refuse(struct connection *connection, const char *why);
 /* End a running handshake, and free the connection's codec. */
-void gate_leave(struct connection *connection);
+void admission_leave(struct connection *connection);
 
-/* --- rights --- */
+/* --- permissions --- */
 
-/* The connection's present set of rights, including those that are limited to types or queues. */
-unsigned gate_rights(const struct connection *connection);
-/* Record that the connection lacks the right for this path, and return the answer for the client. */
-struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right);
-/* The connection's rights that have no limit. */
-unsigned gate_unlimited_rights(const struct connection *connection);
+/* The connection's present set of permissions, including those that are limited to types or queues. */
+unsigned admission_permissions(const struct connection *connection);
+/* Record that the connection lacks the permission for this path, and return the answer for the client. */
+struct admission_denial admission_deny(struct connection *connection, const char *path, enum permission permission);
+/* The connection's permissions that have no limit. */
+unsigned admission_unlimited_permissions(const struct connection *connection);
 /* F3, F10: check a command or a query, depending on the call's RPC, or the request of a Watch. Returns 0; EDENIED, which
  * is recorded, and which call_fail() explains; or EUNAVAILABLE: the kind of the machine is not known yet. */
-int gate_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes);
-int gate_check_watch(struct call *call, const struct history_cursor *cursor);
+int admission_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes);
+int admission_check_watch(struct call *call, const struct history_cursor *cursor);
 
 /* --- time --- */
 
 /* End a late handshake, and the calls that a client may no longer make. Call once a second. */
-void gate_review(struct connection *connection);
-/* `warnings` of struct node_owner: the problems of this node's use of TLS. The context is the front. */
-size_t gate_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
+void admission_review(struct connection *connection);
+/* `warnings` of struct node_owner: the problems of this node's use of TLS. The context is the API server. */
+size_t admission_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
 /* Log these warnings once a day. */
-void gate_warn(struct front *front);
+void admission_warn(struct api *api);
 
 #endif

@@ -10,7 +10,7 @@
  *   - F11: a connection is a stranger until connection_admit() counts the connection for a client.
  *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
  *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open entry;
- *     consensus starts later, in the node's turn. All output is written by front_flush(), once a turn.
+ *     consensus starts later, in the node's turn. All output is written by api_flush(), once a turn.
  *   - Consensus runs on the same thread. So reading and writing for clients end after turn_ns_max each, and continue
  *     in the next turn. Input that was read and not handled waits in `in`; unread input waits in the socket, new
  *     connections in the listener. Clients take turns, and so do the connections of a client (quotas.h); a connection
@@ -46,113 +46,113 @@ enum {
     CONNECTION_HEAP_BYTES = 32 << 10, /* about what a connection with TLS takes besides the pool */
 };
 
-uint64_t front_now_ns(const struct front *front)
+uint64_t api_now_ns(const struct api *api)
 {
-    return uv_now(front->options.loop) * FRONT_MS;
+    return uv_now(api->options.loop) * API_MS;
 }
 
-static void front_connection_free(struct connection *connection)
+static void api_connection_free(struct connection *connection)
 {
     lk_assert(connection->budget.bytes == 0);
     LIST_REMOVE(connection, link);
-    share_leave(connection);
+    quota_leave(connection);
     free(connection);
 }
 
-void front_handle_closed(struct front *front)
+void api_handle_closed(struct api *api)
 {
-    lk_assert(front->handles > 0);
-    if (--front->handles > 0) return;
-    lk_assert(front->closing);
-    stream_forget(front);
-    while (!LIST_EMPTY(&front->closed)) front_connection_free(LIST_FIRST(&front->closed));
-    audit_close(&front->audit);
-    pool_close(&front->pool);
-    pool_close(&front->shares.monitor.memory);
-    arena_close(&front->unpack);
-    free(front->works);
-    free(front);
+    lk_assert(api->handles > 0);
+    if (--api->handles > 0) return;
+    lk_assert(api->closing);
+    stream_forget(api);
+    while (!LIST_EMPTY(&api->closed)) api_connection_free(LIST_FIRST(&api->closed));
+    audit_close(&api->audit);
+    pool_close(&api->pool);
+    pool_close(&api->quotas.monitor.memory);
+    arena_close(&api->unpack);
+    free(api->works);
+    free(api);
 }
 
 /* ---- closing ---- */
 
 void connection_answered(struct connection *connection)
 {
-    if (connection->closed && connection->asked + connection->asked_queries == 0) front_connection_free(connection);
+    if (connection->closed && connection->asked + connection->asked_queries == 0) api_connection_free(connection);
 }
 
 static void on_connection_closed(uv_handle_t *handle)
 {
     struct connection *connection = handle->data;
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     pool_give(&connection->budget, connection->write_bytes);
-    LIST_INSERT_HEAD(&front->closed, connection, link);
+    LIST_INSERT_HEAD(&api->closed, connection, link);
     connection->closed = true;
     connection_answered(connection);
-    front_handle_closed(front);
+    api_handle_closed(api);
 }
 
 /* Must not be called from a callback of the connection's codec. */
-static void front_connection_close(struct connection *connection)
+static void api_connection_close(struct connection *connection)
 {
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     if (connection->closing) return;
     connection->closing = true;
     grpc_conn_close(connection->grpc); /* cancels the connection's calls */
     connection->grpc = NULL;
-    gate_leave(connection);
+    admission_leave(connection);
     strangers_remove(connection);
     pool_give(&connection->budget, connection->in);
     pool_give(&connection->budget, connection->http.bytes);
     lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
-    share_enqueue(connection, QUEUE_NONE);
-    if (connection->share != NULL) connection->share->used[SHARE_CONNECTIONS]--;
+    quota_enqueue(connection, QUEUE_NONE);
+    if (connection->quota != NULL) connection->quota->used[QUOTA_CONNECTIONS]--;
     LIST_REMOVE(connection, link);
     if (connection->port == PORT_MONITOR)
-        TAILQ_REMOVE(&front->monitors, connection, monitor_link);
-    else if (connection->share != NULL && !connection->share->is_of_strangers)
-        front->connection_count--;
+        TAILQ_REMOVE(&api->monitors, connection, monitor_link);
+    else if (connection->quota != NULL && !connection->quota->is_of_strangers)
+        api->connection_count--;
     uv_close((uv_handle_t *)&connection->tcp, on_connection_closed);
 }
 
 void connection_touch(struct connection *connection)
 {
-    if (!connection->closing) share_enqueue(connection, QUEUE_DIRTY);
+    if (!connection->closing) quota_enqueue(connection, QUEUE_DIRTY);
 }
 
 /* Whether this turn's time for reading, or for writing, is used up. The first call of a turn starts the time. */
-static bool turn_is_over(struct front *front)
+static bool turn_is_over(struct api *api)
 {
     uint64_t now_ns = uv_hrtime();
-    if (front->begun_ns == 0) front->begun_ns = now_ns;
-    return now_ns - front->begun_ns >= front->options.turn_ns_max;
+    if (api->begun_ns == 0) api->begun_ns = now_ns;
+    return now_ns - api->begun_ns >= api->options.turn_ns_max;
 }
 
 /* ---- reading ---- */
 
 static void broke_protocol(struct connection *connection)
 {
-    connection->front->counters.protocol_errors++;
+    connection->api->counters.protocol_errors++;
     connection->last_answer = true; /* send the codec's last output (GOAWAY), then close the socket */
     connection_touch(connection);
 }
 
 static bool grpc_begin(struct connection *connection)
 {
-    struct front *front = connection->front;
-    const struct grpc_conn_limits limits = {.calls_max = FRONT_CALLS_MAX,
-                                            .message_bytes_max = front->options.grpc_message_bytes_max,
-                                            .call_window_bytes = FRONT_CALL_WINDOW_BYTES,
-                                            .call_send_bytes_max = FRONT_CALL_SEND_BYTES_MAX,
-                                            .conn_send_bytes_max = FRONT_CONN_SEND_BYTES_MAX,
-                                            .messages_bytes_max = FRONT_CONN_SEND_BYTES_MAX +
-                                                                  4 * (size_t)front->options.grpc_message_bytes_max,
+    struct api *api = connection->api;
+    const struct grpc_conn_limits limits = {.calls_max = API_CALLS_MAX,
+                                            .message_bytes_max = api->options.grpc_message_bytes_max,
+                                            .call_window_bytes = API_CALL_WINDOW_BYTES,
+                                            .call_send_bytes_max = API_CALL_SEND_BYTES_MAX,
+                                            .conn_send_bytes_max = API_CONN_SEND_BYTES_MAX,
+                                            .messages_bytes_max = API_CONN_SEND_BYTES_MAX +
+                                                                  4 * (size_t)api->options.grpc_message_bytes_max,
                                             .untouched = {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
     connection->kind = CONNECTION_GRPC;
-    connection->active_ns = front_now_ns(front);
+    connection->active_ns = api_now_ns(api);
     if (grpc_conn_open(connection->budget.pool, &limits, &service_ops, connection, &connection->grpc) != 0)
         return false;
-    if (front->stopping) grpc_conn_drain(connection->grpc);
+    if (api->stopping) grpc_conn_drain(connection->grpc);
     connection_touch(connection);
     return true;
 }
@@ -171,7 +171,7 @@ static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t 
     connection->in_end = count;
     if (count + n > connection->in_capacity) {
         size_t capacity = count + n;
-        if (capacity > FRONT_HTTP_IN_BYTES_MAX + sizeof connection->front->decrypted) return false;
+        if (capacity > API_HTTP_IN_BYTES_MAX + sizeof connection->api->decrypted) return false;
         uint8_t *in = pool_resize(&connection->budget, connection->in, capacity);
         if (in == NULL) return false;
         connection->in = in;
@@ -197,7 +197,7 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer);
 static bool in_is_full(const struct connection *connection)
 {
     if (connection->kind == CONNECTION_WAITING) return true;
-    return in_count(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : FRONT_HTTP_IN_BYTES_MAX);
+    return in_count(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : API_HTTP_IN_BYTES_MAX);
 }
 
 /* Pause or resume reading, depending on how much input waits in `in`. ret  false: close the connection */
@@ -217,20 +217,20 @@ static bool grpc_take(struct connection *connection, const uint8_t *bytes, size_
     size_t at = 0;
     connection_touch(connection);
     do {
-        size_t slice = n - at < FRONT_SLICE_BYTES ? n - at : FRONT_SLICE_BYTES;
+        size_t slice = n - at < API_SLICE_BYTES ? n - at : API_SLICE_BYTES;
         if (grpc_conn_receive(connection->grpc, bytes + at, slice) != 0) {
             broke_protocol(connection);
             return true;
         }
         at += slice;
-    } while (at < n && !turn_is_over(connection->front));
+    } while (at < n && !turn_is_over(connection->api));
     return at == n || (in_keep(connection, bytes + at, n - at) && reading_adjust(connection));
 }
 
 /* Give the codec a slice of the input that an earlier turn left. ret  false: close the connection */
 static bool grpc_take_kept(struct connection *connection)
 {
-    size_t slice = in_count(connection) < FRONT_SLICE_BYTES ? in_count(connection) : FRONT_SLICE_BYTES;
+    size_t slice = in_count(connection) < API_SLICE_BYTES ? in_count(connection) : API_SLICE_BYTES;
     if (slice == 0 || connection->last_answer) return true;
     if (grpc_conn_receive(connection->grpc, connection->in + connection->in_first, slice) != 0)
         broke_protocol(connection);
@@ -251,8 +251,9 @@ static bool sniff(struct connection *connection, const uint8_t *bytes, size_t n)
     case SNIFF_HTTP2: break;
     }
     /* F4: where plain text has permissions, the preface of HTTP/2 is all that a client can show. */
-    if (connection->stranger.is_listed && gate_rights(connection) != 0 && !connection_admit(connection, NULL)) {
-        front_connection_close(connection);
+    if (connection->stranger.is_listed && admission_permissions(connection) != 0 &&
+        !connection_admit(connection, NULL)) {
+        api_connection_close(connection);
         return true;
     }
     return grpc_begin(connection) && reading_adjust(connection);
@@ -274,23 +275,23 @@ static void reading_end(struct connection *connection)
     if (connection->kind == CONNECTION_HTTP1)
         connection_touch(connection);
     else
-        front_connection_close(connection);
+        api_connection_close(connection);
 }
 
 /* Continue the handshake, and hand the decrypted input on. ret  false: close the connection */
 static bool records_take(struct connection *connection, const uint8_t *bytes, size_t n)
 {
-    struct front *front = connection->front;
-    int rc = tls_decrypt(connection->tls, &(struct tls_input){bytes, n}, front->decrypted, sizeof front->decrypted, &n);
+    struct api *api = connection->api;
+    int rc = tls_decrypt(connection->tls, &(struct tls_input){bytes, n}, api->decrypted, sizeof api->decrypted, &n);
     const char *why = tls_why(connection->tls);
     strangers_note_read(connection);
     if (tls_has_output(connection->tls)) connection_touch(connection);
     if (connection->kind == CONNECTION_HANDSHAKE) {
-        if (why != NULL) gate_refuse(connection, why);
+        if (why != NULL) admission_refuse(connection, why);
         if (!tls_is_ready(connection->tls)) return true;
-        if (!gate_welcome(connection)) return false;
+        if (!admission_welcome(connection)) return false;
     }
-    if (why != NULL || (n > 0 && !plain_take(connection, front->decrypted, n))) return false;
+    if (why != NULL || (n > 0 && !plain_take(connection, api->decrypted, n))) return false;
     if (rc == LOCKSTEP_ECLOSED) reading_end(connection);
     return true;
 }
@@ -311,16 +312,16 @@ static bool first_record_has_come(struct connection *connection, int fd, const u
 static void first_bytes_peek(struct connection *connection)
 {
     uv_os_fd_t fd;
-    uint8_t *bytes = connection->front->in;
+    uint8_t *bytes = connection->api->in;
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return;
-    ssize_t n = recv(fd, bytes, FRONT_IN_BYTES, MSG_PEEK | MSG_DONTWAIT);
+    ssize_t n = recv(fd, bytes, API_IN_BYTES, MSG_PEEK | MSG_DONTWAIT);
     if (n < 0 && errno == EAGAIN) return;
     connection->stranger.speaks_tls = n > 0 && bytes[0] == TLS_FIRST_BYTE;
     if (n <= 0) {
         connection->kind = CONNECTION_SNIFFING; /* the next read ends the connection */
-    } else if (connection->stranger.speaks_tls && connection->front->options.tls == NULL) {
+    } else if (connection->stranger.speaks_tls && connection->api->options.tls == NULL) {
         (void)send(fd, PLAIN_ANSWER_TO_TLS, sizeof PLAIN_ANSWER_TO_TLS - 1, MSG_NOSIGNAL | MSG_DONTWAIT);
-        gate_refuse(connection, TLS_WHY_TLS_CAME);
+        admission_refuse(connection, TLS_WHY_TLS_CAME);
     } else if (!connection->stranger.speaks_tls || first_record_has_come(connection, fd, bytes, n)) {
         strangers_enqueue(connection);
     }
@@ -330,18 +331,18 @@ static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret)
 {
     (void)suggested;
     struct connection *connection = handle->data;
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     if (connection->kind == CONNECTION_NEW) first_bytes_peek(connection);
     /* F2: a handshake is slow, so it runs in its address's turn. */
-    bool later = connection->kind <= CONNECTION_HANDSHAKE || turn_is_over(front);
+    bool later = connection->kind <= CONNECTION_HANDSHAKE || turn_is_over(api);
     /* The buffer is free again before the next read. An empty buffer makes libuv read nothing and report UV_ENOBUFS. */
-    *ret = uv_buf_init((char *)front->in, later ? 0 : FRONT_IN_BYTES);
+    *ret = uv_buf_init((char *)api->in, later ? 0 : API_IN_BYTES);
 }
 
 static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
 {
     struct connection *connection = stream->data;
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     if (n == UV_ENOBUFS && connection->kind == CONNECTION_NEW) return; /* too few bytes have come */
     if (n == UV_ENOBUFS) {
         connection->unread = connection->paused = true;
@@ -354,7 +355,7 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
         return;
     }
     if (n < 0) {
-        front_connection_close(connection);
+        api_connection_close(connection);
         return;
     }
     if (n == 0 || connection->last_answer || connection->kind == CONNECTION_REFUSED) return;
@@ -362,8 +363,8 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
     bool good =
         connection->tls != NULL ? records_take(connection, bytes, (size_t)n) : plain_take(connection, bytes, (size_t)n);
     if (!good) {
-        front->counters.protocol_errors++;
-        front_connection_close(connection);
+        api->counters.protocol_errors++;
+        api_connection_close(connection);
     }
 }
 
@@ -374,7 +375,7 @@ static bool reading_catch_up(struct connection *connection)
     uv_os_fd_t fd;
     if (!connection->unread || in_is_full(connection)) return true;
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return false;
-    uv_buf_t buffer = uv_buf_init((char *)connection->front->in, FRONT_IN_BYTES);
+    uv_buf_t buffer = uv_buf_init((char *)connection->api->in, API_IN_BYTES);
     ssize_t n = recv(fd, buffer.base, buffer.len, MSG_DONTWAIT);
     if (n < 0 && errno != EAGAIN) return false;
     connection->unread = false;
@@ -394,7 +395,7 @@ static size_t produce(struct connection *connection, uint8_t *to, size_t capacit
     size_t n = http_send(connection, to, capacity);
     /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor
      * do HTTP/2 frames, since a client could send PINGs for ever without a request. Calls count. */
-    if (n > 0 && in_count(connection) == 0) connection->active_ns = front_now_ns(connection->front);
+    if (n > 0 && in_count(connection) == 0) connection->active_ns = api_now_ns(connection->api);
     return n;
 }
 
@@ -405,20 +406,20 @@ static bool connection_is_over(const struct connection *connection)
     return connection->kind == CONNECTION_GRPC && grpc_conn_finished(connection->grpc);
 }
 
-/* The next bytes for the socket, in a buffer of the front. */
+/* The next bytes for the socket, in a buffer of the API server. */
 static uv_buf_t connection_output(struct connection *connection)
 {
-    struct front *front = connection->front;
-    size_t taken, n = connection->said_goodbye ? 0 : produce(connection, front->out, sizeof front->out);
-    if (connection->tls == NULL) return uv_buf_init((char *)front->out, (unsigned)n);
+    struct api *api = connection->api;
+    size_t taken, n = connection->said_goodbye ? 0 : produce(connection, api->out, sizeof api->out);
+    if (connection->tls == NULL) return uv_buf_init((char *)api->out, (unsigned)n);
     if (n == 0 && !connection->said_goodbye && connection_is_over(connection)) {
         connection->said_goodbye = true;
         tls_shutdown(connection->tls);
     }
-    size_t bytes = tls_encrypt(connection->tls, &(struct iovec){front->out, n}, 1, front->encrypted,
-                               sizeof front->encrypted, &taken);
+    size_t bytes =
+        tls_encrypt(connection->tls, &(struct iovec){api->out, n}, 1, api->encrypted, sizeof api->encrypted, &taken);
     if (taken < n) connection->last_answer = true; /* the codec has failed */
-    return uv_buf_init((char *)front->encrypted, (unsigned)bytes);
+    return uv_buf_init((char *)api->encrypted, (unsigned)bytes);
 }
 
 /* The reason of a failed handshake is sent. Let the client close first: closing a socket with unread input resets the
@@ -426,7 +427,7 @@ static uv_buf_t connection_output(struct connection *connection)
 static void connection_linger(struct connection *connection)
 {
     uv_os_fd_t fd;
-    gate_leave(connection);
+    admission_leave(connection);
     strangers_release(connection);
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) == 0) (void)shutdown(fd, SHUT_WR);
 }
@@ -440,14 +441,14 @@ static bool has_output(const struct connection *connection)
 static void on_written(uv_write_t *write, int status)
 {
     struct connection *connection = write->data;
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     connection->writing = false;
     if (connection->closing) return; /* write_bytes is freed when the handle is closed */
     pool_give(&connection->budget, connection->write_bytes);
     connection->write_bytes = NULL;
-    connection->moved_ns = front_now_ns(front);
+    connection->moved_ns = api_now_ns(api);
     if (status != 0)
-        front_connection_close(connection);
+        api_connection_close(connection);
     else
         connection_touch(connection); /* the turn's flush continues the output */
 }
@@ -455,7 +456,7 @@ static void on_written(uv_write_t *write, int status)
 /* Let libuv write the bytes that the socket did not take. ret  false: no memory, or the socket is broken */
 static bool write_later(struct connection *connection, const uint8_t *bytes, size_t n)
 {
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     connection->write_bytes = pool_take(&connection->budget, n);
     if (connection->write_bytes == NULL) return false;
     memcpy(connection->write_bytes, bytes, n);
@@ -463,24 +464,24 @@ static bool write_later(struct connection *connection, const uint8_t *bytes, siz
     connection->write.data = connection;
     if (uv_write(&connection->write, (uv_stream_t *)&connection->tcp, &buffer, 1, on_written) != 0) return false;
     connection->writing = true;
-    connection->moved_ns = front_now_ns(front);
+    connection->moved_ns = api_now_ns(api);
     connection->write_left = n;
     return true;
 }
 
-/* A connection's share of a turn: handle a slice of kept input and write up to a buffer of output. ret  false: close
+/* A connection's quota of a turn: handle a slice of kept input and write up to a buffer of output. ret  false: close
  * the connection */
 static bool connection_flush(struct connection *connection)
 {
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     size_t sent = 0, n = 0;
     if (connection->kind == CONNECTION_GRPC && !grpc_take_kept(connection)) return false;
-    while (!connection->writing && sent < sizeof front->out) {
+    while (!connection->writing && sent < sizeof api->out) {
         uv_buf_t buffer = connection_output(connection);
         n = buffer.len;
         if (n == 0) break;
         sent += n;
-        connection->moved_ns = front_now_ns(front);
+        connection->moved_ns = api_now_ns(api);
         int taken = uv_try_write((uv_stream_t *)&connection->tcp, &buffer, 1);
         if (taken == UV_EAGAIN) taken = 0;
         if (taken < 0) return false;
@@ -504,24 +505,23 @@ static bool connection_is_idle(const struct connection *connection)
 }
 
 /* Flush dirty connections until the turn's time is used up. Each client pays for the time of its connections. */
-static void connections_serve(struct front *front)
+static void connections_serve(struct api *api)
 {
-    if (!shares_are_due(&front->shares)) return;
+    if (!quotas_are_due(&api->quotas)) return;
     struct connection *connection;
-    uint64_t now_ns = front->begun_ns = uv_hrtime();
-    while (now_ns - front->begun_ns < front->options.turn_ns_max &&
-           (connection = shares_next(&front->shares)) != NULL) {
+    uint64_t now_ns = api->begun_ns = uv_hrtime();
+    while (now_ns - api->begun_ns < api->options.turn_ns_max && (connection = quotas_next(&api->quotas)) != NULL) {
         bool good = reading_catch_up(connection);
-        share_enqueue(connection, QUEUE_NONE); /* connection_flush() may queue the connection again */
+        quota_enqueue(connection, QUEUE_NONE); /* connection_flush() may queue the connection again */
         if (!good || !connection_flush(connection))
-            front_connection_close(connection);
+            api_connection_close(connection);
         else if (connection->unread && !in_is_full(connection))
             connection_touch(connection);
         else if (connection_is_idle(connection))
-            share_enqueue(connection, QUEUE_IDLE);
+            quota_enqueue(connection, QUEUE_IDLE);
         uint64_t before_ns = now_ns;
         now_ns = uv_hrtime();
-        share_charge(&front->shares, connection->share, (int64_t)(now_ns - before_ns));
+        quota_charge(&api->quotas, connection->quota, (int64_t)(now_ns - before_ns));
     }
 }
 
@@ -530,40 +530,40 @@ static void connections_serve(struct front *front)
 /* GOAWAY tells the client that a call which is on its way was not begun. */
 void connection_evict(struct connection *connection)
 {
-    connection->front->counters.replaced++;
+    connection->api->counters.replaced++;
     if (connection->grpc != NULL) {
         grpc_conn_drain(connection->grpc);
         (void)connection_flush(connection);
     }
-    front_connection_close(connection);
+    api_connection_close(connection);
 }
 
 /* A connection that is closed at once cannot be told why, so the log tells the operator. */
-static void connection_log_refusal(struct front *front, const char *why)
+static void connection_log_refusal(struct api *api, const char *why)
 {
-    front->counters.refused++;
-    if (front_now_ns(front) < front->shares.quiet_until_ns) return;
-    front->shares.quiet_until_ns = front_now_ns(front) + (uint64_t)REFUSALS_QUIET_MS * FRONT_MS;
-    front->options.log(front->options.log_context, NODE_LOG_WARN, "front", why);
+    api->counters.refused++;
+    if (api_now_ns(api) < api->quotas.quiet_until_ns) return;
+    api->quotas.quiet_until_ns = api_now_ns(api) + (uint64_t)REFUSALS_QUIET_MS * API_MS;
+    api->options.log(api->options.log_context, NODE_LOG_WARN, "api", why);
 }
 
 bool connection_admit(struct connection *connection, const char *name)
 {
-    struct front *front = connection->front;
-    if (!share_join(connection, name != NULL ? name : connection->host,
-                    name != NULL ? SHARE_OF_NAME : SHARE_OF_ADDRESS))
+    struct api *api = connection->api;
+    if (!quota_join(connection, name != NULL ? name : connection->host,
+                    name != NULL ? QUOTA_OF_NAME : QUOTA_OF_ADDRESS))
         return false;
-    front->connection_count++;
+    api->connection_count++;
     connection_touch(connection);
-    bool is_over_share = connection->share->used[SHARE_CONNECTIONS] > share_limit(front, SHARE_CONNECTIONS);
-    if (!is_over_share && front->connection_count <= front->options.connections_max) return true;
-    struct connection *idle = is_over_share ? TAILQ_FIRST(&connection->share->idle) : TAILQ_FIRST(&front->shares.idle);
+    bool is_over_quota = connection->quota->used[QUOTA_CONNECTIONS] > quota_limit(api, QUOTA_CONNECTIONS);
+    if (!is_over_quota && api->connection_count <= api->options.connections_max) return true;
+    struct connection *idle = is_over_quota ? TAILQ_FIRST(&connection->quota->idle) : TAILQ_FIRST(&api->quotas.idle);
     if (idle != NULL)
         connection_evict(idle);
-    else if (is_over_share)
-        connection_log_refusal(front, share_refusal(connection, SHARE_CONNECTIONS).text);
+    else if (is_over_quota)
+        connection_log_refusal(api, quota_refusal(connection, QUOTA_CONNECTIONS).text);
     else
-        connection_log_refusal(front, "a connection is refused, because all are in use; raise limits.connections");
+        connection_log_refusal(api, "a connection is refused, because all are in use; raise limits.connections");
     return idle != NULL;
 }
 
@@ -591,9 +591,9 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
         strcpy(network, connection->host);
     else
         (void)uv_inet_ntop(AF_INET6, &connection->network, network, sizeof network);
-    if (!share_join(connection, network, SHARE_OF_STRANGERS)) return false;
+    if (!quota_join(connection, network, QUOTA_OF_STRANGERS)) return false;
     strangers_add(connection);
-    connection->front->counters.accepted++;
+    connection->api->counters.accepted++;
     return true;
 }
 
@@ -601,17 +601,17 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
  * or an IPv6 /64, with more than a quarter of the connections replaces its own. */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     connection->kind = CONNECTION_HTTP1;
-    share_join_monitor(connection);
-    TAILQ_INSERT_TAIL(&front->monitors, connection, monitor_link);
+    quota_join_monitor(connection);
+    TAILQ_INSERT_TAIL(&api->monitors, connection, monitor_link);
     if (!connection_accept(connection, listener)) return false;
-    if (connection->share->used[SHARE_CONNECTIONS] <= FRONT_MONITOR_CONNECTIONS_MAX) return true;
+    if (connection->quota->used[QUOTA_CONNECTIONS] <= API_MONITOR_CONNECTIONS_MAX) return true;
     struct connection *oldest_own = NULL;
     unsigned own = 0;
-    for (struct connection *c = TAILQ_FIRST(&front->monitors); c != connection; c = TAILQ_NEXT(c, monitor_link))
+    for (struct connection *c = TAILQ_FIRST(&api->monitors); c != connection; c = TAILQ_NEXT(c, monitor_link))
         if (IN6_ARE_ADDR_EQUAL(&c->network, &connection->network) && own++ == 0) oldest_own = c;
-    front_connection_close(own > FRONT_MONITOR_CONNECTIONS_MAX / 4 ? oldest_own : TAILQ_FIRST(&front->monitors));
+    api_connection_close(own > API_MONITOR_CONNECTIONS_MAX / 4 ? oldest_own : TAILQ_FIRST(&api->monitors));
     return true;
 }
 
@@ -627,7 +627,7 @@ static bool connection_accept_own(struct connection *connection, uv_stream_t *li
         return false;
     snprintf(connection->address, sizeof connection->address, "user %u, process %d", client.uid, client.pid);
     strcpy(connection->host, "unix");
-    return share_join(connection, connection->host, SHARE_OF_STRANGERS) && connection_admit(connection, NULL);
+    return quota_join(connection, connection->host, QUOTA_OF_STRANGERS) && connection_admit(connection, NULL);
 }
 
 static const struct {
@@ -641,43 +641,42 @@ static const struct {
 
 static void on_connection(uv_stream_t *listener, int status)
 {
-    struct front *front = listener->data;
+    struct api *api = listener->data;
     enum port_kind port = PORT_CLIENT;
-    while (listener != (uv_stream_t *)&front->ports[port].listener) port++;
-    if (status != 0 || front->stopping) return;
+    while (listener != (uv_stream_t *)&api->ports[port].listener) port++;
+    if (status != 0 || api->stopping) return;
     /* libuv offers a connection once and waits for uv_accept(). Without time or memory for the connection now,
-     * front_flush() accepts it later. */
-    bool may_take = front->node != NULL && !turn_is_over(front);
+     * api_flush() accepts it later. */
+    bool may_take = api->node != NULL && !turn_is_over(api);
     struct connection *connection = may_take ? calloc(1, sizeof *connection) : NULL;
-    front->ports[port].offered = connection == NULL;
+    api->ports[port].offered = connection == NULL;
     if (connection == NULL) return;
     connection->port = port;
-    connection->front = front;
-    uv_tcp_init(front->options.loop, &connection->tcp);
-    front->handles++;
+    connection->api = api;
+    uv_tcp_init(api->options.loop, &connection->tcp);
+    api->handles++;
     connection->tcp.data = connection;
-    connection->budget = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_POOL_BYTES_MAX};
+    connection->budget = (struct pool_budget){.pool = &api->pool, .bytes_max = API_POOL_BYTES_MAX};
     connection->held =
-        (struct pool_budget){.pool = &front->pool, .bytes_max = 2 * (size_t)front->options.grpc_message_bytes_max};
-    connection->answers = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_CONN_ANSWER_BYTES_MAX};
-    connection->active_ns = connection->moved_ns = front_now_ns(front);
-    LIST_INSERT_HEAD(&front->connections, connection, link);
+        (struct pool_budget){.pool = &api->pool, .bytes_max = 2 * (size_t)api->options.grpc_message_bytes_max};
+    connection->answers = (struct pool_budget){.pool = &api->pool, .bytes_max = API_CONN_ANSWER_BYTES_MAX};
+    connection->active_ns = connection->moved_ns = api_now_ns(api);
+    LIST_INSERT_HEAD(&api->connections, connection, link);
     if (!port_kinds[port].accept(connection, listener)) {
-        front_connection_close(connection);
+        api_connection_close(connection);
         return;
     }
     uv_tcp_nodelay(&connection->tcp, 1);
     uv_tcp_keepalive(&connection->tcp, 1, KEEPALIVE_SECONDS);
-    if (uv_read_start((uv_stream_t *)&connection->tcp, on_read_buffer, on_read) != 0)
-        front_connection_close(connection);
+    if (uv_read_start((uv_stream_t *)&connection->tcp, on_read_buffer, on_read) != 0) api_connection_close(connection);
 }
 
 /* Accept the connections for which on_connection() had no time. Returns whether a connection still waits. */
-static bool ports_catch_up(struct front *front)
+static bool ports_catch_up(struct api *api)
 {
     bool offered = false;
-    for (struct port *port = front->ports; port < front->ports + PORTS && !front->stopping; port++) {
-        front->begun_ns = 0;
+    for (struct port *port = api->ports; port < api->ports + PORTS && !api->stopping; port++) {
+        api->begun_ns = 0;
         if (port->offered) on_connection((uv_stream_t *)&port->listener, 0);
         offered |= port->offered;
     }
@@ -697,150 +696,151 @@ static bool is_deaf(struct connection *connection, uint64_t now_ns)
         if (left != connection->write_left) connection->moved_ns = now_ns;
         connection->write_left = left;
     }
-    return now_ns - connection->moved_ns > connection->front->options.stall_ns_max;
+    return now_ns - connection->moved_ns > connection->api->options.stall_ns_max;
 }
 
 static void look_at(struct connection *connection, uint64_t now_ns)
 {
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     uint64_t quiet_ns = now_ns - connection->active_ns;
-    uint64_t idle_ns_max = gate_rights(connection) != 0 ? front->options.idle_ns_max : front->options.silence_ns_max;
+    uint64_t idle_ns_max =
+        admission_permissions(connection) != 0 ? api->options.idle_ns_max : api->options.silence_ns_max;
     if (is_deaf(connection, now_ns)) {
-        front->counters.closed_deaf++;
-        front_connection_close(connection);
+        api->counters.closed_deaf++;
+        api_connection_close(connection);
     } else if (connection->kind != CONNECTION_GRPC) {
-        if (quiet_ns <= front->options.silence_ns_max) return;
-        front->counters.closed_silent++;
-        front_connection_close(connection);
+        if (quiet_ns <= api->options.silence_ns_max) return;
+        api->counters.closed_silent++;
+        api_connection_close(connection);
     } else if (grpc_conn_call_count(connection->grpc) > 0) {
         connection->active_ns = now_ns;
         grpc_conn_second(connection->grpc);
     } else if (quiet_ns > idle_ns_max && !connection->drained) {
-        front->counters.closed_idle++;
+        api->counters.closed_idle++;
         connection->drained = true;
         grpc_conn_drain(connection->grpc); /* no call is open, so the connection closes when GOAWAY is sent */
         connection_touch(connection);
-    } else if (quiet_ns > idle_ns_max + front->options.silence_ns_max) {
-        front_connection_close(connection); /* headers that never end would keep the codec waiting */
+    } else if (quiet_ns > idle_ns_max + api->options.silence_ns_max) {
+        api_connection_close(connection); /* headers that never end would keep the codec waiting */
     }
 }
 
 /* Z7: age the free lists, and give free memory back to the system after a peak. free() alone returns only the end of
  * the heap. Call once a second. */
-static void front_memory_return(struct front *front)
+static void api_memory_return(struct api *api)
 {
-    struct pool *pool = &front->pool, *monitor = &front->shares.monitor.memory;
-    size_t others = (size_t)(front->connection_count + front->strangers.slots_used) * CONNECTION_HEAP_BYTES;
+    struct pool *pool = &api->pool, *monitor = &api->quotas.monitor.memory;
+    size_t others = (size_t)(api->connection_count + api->strangers.slots_used) * CONNECTION_HEAP_BYTES;
     size_t bytes = others + pool->bytes + monitor->bytes;
-    front->heap_peak_bytes = MAX(front->heap_peak_bytes, others + pool->peak_bytes + monitor->peak_bytes);
+    api->heap_peak_bytes = MAX(api->heap_peak_bytes, others + pool->peak_bytes + monitor->peak_bytes);
     pool_age(pool);
     pool_age(monitor);
-    if (front->heap_peak_bytes - bytes < TRIM_BYTES_MIN) return;
-    front->heap_peak_bytes = bytes;
+    if (api->heap_peak_bytes - bytes < TRIM_BYTES_MIN) return;
+    api->heap_peak_bytes = bytes;
     (void)malloc_trim(0);
 }
 
 static void on_tick(uv_timer_t *timer)
 {
-    struct front *front = timer->data;
-    uint64_t now_ns = front_now_ns(front);
-    service_tick(front, now_ns);
-    front->watchers.tick_ns = now_ns;
-    front->changed |= !LIST_EMPTY(&front->watches); /* a leader may become writable without a change of role */
-    pool_release(&front->pool, RELEASE_BYTES_PER_TICK);
-    pool_release(&front->shares.monitor.memory, RELEASE_BYTES_PER_TICK);
-    if (now_ns - front->scanned_ns < (uint64_t)SCAN_MS * FRONT_MS) return;
-    front->scanned_ns = now_ns;
-    front_memory_return(front);
-    gate_warn(front);
-    audit_second(&front->audit);
-    for (struct connection *next, *c = LIST_FIRST(&front->connections); c != NULL; c = next) {
+    struct api *api = timer->data;
+    uint64_t now_ns = api_now_ns(api);
+    service_tick(api, now_ns);
+    api->watchers.tick_ns = now_ns;
+    api->changed |= !LIST_EMPTY(&api->watches); /* a leader may become writable without a change of role */
+    pool_release(&api->pool, RELEASE_BYTES_PER_TICK);
+    pool_release(&api->quotas.monitor.memory, RELEASE_BYTES_PER_TICK);
+    if (now_ns - api->scanned_ns < (uint64_t)SCAN_MS * API_MS) return;
+    api->scanned_ns = now_ns;
+    api_memory_return(api);
+    admission_warn(api);
+    audit_second(&api->audit);
+    for (struct connection *next, *c = LIST_FIRST(&api->connections); c != NULL; c = next) {
         next = LIST_NEXT(c, link);
-        gate_review(c);
+        admission_review(c);
         look_at(c, now_ns);
     }
 }
 
 /* ---- callbacks of the node: record outcomes and queue the answers ---- */
 
-static struct work *work_of(struct front *front, uint64_t tag)
+static struct work *work_of(struct api *api, uint64_t tag)
 {
-    lk_assert(tag < front->work_count);
-    lk_assert(front->works[tag].kind != WORK_FREE);
-    return &front->works[tag];
+    lk_assert(tag < api->work_count);
+    lk_assert(api->works[tag].kind != WORK_FREE);
+    return &api->works[tag];
 }
 
 /* Free the work of a unary call. Returns the call that waits for the answer; NULL: the call has ended. */
-static struct call *work_conclude(struct front *front, uint64_t tag)
+static struct call *work_conclude(struct api *api, uint64_t tag)
 {
-    struct call *call = work_of(front, tag)->call;
+    struct call *call = work_of(api, tag)->call;
     if (call != NULL) call->work = WORK_NONE;
-    work_free(front, (uint32_t)tag);
+    work_free(api, (uint32_t)tag);
     return call;
 }
 
-static void on_proposed(void *front, uint64_t tag, const struct reply *outcome)
+static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
 {
-    enum work_kind kind = work_of(front, tag)->kind;
+    enum work_kind kind = work_of(api, tag)->kind;
     if (kind == WORK_BATCH) {
-        stream_answered(front, (uint32_t)tag, outcome);
+        stream_answered(api, (uint32_t)tag, outcome);
         return;
     }
-    struct call *call = work_conclude(front, tag);
+    struct call *call = work_conclude(api, tag);
     if (call != NULL && kind == WORK_SESSION) session_answered(call, outcome);
     if (call != NULL && kind == WORK_REWIND) rewind_answered(call, outcome);
     if (call != NULL && kind == WORK_PROPOSE) propose_answered(call, outcome);
 }
 
-static void on_queried(void *front, uint64_t tag, const struct reply *answer)
+static void on_queried(void *api, uint64_t tag, const struct reply *answer)
 {
-    enum work_kind kind = work_of(front, tag)->kind;
-    struct call *call = work_conclude(front, tag);
+    enum work_kind kind = work_of(api, tag)->kind;
+    struct call *call = work_conclude(api, tag);
     if (call != NULL && kind == WORK_OUTCOME) outcome_answered(call, answer);
     if (call != NULL && kind == WORK_QUERY) query_answered(call, answer);
 }
 
-static void on_transferred(void *front, uint64_t tag, int error)
+static void on_transferred(void *api, uint64_t tag, int error)
 {
-    struct call *call = work_conclude(front, tag);
+    struct call *call = work_conclude(api, tag);
     if (call != NULL) transfer_answered(call, error);
 }
 
-static void on_member_changed(void *front, uint64_t tag, const struct node_change_result *result)
+static void on_member_changed(void *api, uint64_t tag, const struct node_change_result *result)
 {
-    struct call *call = work_conclude(front, tag);
+    struct call *call = work_conclude(api, tag);
     if (call != NULL) change_answered(call, result);
 }
 
-static void on_backup_answered(void *front, uint64_t tag, int error, const struct backup_answer *answer)
+static void on_backup_answered(void *api, uint64_t tag, int error, const struct backup_answer *answer)
 {
-    struct call *call = work_conclude(front, tag);
+    struct call *call = work_conclude(api, tag);
     if (call != NULL) backup_call_answered(call, error, answer);
 }
 
 static void on_changed(void *context)
 {
-    struct front *front = context;
-    front->changed = true;
+    struct api *api = context;
+    api->changed = true;
 }
 
-struct node_owner front_node_owner(struct front *front)
+struct node_owner api_node_owner(struct api *api)
 {
-    return (struct node_owner){.context = front,
+    return (struct node_owner){.context = api,
                                .proposed = on_proposed,
                                .queried = on_queried,
                                .transferred = on_transferred,
                                .member_changed = on_member_changed,
                                .backup_answered = on_backup_answered,
                                .changed = on_changed,
-                               .warnings = gate_warnings};
+                               .warnings = admission_warnings};
 }
 
 /* ---- open, turn, stop, close ---- */
 
-static void on_front_handle_closed(uv_handle_t *handle)
+static void on_api_handle_closed(uv_handle_t *handle)
 {
-    front_handle_closed(handle->data);
+    api_handle_closed(handle->data);
 }
 
 /* O6: the kernel keeps a connection until its first bytes have come, so a probe gets its place together with its request. */
@@ -851,10 +851,10 @@ static void listener_await_requests(uv_tcp_t *listener)
         (void)setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &(int){MONITOR_DEFER_SECONDS}, sizeof(int));
 }
 
-static int bind_to(struct front *front, enum port_kind kind, const char *address, char *why, size_t why_capacity)
+static int bind_to(struct api *api, enum port_kind kind, const char *address, char *why, size_t why_capacity)
 {
     const char *name = port_kinds[kind].name;
-    uv_tcp_t *listener = &front->ports[kind].listener;
+    uv_tcp_t *listener = &api->ports[kind].listener;
     char host[256], port[8];
     struct addrinfo *found = NULL;
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
@@ -866,7 +866,7 @@ static int bind_to(struct front *front, enum port_kind kind, const char *address
         return text_fail(LOCKSTEP_EIO, why, why_capacity,
                          "%s address %s: cannot resolve it: %s; write listen_%s with an address of this host", name,
                          address, gai_strerror(error), name);
-    front->ports[kind].is_loopback = tcp_address_is_loopback(address);
+    api->ports[kind].is_loopback = tcp_address_is_loopback(address);
     int rc = uv_tcp_bind(listener, found->ai_addr, 0);
     freeaddrinfo(found);
     if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
@@ -880,11 +880,11 @@ static int bind_to(struct front *front, enum port_kind kind, const char *address
     return rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
 }
 
-static int bind_own_socket(struct front *front, char *why, size_t why_capacity)
+static int bind_own_socket(struct api *api, char *why, size_t why_capacity)
 {
-    uv_tcp_t *listener = &front->ports[PORT_OWN].listener;
+    uv_tcp_t *listener = &api->ports[PORT_OWN].listener;
     uv_os_fd_t tcp_fd = -1;
-    (void)uv_fileno((uv_handle_t *)&front->ports[PORT_CLIENT].listener, &tcp_fd);
+    (void)uv_fileno((uv_handle_t *)&api->ports[PORT_CLIENT].listener, &tcp_fd);
     int fd = own_socket_bind(tcp_fd);
     int rc = fd >= 0 ? uv_tcp_open(listener, fd) : uv_translate_sys_error(errno);
     if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
@@ -892,70 +892,70 @@ static int bind_own_socket(struct front *front, char *why, size_t why_capacity)
     return text_fail(rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO, why, why_capacity,
                      "client address %s: cannot listen on its Unix socket: %s; 'ss -xlp | grep lockstep/client' shows "
                      "which process has the socket",
-                     front->options.listen, uv_strerror(rc));
+                     api->options.listen, uv_strerror(rc));
 }
 
-static void defaults(struct front_options *options)
+static void defaults(struct api_options *options)
 {
-    const uint64_t second_ns = 1000 * (uint64_t)FRONT_MS;
+    const uint64_t second_ns = 1000 * (uint64_t)API_MS;
     if (options->silence_ns_max == 0) options->silence_ns_max = 10 * second_ns;
     if (options->handshake_ns_max == 0) options->handshake_ns_max = 3 * second_ns;
     if (options->idle_ns_max == 0) options->idle_ns_max = 900 * second_ns;
     if (options->stall_ns_max == 0) options->stall_ns_max = 30 * second_ns;
     if (options->http_body_bytes_max == 0) options->http_body_bytes_max = 4 << 20;
-    if (options->share_percent == 0) options->share_percent = 100;
-    if (options->turn_ns_max == 0) options->turn_ns_max = 2 * FRONT_MS;
+    if (options->quota_percent == 0) options->quota_percent = 100;
+    if (options->turn_ns_max == 0) options->turn_ns_max = 2 * API_MS;
 }
 
-int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_capacity)
+int api_open(const struct api_options *options, struct api **ret, char *why, size_t why_capacity)
 {
-    struct front *front = calloc(1, sizeof *front);
-    if (front == NULL) return LOCKSTEP_ENOMEM;
-    front->options = *options;
-    defaults(&front->options);
-    TAILQ_INIT(&front->watchers.queues[false]);
-    TAILQ_INIT(&front->watchers.queues[true]);
-    strangers_open(&front->strangers);
-    TAILQ_INIT(&front->monitors);
-    TAILQ_INIT(&front->waiting);
-    audit_open(front);
-    pool_open(&front->pool, FRONT_POOL_BYTES_MAX);
-    front->work_count = options->proposals_max + options->queries_max +
-                        3; /* and a transfer, a change of members, and a repetition of either */
-    front->works = calloc(front->work_count, sizeof *front->works);
-    if (front->works == NULL || !arena_open(&front->unpack, FRONT_UNPACK_BYTES_MAX)) {
-        free(front->works);
-        free(front);
+    struct api *api = calloc(1, sizeof *api);
+    if (api == NULL) return LOCKSTEP_ENOMEM;
+    api->options = *options;
+    defaults(&api->options);
+    TAILQ_INIT(&api->watchers.queues[false]);
+    TAILQ_INIT(&api->watchers.queues[true]);
+    strangers_open(&api->strangers);
+    TAILQ_INIT(&api->monitors);
+    TAILQ_INIT(&api->waiting);
+    audit_open(api);
+    pool_open(&api->pool, API_POOL_BYTES_MAX);
+    api->work_count = options->proposals_max + options->queries_max +
+                      3; /* and a transfer, a change of members, and a repetition of either */
+    api->works = calloc(api->work_count, sizeof *api->works);
+    if (api->works == NULL || !arena_open(&api->unpack, API_UNPACK_BYTES_MAX)) {
+        free(api->works);
+        free(api);
         return LOCKSTEP_ENOMEM;
     }
-    for (uint32_t i = 0; i < front->work_count; i++)
-        front->works[i].next_free = i + 1 < front->work_count ? i + 1 : WORK_NONE;
-    for (struct port *port = front->ports; port < front->ports + PORTS; port++) {
+    for (uint32_t i = 0; i < api->work_count; i++)
+        api->works[i].next_free = i + 1 < api->work_count ? i + 1 : WORK_NONE;
+    for (struct port *port = api->ports; port < api->ports + PORTS; port++) {
         uv_tcp_init(options->loop, &port->listener); /* cannot fail: no socket is created yet */
-        port->listener.data = front;
+        port->listener.data = api;
     }
-    uv_timer_init(options->loop, &front->tick);
-    uv_idle_init(options->loop, &front->busy);
-    front->tick.data = front->busy.data = front;
-    front->handles = PORTS + 2;
-    int rc = bind_to(front, PORT_CLIENT, options->listen, why, why_capacity);
-    if (rc == 0) rc = bind_own_socket(front, why, why_capacity);
+    uv_timer_init(options->loop, &api->tick);
+    uv_idle_init(options->loop, &api->busy);
+    api->tick.data = api->busy.data = api;
+    api->handles = PORTS + 2;
+    int rc = bind_to(api, PORT_CLIENT, options->listen, why, why_capacity);
+    if (rc == 0) rc = bind_own_socket(api, why, why_capacity);
     if (rc == 0 && options->listen_monitor != NULL)
-        rc = bind_to(front, PORT_MONITOR, options->listen_monitor, why, why_capacity);
+        rc = bind_to(api, PORT_MONITOR, options->listen_monitor, why, why_capacity);
     if (rc != 0) {
-        front_close(front);
+        api_close(api);
         return rc;
     }
-    *ret = front;
+    *ret = api;
     return 0;
 }
 
-void front_attach(struct front *front, struct node *node)
+void api_attach(struct api *api, struct node *node)
 {
-    lk_assert(front->node == NULL);
-    front->node = node;
-    shares_open(front);
-    uv_timer_start(&front->tick, on_tick, FRONT_TICK_MS, FRONT_TICK_MS);
+    lk_assert(api->node == NULL);
+    api->node = node;
+    quotas_open(api);
+    uv_timer_start(&api->tick, on_tick, API_TICK_MS, API_TICK_MS);
 }
 
 /* An active idle handle keeps the loop from sleeping; nothing else is to do. */
@@ -964,62 +964,62 @@ static void on_busy(uv_idle_t *busy)
     (void)busy;
 }
 
-void front_flush(struct front *front)
+void api_flush(struct api *api)
 {
-    if (front->node == NULL) return;
-    stream_propose_waiting(front);
-    bool watchers_wait = watchers_serve(front);
-    if (front->changed) {
-        front->changed = false;
-        health_tell(front);
+    if (api->node == NULL) return;
+    stream_propose_waiting(api);
+    bool watchers_wait = watchers_serve(api);
+    if (api->changed) {
+        api->changed = false;
+        health_tell(api);
     }
-    connections_serve(front);
-    bool offered = ports_catch_up(front);
-    front->begun_ns = 0; /* the next read starts the time for reading */
-    strangers_seat(front);
-    if (shares_are_due(&front->shares) || watchers_wait || offered)
-        uv_idle_start(&front->busy, on_busy);
+    connections_serve(api);
+    bool offered = ports_catch_up(api);
+    api->begun_ns = 0; /* the next read starts the time for reading */
+    strangers_seat(api);
+    if (quotas_are_due(&api->quotas) || watchers_wait || offered)
+        uv_idle_start(&api->busy, on_busy);
     else
-        uv_idle_stop(&front->busy);
+        uv_idle_stop(&api->busy);
 }
 
-void front_stop(struct front *front)
+void api_stop(struct api *api)
 {
-    if (front->stopping) return;
-    front->stopping = true;
-    front->watchers.epoch++;
-    front->changed = true; /* tell watchers that this node stops serving */
-    for (struct port *port = front->ports; port < front->ports + PORTS; port++)
-        uv_close((uv_handle_t *)&port->listener, on_front_handle_closed);
+    if (api->stopping) return;
+    api->stopping = true;
+    api->watchers.epoch++;
+    api->changed = true; /* tell watchers that this node stops serving */
+    for (struct port *port = api->ports; port < api->ports + PORTS; port++)
+        uv_close((uv_handle_t *)&port->listener, on_api_handle_closed);
     /* Nobody on the monitor port may delay the stop. */
-    while (!TAILQ_EMPTY(&front->monitors)) front_connection_close(TAILQ_FIRST(&front->monitors));
-    for (struct connection *c = LIST_FIRST(&front->connections); c != NULL; c = LIST_NEXT(c, link)) {
+    while (!TAILQ_EMPTY(&api->monitors)) api_connection_close(TAILQ_FIRST(&api->monitors));
+    for (struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link)) {
         if (c->grpc != NULL) grpc_conn_drain(c->grpc);
         c->drained = true;
         connection_touch(c);
     }
 }
 
-uint32_t front_connection_count(const struct front *front)
+uint32_t api_connection_count(const struct api *api)
 {
-    return front->connection_count;
+    return api->connection_count;
 }
 
-bool front_drained(const struct front *front)
+bool api_drained(const struct api *api)
 {
-    if (front->works_waiting > 0 || shares_are_due(&front->shares)) return false;
-    for (const struct connection *c = LIST_FIRST(&front->connections); c != NULL; c = LIST_NEXT(c, link))
+    if (api->works_waiting > 0 || quotas_are_due(&api->quotas)) return false;
+    for (const struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link))
         if (has_output(c)) return false;
     return true;
 }
 
-void front_close(struct front *front)
+void api_close(struct api *api)
 {
-    if (front == NULL || front->closing) return;
-    front_stop(front);
-    front->closing = true;
-    while (!LIST_EMPTY(&front->connections)) front_connection_close(LIST_FIRST(&front->connections));
-    audit_second(&front->audit); /* writes the last count of omitted refusals */
-    uv_close((uv_handle_t *)&front->tick, on_front_handle_closed);
-    uv_close((uv_handle_t *)&front->busy, on_front_handle_closed);
+    if (api == NULL || api->closing) return;
+    api_stop(api);
+    api->closing = true;
+    while (!LIST_EMPTY(&api->connections)) api_connection_close(LIST_FIRST(&api->connections));
+    audit_second(&api->audit); /* writes the last count of omitted refusals */
+    uv_close((uv_handle_t *)&api->tick, on_api_handle_closed);
+    uv_close((uv_handle_t *)&api->busy, on_api_handle_closed);
 }

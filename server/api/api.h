@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* api.h - the client port: connections, gRPC and HTTP/1.1, and the calls that wait for the node. Thread: loop.
- * Order of a server's life: front_open (listens, accepts no connection yet) -> node_open with front_node_owner ->
- * front_attach (accepts) -> turns -> front_stop -> front_close -> the loop runs until the front's handles are
+ * Order of a server's life: api_open (listens, accepts no connection yet) -> node_open with api_node_owner ->
+ * api_attach (accepts) -> turns -> api_stop -> api_close -> the loop runs until the API server's handles are
  * closed.
  *
- * In a turn the loop calls node_drain(), then front_flush(). The node's callbacks record outcomes; front_flush()
- * turns them into answers and writes them. front_flush() also proposes commands that had to wait for space; the node
+ * In a turn the loop calls node_drain(), then api_flush(). The node's callbacks record outcomes; api_flush()
+ * turns them into answers and writes them. api_flush() also proposes commands that had to wait for space; the node
  * handles these in its next turn. */
 #ifndef LOCKSTEP_SERVER_API_H
 #define LOCKSTEP_SERVER_API_H
@@ -21,21 +21,21 @@
 #include "server/api/access.h"
 #include "server/node/node.h"
 
-struct front;
+struct api;
 
-enum { FRONT_MONITOR_CONNECTIONS_MAX = 64 };
+enum { API_MONITOR_CONNECTIONS_MAX = 64 };
 /* F11: how many connections of strangers there may be beyond connections_max. */
-#define FRONT_SPARE(connections_max) ((connections_max) / 16 + 8)
+#define API_SPARE(connections_max) ((connections_max) / 16 + 8)
 
-/* The files of a support bundle that only the process around the front can write. */
-enum front_file { FRONT_FILE_LOG, FRONT_FILE_SETTINGS, FRONT_FILE_SYSTEM, FRONT_FILES };
+/* The files of a support bundle that only the process around the API server can write. */
+enum api_file { API_FILE_LOG, API_FILE_SETTINGS, API_FILE_SYSTEM, API_FILES };
 
-struct front_options {
+struct api_options {
     uv_loop_t *loop;
     const char *listen;              /* HOST:PORT to bind */
     const char *listen_monitor;      /* O6: the same for the monitor port; NULL: there is none */
     uint32_t connections_max;        /* of clients; a further connection replaces an idle one, or is closed */
-    uint32_t share_percent;          /* how much of the node's capacity a single client may use; 0: 100 */
+    uint32_t quota_percent;          /* how much of the node's capacity a single client may use; 0: 100 */
     uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */
     uint32_t http_body_bytes_max;    /* a larger answer becomes the status 500; 0: 4 MiB */
     uint32_t proposals_max; /* commands waiting for their outcome, over all connections: node_options.proposals_max */
@@ -47,7 +47,7 @@ struct front_options {
     uint64_t stall_ns_max;     /* a client that does not read its answers is closed after this time; 0: 30 s */
     uint64_t turn_ns_max;      /* limit per turn for reading from clients, and again for writing to them; 0: 2 ms */
     uint64_t handshake_ns_max; /* 0: 3 s */
-    /* Both NULL without [tls]. They outlive the front, and a reload changes their content. */
+    /* Both NULL without [tls]. They outlive the API server, and a reload changes their content. */
     const struct tls_policy *tls;
     const struct access *access;
     const char *audit_folder; /* NULL: no audit log */
@@ -57,7 +57,7 @@ struct front_options {
     uint64_t (*recover)(void *context);
     /* Write such a file, without waiting. Returns false if the client should ask again. NULL: the files stay empty. */
     void *file_context;
-    bool (*file_write)(void *context, enum front_file file, struct buffer *to);
+    bool (*file_write)(void *context, enum api_file file, struct buffer *to);
     /* Write a log line; contract as node_env.log. */
     void *log_context;
     void (*log)(void *context, enum node_log_level level, const char *part, const char *text);
@@ -66,23 +66,23 @@ struct front_options {
 /* Bind and listen. Blocks while the address is resolved. Allocates.
  * why  filled on error with a sentence for people
  * EINVAL: the address is malformed · EEXIST: it is in use · EIO: it is not resolved, or the system refused · ENOMEM */
-int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_capacity);
-/* The callbacks for node_open(), with this front as their context. */
-struct node_owner front_node_owner(struct front *front);
+int api_open(const struct api_options *options, struct api **ret, char *why, size_t why_capacity);
+/* The callbacks for node_open(), with this API server as their context. */
+struct node_owner api_node_owner(struct api *api);
 /* Begin to accept connections and to propose to this node. */
-void front_attach(struct front *front, struct node *node);
+void api_attach(struct api *api, struct node *node);
 /* Write the answers. Call once a turn, after node_drain(). */
-void front_flush(struct front *front);
+void api_flush(struct api *api);
 /* How many connections count towards connections_max. */
-uint32_t front_connection_count(const struct front *front);
+uint32_t api_connection_count(const struct api *api);
 /* P6: record a failed handshake of the peer port among the refusals. */
-void front_audit_peer(struct front *front, const char *host, const char *why);
+void api_audit_peer(struct api *api, const char *host, const char *why);
 /* Begin to stop: refuse new connections and commands (UNAVAILABLE), send GOAWAY, let running calls finish. */
-void front_stop(struct front *front);
+void api_stop(struct api *api);
 /* Whether no call waits for an outcome and all answers are written. */
-bool front_drained(const struct front *front);
-/* Close all connections. The front frees itself when its handles are closed, and does not call the node any more.
+bool api_drained(const struct api *api);
+/* Close all connections. The API server frees itself when its handles are closed, and does not call the node any more.
  * Takes NULL. */
-void front_close(struct front *front);
+void api_close(struct api *api);
 
 #endif

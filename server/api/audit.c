@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* audit.c - see audit.h. Thread: loop; the files are written in libuv's pool. Owns: the lines that wait.
- * 1  Anybody can cause refusals, so refusals share neither memory nor a file with the calls of operators.
+ * 1  Anybody can cause refusals, so refusals quota neither memory nor a file with the calls of operators.
  * 2  A file is opened for each batch of lines, so that an operator may move the file away at any time.
  * 3  A full disk must not prevent the repair of a cluster: lines that cannot be written go to the node's log. */
 #include "server/api/audit.h"
@@ -54,12 +54,12 @@ static void audit_file_write(uv_work_t *work)
     if (fd >= 0) close(fd);
 }
 
-static void audit_log_instead(struct front *front, int error, const char *lines, size_t bytes)
+static void audit_log_instead(struct api *api, int error, const char *lines, size_t bytes)
 {
     struct audit_text entry;
     for (const char *at = lines, *end; (end = memchr(at, '\n', bytes - (size_t)(at - lines))) != NULL; at = end + 1) {
         snprintf(entry.text, sizeof entry.text, "not written (%s): %.*s", strerror(error), (int)(end - at), at);
-        front->options.log(front->options.log_context, NODE_LOG_WARN, "audit", entry.text);
+        api->options.log(api->options.log_context, NODE_LOG_WARN, "audit", entry.text);
     }
 }
 
@@ -70,11 +70,11 @@ static void audit_file_written(uv_work_t *work, int status)
     (void)status; /* no work is cancelled */
     struct audit_file *file = work->data;
     if (file->error != 0)
-        audit_log_instead(file->front, file->error, (const char *)buffer_bytes(&file->writing),
+        audit_log_instead(file->api, file->error, (const char *)buffer_bytes(&file->writing),
                           buffer_count(&file->writing));
     buffer_clear(&file->writing);
     audit_file_start(file);
-    front_handle_closed(file->front);
+    api_handle_closed(file->api);
 }
 
 static void audit_file_start(struct audit_file *file)
@@ -83,8 +83,8 @@ static void audit_file_start(struct audit_file *file)
     const struct buffer empty = file->writing;
     file->writing = file->waiting;
     file->waiting = empty;
-    file->front->handles++;
-    int rc = uv_queue_work(file->front->options.loop, &file->work, audit_file_write, audit_file_written);
+    file->api->handles++;
+    int rc = uv_queue_work(file->api->options.loop, &file->work, audit_file_write, audit_file_written);
     lk_assert(rc == 0);
 }
 
@@ -96,27 +96,27 @@ static void audit_file_add(struct audit_file *file, const struct audit_text *fie
     struct tm utc;
     clock_gettime(CLOCK_REALTIME, &now);
     strftime(line, sizeof line, "{\"time\":\"%Y-%m-%dT%H:%M:%S", gmtime_r(&now.tv_sec, &utc));
-    text_append(line, sizeof line, ".%03ldZ\",%s}\n", now.tv_nsec / FRONT_MS, fields->text);
-    if (!buffer_append(&file->waiting, line, strlen(line))) audit_log_instead(file->front, ENOBUFS, line, strlen(line));
+    text_append(line, sizeof line, ".%03ldZ\",%s}\n", now.tv_nsec / API_MS, fields->text);
+    if (!buffer_append(&file->waiting, line, strlen(line))) audit_log_instead(file->api, ENOBUFS, line, strlen(line));
     audit_file_start(file);
 }
 
-static void audit_file_open(struct audit_file *file, struct front *front, const char *name)
+static void audit_file_open(struct audit_file *file, struct api *api, const char *name)
 {
-    file->front = front;
+    file->api = api;
     file->work.data = file;
-    snprintf(file->path, sizeof file->path, "%s/%s", front->options.audit_folder, name);
+    snprintf(file->path, sizeof file->path, "%s/%s", api->options.audit_folder, name);
     buffer_open(&file->waiting, AUDIT_WAITING_BYTES_MAX);
     buffer_open(&file->writing, AUDIT_WAITING_BYTES_MAX);
 }
 
-void audit_open(struct front *front)
+void audit_open(struct api *api)
 {
-    if (front->options.audit_folder == NULL) return;
-    audit_file_open(&front->audit.calls, front, "audit.log");
-    audit_file_open(&front->audit.refusals, front, "refusals.log");
-    audit_file_open(&front->audit.backups, front, "backups.log");
-    front->audit.refusals_left = AUDIT_REFUSALS_BURST;
+    if (api->options.audit_folder == NULL) return;
+    audit_file_open(&api->audit.calls, api, "audit.log");
+    audit_file_open(&api->audit.refusals, api, "refusals.log");
+    audit_file_open(&api->audit.backups, api, "backups.log");
+    api->audit.refusals_left = AUDIT_REFUSALS_BURST;
 }
 
 void audit_close(struct audit *audit)
@@ -197,7 +197,7 @@ static void audit_put_message(struct audit_text *to, const char *key, const Prot
 
 static void audit_put_caller(struct audit_text *to, const struct connection *connection, const char *what)
 {
-    audit_put_string(to, "name", connection->share->is_named ? connection->share->client : "");
+    audit_put_string(to, "name", connection->quota->is_named ? connection->quota->client : "");
     audit_put_string(to, "address", connection->address);
     audit_put_string(to, "call", what);
 }
@@ -213,14 +213,14 @@ static void audit_put_status(struct audit_text *to, enum grpc_status status, con
 static bool audit_covers(const struct call *call)
 {
     if (call->rpc == RPC_BACKUP && call->audit == NULL && call->connection->has_read_backup) return false;
-    return (rpc_right(call->rpc) & (RIGHT_OPERATE | RIGHT_BACKUP | RIGHT_RECOVER)) != 0 && !call->audited &&
-           call->connection->front->options.audit_folder != NULL;
+    return (rpc_permission(call->rpc) & (PERMISSION_OPERATE | PERMISSION_BACKUP | PERMISSION_RECOVER)) != 0 &&
+           !call->audited && call->connection->api->options.audit_folder != NULL;
 }
 
 /* A client that may only make backups must not push the operators' lines out of their file. */
 static struct audit_file *audit_file_of(const struct call *call)
 {
-    struct audit *audit = &call->connection->front->audit;
+    struct audit *audit = &call->connection->api->audit;
     return call->rpc == RPC_BACKUP ? &audit->backups : &audit->calls;
 }
 
@@ -240,7 +240,7 @@ bool audit_request(struct call *call, const ProtobufCMessage *request)
 
 void audit_outcome(struct call *call, enum grpc_status status, const char *message, const ProtobufCMessage *response)
 {
-    struct audit *audit = &call->connection->front->audit;
+    struct audit *audit = &call->connection->api->audit;
     if (!audit_covers(call)) return;
     call->audited = true;
     if (call->audit == NULL) { /* the call ended before it could run */
@@ -258,23 +258,23 @@ void audit_outcome(struct call *call, enum grpc_status status, const char *messa
 
 void audit_command(const struct call *call, const uint8_t *command, size_t bytes)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     struct audit_text fields = {""};
     char text[AUDIT_VALUE_BYTES_MAX + 2];
-    if (front->options.audit_folder == NULL) return;
+    if (api->options.audit_folder == NULL) return;
     text_printable(text, sizeof text, command, bytes);
     audit_put_caller(&fields, call->connection, rpc_path(call->rpc));
     audit_put_string(&fields, "command", text);
-    audit_file_add(&front->audit.calls, &fields);
+    audit_file_add(&api->audit.calls, &fields);
 }
 
 /* --- refusals --- */
 
 /* Whether a refusal gets a line. If the limit forbids the line, the refusal is counted. */
-static bool audit_refusal_admit(struct front *front)
+static bool audit_refusal_admit(struct api *api)
 {
-    struct audit *audit = &front->audit;
-    if (front->options.audit_folder == NULL) return false;
+    struct audit *audit = &api->audit;
+    if (api->options.audit_folder == NULL) return false;
     if (audit->refusals_left == 0) {
         audit->omitted++;
         return false;
@@ -285,22 +285,22 @@ static bool audit_refusal_admit(struct front *front)
 
 void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why)
 {
-    if (!audit_refusal_admit(connection->front)) return;
+    if (!audit_refusal_admit(connection->api)) return;
     struct audit_text fields = {""};
     audit_put_caller(&fields, connection, what);
     audit_put_status(&fields, status, why);
-    audit_file_add(&connection->front->audit.refusals, &fields);
+    audit_file_add(&connection->api->audit.refusals, &fields);
 }
 
-void front_audit_peer(struct front *front, const char *host, const char *why)
+void api_audit_peer(struct api *api, const char *host, const char *why)
 {
-    if (!audit_refusal_admit(front)) return;
+    if (!audit_refusal_admit(api)) return;
     struct audit_text fields = {""};
     audit_put_string(&fields, "name", "");
     audit_put_string(&fields, "address", host);
     audit_put_string(&fields, "call", "peer handshake");
     audit_put_status(&fields, GRPC_UNAUTHENTICATED, why);
-    audit_file_add(&front->audit.refusals, &fields);
+    audit_file_add(&api->audit.refusals, &fields);
 }
 
 void audit_second(struct audit *audit)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* audit.h - JSON lines for the calls of operators (F7), and for refusals (F8). docs/security.md has the format.
- * Thread: loop. Nothing is recorded without front_options.audit_folder. */
+ * Thread: loop. Nothing is recorded without api_options.audit_folder. */
 #ifndef LOCKSTEP_SERVER_API_AUDIT_H
 #define LOCKSTEP_SERVER_API_AUDIT_H
 
@@ -14,7 +14,7 @@
 
 struct call;
 struct connection;
-struct front;
+struct api;
 
 enum { AUDIT_LINE_BYTES_MAX = 8192, AUDIT_FILE_BYTES_MAX = 16 << 20, AUDIT_REFUSALS_BURST = 256 };
 
@@ -24,7 +24,7 @@ struct audit_text {
 };
 
 struct audit_file {
-    struct front *front;
+    struct api *api;
     char path[PATH_MAX + 16];
     struct buffer waiting;
     /* While `writing` has bytes, the following fields belong to a thread of libuv's pool. */
@@ -40,8 +40,8 @@ struct audit {
     struct audit_text previous; /* the client, path and arguments of the last call */
 };
 
-void audit_open(struct front *front);
-/* Call this when the front has no handles any more: a running write counts as a handle. */
+void audit_open(struct api *api);
+/* Call this when the API server has no handles any more: a running write counts as a handle. */
 void audit_close(struct audit *audit);
 /* Call once a second. */
 void audit_second(struct audit *audit);

@@ -27,53 +27,53 @@ static const char http_headers[] =
 static_assert(sizeof http_headers + 256 <= HTTP1_RESPONSE_HEAD_BYTES_MAX, "space for the other lines of the head");
 
 /* page.html, embedded by the build */
-extern const uint8_t front_page[];
-extern const size_t front_page_bytes;
+extern const uint8_t api_page[];
+extern const size_t api_page_bytes;
 
 /* --- routes --- */
 
-static int http_page(struct front *front, const struct http1_request *request, struct buffer *body)
+static int http_page(struct api *api, const struct http1_request *request, struct buffer *body)
 {
-    (void)front, (void)request;
-    buffer_append(body, front_page, front_page_bytes);
+    (void)api, (void)request;
+    buffer_append(body, api_page, api_page_bytes);
     return 200;
 }
 
 /* Succeeds while the loop runs, whether there is a quorum or not. */
-static int http_livez(struct front *front, const struct http1_request *request, struct buffer *body)
+static int http_livez(struct api *api, const struct http1_request *request, struct buffer *body)
 {
-    (void)front, (void)request;
+    (void)api, (void)request;
     buffer_print(body, "ok\n");
     return 200;
 }
 
-static int http_readyz(struct front *front, const struct http1_request *request, struct buffer *body)
+static int http_readyz(struct api *api, const struct http1_request *request, struct buffer *body)
 {
     (void)request;
-    node_status_read(front->node, &front->status);
-    bool ready = front->status.ready && !front->stopping;
-    const char *why = front->status.not_ready != NULL ? front->status.not_ready : "not ready";
-    buffer_print(body, "%s\n", ready ? "ok" : front->stopping ? "stopping" : why);
+    node_status_read(api->node, &api->status);
+    bool ready = api->status.ready && !api->stopping;
+    const char *why = api->status.not_ready != NULL ? api->status.not_ready : "not ready";
+    buffer_print(body, "%s\n", ready ? "ok" : api->stopping ? "stopping" : why);
     return ready ? 200 : 503;
 }
 
-static int http_metrics(struct front *front, const struct http1_request *request, struct buffer *body)
+static int http_metrics(struct api *api, const struct http1_request *request, struct buffer *body)
 {
     (void)request;
-    front_metrics_write(front, body);
+    api_metrics_write(api, body);
     return 200;
 }
 
 static const struct http_route {
     const char *path;
-    enum right right;         /* 0: anybody may ask */
-    const char *content_type; /* with the status 200; any other answer is plain text */
+    enum permission permission; /* 0: anybody may ask */
+    const char *content_type;   /* with the status 200; any other answer is plain text */
     /* Write the body, and return the status. */
-    int (*handler)(struct front *front, const struct http1_request *request, struct buffer *body);
+    int (*handler)(struct api *api, const struct http1_request *request, struct buffer *body);
 } http_routes[] = {
-    {"/", RIGHT_MONITOR, "text/html; charset=utf-8", http_page},
-    {"/status.json", RIGHT_MONITOR, "application/json", http_status_json},
-    {"/metrics", RIGHT_MONITOR, "text/plain; version=0.0.4; charset=utf-8", http_metrics},
+    {"/", PERMISSION_MONITOR, "text/html; charset=utf-8", http_page},
+    {"/status.json", PERMISSION_MONITOR, "application/json", http_status_json},
+    {"/metrics", PERMISSION_MONITOR, "text/plain; version=0.0.4; charset=utf-8", http_metrics},
     {"/livez", 0, HTTP_TEXT, http_livez},
     {"/readyz", 0, HTTP_TEXT, http_readyz},
 };
@@ -108,7 +108,7 @@ static void http_refuse(struct http_response *response, int status, const char *
  * TLS the browser would refuse our certificate. */
 static bool http_is_rebound(const struct connection *connection, const struct http1_request *request)
 {
-    return connection->tls == NULL && connection->front->ports[connection->port].is_loopback &&
+    return connection->tls == NULL && connection->api->ports[connection->port].is_loopback &&
            http1_host_is_public(request);
 }
 
@@ -120,19 +120,19 @@ static void http_serve(struct connection *connection, struct http1_request *requ
         for (size_t i = 0; i < HTTP_ROUTES; i++) buffer_print(&ret->body, "  %s\n", http_routes[i].path);
     } else if (request->method == HTTP1_POST) {
         http_refuse(ret, 405, "use GET or HEAD");
-    } else if (route->right != 0 && (gate_rights(connection) & route->right) == 0) {
-        http_refuse(ret, 403, gate_deny(connection, route->path, route->right).text);
+    } else if (route->permission != 0 && (admission_permissions(connection) & route->permission) == 0) {
+        http_refuse(ret, 403, admission_deny(connection, route->path, route->permission).text);
         buffer_print(&ret->body,
                      "a browser or Prometheus needs no certificate on the port that listen_monitor opens\n");
-    } else if (route->right != 0 && http_is_rebound(connection, request)) {
+    } else if (route->permission != 0 && http_is_rebound(connection, request)) {
         http_refuse(ret, 403,
                     "this port is for this computer alone; ask for localhost or an address, not for a public "
                     "name (a proxy must send Host: localhost)");
-    } else if (route->right != 0 && connection->stranger.is_listed && !connection_admit(connection, NULL)) {
+    } else if (route->permission != 0 && connection->stranger.is_listed && !connection_admit(connection, NULL)) {
         http_refuse(ret, 503, "all connections are in use; try again, or ask the port that listen_monitor opens");
         request->keep_alive = false;
     } else {
-        ret->status = route->handler(connection->front, request, &ret->body);
+        ret->status = route->handler(connection->api, request, &ret->body);
         ret->content_type = ret->status == 200 ? route->content_type : HTTP_TEXT;
         if (ret->body.incomplete) http_refuse(ret, 500, "the answer is too large for this node's memory");
     }
@@ -154,19 +154,19 @@ static bool http_keep(struct connection *connection, const struct http1_request 
 
 size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n)
 {
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     struct http1_request request = {0};
     struct http_response response;
     size_t used = n;
     lk_assert(connection->http.bytes == NULL);
     int status = http1_parse(bytes, n, &request, &used);
     if (status == 0) return 0;
-    buffer_open(&response.body, front->options.http_body_bytes_max);
-    front->counters.http_requests++;
+    buffer_open(&response.body, api->options.http_body_bytes_max);
+    api->counters.http_requests++;
     if (status == 200) {
         http_serve(connection, &request, &response);
     } else {
-        front->counters.protocol_errors++;
+        api->counters.protocol_errors++;
         http_refuse(&response, status, http1_reason(status));
     }
     if (!http_keep(connection, &request, &response)) {

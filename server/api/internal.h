@@ -21,33 +21,33 @@
 #include "server/api/strangers.h"
 
 enum {
-    FRONT_MS = 1000000,                /* ns */
-    FRONT_TICK_MS = 50,                /* how often deadlines are checked; the client also checks its own */
-    FRONT_DEADLINE_DEFAULT_MS = 10000, /* for a unary call without a deadline */
+    API_MS = 1000000,                /* ns */
+    API_TICK_MS = 50,                /* how often deadlines are checked; the client also checks its own */
+    API_DEADLINE_DEFAULT_MS = 10000, /* for a unary call without a deadline */
     /* Longer deadlines of unary calls are capped at this, so that waiting calls do not fill the node. */
-    FRONT_DEADLINE_MAX_MS = 600000,
+    API_DEADLINE_MAX_MS = 600000,
     /* Size of the table of deadlines: a deadline within this many ticks is looked at once, when due. */
-    FRONT_TICKS_AHEAD_MAX = 16384,
-    FRONT_WATCHERS_MAX = 16384,
-    FRONT_CALLS_MAX = 1024,               /* open calls per connection */
-    FRONT_CALL_WINDOW_BYTES = 1 << 20,    /* request bytes of a call that wait to be proposed */
-    FRONT_CALL_SEND_BYTES_MAX = 1 << 20,  /* replies of a call that wait to be sent; a single reply always fits */
-    FRONT_CONN_SEND_BYTES_MAX = 16 << 20, /* the same, for all calls of a connection together */
+    API_TICKS_AHEAD_MAX = 16384,
+    API_WATCHERS_MAX = 16384,
+    API_CALLS_MAX = 1024,               /* open calls per connection */
+    API_CALL_WINDOW_BYTES = 1 << 20,    /* request bytes of a call that wait to be proposed */
+    API_CALL_SEND_BYTES_MAX = 1 << 20,  /* replies of a call that wait to be sent; a single reply always fits */
+    API_CONN_SEND_BYTES_MAX = 16 << 20, /* the same, for all calls of a connection together */
     /* Answers of a connection's streams that are incomplete or wait for earlier answers. */
-    FRONT_CONN_ANSWER_BYTES_MAX = 128 << 20,
-    FRONT_CONN_SHARE = 4,           /* a connection may use 1/4 of the node's capacity for commands and queries */
-    FRONT_POOL_BYTES_MAX = 1 << 30, /* hard limit of all memory that clients can make this process use */
-    FRONT_IN_BYTES = 65536,         /* bytes per read */
-    FRONT_SLICE_BYTES = 8192,       /* bytes handled before checking whether the turn's time is over */
-    FRONT_OUT_BYTES = 262144,       /* bytes written to a connection at a time */
-    FRONT_HTTP_IN_BYTES_MAX = HTTP1_HEAD_BYTES_MAX + HTTP1_BODY_BYTES_MAX, /* any valid request fits */
+    API_CONN_ANSWER_BYTES_MAX = 128 << 20,
+    API_CONN_SHARE = 4,           /* a connection may use 1/4 of the node's capacity for commands and queries */
+    API_POOL_BYTES_MAX = 1 << 30, /* hard limit of all memory that clients can make this process use */
+    API_IN_BYTES = 65536,         /* bytes per read */
+    API_SLICE_BYTES = 8192,       /* bytes handled before checking whether the turn's time is over */
+    API_OUT_BYTES = 262144,       /* bytes written to a connection at a time */
+    API_HTTP_IN_BYTES_MAX = HTTP1_HEAD_BYTES_MAX + HTTP1_BODY_BYTES_MAX, /* any valid request fits */
     /* memory for decoding a message of a rarely used method */
-    FRONT_UNPACK_BYTES_MAX = 65536,
+    API_UNPACK_BYTES_MAX = 65536,
 };
 
-static_assert(FRONT_TICKS_AHEAD_MAX * FRONT_TICK_MS > FRONT_DEADLINE_MAX_MS, "those of all unary calls");
+static_assert(API_TICKS_AHEAD_MAX * API_TICK_MS > API_DEADLINE_MAX_MS, "those of all unary calls");
 
-#define FRONT_TICK_NS ((uint64_t)FRONT_TICK_MS * FRONT_MS)
+#define API_TICK_NS ((uint64_t)API_TICK_MS * API_MS)
 
 struct call;
 struct method;
@@ -82,12 +82,12 @@ struct http_output {
 /* A client connection. An idle gRPC connection holds this struct, nghttp2's session (about 40 KiB) and no buffers. */
 struct connection {
     uv_tcp_t tcp;
-    struct front *front;
+    struct api *api;
     enum port_kind port;
     LIST_ENTRY(connection) link; /* in front.connections, then in front.closed */
-    struct share *share;         /* of the connection's client */
+    struct quota *quota;         /* of the connection's client */
     enum connection_queue queue;
-    TAILQ_ENTRY(connection) share_link, idle_link, monitor_link;
+    TAILQ_ENTRY(connection) quota_link, idle_link, monitor_link;
     enum connection_kind kind;
     bool writing;     /* libuv is still writing; the next write waits */
     bool last_answer; /* close the connection when everything is written */
@@ -104,7 +104,7 @@ struct connection {
     char host[INET6_ADDRSTRLEN]; /* names a client without a certificate */
     struct in6_addr network;     /* tcp_network_of() the host */
     struct tls *tls;             /* NULL: plain text */
-    struct gate_pass pass;
+    struct admission_state pass;
     struct stranger stranger;
     struct grpc_conn *grpc;
     struct http_output http;
@@ -142,7 +142,7 @@ struct work {
     enum work_kind kind;
     uint32_t next_free;
     uint32_t place;    /* the query's place in the node */
-    size_t bytes;      /* counted in the client's share */
+    size_t bytes;      /* counted in the client's quota */
     struct call *call; /* NULL: the call has ended, and the outcome is dropped */
     /* The connection that asked; stays allocated until its requests in the node are finished. */
     struct connection *connection;
@@ -161,8 +161,9 @@ struct call {
     bool asked;                 /* the first message has come */
     bool unary;
     bool may_forward;
-    unsigned unlimited_rights;  /* of the client, so that no command needs a search in [access] */
-    struct gate_denial *denial; /* why a request was refused with EDENIED; NULL: none was, or there was no memory */
+    unsigned unlimited_permissions; /* of the client, so that no command needs a search in [access] */
+    struct admission_denial
+        *denial; /* why a request was refused with EDENIED; NULL: none was, or there was no memory */
     enum command_kind session_command; /* of WORK_SESSION */
     struct audit_text *audit;          /* the begun line of the audit log */
     bool audited;                      /* the outcome is recorded */
@@ -195,13 +196,13 @@ struct method {
     void (*review)(struct call *call);     /* F5: end the call if its request is no longer allowed; may be NULL */
 };
 
-#define METHOD(name, handler, path, right, flags) extern const struct method handler;
+#define METHOD(name, handler, path, permission, flags) extern const struct method handler;
 RPCS(METHOD)
 #undef METHOD
 
-struct front_counters {
+struct api_counters {
     uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
-    uint64_t replaced, over_share;
+    uint64_t replaced, over_quota;
     uint64_t handshakes, handshakes_failed, denied;
     uint64_t calls, http_requests;
 };
@@ -218,26 +219,26 @@ struct watchers {
 
 LIST_HEAD(call_list, call);
 
-struct front {
-    struct front_options options;
+struct api {
+    struct api_options options;
     struct port ports[PORTS];
     uv_timer_t tick;
-    /* Open libuv handles of the front and its connections; closing the last handle frees the front. */
+    /* Open libuv handles of the API server and its connections; closing the last handle frees the API server. */
     unsigned handles;
     bool stopping, closing;
     uv_idle_t busy;    /* active while work is left for the next turn, so that the loop does not sleep */
     uint64_t begun_ns; /* when this turn's reading or writing began; 0: not yet */
-    struct node *node; /* NULL before front_attach() */
+    struct node *node; /* NULL before api_attach() */
     struct pool pool;
-    struct shares shares;
+    struct quotas quotas;
     struct strangers strangers;
-    struct gate gate;
+    struct admission admission;
     struct audit audit;
     LIST_HEAD(, connection) connections, closed;
-    uint32_t connection_count;                     /* of clients, without strangers and the monitor port */
-    TAILQ_HEAD(, connection) monitors;             /* the connections of the monitor port, the oldest first */
-    struct call_list calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
-    uint64_t ticked;                               /* the last tick that was checked */
+    uint32_t connection_count;                   /* of clients, without strangers and the monitor port */
+    TAILQ_HEAD(, connection) monitors;           /* the connections of the monitor port, the oldest first */
+    struct call_list calls[API_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
+    uint64_t ticked;                             /* the last tick that was checked */
     uint32_t call_count;
     struct work *works;
     uint32_t work_free, work_count;
@@ -248,23 +249,23 @@ struct front {
     uint8_t health[3]; /* the last status sent to watchers, by service */
     bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
     uint64_t scanned_ns;
-    size_t heap_peak_bytes;   /* see front_memory_return() */
+    size_t heap_peak_bytes;   /* see api_memory_return() */
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */
     uint64_t support_next_ns; /* Support is refused before this time */
     char code_line[256];      /* U8: the last log line about a request to run code, and the request's ticket */
     uint64_t code_ticket;
     struct arena unpack;
-    struct front_counters counters;
+    struct api_counters counters;
     struct node_status status; /* scratch memory, because the struct is large */
-    uint8_t in[FRONT_IN_BYTES];
-    uint8_t out[FRONT_OUT_BYTES];
-    uint8_t decrypted[FRONT_IN_BYTES + TLS_RECORD_BYTES];
-    uint8_t encrypted[TLS_ENCRYPTED_BYTES(FRONT_OUT_BYTES)];
+    uint8_t in[API_IN_BYTES];
+    uint8_t out[API_OUT_BYTES];
+    uint8_t decrypted[API_IN_BYTES + TLS_RECORD_BYTES];
+    uint8_t encrypted[TLS_ENCRYPTED_BYTES(API_OUT_BYTES)];
 };
 
 /* api.c */
-uint64_t front_now_ns(const struct front *front);
-void front_handle_closed(struct front *front);        /* may free a closing front */
+uint64_t api_now_ns(const struct api *api);
+void api_handle_closed(struct api *api);              /* may free a closing api */
 void connection_touch(struct connection *connection); /* flush the connection in the next turn */
 /* Turn a stranger into a connection of the client with this name; NULL = of the client that has only its address. Call
  * this before any call opens. May close an idle connection. Returns false if the connection must be closed. */
@@ -283,19 +284,19 @@ size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 
 /* service.c */
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */
-void service_tick(struct front *front, uint64_t now_ns);
-/* Whether this connection's streams must wait, because the connection or its client has its share of the node's capacity. */
-bool has_its_share(const struct connection *connection);
-/* Register a request to the node and count it in the connection's share; the commands of a WORK_BATCH are counted
+void service_tick(struct api *api, uint64_t now_ns);
+/* Whether this connection's streams must wait, because the connection or its client has its quota of the node's capacity. */
+bool has_its_quota(const struct connection *connection);
+/* Register a request to the node and count it in the connection's quota; the commands of a WORK_BATCH are counted
  * separately.
- * ret  its index in front->works; WORK_NONE: no slot is free, or the connection's share is used up */
-uint32_t work_take(struct front *front, enum work_kind kind, struct call *call);
-/* The same for a unary call's command or query of this size, within the client's share. WORK_NONE: the call has ended. */
+ * ret  its index in front->works; WORK_NONE: no slot is free, or the connection's quota is used up */
+uint32_t work_take(struct api *api, enum work_kind kind, struct call *call);
+/* The same for a unary call's command or query of this size, within the client's quota. WORK_NONE: the call has ended. */
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
 /* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
  * and the caller must end the call. Returns whether the call waits. */
 bool work_await(struct call *call, uint32_t work, int rc);
-void work_free(struct front *front, uint32_t work);
+void work_free(struct api *api, uint32_t work);
 /* How long the node may take for this call, from now on. Ends answer_ms before the call's deadline, so that the
  * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
  * has its own clock. */
@@ -313,7 +314,7 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
  * appended. */
 void call_fail_full(struct call *call, const char *message);
 /* End the call because its client has reached this limit. Nothing was appended. */
-void call_fail_share(struct call *call, enum share_kind kind);
+void call_fail_quota(struct call *call, enum quota_kind kind);
 /* Decode a request with protobuf-c; the result is valid until the handler returns. NULL: the request is malformed, and
  * the call has ended. */
 const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n);
@@ -322,17 +323,17 @@ void call_respond(struct call *call, const ProtobufCMessage *response);
 void call_answer(struct call *call, const uint8_t *bytes, size_t n);
 /* Space for a response of this size, for grpc_call_commit(). NULL: there is no space, and the call has ended. */
 uint8_t *call_claim(struct call *call, size_t bytes);
-enum { FRONT_ERROR_TEXT_BYTES_MAX = 512 };
+enum { API_ERROR_TEXT_BYTES_MAX = 512 };
 /* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in `scratch`. */
-struct propose_result outcome_result(struct front *front, const struct reply *outcome,
-                                     char scratch[FRONT_ERROR_TEXT_BYTES_MAX]);
+struct propose_result outcome_result(struct api *api, const struct reply *outcome,
+                                     char scratch[API_ERROR_TEXT_BYTES_MAX]);
 /* Whether this error proves that the command is in no log. */
 bool error_is_not_appended(int error);
 /* The cluster's durability, as enum Durability of the client API. */
-uint32_t front_durability(const struct front *front);
+uint32_t api_durability(const struct api *api);
 
 /* metrics.c */
-void front_metrics_write(struct front *front, struct buffer *to);
+void api_metrics_write(struct api *api, struct buffer *to);
 
 /* service_lockstep.c */
 void propose_answered(struct call *call, const struct reply *outcome);
@@ -343,10 +344,10 @@ void session_answered(struct call *call, const struct reply *outcome);
 void outcome_answered(struct call *call, const struct reply *answer);
 
 /* service_stream.c */
-void stream_answered(struct front *front, uint32_t work, const struct reply *outcome);
-void stream_propose_waiting(struct front *front);
+void stream_answered(struct api *api, uint32_t work, const struct reply *outcome);
+void stream_propose_waiting(struct api *api);
 /* Free the batches that still wait for the node, which is closed. No call is open. */
-void stream_forget(struct front *front);
+void stream_forget(struct api *api);
 
 /* service_admin.c */
 /* A text as a field of a response. protobuf-c only reads the text, but its structs have non-const pointers. */
@@ -367,14 +368,14 @@ void backup_call_answered(struct call *call, int error, const struct backup_answ
 void change_answered(struct call *call, const struct node_change_result *result);
 
 /* service_overview.c: the route /status.json. Returns the HTTP status. */
-int http_status_json(struct front *front, const struct http1_request *request, struct buffer *body);
+int http_status_json(struct api *api, const struct http1_request *request, struct buffer *body);
 /* The same object with all history and the clients. */
-void overview_write_whole(struct front *front, struct buffer *to);
+void overview_write_whole(struct api *api, struct buffer *to);
 
 /* service_watch.c */
-bool watchers_serve(struct front *front); /* Make the visits of one turn. Returns whether work is left. */
+bool watchers_serve(struct api *api); /* Make the visits of one turn. Returns whether work is left. */
 
 /* service_health.c */
-void health_tell(struct front *front);
+void health_tell(struct api *api);
 
 #endif

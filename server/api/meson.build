@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 # The client port, against node.h alone.
 page_source = custom_target('page_source', input: ['../../proto/embed.py', 'page.html'], output: 'page.c',
-  capture: true, command: [python, '@INPUT@', 'front_page'])
+  capture: true, command: [python, '@INPUT@', 'api_page'])
 page_policy = custom_target('page_policy', input: ['page_policy.py', 'page.html'], output: 'page_policy.h',
   capture: true, command: [python, '@INPUT@'])
-lib_front = static_library('front',
+lib_api = static_library('api',
   'access.c',
   'audit.c',
   'api.c',
@@ -32,5 +32,5 @@ lib_front = static_library('front',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   include_directories: inc,
   dependencies: [dep_base, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv])
-dep_front = declare_dependency(include_directories: inc, link_with: lib_front,
+dep_api = declare_dependency(include_directories: inc, link_with: lib_api,
   dependencies: [dep_base, dep_proto, dep_transport, dep_uv])

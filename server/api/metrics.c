@@ -44,9 +44,9 @@ static void gauge(struct buffer *to, const char *name, const char *help, uint64_
     line(to, "gauge", name, help, value);
 }
 
-static void node_metrics(struct front *front, struct buffer *to)
+static void node_metrics(struct api *api, struct buffer *to)
 {
-    const struct node_status *s = &front->status;
+    const struct node_status *s = &api->status;
     gauge(to, "is_leader", "1 while this node leads.", s->raft.role == RAFT_LEADER);
     gauge(to, "ready", "1 while commands and queries can be served from here.", s->ready);
     gauge(to, "term", "Current term.", s->raft.term);
@@ -74,7 +74,7 @@ static void node_metrics(struct front *front, struct buffer *to)
     counter(to, "append_entries_sent_total", "AppendEntries messages sent to peers.", s->counters.append_entries_sent);
     counter(to, "elections_total", "Elections that this node started.", s->counters.elections);
     counter(to, "rejected_full_total", "Commands and queries refused for lack of space.", s->counters.rejected_full);
-    counter(to, "frames_refused_total", "Damaged or malformed frames of peers.", s->counters.frames_refused);
+    counter(to, "frames_refused_total", "Corrupt or malformed frames of peers.", s->counters.frames_refused);
     counter(to, "terms_refused_total", "Messages of peers whose term was too far above this node's.",
             s->counters.terms_refused);
     counter(to, "flushes_total", "Flushes of the journal.", s->storage.flushes);
@@ -129,16 +129,16 @@ static void overview_metrics(const struct overview *o, struct buffer *to)
             labelled(to, "peer_heard", "peer", label_of(o->nodes[i].listed.name).text, o->nodes[i].is_heard);
 }
 
-static void machine_metrics(const struct front *front, struct buffer *to)
+static void machine_metrics(const struct api *api, struct buffer *to)
 {
-    const struct node_status *s = &front->status;
+    const struct node_status *s = &api->status;
     buffer_print(to,
                  "# HELP lockstep_machine_info The version of the machine that runs here.\n"
                  "# TYPE lockstep_machine_info gauge\n"
                  "lockstep_machine_info{name=\"%s\",version=\"%s\",sha256=\"%s\"} 1\n",
-                 label_of(node_options_of(front->node)->plugin->name).text, label_of(s->version.text).text,
+                 label_of(node_options_of(api->node)->plugin->name).text, label_of(s->version.text).text,
                  version_hex(&s->version.id).text);
-    counter(to, "commands_skipped_total", "Commands skipped since the cluster was founded.", s->commands_skipped);
+    counter(to, "commands_skipped_total", "Commands skipped since the cluster was bootstrapped.", s->commands_skipped);
     counter(to, "machine_faults_total", "Times that the machine's process ended for a fault.",
             s->counters.machine_faults);
     counter(to, "machine_starts_total", "Processes started for the machine, also for dry runs.",
@@ -160,10 +160,10 @@ static void app_metric_head(struct buffer *to, const char *name)
 }
 
 /* The numbers that the machine has set with host->metric. */
-static void app_metrics(const struct front *front, struct buffer *to)
+static void app_metrics(const struct api *api, struct buffer *to)
 {
     struct metric metrics[METRICS_MAX];
-    size_t count = node_machine_metrics(front->node, metrics);
+    size_t count = node_machine_metrics(api->node, metrics);
     for (size_t i = 0; i < count; i++) {
         const struct metric_key *key = &metrics[i].key;
         if (i == 0 || strcmp(key->name, metrics[i - 1].key.name) != 0) app_metric_head(to, key->name);
@@ -225,7 +225,7 @@ static void application_metrics(const struct overview_application *application, 
     gauge(to, "app_waiting_messages", "Messages between entities that wait for a tick.", totals->waiting_messages);
     line_of_seconds(to, "gauge", "app_oldest_message_seconds",
                     "How long the first of those messages has waited; 0 = none does.",
-                    application->messages.age_ms * FRONT_MS);
+                    application->messages.age_ms * API_MS);
     gauge(to, "app_queues_left_out", "Queues that have no metrics of their own, because there are too many.",
           totals->queues_left_out);
     job_queue_metrics(application, to);
@@ -239,10 +239,10 @@ static void name_metrics(const struct node_options *options, struct buffer *to)
                  label_of(options->members[options->self].name).text);
 }
 
-static void peer_metric(struct front *front, struct buffer *to, const char *type, const char *name, const char *help,
+static void peer_metric(struct api *api, struct buffer *to, const char *type, const char *name, const char *help,
                         const uint64_t values[RAFT_MEMBERS_MAX])
 {
-    const struct node_options *options = node_options_of(front->node);
+    const struct node_options *options = node_options_of(api->node);
     metric_head(to, type, name, help);
     for (unsigned peer = 0; peer < options->member_count; peer++)
         if (peer != options->self && options->members[peer].name[0] != 0)
@@ -250,11 +250,11 @@ static void peer_metric(struct front *front, struct buffer *to, const char *type
                          values[peer]);
 }
 
-static void ring_metrics(struct front *front, struct buffer *to)
+static void ring_metrics(struct api *api, struct buffer *to)
 {
     static const char *const holders[NODE_HOLDERS] = {
         [NODE_HOLDER_JOURNAL] = "journal", [NODE_HOLDER_LOG] = "log", [NODE_HOLDER_PEERS] = "peers"};
-    const struct node_status *s = &front->status;
+    const struct node_status *s = &api->status;
     gauge(to, "ring_size_bytes", "Size of the ring.", s->ring.bytes);
     gauge(to, "ring_bytes", "Bytes in the ring that are not flushed and in LMDB yet.", s->ring.live_bytes);
     gauge(to, "ring_dead_bytes", "Bytes in the ring of log entries that were truncated.", s->ring.dead_bytes);
@@ -266,52 +266,52 @@ static void ring_metrics(struct front *front, struct buffer *to)
         labelled(to, "ring_held_seconds", "by", holders[i], (double)s->holds[i].held_ns / 1e9);
 }
 
-static void link_metrics(struct front *front, struct buffer *to)
+static void link_metrics(struct api *api, struct buffer *to)
 {
     uint64_t connected[RAFT_MEMBERS_MAX], shared[RAFT_MEMBERS_MAX], lag[RAFT_MEMBERS_MAX];
     uint64_t lapped[RAFT_MEMBERS_MAX], bells[RAFT_MEMBERS_MAX], spared[RAFT_MEMBERS_MAX];
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        connected[peer] = front->status.members[peer].connected;
-        shared[peer] = front->status.members[peer].shared_memory;
-        lag[peer] = front->status.members[peer].lag_bytes;
-        lapped[peer] = front->status.members[peer].lapped;
-        bells[peer] = front->status.members[peer].bells;
-        spared[peer] = front->status.members[peer].bells_spared;
+        connected[peer] = api->status.members[peer].connected;
+        shared[peer] = api->status.members[peer].shared_memory;
+        lag[peer] = api->status.members[peer].lag_bytes;
+        lapped[peer] = api->status.members[peer].lapped;
+        bells[peer] = api->status.members[peer].bells;
+        spared[peer] = api->status.members[peer].bells_spared;
     }
-    peer_metric(front, to, "gauge", "peer_connected", "1 while the peer is connected.", connected);
-    peer_metric(front, to, "gauge", "peer_shared_memory", "1 while one of the two reads the other's ring.", shared);
-    peer_metric(front, to, "gauge", "peer_lag_bytes", "Bytes of the ring that its reader has not read.", lag);
-    peer_metric(front, to, "counter", "peer_lapped_total", "Times that the reader came too late for the ring.", lapped);
-    peer_metric(front, to, "counter", "peer_bells_total", "Bells rung, to wake the peer.", bells);
-    peer_metric(front, to, "counter", "peer_bells_spared_total",
+    peer_metric(api, to, "gauge", "peer_connected", "1 while the peer is connected.", connected);
+    peer_metric(api, to, "gauge", "peer_shared_memory", "1 while one of the two reads the other's ring.", shared);
+    peer_metric(api, to, "gauge", "peer_lag_bytes", "Bytes of the ring that its reader has not read.", lag);
+    peer_metric(api, to, "counter", "peer_lapped_total", "Times that the reader came too late for the ring.", lapped);
+    peer_metric(api, to, "counter", "peer_bells_total", "Bells rung, to wake the peer.", bells);
+    peer_metric(api, to, "counter", "peer_bells_spared_total",
                 "Bells not rung: the peer was awake, or was rung already.", spared);
 }
 
-static void observer_metrics(const struct front *front, struct buffer *to)
+static void observer_metrics(const struct api *api, struct buffer *to)
 {
-    const struct transport_observers *o = &front->status.observers;
+    const struct transport_observers *o = &api->status.observers;
     gauge(to, "observers", "Processes of this host that follow what is committed.", o->count);
     gauge(to, "observer_lag_bytes", "Bytes of the ring that the last of them has not read.", o->lag_bytes);
     counter(to, "observer_lapped_total", "Times that observers came too late for the ring.", o->lapped);
     counter(to, "observer_entries_total", "Entries told to observers out of the log.",
-            front->status.counters.observer_entries);
+            api->status.counters.observer_entries);
     counter(to, "observer_bells_total", "Bells rung, to wake observers.", o->bells);
     counter(to, "observer_bells_spared_total", "Bells not rung: the observer was awake, or was rung already.",
             o->bells_spared);
 }
 
-static void client_metrics(struct front *front, struct buffer *to)
+static void client_metrics(struct api *api, struct buffer *to)
 {
-    const struct front_counters *c = &front->counters;
-    gauge(to, "client_strangers", "Connections that are not yet known to belong to a client.", front->strangers.count);
-    gauge(to, "client_connections", "Open client connections.", front->connection_count);
-    gauge(to, "client_calls", "Open gRPC calls.", front->call_count);
-    gauge(to, "client_memory_bytes", "Memory that clients hold.", front->pool.bytes);
+    const struct api_counters *c = &api->counters;
+    gauge(to, "client_strangers", "Connections that are not yet known to belong to a client.", api->strangers.count);
+    gauge(to, "client_connections", "Open client connections.", api->connection_count);
+    gauge(to, "client_calls", "Open gRPC calls.", api->call_count);
+    gauge(to, "client_memory_bytes", "Memory that clients hold.", api->pool.bytes);
     counter(to, "client_connections_total", "Client connections accepted.", c->accepted);
     counter(to, "client_connections_refused_total", "Client connections over the limit.", c->refused);
     counter(to, "client_connections_replaced_total", "Idle client connections closed to make space.", c->replaced);
-    counter(to, "client_over_share_total", "Calls and connections refused because their client had its share.",
-            c->over_share);
+    counter(to, "client_over_quota_total", "Calls and connections refused because their client had its quota.",
+            c->over_quota);
     counter(to, "client_protocol_errors_total", "Client connections closed for what they sent.", c->protocol_errors);
     counter(to, "client_silent_closed_total", "Client connections closed because nothing was asked.", c->closed_silent);
     counter(to, "client_idle_closed_total", "Client connections closed after a long time without calls.",
@@ -327,12 +327,12 @@ static uint64_t seconds_until(int64_t time_s)
     return left_s > 0 ? (uint64_t)left_s : 0;
 }
 
-static void tls_metrics(const struct front *front, struct buffer *to)
+static void tls_metrics(const struct api *api, struct buffer *to)
 {
-    const struct tls_policy *tls = front->options.tls;
+    const struct tls_policy *tls = api->options.tls;
     uint32_t plain = 0;
     if (tls == NULL) return;
-    for (const struct connection *c = LIST_FIRST(&front->connections); c != NULL; c = LIST_NEXT(c, link))
+    for (const struct connection *c = LIST_FIRST(&api->connections); c != NULL; c = LIST_NEXT(c, link))
         plain += c->kind == CONNECTION_GRPC && c->tls == NULL;
     gauge(to, "certificate_expiry_seconds", "Time until this node's certificate expires.",
           seconds_until(tls->expires_s));
@@ -341,11 +341,11 @@ static void tls_metrics(const struct front *front, struct buffer *to)
     labelled(to, "certificate_expiry_timestamp_seconds", "role", "node", (double)tls->expires_s);
     labelled(to, "certificate_expiry_timestamp_seconds", "role", "ca", (double)tls->ca_expires_s);
     gauge(to, "client_plain_connections", "Open gRPC connections without TLS.", plain);
-    gauge(to, "client_handshakes_running", "TLS handshakes with clients that run now.", front->gate.handshakes);
-    counter(to, "client_handshakes_total", "Completed TLS handshakes with clients.", front->counters.handshakes);
+    gauge(to, "client_handshakes_running", "TLS handshakes with clients that run now.", api->admission.handshakes);
+    counter(to, "client_handshakes_total", "Completed TLS handshakes with clients.", api->counters.handshakes);
     counter(to, "client_handshakes_failed_total", "Failed TLS handshakes with clients.",
-            front->counters.handshakes_failed);
-    counter(to, "client_denied_total", "Requests refused for a missing right.", front->counters.denied);
+            api->counters.handshakes_failed);
+    counter(to, "client_denied_total", "Requests refused for a missing permission.", api->counters.denied);
 }
 
 /* label  such as `until="sealed"`, or "" */
@@ -386,9 +386,9 @@ static void duration_metrics(const struct node_durations *durations, struct buff
     histogram(to, "query_seconds", "Time of a query in the machine's process.", &durations->query);
 }
 
-static void queue_metrics(const struct front *front, struct buffer *to)
+static void queue_metrics(const struct api *api, struct buffer *to)
 {
-    struct node_gauges gauges = node_gauges_read(front->node);
+    struct node_gauges gauges = node_gauges_read(api->node);
     metric_head(to, "gauge", "queue_used_ratio", "The part of a limit that is in use.");
     for (unsigned i = 0; i < NODE_QUEUES; i++)
         labelled(to, "queue_used_ratio", "queue", node_queue_names[i], gauges.queues[i].ratio);
@@ -432,24 +432,24 @@ static void process_metrics(const struct node_host *host, struct buffer *to)
     process_line(to, "gauge", "start_time_seconds", "When the process started.", (double)host->started_ns / 1e9);
 }
 
-void front_metrics_write(struct front *front, struct buffer *to)
+void api_metrics_write(struct api *api, struct buffer *to)
 {
-    node_status_read(front->node, &front->status);
-    const struct overview *overview = node_overview(front->node);
+    node_status_read(api->node, &api->status);
+    const struct overview *overview = node_overview(api->node);
     overview_metrics(overview, to);
     backup_metrics(overview->backups, to);
-    node_metrics(front, to);
-    machine_metrics(front, to);
-    app_metrics(front, to);
-    name_metrics(node_options_of(front->node), to);
-    ring_metrics(front, to);
-    link_metrics(front, to);
-    observer_metrics(front, to);
-    client_metrics(front, to);
-    tls_metrics(front, to);
-    duration_metrics(node_durations_of(front->node), to);
-    queue_metrics(front, to);
-    disk_metrics(node_host_of(front->node), to);
-    process_metrics(node_host_of(front->node), to);
+    node_metrics(api, to);
+    machine_metrics(api, to);
+    app_metrics(api, to);
+    name_metrics(node_options_of(api->node), to);
+    ring_metrics(api, to);
+    link_metrics(api, to);
+    observer_metrics(api, to);
+    client_metrics(api, to);
+    tls_metrics(api, to);
+    duration_metrics(node_durations_of(api->node), to);
+    queue_metrics(api, to);
+    disk_metrics(node_host_of(api->node), to);
+    process_metrics(node_host_of(api->node), to);
     application_metrics(&overview->application, to); /* last, because a support bundle truncates a long text */
 }

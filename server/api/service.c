@@ -11,7 +11,7 @@
 #include "base/text.h"
 #include "server/api/internal.h"
 
-#define METHOD(name, handler, path, right, flags) &handler,
+#define METHOD(name, handler, path, permission, flags) &handler,
 static const struct method *const methods[] = {RPCS(METHOD)};
 #undef METHOD
 
@@ -19,12 +19,12 @@ static const struct method *const methods[] = {RPCS(METHOD)};
 
 static bool connection_has_its_commands(const struct connection *connection)
 {
-    return connection->asked >= connection->front->options.proposals_max / FRONT_CONN_SHARE;
+    return connection->asked >= connection->api->options.proposals_max / API_CONN_SHARE;
 }
 
-bool has_its_share(const struct connection *connection)
+bool has_its_quota(const struct connection *connection)
 {
-    return connection_has_its_commands(connection) || share_holds_streams(connection);
+    return connection_has_its_commands(connection) || quota_holds_streams(connection);
 }
 
 static bool is_query(enum work_kind kind)
@@ -32,47 +32,47 @@ static bool is_query(enum work_kind kind)
     return kind == WORK_QUERY || kind == WORK_OUTCOME;
 }
 
-uint32_t work_take(struct front *front, enum work_kind kind, struct call *call)
+uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
 {
-    uint32_t work = front->work_free;
+    uint32_t work = api->work_free;
     struct connection *connection = call->connection;
     if (work == WORK_NONE) return WORK_NONE;
     if (is_query(kind)) {
-        if (connection->asked_queries >= front->options.queries_max / FRONT_CONN_SHARE) return WORK_NONE;
+        if (connection->asked_queries >= api->options.queries_max / API_CONN_SHARE) return WORK_NONE;
         connection->asked_queries++;
-        connection->share->used[SHARE_QUERIES]++;
+        connection->quota->used[QUOTA_QUERIES]++;
     } else if (kind != WORK_BATCH) {
         if (connection_has_its_commands(connection)) return WORK_NONE;
         connection->asked++;
-        connection->share->used[SHARE_COMMANDS]++;
+        connection->quota->used[QUOTA_COMMANDS]++;
     }
-    front->work_free = front->works[work].next_free;
-    front->works[work] = (struct work){.kind = kind, .call = call, .connection = connection};
-    front->works_waiting++;
+    api->work_free = api->works[work].next_free;
+    api->works[work] = (struct work){.kind = kind, .call = call, .connection = connection};
+    api->works_waiting++;
     return work;
 }
 
 static uint64_t *work_bytes_used(const struct work *work)
 {
-    return &work->connection->share->used[is_query(work->kind) ? SHARE_QUERY_BYTES : SHARE_COMMAND_BYTES];
+    return &work->connection->quota->used[is_query(work->kind) ? QUOTA_QUERY_BYTES : QUOTA_COMMAND_BYTES];
 }
 
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
 {
-    struct front *front = call->connection->front;
-    enum share_kind reached = share_reached(call->connection, is_query(kind), bytes);
-    if (reached != SHARE_NONE) {
-        call_fail_share(call, reached);
+    struct api *api = call->connection->api;
+    enum quota_kind reached = quota_reached(call->connection, is_query(kind), bytes);
+    if (reached != QUOTA_NONE) {
+        call_fail_quota(call, reached);
         return WORK_NONE;
     }
-    uint32_t work = work_take(front, kind, call);
+    uint32_t work = work_take(api, kind, call);
     if (work == WORK_NONE) {
         call_fail(call, LOCKSTEP_EFULL, "the request");
         return WORK_NONE;
     }
-    share_note_request(call->connection);
-    front->works[work].bytes = bytes;
-    *work_bytes_used(&front->works[work]) += bytes;
+    quota_note_request(call->connection);
+    api->works[work].bytes = bytes;
+    *work_bytes_used(&api->works[work]) += bytes;
     return work;
 }
 
@@ -81,58 +81,58 @@ bool work_await(struct call *call, uint32_t work, int rc)
     if (rc == 0)
         call->work = work;
     else
-        work_free(call->connection->front, work);
+        work_free(call->connection->api, work);
     return rc == 0;
 }
 
-void work_free(struct front *front, uint32_t work)
+void work_free(struct api *api, uint32_t work)
 {
-    struct work *w = &front->works[work];
+    struct work *w = &api->works[work];
     lk_assert(w->kind != WORK_FREE);
-    if (w->call != NULL) front->works_waiting--;
+    if (w->call != NULL) api->works_waiting--;
     *work_bytes_used(w) -= w->bytes;
     if (is_query(w->kind)) {
         w->connection->asked_queries--;
-        w->connection->share->used[SHARE_QUERIES]--;
+        w->connection->quota->used[QUOTA_QUERIES]--;
     } else if (w->kind != WORK_BATCH) {
         w->connection->asked--;
-        w->connection->share->used[SHARE_COMMANDS]--;
+        w->connection->quota->used[QUOTA_COMMANDS]--;
     }
     if (w->kind != WORK_BATCH) connection_answered(w->connection);
-    *w = (struct work){.kind = WORK_FREE, .next_free = front->work_free};
-    front->work_free = work;
+    *w = (struct work){.kind = WORK_FREE, .next_free = api->work_free};
+    api->work_free = work;
 }
 
 /* A call ended before its answer. A query that still waits in the node is cancelled; any other answer is dropped
  * when it comes. */
-static void work_abandon(struct front *front, uint32_t work)
+static void work_abandon(struct api *api, uint32_t work)
 {
-    struct work *w = &front->works[work];
-    if (is_query(w->kind) && !front->closing && node_query_cancel(front->node, w->place, work)) {
-        work_free(front, work);
+    struct work *w = &api->works[work];
+    if (is_query(w->kind) && !api->closing && node_query_cancel(api->node, w->place, work)) {
+        work_free(api, work);
         return;
     }
     w->call = NULL;
-    front->works_waiting--;
+    api->works_waiting--;
 }
 
 /* ---- the life of a call ---- */
 
-/* The list of calls with a deadline in this tick, or a multiple of FRONT_TICKS_AHEAD_MAX ticks later. */
-static struct call_list *tick_of(struct front *front, uint64_t deadline_ns)
+/* The list of calls with a deadline in this tick, or a multiple of API_TICKS_AHEAD_MAX ticks later. */
+static struct call_list *tick_of(struct api *api, uint64_t deadline_ns)
 {
-    return &front->calls[deadline_ns / FRONT_TICK_NS % FRONT_TICKS_AHEAD_MAX];
+    return &api->calls[deadline_ns / API_TICK_NS % API_TICKS_AHEAD_MAX];
 }
 
 static void service_call_free(struct call *call)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     if (call->method->end != NULL) call->method->end(call);
-    if (call->work != WORK_NONE) work_abandon(front, call->work);
+    if (call->work != WORK_NONE) work_abandon(api, call->work);
     if (call->deadline_ns != UINT64_MAX) LIST_REMOVE(call, tick_link);
-    front->call_count--;
-    if (!call->unary) call->connection->share->used[SHARE_STREAMS]--;
-    call->connection->active_ns = front_now_ns(front);
+    api->call_count--;
+    if (!call->unary) call->connection->quota->used[QUOTA_STREAMS]--;
+    call->connection->active_ns = api_now_ns(api);
     connection_touch(call->connection);
     pool_give(&call->connection->budget, call->denial);
     pool_give(&call->connection->budget, call);
@@ -148,7 +148,7 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
 
 uint64_t call_left_ns(const struct call *call, unsigned answer_ms)
 {
-    uint64_t now_ns = front_now_ns(call->connection->front), answer_ns = (uint64_t)answer_ms * FRONT_MS;
+    uint64_t now_ns = api_now_ns(call->connection->api), answer_ns = (uint64_t)answer_ms * API_MS;
     if (call->deadline_ns <= now_ns + 1) return 1; /* the call ends with the next tick */
     uint64_t left_ns = call->deadline_ns - now_ns;
     return left_ns > 2 * answer_ns ? left_ns - answer_ns : left_ns / 2;
@@ -161,7 +161,7 @@ void call_finish(struct call *call, enum grpc_status status, const char *message
 
 const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n)
 {
-    struct arena *arena = &call->connection->front->unpack;
+    struct arena *arena = &call->connection->api->unpack;
     arena_reset(arena);
     const ProtobufCMessage *request = unpack(arena, type, bytes, n);
     if (request != NULL && audit_request(call, request)) return request;
@@ -224,48 +224,47 @@ static uint32_t error_outcome(int error)
 }
 
 /* The leader's member options; NULL while no leader is known. */
-static const struct node_member_options *leader_of(const struct front *front)
+static const struct node_member_options *leader_of(const struct api *api)
 {
-    unsigned peer = node_leader(front->node);
-    const struct node_options *options = node_options_of(front->node);
+    unsigned peer = node_leader(api->node);
+    const struct node_options *options = node_options_of(api->node);
     return peer < options->member_count ? &options->members[peer] : NULL;
 }
 
-static const char *error_text(struct front *front, int error, const char *what,
-                              char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
+static const char *error_text(struct api *api, int error, const char *what, char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
     const struct node_member_options *leader;
     char why[TRANSPORT_REASON_BYTES_MAX];
     switch (error) {
     case LOCKSTEP_ENOTLEADER:
-        leader = leader_of(front);
+        leader = leader_of(api);
         if (leader == NULL) return "this node is not the leader and knows none; ask another node";
-        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "this node is not the leader; ask %s at %s", leader->name,
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "this node is not the leader; ask %s at %s", leader->name,
                  leader->client);
         return scratch;
     case LOCKSTEP_EFULL: return "the node is full; back off and try again";
     case LOCKSTEP_EUNAVAILABLE:
-        if (front->stopping) return "this node is stopping; ask another node";
-        if (node_machine_refuses(front->node))
+        if (api->stopping) return "this node is stopping; ask another node";
+        if (node_machine_refuses(api->node))
             return "this node's machine has failed and cannot go on yet; try again, and look at `lockstep status` if "
                    "that lasts";
-        return node_leader(front->node) < RAFT_MEMBERS_MAX ? "not ready to serve this yet; try again"
-                                                           : "no leader is known; try again";
+        return node_leader(api->node) < RAFT_MEMBERS_MAX ? "not ready to serve this yet; try again"
+                                                         : "no leader is known; try again";
     case LOCKSTEP_ETOOBIG:
-        leader = leader_of(front);
-        if (node_limits_why(front->node, why))
-            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes: %s; send a smaller one",
-                     what, node_command_bytes_max(front->node), why);
-        else if (leader != NULL && leader != &node_options_of(front->node)->members[node_options_of(front->node)->self])
-            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX,
+        leader = leader_of(api);
+        if (node_limits_why(api->node, why))
+            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes: %s; send a smaller one",
+                     what, node_command_bytes_max(api->node), why);
+        else if (leader != NULL && leader != &node_options_of(api->node)->members[node_options_of(api->node)->self])
+            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
                      "%s is over the limit of %u bytes here, or over that of %s, which leads; send a smaller one", what,
-                     node_command_bytes_max(front->node), leader->name);
+                     node_command_bytes_max(api->node), leader->name);
         else
-            snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes; send a smaller one", what,
-                     node_command_bytes_max(front->node));
+            snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s is over the limit of %u bytes; send a smaller one", what,
+                     node_command_bytes_max(api->node));
         return scratch;
     case LOCKSTEP_EINVAL:
-        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s was refused as malformed", what);
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s was refused as malformed", what);
         return scratch;
     case LOCKSTEP_EUNKNOWN:
         return "the command was appended and its outcome is unknown; retry only with the same session and seq";
@@ -279,29 +278,29 @@ static const char *error_text(struct front *front, int error, const char *what,
         return "a command of this client with the same bytes broke the machine less than a minute ago";
     case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";
     default:
-        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error));
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error));
         return scratch;
     }
 }
 
 /* Like error_text(), with the reason from the reply's body. A forwarded reply's body came over the network. */
-static const char *reply_error_text(struct front *front, const struct reply *reply, const char *what,
-                                    char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
+static const char *reply_error_text(struct api *api, const struct reply *reply, const char *what,
+                                    char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
     struct fault_text why;
     if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
-        return error_text(front, reply->error, what, scratch);
+        return error_text(api, reply->error, what, scratch);
     text_printable(why.text, sizeof why.text, reply->body, reply->body_bytes);
     if (reply->error == LOCKSTEP_ESKIPPED)
-        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
     else
-        snprintf(scratch, FRONT_ERROR_TEXT_BYTES_MAX, "the machine failed at this query: %s", why.text);
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "the machine failed at this query: %s", why.text);
     return scratch;
 }
 
-static enum grpc_status error_status(const struct front *front, int error)
+static enum grpc_status error_status(const struct api *api, int error)
 {
-    if (error == LOCKSTEP_ENOTLEADER && leader_of(front) == NULL) error = LOCKSTEP_EUNAVAILABLE;
+    if (error == LOCKSTEP_ENOTLEADER && leader_of(api) == NULL) error = LOCKSTEP_EUNAVAILABLE;
     switch (error) {
 #define STATUS(name, value, grpc_status, exit_code, text)                                                              \
     case name: return GRPC_##grpc_status;
@@ -311,18 +310,17 @@ static enum grpc_status error_status(const struct front *front, int error)
     }
 }
 
-struct propose_result outcome_result(struct front *front, const struct reply *outcome,
-                                     char scratch[FRONT_ERROR_TEXT_BYTES_MAX])
+struct propose_result outcome_result(struct api *api, const struct reply *outcome,
+                                     char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
-    struct propose_result result = {.outcome = error_outcome(outcome->error),
-                                    .response = {.reply = *outcome,
-                                                 .durability = front_durability(front),
-                                                 .cluster_id = node_cluster_id(front->node)}};
+    struct propose_result result = {
+        .outcome = error_outcome(outcome->error),
+        .response = {.reply = *outcome, .durability = api_durability(api), .cluster_id = node_cluster_id(api->node)}};
     if (outcome->error == 0) return result;
     result.response.reply.body_bytes = 0;
-    result.error = reply_error_text(front, outcome, "the command", scratch);
+    result.error = reply_error_text(api, outcome, "the command", scratch);
     result.error_bytes = strlen(result.error);
-    result.status = error_status(front, outcome->error);
+    result.status = error_status(api, outcome->error);
     result.quarantined = outcome->error == LOCKSTEP_EQUARANTINED;
     return result;
 }
@@ -335,15 +333,15 @@ void call_fail(struct call *call, int error, const char *what)
 void call_fail_reply(struct call *call, const struct reply *reply, const char *what)
 {
     int error = reply->error;
-    struct front *front = call->connection->front;
-    char text[FRONT_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
+    struct api *api = call->connection->api;
+    char text[API_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
     struct grpc_pair pairs[3];
     size_t count = 0;
-    const struct node_member_options *leader = leader_of(front);
+    const struct node_member_options *leader = leader_of(api);
     if (error == LOCKSTEP_ENOTLEADER && leader != NULL)
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-leader"), grpc_text(leader->client)};
     if (error == LOCKSTEP_EFULL) {
-        snprintf(retry, sizeof retry, "%u", node_retry_after_ms(front->node));
+        snprintf(retry, sizeof retry, "%u", node_retry_after_ms(api->node));
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-retry-after-ms"), grpc_text(retry)};
     }
     if (error_is_not_appended(error))
@@ -355,10 +353,9 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
     }
-    const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL
-                              ? call->denial->text
-                              : reply_error_text(front, reply, what, text);
-    call_finish_with(call, error_status(front, error), message, pairs, count);
+    const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL ? call->denial->text
+                                                                            : reply_error_text(api, reply, what, text);
+    call_finish_with(call, error_status(api, error), message, pairs, count);
 }
 
 void call_fail_full(struct call *call, const char *message)
@@ -368,21 +365,21 @@ void call_fail_full(struct call *call, const char *message)
     call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, pairs, 2);
 }
 
-void call_fail_share(struct call *call, enum share_kind kind)
+void call_fail_quota(struct call *call, enum quota_kind kind)
 {
     char retry[16];
-    bool empties_slowly = kind == SHARE_STREAMS || kind == SHARE_SESSIONS;
-    snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->front->node));
+    bool empties_slowly = kind == QUOTA_STREAMS || kind == QUOTA_SESSIONS;
+    snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->api->node));
     const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text(retry)},
                                       {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
-    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, share_refusal(call->connection, kind).text, pairs, 2);
+    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, quota_refusal(call->connection, kind).text, pairs, 2);
 }
 
-uint32_t front_durability(const struct front *front)
+uint32_t api_durability(const struct api *api)
 {
     static_assert(DURABILITY_LEVEL_FSYNC == 1 && DURABILITY_LEVEL_OS == 2 && DURABILITY_LEVEL_MEMORY == 3,
                   "as in the API");
-    return node_options_of(front->node)->level;
+    return node_options_of(api->node)->level;
 }
 
 static const struct grpc_pair not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
@@ -398,18 +395,18 @@ static void call_deadline_passed(struct call *call)
                          &not_appended, call->unary ? 1 : 0);
 }
 
-void service_tick(struct front *front, uint64_t now_ns)
+void service_tick(struct api *api, uint64_t now_ns)
 {
     struct call *next;
-    uint64_t now = now_ns / FRONT_TICK_NS;
-    if (now - front->ticked > FRONT_TICKS_AHEAD_MAX) front->ticked = now - FRONT_TICKS_AHEAD_MAX;
+    uint64_t now = now_ns / API_TICK_NS;
+    if (now - api->ticked > API_TICKS_AHEAD_MAX) api->ticked = now - API_TICKS_AHEAD_MAX;
     /* Including the tick checked last: a part of that tick was still to come. */
-    for (uint64_t tick = front->ticked; tick <= now; tick++)
-        for (struct call *call = LIST_FIRST(tick_of(front, tick * FRONT_TICK_NS)); call != NULL; call = next) {
+    for (uint64_t tick = api->ticked; tick <= now; tick++)
+        for (struct call *call = LIST_FIRST(tick_of(api, tick * API_TICK_NS)); call != NULL; call = next) {
             next = LIST_NEXT(call, tick_link);
             if (call->deadline_ns <= now_ns) call_deadline_passed(call);
         }
-    front->ticked = now;
+    api->ticked = now;
 }
 
 /* ---- from the codec ---- */
@@ -432,11 +429,11 @@ static bool says_forward(const struct grpc_request *request, const char *value)
     return false;
 }
 
-static uint64_t deadline_of(const struct front *front, bool unary, uint64_t timeout_ns)
+static uint64_t deadline_of(const struct api *api, bool unary, uint64_t timeout_ns)
 {
-    static const uint64_t default_ns = (uint64_t)FRONT_DEADLINE_DEFAULT_MS * FRONT_MS;
-    static const uint64_t max_ns = (uint64_t)FRONT_DEADLINE_MAX_MS * FRONT_MS;
-    uint64_t now_ns = front_now_ns(front), deadline_ns;
+    static const uint64_t default_ns = (uint64_t)API_DEADLINE_DEFAULT_MS * API_MS;
+    static const uint64_t max_ns = (uint64_t)API_DEADLINE_MAX_MS * API_MS;
+    uint64_t now_ns = api_now_ns(api), deadline_ns;
     if (timeout_ns == 0 && !unary) return UINT64_MAX;
     if (timeout_ns == 0) timeout_ns = default_ns;
     if (unary && timeout_ns > max_ns) timeout_ns = max_ns;
@@ -447,27 +444,28 @@ static uint64_t deadline_of(const struct front *front, bool unary, uint64_t time
  * calls and for refusals. */
 static void call_admit(struct call *call)
 {
-    struct share *share = call->connection->share;
-    if (!call->unary && ++share->used[SHARE_STREAMS] > share_limit(call->connection->front, SHARE_STREAMS))
-        call_fail_share(call, SHARE_STREAMS);
-    else if (share->memory.bytes > share->memory.bytes_max / 8 * 7)
-        call_fail_share(call, SHARE_MEMORY);
+    struct quota *quota = call->connection->quota;
+    if (!call->unary && ++quota->used[QUOTA_STREAMS] > quota_limit(call->connection->api, QUOTA_STREAMS))
+        call_fail_quota(call, QUOTA_STREAMS);
+    else if (quota->memory.bytes > quota->memory.bytes_max / 8 * 7)
+        call_fail_quota(call, QUOTA_MEMORY);
 }
 
 static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_request *request)
 {
     struct connection *connection = owner;
-    struct front *front = connection->front;
+    struct api *api = connection->api;
     enum rpc rpc;
-    front->counters.calls++;
+    api->counters.calls++;
     if (!rpc_find(request->path, &rpc)) {
         grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text("there is no such method"), &not_appended, 1);
         return;
     }
-    const unsigned unlimited_rights = gate_unlimited_rights(connection);
+    const unsigned unlimited_permissions = admission_unlimited_permissions(connection);
     /* F3: before any message is read */
-    if ((unlimited_rights & rpc_right(rpc)) == 0 && (gate_rights(connection) & rpc_right(rpc)) == 0) {
-        const struct gate_denial denial = gate_deny(connection, rpc_path(rpc), rpc_right(rpc));
+    if ((unlimited_permissions & rpc_permission(rpc)) == 0 &&
+        (admission_permissions(connection) & rpc_permission(rpc)) == 0) {
+        const struct admission_denial denial = admission_deny(connection, rpc_path(rpc), rpc_permission(rpc));
         grpc_call_finish(grpc, denial.status, grpc_text(denial.text), &not_appended, 1);
         return;
     }
@@ -483,14 +481,14 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
                           .rpc = rpc,
                           .method = methods[rpc],
                           .unary = unary,
-                          .unlimited_rights = unlimited_rights,
-                          .deadline_ns = deadline_of(front, unary, request->timeout_ns),
+                          .unlimited_permissions = unlimited_permissions,
+                          .deadline_ns = deadline_of(api, unary, request->timeout_ns),
                           .work = WORK_NONE,
                           .may_forward = unary ? !says_forward(request, "no") : says_forward(request, "yes"),
                           .service = -1,
                           .watch_status = -1};
-    if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(front, call->deadline_ns), call, tick_link);
-    front->call_count++;
+    if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(api, call->deadline_ns), call, tick_link);
+    api->call_count++;
     grpc_call_user_set(grpc, call);
     call_admit(call);
 }

@@ -7,7 +7,7 @@
 
 static const char *role_text(const struct node_status *status)
 {
-    if (!status->born) return "unborn";
+    if (!status->operational) return "starting";
     switch (status->raft.role) {
     case RAFT_FOLLOWER: return "follower";
     case RAFT_PRECANDIDATE:
@@ -26,24 +26,24 @@ char *response_text(const char *text)
     return cast.to;
 }
 
-static void fill_counters(const struct front *front, Lockstep__V1__Counters *ret)
+static void fill_counters(const struct api *api, Lockstep__V1__Counters *ret)
 {
-    const struct node_counters *node = &front->status.counters;
+    const struct node_counters *node = &api->status.counters;
     lockstep__v1__counters__init(ret);
     ret->commands_appended = node->commands_appended;
     ret->entries_appended = node->entries_appended;
     ret->bytes_appended = node->bytes_appended;
-    ret->flushes = front->status.storage.flushes;
+    ret->flushes = api->status.storage.flushes;
     ret->append_entries_sent = node->append_entries_sent;
     ret->append_entries_inflight_max = node->append_entries_inflight_max;
     ret->elections = node->elections;
-    ret->connections = front->connection_count;
-    ret->connections_refused = front->counters.refused;
-    ret->protocol_errors = front->counters.protocol_errors;
+    ret->connections = api->connection_count;
+    ret->connections_refused = api->counters.refused;
+    ret->protocol_errors = api->counters.protocol_errors;
     ret->rejected_full = node->rejected_full;
     ret->frames_refused = node->frames_refused;
-    ret->commands_repeated = front->status.runner.repeated;
-    ret->sessions = front->status.runner.sessions;
+    ret->commands_repeated = api->status.runner.repeated;
+    ret->sessions = api->status.runner.sessions;
 }
 
 const char *member_role_text(unsigned role)
@@ -58,17 +58,17 @@ const char *member_role_text(unsigned role)
     }
 }
 
-static const char *path_text(const struct front *front, unsigned peer)
+static const char *path_text(const struct api *api, unsigned peer)
 {
-    if (peer == node_options_of(front->node)->self) return "";
-    if (front->status.members[peer].shared_memory) return "shared memory";
-    return front->status.members[peer].connected ? "tcp" : "";
+    if (peer == node_options_of(api->node)->self) return "";
+    if (api->status.members[peer].shared_memory) return "shared memory";
+    return api->status.members[peer].connected ? "tcp" : "";
 }
 
-static void fill_member(struct front *front, unsigned peer, Lockstep__V1__MemberStatus *ret)
+static void fill_member(struct api *api, unsigned peer, Lockstep__V1__MemberStatus *ret)
 {
-    const struct node_options *options = node_options_of(front->node);
-    const struct node_status *status = &front->status;
+    const struct node_options *options = node_options_of(api->node);
+    const struct node_status *status = &api->status;
     lockstep__v1__member_status__init(ret);
     ret->name = response_text(options->members[peer].name);
     ret->client = response_text(options->members[peer].client);
@@ -80,7 +80,7 @@ static void fill_member(struct front *front, unsigned peer, Lockstep__V1__Member
     ret->note = response_text(status->members[peer].note);
     ret->role = response_text(status->members[peer].joining ? "dialled" : member_role_text(status->members[peer].role));
     ret->priority = status->members[peer].priority;
-    ret->path = response_text(path_text(front, peer));
+    ret->path = response_text(path_text(api, peer));
     ret->lag_bytes = status->members[peer].lag_bytes;
     ret->lapped = status->members[peer].lapped;
 }
@@ -89,14 +89,14 @@ static void fill_member(struct front *front, unsigned peer, Lockstep__V1__Member
 static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes, (void)n; /* StatusRequest has no fields */
-    struct front *front = call->connection->front;
-    const struct node_options *options = node_options_of(front->node);
+    struct api *api = call->connection->api;
+    const struct node_options *options = node_options_of(api->node);
     Lockstep__V1__StatusResponse response = LOCKSTEP__V1__STATUS_RESPONSE__INIT;
     Lockstep__V1__MemberStatus members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
-    node_status_read(front->node, &front->status);
-    response.cluster_id = node_cluster_id(front->node);
-    response.member_id = front->status.identity.member_id;
-    response.role = response_text(role_text(&front->status));
+    node_status_read(api->node, &api->status);
+    response.cluster_id = node_cluster_id(api->node);
+    response.member_id = api->status.identity.member_id;
+    response.role = response_text(role_text(&api->status));
     response.members = member_pointers;
     for (unsigned peer = 0; peer < options->member_count; peer++) {
         if (options->members[peer].name[0] == 0) continue;
@@ -104,7 +104,7 @@ static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
         lockstep__v1__member_status__init(member);
         member->name = response_text(options->members[peer].name);
         member->client = response_text(options->members[peer].client);
-        if (peer == front->status.leader_peer) response.leader_client = member->client;
+        if (peer == api->status.leader_peer) response.leader_client = member->client;
     }
     call_respond(call, &response.base);
 }
@@ -121,10 +121,10 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes; /* StatusRequest has no fields */
     (void)n;
-    struct front *front = call->connection->front;
-    const struct node_options *options = node_options_of(front->node);
-    struct node_status *status = &front->status;
-    node_status_read(front->node, status);
+    struct api *api = call->connection->api;
+    const struct node_options *options = node_options_of(api->node);
+    struct node_status *status = &api->status;
+    node_status_read(api->node, status);
 
     Lockstep__V1__StatusResponse response = LOCKSTEP__V1__STATUS_RESPONSE__INIT;
     Lockstep__V1__Counters counters;
@@ -132,7 +132,7 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     char *warnings[NODE_WARNINGS_MAX];
     uint8_t state_hash[16], reply_hash[16];
     response.cluster = response_text(options->cluster);
-    response.cluster_id = node_cluster_id(front->node);
+    response.cluster_id = node_cluster_id(api->node);
     response.name = response_text(options->members[options->self].name);
     response.member_id = status->identity.member_id;
     response.role = response_text(role_text(status));
@@ -156,14 +156,14 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     response.machine = response_text(options->plugin->name);
     response.machine_version = status->version.text;
     response.machine_sha256 = response_version(&status->version.id);
-    response.durability = (Lockstep__V1__Durability)front_durability(front);
+    response.durability = (Lockstep__V1__Durability)api_durability(api);
     for (unsigned peer = 0; peer < options->member_count; peer++) {
         if (options->members[peer].name[0] == 0) continue;
         member_pointers[response.n_members] = &members[response.n_members];
-        fill_member(front, peer, &members[response.n_members++]);
+        fill_member(api, peer, &members[response.n_members++]);
     }
     response.members = member_pointers;
-    fill_counters(front, &counters);
+    fill_counters(api, &counters);
     response.counters = &counters;
     response.version = response_text(LOCKSTEP_VERSION);
     for (uint32_t i = 0; i < status->warning_count; i++) warnings[i] = status->warnings[i];
@@ -202,16 +202,16 @@ static void transfer_fail(struct call *call, int error, bool named)
 
 static void transfer_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     const Lockstep__V1__TransferLeaderRequest *request =
         call_request(call, &lockstep__v1__transfer_leader_request__descriptor, bytes, n);
     if (request == NULL) return;
-    uint32_t work = work_take(front, WORK_TRANSFER, call);
+    uint32_t work = work_take(api, WORK_TRANSFER, call);
     if (work == WORK_NONE) {
         call_fail(call, LOCKSTEP_EFULL, "the transfer");
         return;
     }
-    int rc = node_transfer(front->node, request->target, work);
+    int rc = node_transfer(api->node, request->target, work);
     if (!work_await(call, work, rc)) transfer_fail(call, rc, request->target[0] != 0);
 }
 
@@ -221,32 +221,32 @@ void transfer_answered(struct call *call, int error)
         transfer_fail(call, error, true);
         return;
     }
-    struct front *front = call->connection->front;
-    const struct node_options *options = node_options_of(front->node);
+    struct api *api = call->connection->api;
+    const struct node_options *options = node_options_of(api->node);
     Lockstep__V1__TransferLeaderResponse response = LOCKSTEP__V1__TRANSFER_LEADER_RESPONSE__INIT;
-    node_status_read(front->node, &front->status);
-    unsigned leader = front->status.leader_peer;
+    node_status_read(api->node, &api->status);
+    unsigned leader = api->status.leader_peer;
     if (leader < RAFT_MEMBERS_MAX) response.leader = response_text(options->members[leader].name);
-    response.term = front->status.raft.term;
+    response.term = api->status.raft.term;
     call_respond(call, &response.base);
 }
 
 static void rewind_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     const Lockstep__V1__RewindTimeRequest *request =
         call_request(call, &lockstep__v1__rewind_time_request__descriptor, bytes, n);
     if (request == NULL) return;
-    if (strcmp(request->cluster, node_options_of(front->node)->cluster) != 0) {
+    if (strcmp(request->cluster, node_options_of(api->node)->cluster) != 0) {
         call_finish(call, GRPC_FAILED_PRECONDITION, "nothing was changed: the cluster has another name");
         return;
     }
-    uint32_t work = work_take(front, WORK_REWIND, call);
+    uint32_t work = work_take(api, WORK_REWIND, call);
     if (work == WORK_NONE) {
         call_fail(call, LOCKSTEP_EFULL, "the rewind");
         return;
     }
-    int rc = node_propose(front->node, &(struct node_command){.kind = COMMAND_TICK, .rewinds = true}, false, work);
+    int rc = node_propose(api->node, &(struct node_command){.kind = COMMAND_TICK, .rewinds = true}, false, work);
     if (!work_await(call, work, rc)) rewind_answered(call, &(struct reply){.error = rc});
 }
 

@@ -25,13 +25,13 @@ static void backup_message(struct call *call, const uint8_t *bytes, size_t n)
     if (call->audit != NULL) call->connection->has_read_backup = true;
     uint32_t work = work_admit(call, WORK_BACKUP, 0);
     if (work == WORK_NONE) return;
-    int rc = node_backup(call->connection->front->node, &request, work);
+    int rc = node_backup(call->connection->api->node, &request, work);
     if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
 }
 
 void backup_call_answered(struct call *call, int error, const struct backup_answer *answer)
 {
-    const struct node_options *options = node_options_of(call->connection->front->node);
+    const struct node_options *options = node_options_of(call->connection->api->node);
     char *members[RAFT_MEMBERS_MAX];
     Lockstep__V1__BackupResponse response = LOCKSTEP__V1__BACKUP_RESPONSE__INIT;
     response.gone = error == LOCKSTEP_EGONE;

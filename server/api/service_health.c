@@ -31,14 +31,14 @@ static bool service_read(struct call *call, const uint8_t *bytes, size_t n, enum
     return rc == 0;
 }
 
-static enum serving health_status_of(struct front *front, enum health_service service)
+static enum serving health_status_of(struct api *api, enum health_service service)
 {
     if (service == HEALTH_UNKNOWN) return SERVICE_UNKNOWN;
-    if (front->stopping) return NOT_SERVING;
+    if (api->stopping) return NOT_SERVING;
     if (service == HEALTH_PROCESS) return SERVING;
-    node_status_read(front->node, &front->status);
-    if (service == HEALTH_LOCKSTEP) return front->status.ready ? SERVING : NOT_SERVING;
-    return front->status.raft.role == RAFT_LEADER && front->status.raft.writable ? SERVING : NOT_SERVING;
+    node_status_read(api->node, &api->status);
+    if (service == HEALTH_LOCKSTEP) return api->status.ready ? SERVING : NOT_SERVING;
+    return api->status.raft.role == RAFT_LEADER && api->status.raft.writable ? SERVING : NOT_SERVING;
 }
 
 static size_t response_put(uint8_t to[2], enum serving status)
@@ -51,7 +51,7 @@ static void health_check_message(struct call *call, const uint8_t *bytes, size_t
     enum health_service service;
     uint8_t response[2];
     if (!service_read(call, bytes, n, &service)) return;
-    enum serving status = health_status_of(call->connection->front, service);
+    enum serving status = health_status_of(call->connection->api, service);
     if (status == SERVICE_UNKNOWN)
         call_finish(call, GRPC_NOT_FOUND, "no such service; known are \"\", lockstep.v1.Lockstep and lockstep.leader");
     else
@@ -63,7 +63,7 @@ static void health_check_message(struct call *call, const uint8_t *bytes, size_t
 static void health_watch_writable(struct call *call)
 {
     uint8_t response[2];
-    enum serving status = health_status_of(call->connection->front, (enum health_service)call->service);
+    enum serving status = health_status_of(call->connection->api, (enum health_service)call->service);
     if ((int)status == call->watch_status) return;
     if (grpc_call_reply(call->grpc, response, response_put(response, status)) != 0) return;
     call->watch_status = (int)status;
@@ -72,7 +72,7 @@ static void health_watch_writable(struct call *call)
 
 static void health_watch_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     enum health_service service;
     if (call->service >= 0) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
@@ -80,7 +80,7 @@ static void health_watch_message(struct call *call, const uint8_t *bytes, size_t
     }
     if (!service_read(call, bytes, n, &service)) return;
     call->service = (int)service;
-    LIST_INSERT_HEAD(&front->watches, call, watch_link);
+    LIST_INSERT_HEAD(&api->watches, call, watch_link);
     health_watch_writable(call);
 }
 
@@ -89,16 +89,16 @@ static void health_watch_end(struct call *call)
     if (call->service >= 0) LIST_REMOVE(call, watch_link);
 }
 
-void health_tell(struct front *front)
+void health_tell(struct api *api)
 {
     bool changed = false;
-    static_assert(sizeof front->health == HEALTH_UNKNOWN, "one each");
+    static_assert(sizeof api->health == HEALTH_UNKNOWN, "one each");
     for (unsigned i = 0; i < HEALTH_UNKNOWN; i++) {
-        uint8_t status = (uint8_t)health_status_of(front, (enum health_service)i);
-        changed |= status != front->health[i];
-        front->health[i] = status;
+        uint8_t status = (uint8_t)health_status_of(api, (enum health_service)i);
+        changed |= status != api->health[i];
+        api->health[i] = status;
     }
-    for (struct call *call = LIST_FIRST(&front->watches); changed && call != NULL; call = LIST_NEXT(call, watch_link))
+    for (struct call *call = LIST_FIRST(&api->watches); changed && call != NULL; call = LIST_NEXT(call, watch_link))
         health_watch_writable(call);
 }
 

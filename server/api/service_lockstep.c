@@ -8,13 +8,13 @@
 
 static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     struct propose_request request;
     if (propose_request_read(bytes, n, &request) != 0) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    int rc = gate_check_request(call, request.entity, request.command, request.command_bytes);
+    int rc = admission_check_request(call, request.entity, request.command, request.command_bytes);
     if (rc != 0) {
         call_fail(call, rc, "the command");
         return;
@@ -24,10 +24,10 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     struct node_command command = {.session = request.session,
                                    .seq = request.seq,
                                    .entity = request.entity,
-                                   .client = share_name(call->connection->share),
+                                   .client = quota_name(call->connection->quota),
                                    .payload = request.command,
                                    .payload_bytes = (uint32_t)request.command_bytes};
-    rc = node_propose(front->node, &command, call->may_forward, work);
+    rc = node_propose(api->node, &command, call->may_forward, work);
     if (rc == 0 && command.entity == LOCKSTEP_ENTITY_OPERATOR)
         audit_command(call, command.payload, command.payload_bytes);
     if (!work_await(call, work, rc)) call_fail(call, rc, "the command");
@@ -35,14 +35,14 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
 
 void propose_answered(struct call *call, const struct reply *outcome)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     uint8_t *to;
     if (outcome->error != 0) {
         call_fail_reply(call, outcome, "the command");
         return;
     }
     struct propose_response response = {
-        .reply = *outcome, .durability = front_durability(front), .cluster_id = node_cluster_id(front->node)};
+        .reply = *outcome, .durability = api_durability(api), .cluster_id = node_cluster_id(api->node)};
     if (grpc_call_claim(call->grpc, propose_response_bytes(&response), &to) != 0) {
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "applied, but too many answers wait on this connection; read them");
         return;
@@ -53,24 +53,24 @@ void propose_answered(struct call *call, const struct reply *outcome)
 
 static void fail_other_cluster(struct call *call, uint64_t cluster_id)
 {
-    char text[FRONT_ERROR_TEXT_BYTES_MAX];
+    char text[API_ERROR_TEXT_BYTES_MAX];
     snprintf(
         text, sizeof text,
         "min_index is of cluster %016llx, and this is cluster %016llx: it began again and may lack what was written "
         "before; read without min_index, and use the indexes of new answers",
-        (unsigned long long)cluster_id, (unsigned long long)node_cluster_id(call->connection->front->node));
+        (unsigned long long)cluster_id, (unsigned long long)node_cluster_id(call->connection->api->node));
     call_finish(call, GRPC_NOT_FOUND, text);
 }
 
 static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     struct query_request request;
     if (query_request_read(bytes, n, &request) != 0 || request.consistency > NODE_BOUNDED_STALE) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    int rc = gate_check_request(call, request.entity, request.query, request.query_bytes);
+    int rc = admission_check_request(call, request.entity, request.query, request.query_bytes);
     if (rc != 0) {
         call_fail(call, rc, "the query");
         return;
@@ -78,16 +78,16 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
     uint32_t work = work_admit(call, WORK_QUERY, request.query_bytes);
     if (work == WORK_NONE) return;
     struct node_query query = {.entity = request.entity,
-                               .client = share_name(call->connection->share),
+                               .client = quota_name(call->connection->quota),
                                .consistency = (enum node_consistency)request.consistency,
                                .min_index = request.min_index,
                                .cluster_id = request.cluster_id,
-                               .max_staleness_ns = (uint64_t)request.max_staleness_ms * FRONT_MS,
-                               .timeout_ns = call_left_ns(call, FRONT_TICK_MS),
+                               .max_staleness_ns = (uint64_t)request.max_staleness_ms * API_MS,
+                               .timeout_ns = call_left_ns(call, API_TICK_MS),
                                .query = request.query,
                                .query_bytes = (uint32_t)request.query_bytes,
-                               .ret_place = &front->works[work].place};
-    rc = node_query(front->node, &query, call->may_forward, work);
+                               .ret_place = &api->works[work].place};
+    rc = node_query(api->node, &query, call->may_forward, work);
     if (work_await(call, work, rc)) return;
     if (rc == LOCKSTEP_ENOTFOUND)
         fail_other_cluster(call, request.cluster_id);
@@ -97,7 +97,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 
 void query_answered(struct call *call, const struct reply *answer)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     if (answer->error == LOCKSTEP_EINVAL) {
         call_finish(call, GRPC_UNIMPLEMENTED, "the machine does not answer this query; check the query's text");
         return;
@@ -117,7 +117,7 @@ void query_answered(struct call *call, const struct reply *answer)
         call_fail_reply(call, answer, "the query");
         return;
     }
-    struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(front->node)};
+    struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(api->node)};
     uint8_t *to = call_claim(call, query_response_bytes(&response));
     if (to == NULL) return;
     grpc_call_commit(call->grpc, (size_t)(query_response_put(to, &response) - to));

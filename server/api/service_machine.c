@@ -13,32 +13,34 @@
 
 static const struct machine_action {
     enum node_machine_action action;
-    enum right permission; /* RIGHT_DEPLOY: the action names a file */
+    enum permission permission; /* PERMISSION_DEPLOY: the action names a file */
     bool needs_leader;
     const char *verb; /* for the log; NULL = the action runs no code that the client has chosen */
 } machine_actions[] = {
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_STORE] = {NODE_MACHINE_STORE, RIGHT_DEPLOY, false, NULL},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_TRY] = {NODE_MACHINE_TRY, RIGHT_DEPLOY, false, "try"},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_UPGRADE] = {NODE_MACHINE_UPGRADE, RIGHT_DEPLOY, true, "upgrade to"},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SKIP] = {NODE_MACHINE_SKIP, RIGHT_OPERATE, true, NULL},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_FINALIZE_UPGRADE] = {NODE_MACHINE_FINALIZE_UPGRADE, RIGHT_OPERATE,
-                                                                       true, NULL},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_CONFIGURED] = {NODE_MACHINE_CONFIGURED, RIGHT_OPERATE, true, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_STORE] = {NODE_MACHINE_STORE, PERMISSION_DEPLOY, false, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_TRY] = {NODE_MACHINE_TRY, PERMISSION_DEPLOY, false, "try"},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_UPGRADE] = {NODE_MACHINE_UPGRADE, PERMISSION_DEPLOY, true,
+                                                              "upgrade to"},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SKIP] = {NODE_MACHINE_SKIP, PERMISSION_OPERATE, true, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_FINALIZE_UPGRADE] = {NODE_MACHINE_FINALIZE_UPGRADE,
+                                                                       PERMISSION_OPERATE, true, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_CONFIGURED] = {NODE_MACHINE_CONFIGURED, PERMISSION_OPERATE, true,
+                                                                 NULL},
 };
 
 static void change_machine_deny(struct call *call, const struct machine_action *action)
 {
     struct connection *connection = call->connection;
-    const struct node *node = connection->front->node;
+    const struct node *node = connection->api->node;
     const struct node_options *options = node_options_of(node);
-    char text[FRONT_ERROR_TEXT_BYTES_MAX];
+    char text[API_ERROR_TEXT_BYTES_MAX];
     if (action->needs_leader && node_leader(node) != options->self) { /* the client may reach the leader's socket */
         call_fail(call, LOCKSTEP_ENOTLEADER, "the request");
     } else if (connection->tls != NULL) {
-        const struct gate_denial denial = gate_deny(connection, rpc_path(call->rpc), action->permission);
+        const struct admission_denial denial = admission_deny(connection, rpc_path(call->rpc), action->permission);
         call_finish(call, denial.status, denial.text);
     } else {
-        connection->front->counters.denied++;
+        connection->api->counters.denied++;
         snprintf(text, sizeof text,
                  "%s takes no code in plain text over TCP; run this command on the computer of %s, as the node's user "
                  "or as root, or use a certificate with the permission \"deploy\"",
@@ -48,14 +50,14 @@ static void change_machine_deny(struct call *call, const struct machine_action *
 }
 
 /* A client repeats its request until the action is done, so an attempt is logged only once. */
-static void change_machine_log(struct front *front, const struct node_machine_request *request, const char *verb)
+static void change_machine_log(struct api *api, const struct node_machine_request *request, const char *verb)
 {
-    char line[sizeof front->code_line];
+    char line[sizeof api->code_line];
     snprintf(line, sizeof line, "%s asks to %s the file %s", request->client, verb, version_hex(&request->id).text);
-    if (request->ticket == front->code_ticket && strcmp(line, front->code_line) == 0) return;
-    front->code_ticket = request->ticket;
-    strcpy(front->code_line, line);
-    front->options.log(front->options.log_context, NODE_LOG_INFO, "front", line);
+    if (request->ticket == api->code_ticket && strcmp(line, api->code_line) == 0) return;
+    api->code_ticket = request->ticket;
+    strcpy(api->code_line, line);
+    api->options.log(api->options.log_context, NODE_LOG_INFO, "api", line);
 }
 
 static void change_machine_answer(struct call *call, struct node_machine_result *result)
@@ -88,11 +90,11 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
         return;
     }
     const struct machine_action *action = &machine_actions[row];
-    if ((gate_rights(connection) & action->permission) == 0) {
+    if ((admission_permissions(connection) & action->permission) == 0) {
         change_machine_deny(call, action);
         return;
     }
-    if (action->permission == RIGHT_DEPLOY && message->sha256.len != sizeof(struct version_id)) {
+    if (action->permission == PERMISSION_DEPLOY && message->sha256.len != sizeof(struct version_id)) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "sha256 must have 32 bytes");
         return;
     }
@@ -105,15 +107,16 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .chunk_bytes = message->chunk.len,
                                            .offset = message->offset,
                                            .total_bytes = message->total_bytes};
-    if (action->permission == RIGHT_DEPLOY) memcpy(request.id.sha256, message->sha256.data, sizeof request.id.sha256);
-    if (connection->share->is_named)
-        snprintf(request.client, sizeof request.client, "client %s at %s", connection->share->client,
+    if (action->permission == PERMISSION_DEPLOY)
+        memcpy(request.id.sha256, message->sha256.data, sizeof request.id.sha256);
+    if (connection->quota->is_named)
+        snprintf(request.client, sizeof request.client, "client %s at %s", connection->quota->client,
                  connection->address);
     else
         snprintf(request.client, sizeof request.client, "%s", connection->address);
-    if (action->verb != NULL) change_machine_log(connection->front, &request, action->verb);
+    if (action->verb != NULL) change_machine_log(connection->api, &request, action->verb);
     struct node_machine_result result;
-    node_machine_request(call->connection->front->node, &request, &result);
+    node_machine_request(call->connection->api->node, &request, &result);
     change_machine_answer(call, &result);
 }
 
@@ -174,7 +177,7 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
 {
     (void)bytes; /* DescribeMachineRequest has no fields */
     (void)n;
-    const struct node *node = call->connection->front->node;
+    const struct node *node = call->connection->api->node;
     const struct node_options *options = node_options_of(node);
     struct machine_description d = {.response = LOCKSTEP__V1__DESCRIBE_MACHINE_RESPONSE__INIT};
     int rc = node_machine_overview(node, &d.overview);
@@ -187,7 +190,7 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
     d.response.cluster_id = node_cluster_id(node);
     d.response.name = response_text(options->members[options->self].name);
     d.response.leads = node_leader(node) == options->self;
-    d.response.may_change = (gate_rights(call->connection) & RIGHT_DEPLOY) != 0;
+    d.response.may_change = (admission_permissions(call->connection) & PERMISSION_DEPLOY) != 0;
     d.response.user_id = geteuid();
     d.response.machine = response_text(options->plugin->name);
     d.response.format_level = d.overview.format_level;

@@ -58,7 +58,7 @@ static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, s
 
 static void change_member_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     const Lockstep__V1__ChangeMemberRequest *message =
         call_request(call, &lockstep__v1__change_member_request__descriptor, bytes, n);
     if (message == NULL) return;
@@ -69,14 +69,14 @@ static void change_member_message(struct call *call, const uint8_t *bytes, size_
         return;
     }
     request.timeout_ns = call_left_ns(call, ANSWER_MS);
-    uint32_t work = work_take(front, WORK_CHANGE, call);
+    uint32_t work = work_take(api, WORK_CHANGE, call);
     if (work == WORK_NONE) {
         call_fail(call, LOCKSTEP_EFULL, "the change");
         return;
     }
-    int rc = node_change_members(front->node, &request, work);
+    int rc = node_change_members(api->node, &request, work);
     if (work_await(call, work, rc)) return;
-    if (rc == LOCKSTEP_EUNAVAILABLE && !front->stopping && node_leader(front->node) < RAFT_MEMBERS_MAX)
+    if (rc == LOCKSTEP_EUNAVAILABLE && !api->stopping && node_leader(api->node) < RAFT_MEMBERS_MAX)
         call_finish(call, GRPC_UNAVAILABLE, "another change of members is under way; `lockstep status` shows it");
     else
         call_fail(call, rc, "the change");

@@ -34,7 +34,7 @@ struct view_application {
 
 /* A response, and all that it points to. */
 struct view {
-    struct front *front;
+    struct api *api;
     const struct overview *overview;
     Lockstep__V1__OverviewResponse response;
     Lockstep__V1__ClusterHealth health;
@@ -47,7 +47,7 @@ struct view {
     uint64_t columns[6][OVERVIEW_ROWS_MAX];
     char notes[VIEW_NOTES_MAX][192], *note_list[VIEW_NOTES_MAX];
     char pages[RAFT_MEMBERS_MAX][VIEW_URL_BYTES];
-    char client_names[VIEW_CLIENTS_MAX][SHARE_CLIENT_BYTES];
+    char client_names[VIEW_CLIENTS_MAX][QUOTA_CLIENT_BYTES];
     char hex[1 + 3 * RAFT_MEMBERS_MAX][VIEW_HEX_BYTES]; /* the cluster's id; each node's id and two hashes */
     unsigned hex_count;
     struct view_application application; /* must be last: it is large, so view_fill() does not zero it */
@@ -99,18 +99,18 @@ static void view_cluster(struct view *view)
 {
     static const char *const durabilities[] = {"", "fsync", "os", "memory"};
     const struct overview *from = view->overview;
-    const struct node_options *options = node_options_of(view->front->node);
-    struct node_status *status = &view->front->status;
+    const struct node_options *options = node_options_of(view->api->node);
+    struct node_status *status = &view->api->status;
     Lockstep__V1__ClusterView *to = view->response.cluster = &view->cluster;
     lockstep__v1__cluster_view__init(to);
     to->name = response_text(options->cluster);
-    to->id = view_id(view, node_cluster_id(view->front->node));
+    to->id = view_id(view, node_cluster_id(view->api->node));
     to->machine = response_text(options->plugin->name);
     to->machine_version = status->version.text;
     if (from->backups.newest_ms != 0) to->backup_ms = view_time_ms(view, from->backups.newest_ms);
     to->backup_is_continuous =
         from->backups.continuous_ms != 0 && from->backups.continuous_ms == from->backups.newest_ms;
-    to->durability = response_text(durabilities[front_durability(view->front)]);
+    to->durability = response_text(durabilities[api_durability(view->api)]);
     to->version = response_text(LOCKSTEP_VERSION);
     to->term = status->raft.term;
     to->leader = view_name(view, from->leader);
@@ -165,8 +165,8 @@ static void view_note_confinement(struct view *view, enum confinement confinemen
 static void view_notes(struct view *view)
 {
     enum { NOTED_LAG_BYTES = 1 << 20 };
-    const struct node_status *status = &view->front->status;
-    const struct node_options *options = node_options_of(view->front->node);
+    const struct node_status *status = &view->api->status;
+    const struct node_options *options = node_options_of(view->api->node);
     const struct transport_observers *observers = &status->observers;
     view->response.notes = view->note_list;
     for (enum confinement gap = CONFINEMENT_OFF; gap < CONFINEMENTS; gap++) view_note_confinement(view, gap);
@@ -213,7 +213,7 @@ static void view_figures(const struct view *view, const struct overview_figures 
 /* O6: prefer the monitor port, unless it is on the loopback of another computer. */
 static char *view_page(const struct view *view, const struct overview_node *node, char url[VIEW_URL_BYTES])
 {
-    const struct tls_policy *tls = view->front->options.tls;
+    const struct tls_policy *tls = view->api->options.tls;
     const char *monitor = node->figures.monitor, *monitor_port = strrchr(monitor, ':');
     const char *client = node->listed.client, *client_port = strrchr(client, ':');
     if (client_port == NULL) return url;
@@ -279,7 +279,7 @@ static void view_events(struct view *view)
 static void view_history(struct view *view, uint64_t since)
 {
     const struct overview *from = view->overview;
-    uint64_t *base = &view->front->history_base;
+    uint64_t *base = &view->api->history_base;
     if (*base == 0) *base = view->response.time_ms * 1000;
     uint64_t first = since - *base;
     if (first < from->rows_first || first > from->rows_next) first = from->rows_first;
@@ -302,22 +302,22 @@ static void view_history(struct view *view, uint64_t since)
 
 static void view_clients(struct view *view)
 {
-    struct share_use largest[VIEW_CLIENTS_MAX];
+    struct quota_use largest[VIEW_CLIENTS_MAX];
     view->response.clients = view->client_list;
-    view->response.n_clients = shares_largest(&view->front->shares, largest, VIEW_CLIENTS_MAX);
+    view->response.n_clients = quotas_largest(&view->api->quotas, largest, VIEW_CLIENTS_MAX);
     for (size_t i = 0; i < view->response.n_clients; i++) {
-        const struct share *from = largest[i].share;
+        const struct quota *from = largest[i].quota;
         Lockstep__V1__ClientView *to = view->client_list[i] = &view->clients[i];
         lockstep__v1__client_view__init(to);
         to->name = view->client_names[i];
-        text_printable(to->name, SHARE_CLIENT_BYTES, from->client, strlen(from->client));
-        to->connections = from->used[SHARE_CONNECTIONS];
-        to->streams = from->used[SHARE_STREAMS];
-        to->commands = from->used[SHARE_COMMANDS];
-        to->queries = from->used[SHARE_QUERIES];
+        text_printable(to->name, QUOTA_CLIENT_BYTES, from->client, strlen(from->client));
+        to->connections = from->used[QUOTA_CONNECTIONS];
+        to->streams = from->used[QUOTA_STREAMS];
+        to->commands = from->used[QUOTA_COMMANDS];
+        to->queries = from->used[QUOTA_QUERIES];
         to->memory_bytes = from->memory.bytes;
-        to->share = response_text(largest[i].limit);
-        to->share_percent = largest[i].percent;
+        to->quota = response_text(largest[i].limit);
+        to->quota_percent = largest[i].percent;
     }
 }
 
@@ -383,17 +383,17 @@ static void view_application(struct view *view)
     view_types(&view->application, from->figures);
 }
 
-static void view_fill(struct front *front, const Lockstep__V1__OverviewRequest *request, struct view *ret)
+static void view_fill(struct api *api, const Lockstep__V1__OverviewRequest *request, struct view *ret)
 {
     struct timespec now;
     clock_gettime(CLOCK_REALTIME, &now);
-    node_status_read(front->node, &front->status);
+    node_status_read(api->node, &api->status);
     memset(ret, 0, offsetof(struct view, application));
-    ret->front = front;
-    ret->overview = node_overview(front->node);
+    ret->api = api;
+    ret->overview = node_overview(api->node);
     lockstep__v1__overview_response__init(&ret->response);
     ret->response.format = VIEW_FORMAT;
-    ret->response.time_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / FRONT_MS;
+    ret->response.time_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / API_MS;
     ret->response.node = view_name(ret, ret->overview->self);
     view_health(ret);
     view_cluster(ret);
@@ -414,13 +414,13 @@ static void overview_message(struct call *call, const uint8_t *bytes, size_t n)
         call_request(call, &lockstep__v1__overview_request__descriptor, bytes, n);
     if (request == NULL) return;
     struct view view;
-    view_fill(call->connection->front, request, &view);
+    view_fill(call->connection->api, request, &view);
     call_respond(call, &view.response.base);
 }
 
 const struct method method_overview = {.message = overview_message};
 
-int http_status_json(struct front *front, const struct http1_request *http, struct buffer *body)
+int http_status_json(struct api *api, const struct http1_request *http, struct buffer *body)
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     request.since = UINT64_MAX;
@@ -430,15 +430,15 @@ int http_status_json(struct front *front, const struct http1_request *http, stru
     }
     request.history = request.since != UINT64_MAX;
     struct view view;
-    view_fill(front, &request, &view);
+    view_fill(api, &request, &view);
     return json_write_message(body, &view.response.base) ? 200 : 500;
 }
 
-void overview_write_whole(struct front *front, struct buffer *to)
+void overview_write_whole(struct api *api, struct buffer *to)
 {
     Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     struct view view;
     request.history = request.clients = true;
-    view_fill(front, &request, &view);
+    view_fill(api, &request, &view);
     (void)json_write_message(to, &view.response.base);
 }

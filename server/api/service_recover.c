@@ -8,30 +8,30 @@
 
 static void recover_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     char why[NODE_WHY_BYTES_MAX];
     const Lockstep__V1__RecoverRequest *request =
         call_request(call, &lockstep__v1__recover_request__descriptor, bytes, n);
     if (request == NULL) return;
-    if (front->stopping) {
+    if (api->stopping) {
         call_fail(call, LOCKSTEP_EUNAVAILABLE, "the recovery");
         return;
     }
-    const struct node_options *options = node_options_of(front->node);
-    node_status_read(front->node, &front->status);
-    if (strcmp(request->cluster, options->cluster) != 0 || request->cluster_id != node_cluster_id(front->node) ||
-        request->member_id != front->status.identity.member_id) {
+    const struct node_options *options = node_options_of(api->node);
+    node_status_read(api->node, &api->status);
+    if (strcmp(request->cluster, options->cluster) != 0 || request->cluster_id != node_cluster_id(api->node) ||
+        request->member_id != api->status.identity.member_id) {
         call_finish(call, GRPC_FAILED_PRECONDITION,
                     "this plan was made for another node, or the cluster has changed since: nothing was changed; run "
                     "recover again");
         return;
     }
-    if (node_recover_check(front->node, why, sizeof why) != 0) {
+    if (node_recover_check(api->node, why, sizeof why) != 0) {
         call_finish(call, GRPC_FAILED_PRECONDITION, why);
         return;
     }
     Lockstep__V1__RecoverResponse response = LOCKSTEP__V1__RECOVER_RESPONSE__INIT;
-    response.cluster_id = front->options.recover(front->options.recover_context);
+    response.cluster_id = api->options.recover(api->options.recover_context);
     call_respond(call, &response.base);
 }
 

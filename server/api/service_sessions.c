@@ -8,19 +8,19 @@
 
 static void session_propose(struct call *call, enum command_kind kind, uint64_t session)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     uint32_t work = work_admit(call, WORK_SESSION, 0);
     if (work == WORK_NONE) return;
     struct node_command command = {
-        .kind = (uint16_t)kind, .session = session, .client = share_name(call->connection->share)};
-    uint64_t limit = share_limit(front, SHARE_SESSIONS);
+        .kind = (uint16_t)kind, .session = session, .client = quota_name(call->connection->quota)};
+    uint64_t limit = quota_limit(api, QUOTA_SESSIONS);
     if (kind == COMMAND_SESSION_OPEN && limit != UINT64_MAX) { /* E9 */
-        const char *address = command.client == NULL ? call->connection->share->client : "";
+        const char *address = command.client == NULL ? call->connection->quota->client : "";
         command.seq = limit;
         command.payload = (const uint8_t *)address;
         command.payload_bytes = (uint32_t)strlen(address);
     }
-    int rc = node_propose(front->node, &command, call->may_forward, work);
+    int rc = node_propose(api->node, &command, call->may_forward, work);
     call->session_command = kind;
     if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
 }
@@ -54,9 +54,9 @@ static void close_session_message(struct call *call, const uint8_t *bytes, size_
 
 void session_answered(struct call *call, const struct reply *outcome)
 {
-    struct front *front = call->connection->front;
-    if (outcome->error == LOCKSTEP_EFULL && outcome->code == SESSIONS_CODE_SHARE) {
-        call_fail_share(call, SHARE_SESSIONS);
+    struct api *api = call->connection->api;
+    if (outcome->error == LOCKSTEP_EFULL && outcome->code == SESSIONS_CODE_QUOTA) {
+        call_fail_quota(call, QUOTA_SESSIONS);
         return;
     }
     if (outcome->error == LOCKSTEP_EFULL) {
@@ -67,10 +67,10 @@ void session_answered(struct call *call, const struct reply *outcome)
         call_fail(call, outcome->error, "the request");
         return;
     }
-    const struct session_limits *limits = node_sessions(front->node);
+    const struct session_limits *limits = node_sessions(api->node);
     uint8_t bytes[64];
     size_t n = 0;
-    struct session_response response = {.expiry_ms = limits->expiry_ns / FRONT_MS, .window = limits->window};
+    struct session_response response = {.expiry_ms = limits->expiry_ns / API_MS, .window = limits->window};
     if (call->session_command == COMMAND_SESSION_OPEN) {
         /* checked, because a forwarded command's answer came over the network */
         if (outcome->body_bytes == sizeof response.session)
@@ -84,30 +84,30 @@ void session_answered(struct call *call, const struct reply *outcome)
 
 static void outcome_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     struct session_request request;
     if (!request_read(call, bytes, n, &request)) return;
     uint32_t work = work_admit(call, WORK_OUTCOME, 0);
     if (work == WORK_NONE) return;
     struct node_query query = {.consistency = NODE_LINEARIZABLE,
-                               .client = share_name(call->connection->share),
+                               .client = quota_name(call->connection->quota),
                                .session = request.session,
                                .seq = request.seq,
-                               .ret_place = &front->works[work].place};
-    int rc = node_query(front->node, &query, call->may_forward, work);
+                               .ret_place = &api->works[work].place};
+    int rc = node_query(api->node, &query, call->may_forward, work);
     if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
 }
 
 void outcome_answered(struct call *call, const struct reply *answer)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     if (answer->error != 0 && answer->error != LOCKSTEP_EREPLIED && answer->error != LOCKSTEP_ESKIPPED) {
         /* Reading an outcome again does no harm, so the client may retry. */
         call_fail(call, answer->error == LOCKSTEP_ECLOSED ? LOCKSTEP_EUNAVAILABLE : answer->error, "the request");
         return;
     }
-    char place[FRONT_ERROR_TEXT_BYTES_MAX];
-    struct propose_result result = outcome_result(front, answer, place);
+    char place[API_ERROR_TEXT_BYTES_MAX];
+    struct propose_result result = outcome_result(api, answer, place);
     if (answer->error == 0 && answer->position == 0) result.outcome = PROPOSE_UNKNOWN;
     uint8_t *to = call_claim(call, propose_result_bytes(&result));
     if (to == NULL) return;

@@ -20,7 +20,7 @@
  *   - A stream may have STREAM_BATCHES_MAX unanswered messages. A client that does not read gets no more credit.
  *   - A stream may have STREAM_COMMANDS_MAX commands and STREAM_BYTES_MAX bytes of messages in the node; a single
  *     message always fits. That is a part of the node's capacity, so that a busy stream waits before others have to.
- *   - All streams and calls of a connection together may use a share of the node's capacity (has_its_share()).
+ *   - All streams and calls of a connection together may use a quota of the node's capacity (has_its_quota()).
  *   - A message may have MESSAGE_COMMANDS_MAX commands. Its answer has at most ANSWER_BYTES_MAX bytes, the default
  *     limit of gRPC's clients: every outcome is sent, but a reply that does not fit is left out, with an error that
  *     says so.
@@ -61,17 +61,16 @@ struct batch {
     size_t results_bytes, results_capacity;
 };
 
-static struct front *front_of(const struct call *call)
+static struct api *api_of(const struct call *call)
 {
-    return call->connection->front;
+    return call->connection->api;
 }
 
-static void batch_free(struct front *front, struct batch *batch)
+static void batch_free(struct api *api, struct batch *batch)
 {
     lk_assert(batch->outstanding == 0);
-    struct connection *connection =
-        batch->call != NULL ? batch->call->connection : front->works[batch->work].connection;
-    if (batch->work != WORK_NONE) work_free(front, batch->work);
+    struct connection *connection = batch->call != NULL ? batch->call->connection : api->works[batch->work].connection;
+    if (batch->work != WORK_NONE) work_free(api, batch->work);
     pool_give(&connection->held, batch->rest);
     pool_give(&connection->answers, batch->results);
     pool_give(&connection->budget, batch);
@@ -110,8 +109,8 @@ static bool result_add(struct batch *batch, const struct propose_result *result)
 /* Add the result for a command's outcome. ret  false: no memory */
 static bool outcome_add(struct batch *batch, const struct reply *outcome)
 {
-    char scratch[FRONT_ERROR_TEXT_BYTES_MAX];
-    struct propose_result result = outcome_result(front_of(batch->call), outcome, scratch);
+    char scratch[API_ERROR_TEXT_BYTES_MAX];
+    struct propose_result result = outcome_result(api_of(batch->call), outcome, scratch);
     if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
     return result_add(batch, &result);
 }
@@ -119,13 +118,13 @@ static bool outcome_add(struct batch *batch, const struct reply *outcome)
 /* Queue a stream that waits for space in the node; first come, first served. */
 static void wait_for_space(struct call *call)
 {
-    if (!call->waiting) TAILQ_INSERT_TAIL(&front_of(call)->waiting, call, waiting_link);
+    if (!call->waiting) TAILQ_INSERT_TAIL(&api_of(call)->waiting, call, waiting_link);
     call->waiting = true;
 }
 
 static void wait_no_more(struct call *call)
 {
-    if (call->waiting) TAILQ_REMOVE(&front_of(call)->waiting, call, waiting_link);
+    if (call->waiting) TAILQ_REMOVE(&api_of(call)->waiting, call, waiting_link);
     call->waiting = false;
 }
 
@@ -139,11 +138,11 @@ static void refuse_rest(struct batch *batch, struct wire wire, int error)
 }
 
 /* Add the results of the refused commands. ret  false: no memory */
-static bool refused_add(struct front *front, struct batch *batch)
+static bool refused_add(struct api *api, struct batch *batch)
 {
-    char scratch[FRONT_ERROR_TEXT_BYTES_MAX];
+    char scratch[API_ERROR_TEXT_BYTES_MAX];
     if (batch->refused_count == 0) return true;
-    struct propose_result result = outcome_result(front, &(struct reply){.error = batch->refused_error}, scratch);
+    struct propose_result result = outcome_result(api, &(struct reply){.error = batch->refused_error}, scratch);
     result.outcome = PROPOSE_NOT_APPENDED;
     if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL) {
         result.error = batch->call->denial->text;
@@ -156,7 +155,7 @@ static bool refused_add(struct front *front, struct batch *batch)
 }
 
 /* Whether the stream may have another message of n bytes in the node. */
-static bool has_share(const struct call *call, size_t n)
+static bool has_quota(const struct call *call, size_t n)
 {
     if (call->proposed_count == 0) return true;
     return call->proposed_count < STREAM_BATCHES_MAX && call->proposed_bytes + n <= STREAM_BYTES_MAX;
@@ -166,39 +165,39 @@ static bool has_share(const struct call *call, size_t n)
  * command arrives, so a stream that is forwarded has a single command in the node. */
 static bool has_its_window(const struct call *call)
 {
-    const struct node *node = call->connection->front->node;
+    const struct node *node = call->connection->api->node;
     bool forwards = call->may_forward && node_leader(node) != node_options_of(node)->self;
     return call->outstanding >= (forwards ? 1 : STREAM_COMMANDS_MAX);
 }
 
 static int propose_one(struct batch *batch, const struct propose_request *request)
 {
-    struct front *front = front_of(batch->call);
-    int rc = gate_check_request(batch->call, request->entity, request->command, request->command_bytes);
+    struct api *api = api_of(batch->call);
+    int rc = admission_check_request(batch->call, request->entity, request->command, request->command_bytes);
     if (rc != 0) return rc;
-    if (has_its_window(batch->call) || has_its_share(batch->call->connection)) return LOCKSTEP_EFULL;
+    if (has_its_window(batch->call) || has_its_quota(batch->call->connection)) return LOCKSTEP_EFULL;
     if (batch->work == WORK_NONE) {
-        batch->work = work_take(front, WORK_BATCH, batch->call);
+        batch->work = work_take(api, WORK_BATCH, batch->call);
         if (batch->work == WORK_NONE) return LOCKSTEP_EFULL;
-        front->works[batch->work].batch = batch;
+        api->works[batch->work].batch = batch;
     }
     struct node_command command = {.session = request->session,
                                    .seq = request->seq,
                                    .entity = request->entity,
-                                   .client = share_name(batch->call->connection->share),
+                                   .client = quota_name(batch->call->connection->quota),
                                    .payload = request->command,
                                    .payload_bytes = (uint32_t)request->command_bytes,
                                    .waits = true};
-    rc = node_propose(front->node, &command, batch->call->may_forward, batch->work);
+    rc = node_propose(api->node, &command, batch->call->may_forward, batch->work);
     if (rc == 0) {
         if (command.entity == LOCKSTEP_ENTITY_OPERATOR)
             audit_command(batch->call, command.payload, command.payload_bytes);
         batch->outstanding++;
         batch->call->outstanding++;
         batch->call->connection->asked++;
-        batch->call->connection->share->used[SHARE_COMMANDS]++;
-        batch->call->connection->share->used[SHARE_COMMAND_BYTES] += command.payload_bytes;
-        front->works[batch->work].bytes += command.payload_bytes;
+        batch->call->connection->quota->used[QUOTA_COMMANDS]++;
+        batch->call->connection->quota->used[QUOTA_COMMAND_BYTES] += command.payload_bytes;
+        api->works[batch->work].bytes += command.payload_bytes;
     }
     return rc;
 }
@@ -223,7 +222,7 @@ static bool stream_waits_for_answers(const struct batch *batch, int error)
     const struct call *call = batch->call;
     if (error == LOCKSTEP_EQUARANTINED) return batch->outstanding > 0;
     return error == LOCKSTEP_EUNAVAILABLE && call->ending == 0 && call->outstanding > 0 &&
-           node_machine_refuses(front_of(call)->node);
+           node_machine_refuses(api_of(call)->node);
 }
 
 /* Keep a copy of the batch's commands that are not proposed yet, and queue the stream. ret  0 or LOCKSTEP_ENOMEM */
@@ -248,7 +247,7 @@ static int stream_propose_batch(struct batch *batch, struct wire wire)
         int rc = call->ending != 0 ? call->ending : propose_one(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
         if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest);
-        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(front_of(call)->node)) return batch_postpone(batch, rest);
+        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(api_of(call)->node)) return batch_postpone(batch, rest);
         if (rc == LOCKSTEP_EQUARANTINED) {
             if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
         } else if (rc != 0) {
@@ -268,7 +267,7 @@ static void no_memory(struct call *call)
 /* The error that ends the call. A new leader may be known by now, so that the answer can name it. */
 static int ending_now(const struct call *call)
 {
-    const struct node *node = call->connection->front->node;
+    const struct node *node = call->connection->api->node;
     if (call->ending != LOCKSTEP_ENOTLEADER && call->ending != LOCKSTEP_EUNAVAILABLE) return call->ending;
     unsigned leader = node_leader(node);
     return leader < RAFT_MEMBERS_MAX && leader != node_options_of(node)->self ? LOCKSTEP_ENOTLEADER
@@ -278,11 +277,11 @@ static int ending_now(const struct call *call)
 /* Send the answers that are due, oldest first. End the call when all is answered; then its pointer is invalid. */
 static void stream_answer_due(struct call *call)
 {
-    struct front *front = front_of(call);
+    struct api *api = api_of(call);
     while (call->first != NULL) {
         struct batch *batch = call->first;
         if (!batch->complete || batch->outstanding > 0) break;
-        int rc = refused_add(front, batch) ? 0 : LOCKSTEP_ENOMEM;
+        int rc = refused_add(api, batch) ? 0 : LOCKSTEP_ENOMEM;
         if (rc == 0) rc = grpc_call_reply(call->grpc, batch->results, batch->results_bytes);
         if (rc == LOCKSTEP_EFULL) return; /* this runs again when the call is writable */
         if (rc != 0) {
@@ -294,7 +293,7 @@ static void stream_answer_due(struct call *call)
         if (call->first == NULL) call->last = NULL;
         call->proposed_count--;
         call->proposed_bytes -= batch->message_bytes;
-        batch_free(front, batch);
+        batch_free(api, batch);
     }
     if (call->first != NULL) return;
     if (call->ending != 0)
@@ -331,7 +330,7 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
         return;
     }
     *batch = (struct batch){.call = call, .work = WORK_NONE, .results_left = count, .message_bytes = n};
-    bool others_first = call->unproposed != NULL || !has_share(call, n);
+    bool others_first = call->unproposed != NULL || !has_quota(call, n);
     if (call->last != NULL)
         call->last->next = batch;
     else
@@ -347,46 +346,46 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 
 static void stream_end(struct call *call)
 {
-    struct front *front = front_of(call);
+    struct api *api = api_of(call);
     wait_no_more(call);
     while (call->first != NULL) {
         struct batch *batch = call->first;
         call->first = batch->next;
         if (batch->outstanding == 0) {
-            batch_free(front, batch);
+            batch_free(api, batch);
             continue;
         }
         pool_give(&call->connection->held, batch->rest);
         pool_give(&call->connection->answers, batch->results);
         batch->rest = batch->results = NULL;
-        front->works[batch->work].call = NULL;
-        front->works_waiting--;
+        api->works[batch->work].call = NULL;
+        api->works_waiting--;
         batch->call = NULL;
     }
     call->last = NULL;
 }
 
-/* A command of a batch has left the node. The size of a single command is not kept, so the client's share gets the bytes back
+/* A command of a batch has left the node. The size of a single command is not kept, so the client's quota gets the bytes back
  * when the batch has no command in the node. */
 static void batch_count_answer(struct work *work)
 {
-    uint64_t *used = work->connection->share->used;
+    uint64_t *used = work->connection->quota->used;
     lk_assert(work->batch->outstanding > 0);
     work->connection->asked--;
-    used[SHARE_COMMANDS]--;
+    used[QUOTA_COMMANDS]--;
     if (--work->batch->outstanding > 0) return;
-    used[SHARE_COMMAND_BYTES] -= work->bytes;
+    used[QUOTA_COMMAND_BYTES] -= work->bytes;
     work->bytes = 0;
 }
 
-void stream_answered(struct front *front, uint32_t work, const struct reply *outcome)
+void stream_answered(struct api *api, uint32_t work, const struct reply *outcome)
 {
-    struct batch *batch = front->works[work].batch;
+    struct batch *batch = api->works[work].batch;
     struct call *call = batch->call;
-    batch_count_answer(&front->works[work]);
+    batch_count_answer(&api->works[work]);
     if (call == NULL) {
-        struct connection *connection = front->works[work].connection;
-        if (batch->outstanding == 0) batch_free(front, batch);
+        struct connection *connection = api->works[work].connection;
+        if (batch->outstanding == 0) batch_free(api, batch);
         connection_answered(connection);
         return;
     }
@@ -405,23 +404,23 @@ static bool propose_waiting_of(struct call *call)
 {
     while (call->unproposed != NULL) {
         struct batch *batch = call->unproposed;
-        if (call->ending == 0 && !has_share(call, batch->message_bytes)) return true;
+        if (call->ending == 0 && !has_quota(call, batch->message_bytes)) return true;
         if (stream_propose_batch(batch, wire_of(batch->rest, batch->rest_bytes)) != 0) {
             no_memory(call);
             return true;
         }
         if (!batch->complete)
-            return batch->waits_for_answers || has_its_window(call) || has_its_share(call->connection);
+            return batch->waits_for_answers || has_its_window(call) || has_its_quota(call->connection);
     }
     wait_no_more(call);
     stream_answer_due(call);
     return true;
 }
 
-void stream_propose_waiting(struct front *front)
+void stream_propose_waiting(struct api *api)
 {
     /* A stream that has reached its own limit waits without stopping the streams after it. */
-    struct call *last = TAILQ_LAST(&front->waiting, call_queue), *call = TAILQ_FIRST(&front->waiting);
+    struct call *last = TAILQ_LAST(&api->waiting, call_queue), *call = TAILQ_FIRST(&api->waiting);
     while (call != NULL) {
         struct call *next = call == last ? NULL : TAILQ_NEXT(call, waiting_link);
         if (!propose_waiting_of(call)) return;
@@ -429,14 +428,14 @@ void stream_propose_waiting(struct front *front)
     }
 }
 
-void stream_forget(struct front *front)
+void stream_forget(struct api *api)
 {
-    for (uint32_t i = 0; i < front->work_count; i++) {
-        if (front->works[i].kind != WORK_BATCH) continue;
-        struct batch *batch = front->works[i].batch;
+    for (uint32_t i = 0; i < api->work_count; i++) {
+        if (api->works[i].kind != WORK_BATCH) continue;
+        struct batch *batch = api->works[i].batch;
         lk_assert(batch->call == NULL);
         batch->outstanding = 0;
-        batch_free(front, batch);
+        batch_free(api, batch);
     }
 }
 

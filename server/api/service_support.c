@@ -6,14 +6,14 @@
 #include "proto/lockstep.pb-c.h"
 #include "server/api/internal.h"
 
-enum { SUPPORT_PAUSE_MS = 1000, SUPPORT_STATUS = FRONT_FILES, SUPPORT_METRICS, SUPPORT_FILES };
+enum { SUPPORT_PAUSE_MS = 1000, SUPPORT_STATUS = API_FILES, SUPPORT_METRICS, SUPPORT_FILES };
 
 static const struct {
     const char *name;
     size_t bytes_max;
 } file_kinds[SUPPORT_FILES] = {
-    [FRONT_FILE_LOG] = {"log.txt", 2048 << 10},      [FRONT_FILE_SETTINGS] = {"settings.txt", 256 << 10},
-    [FRONT_FILE_SYSTEM] = {"system.txt", 256 << 10}, [SUPPORT_STATUS] = {"status.json", 512 << 10},
+    [API_FILE_LOG] = {"log.txt", 2048 << 10},       [API_FILE_SETTINGS] = {"settings.txt", 256 << 10},
+    [API_FILE_SYSTEM] = {"system.txt", 256 << 10},  [SUPPORT_STATUS] = {"status.json", 512 << 10},
     [SUPPORT_METRICS] = {"metrics.txt", 512 << 10},
 };
 
@@ -26,20 +26,20 @@ static void support_hide_machine_words(struct buffer *log)
         for (at += strlen(NODE_MACHINE_SAYS); at < end && *at != '\n'; at++) *at = '*';
 }
 
-static bool support_write_files(struct front *front, struct buffer contents[SUPPORT_FILES])
+static bool support_write_files(struct api *api, struct buffer contents[SUPPORT_FILES])
 {
-    const struct front_options *o = &front->options;
-    for (enum front_file file = 0; file < FRONT_FILES && o->file_write != NULL; file++)
+    const struct api_options *o = &api->options;
+    for (enum api_file file = 0; file < API_FILES && o->file_write != NULL; file++)
         if (!o->file_write(o->file_context, file, &contents[file])) return false;
-    overview_write_whole(front, &contents[SUPPORT_STATUS]);
-    front_metrics_write(front, &contents[SUPPORT_METRICS]);
-    support_hide_machine_words(&contents[FRONT_FILE_LOG]);
+    overview_write_whole(api, &contents[SUPPORT_STATUS]);
+    api_metrics_write(api, &contents[SUPPORT_METRICS]);
+    support_hide_machine_words(&contents[API_FILE_LOG]);
     return true;
 }
 
 static void support_respond(struct call *call, const struct buffer contents[SUPPORT_FILES])
 {
-    const struct node_options *options = node_options_of(call->connection->front->node);
+    const struct node_options *options = node_options_of(call->connection->api->node);
     Lockstep__V1__MemberStatus members[RAFT_MEMBERS_MAX], *member_list[RAFT_MEMBERS_MAX];
     Lockstep__V1__SupportFile files[SUPPORT_FILES], *file_list[SUPPORT_FILES];
     Lockstep__V1__SupportResponse response = LOCKSTEP__V1__SUPPORT_RESPONSE__INIT;
@@ -65,12 +65,12 @@ static void support_respond(struct call *call, const struct buffer contents[SUPP
 
 static void support_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     struct buffer contents[SUPPORT_FILES];
     if (call_request(call, &lockstep__v1__support_request__descriptor, bytes, n) == NULL) return;
     for (unsigned i = 0; i < SUPPORT_FILES; i++) buffer_open(&contents[i], file_kinds[i].bytes_max);
-    if (front_now_ns(front) >= front->support_next_ns && support_write_files(front, contents)) {
-        front->support_next_ns = front_now_ns(front) + (uint64_t)SUPPORT_PAUSE_MS * FRONT_MS;
+    if (api_now_ns(api) >= api->support_next_ns && support_write_files(api, contents)) {
+        api->support_next_ns = api_now_ns(api) + (uint64_t)SUPPORT_PAUSE_MS * API_MS;
         support_respond(call, contents);
     } else {
         call_fail_full(call, "a node writes its support files at most once a second; try again");

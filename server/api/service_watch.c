@@ -115,23 +115,23 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
 }
 
 /* Set the time of the next timed visit. */
-static void watcher_schedule(struct front *front, struct watcher *watcher)
+static void watcher_schedule(struct api *api, struct watcher *watcher)
 {
     bool commands = watcher->subscriber.cursor.commands;
     uint64_t pause_ms = commands ? WATCH_PROGRESS_MS_COMMANDS : WATCH_PROGRESS_MS;
-    watcher->due_ns = front_now_ns(front) + pause_ms * FRONT_MS;
-    watcher->epoch = front->watchers.epoch;
-    TAILQ_REMOVE(&front->watchers.queues[commands], watcher, link);
-    TAILQ_INSERT_TAIL(&front->watchers.queues[commands], watcher, link);
+    watcher->due_ns = api_now_ns(api) + pause_ms * API_MS;
+    watcher->epoch = api->watchers.epoch;
+    TAILQ_REMOVE(&api->watchers.queues[commands], watcher, link);
+    TAILQ_INSERT_TAIL(&api->watchers.queues[commands], watcher, link);
 }
 
 /* Queue a response. Errors as grpc_call_claim(). */
-static int watcher_send(struct front *front, struct watcher *watcher, struct watch_batch *batch)
+static int watcher_send(struct api *api, struct watcher *watcher, struct watch_batch *batch)
 {
     const struct history_cursor *cursor = &watcher->subscriber.cursor;
     Lockstep__V1__Bookmark next = LOCKSTEP__V1__BOOKMARK__INIT;
     Lockstep__V1__WatchResponse response = LOCKSTEP__V1__WATCH_RESPONSE__INIT;
-    next.cluster_id = watcher->cluster_id = node_cluster_id(front->node);
+    next.cluster_id = watcher->cluster_id = node_cluster_id(api->node);
     next.position = cursor->position;
     next.number = cursor->number;
     response.next = &next;
@@ -142,8 +142,8 @@ static int watcher_send(struct front *front, struct watcher *watcher, struct wat
     if (rc != 0) return rc;
     grpc_call_commit(watcher->call->grpc, protobuf_c_message_pack(&response.base, to));
     connection_touch(watcher->call->connection);
-    watcher->told_ns = front_now_ns(front);
-    watcher_schedule(front, watcher);
+    watcher->told_ns = api_now_ns(api);
+    watcher_schedule(api, watcher);
     watcher->greeted = true;
     return 0;
 }
@@ -151,19 +151,18 @@ static int watcher_send(struct front *front, struct watcher *watcher, struct wat
 /* --- visits --- */
 
 /* Send the watcher's next events; or else only its bookmark, if `is_timed`. Returns 0, or the error that ends the call. */
-static int watcher_visit(struct front *front, struct watcher *watcher, const struct node_watch_view *view,
-                         bool is_timed, int64_t *budget)
+static int watcher_visit(struct api *api, struct watcher *watcher, const struct node_watch_view *view, bool is_timed,
+                         int64_t *budget)
 {
     struct subscriber *subscriber = &watcher->subscriber;
     struct history_cursor *cursor = &subscriber->cursor;
-    uint64_t cluster_id = node_cluster_id(front->node);
-    if (front->stopping || cluster_id == 0) return LOCKSTEP_EUNAVAILABLE;
+    uint64_t cluster_id = node_cluster_id(api->node);
+    if (api->stopping || cluster_id == 0) return LOCKSTEP_EUNAVAILABLE;
     if (watcher->cluster_id != 0 && watcher->cluster_id != cluster_id) return LOCKSTEP_EFOREIGN;
     if (watcher->blocked) return 0;
     if (!view->is_current && (cursor->position == 0 || cursor->position > view->last)) {
         if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
-        return front_now_ns(front) - watcher->told_ns < (uint64_t)WATCH_CATCH_UP_MS * FRONT_MS ? 0
-                                                                                               : LOCKSTEP_EUNAVAILABLE;
+        return api_now_ns(api) - watcher->told_ns < (uint64_t)WATCH_CATCH_UP_MS * API_MS ? 0 : LOCKSTEP_EUNAVAILABLE;
     }
     if (cursor->position == 0) cursor->position = view->last + 1;
 
@@ -177,7 +176,7 @@ static int watcher_visit(struct front *front, struct watcher *watcher, const str
     bool tells_bookmark = watcher->greeted ? is_timed : !topics_may_have_lost(view->topics, subscriber);
     if (batch.count > 0 || tells_bookmark) {
         *budget -= WATCH_RESPONSE_BYTES;
-        rc = watcher_send(front, watcher, &batch);
+        rc = watcher_send(api, watcher, &batch);
         if (rc != 0) {
             *cursor = before;
             watcher->blocked = rc == LOCKSTEP_EFULL;
@@ -188,9 +187,9 @@ static int watcher_visit(struct front *front, struct watcher *watcher, const str
     return 0;
 }
 
-static void watcher_fail(struct front *front, struct watcher *watcher, int error, log_position oldest)
+static void watcher_fail(struct api *api, struct watcher *watcher, int error, log_position oldest)
 {
-    char text[FRONT_ERROR_TEXT_BYTES_MAX], number[24];
+    char text[API_ERROR_TEXT_BYTES_MAX], number[24];
     if (error == LOCKSTEP_EGONE) {
         snprintf(number, sizeof number, "%" PRIu64, oldest);
         snprintf(text, sizeof text, "position %" PRIu64 " is no longer kept for watchers; the oldest position is %s",
@@ -201,7 +200,7 @@ static void watcher_fail(struct front *front, struct watcher *watcher, int error
         snprintf(text, sizeof text,
                  "the position is of cluster %016" PRIx64 ", and this is cluster %016" PRIx64
                  ", which has other commands",
-                 watcher->cluster_id, node_cluster_id(front->node));
+                 watcher->cluster_id, node_cluster_id(api->node));
         call_finish(watcher->call, GRPC_NOT_FOUND, text);
     } else {
         call_fail(watcher->call, error == LOCKSTEP_ENOMEM ? LOCKSTEP_EFULL : error, "the watch");
@@ -218,30 +217,30 @@ static struct watcher *watchers_first_due(const struct watchers *all)
     return NULL;
 }
 
-static void watcher_serve(struct front *front, struct watcher *watcher, const struct node_watch_view *view,
-                          bool is_timed, int64_t *budget)
+static void watcher_serve(struct api *api, struct watcher *watcher, const struct node_watch_view *view, bool is_timed,
+                          int64_t *budget)
 {
     *budget -= WATCH_VISIT_BYTES_MIN;
-    if (is_timed) watcher_schedule(front, watcher);
-    int error = watcher_visit(front, watcher, view, is_timed, budget);
-    if (error != 0) watcher_fail(front, watcher, error, history_oldest(topics_history(view->topics)));
+    if (is_timed) watcher_schedule(api, watcher);
+    int error = watcher_visit(api, watcher, view, is_timed, budget);
+    if (error != 0) watcher_fail(api, watcher, error, history_oldest(topics_history(view->topics)));
 }
 
 /* Searches, events and bookmarks have a budget each, so that none of them starves. */
-bool watchers_serve(struct front *front)
+bool watchers_serve(struct api *api)
 {
-    struct watchers *all = &front->watchers;
+    struct watchers *all = &api->watchers;
     if (all->count == 0) return false;
-    const struct node_watch_view view = node_watch_view(front->node);
+    const struct node_watch_view view = node_watch_view(api->node);
     if (view.is_current && !all->is_current) all->epoch++;
     all->is_current = view.is_current;
     topics_work(view.topics, view.last, &(int64_t){WATCH_TURN_BYTES});
     struct subscriber *ready;
     for (int64_t budget = WATCH_TURN_BYTES; budget > 0 && (ready = topics_take_ready(view.topics)) != NULL;)
-        watcher_serve(front, (struct watcher *)(void *)ready, &view, false, &budget);
+        watcher_serve(api, (struct watcher *)(void *)ready, &view, false, &budget);
     struct watcher *due;
     for (int64_t budget = WATCH_TURN_BYTES / 2; budget > 0 && (due = watchers_first_due(all)) != NULL;)
-        watcher_serve(front, due, &view, true, &budget);
+        watcher_serve(api, due, &view, true, &budget);
     return topics_are_busy(view.topics) || watchers_first_due(all) != NULL;
 }
 
@@ -249,35 +248,35 @@ bool watchers_serve(struct front *front)
 
 static void watcher_review(struct call *call)
 {
-    int rc = call->watcher != NULL ? gate_check_watch(call, &call->watcher->subscriber.cursor) : 0;
+    int rc = call->watcher != NULL ? admission_check_watch(call, &call->watcher->subscriber.cursor) : 0;
     if (rc != 0) call_fail(call, rc, "the watch");
 }
 
 static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *request,
                           const Lockstep__V1__Bookmark *start)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     struct history_cursor cursor = {.commands = request->commands,
                                     .exact = request->exact,
                                     .prefix = {request->prefix.data, request->prefix.len},
                                     .position = start->position,
                                     .number = start->number};
-    int rc = gate_check_watch(call, &cursor);
+    int rc = admission_check_watch(call, &cursor);
     if (rc != 0) {
         call_fail(call, rc, "the watch");
         return;
     }
-    struct watcher *watcher = front->watchers.count < FRONT_WATCHERS_MAX
+    struct watcher *watcher = api->watchers.count < API_WATCHERS_MAX
                                   ? pool_take(&call->connection->budget, sizeof *watcher + request->prefix.len)
                                   : NULL;
     if (watcher != NULL) {
         cursor.prefix.bytes = watcher->prefix;
         *watcher = (struct watcher){
             .subscriber.cursor = cursor,
-            .topics = node_watch_view(front->node).topics,
+            .topics = node_watch_view(api->node).topics,
             .call = call,
             .cluster_id = start->cluster_id,
-            .told_ns = front_now_ns(front),
+            .told_ns = api_now_ns(api),
         };
         if (request->prefix.len > 0) memcpy(watcher->prefix, request->prefix.data, request->prefix.len);
     }
@@ -287,9 +286,9 @@ static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *r
         return;
     }
     call->watcher = watcher;
-    TAILQ_INSERT_TAIL(&front->watchers.queues[watcher->subscriber.cursor.commands], watcher, link);
-    watcher_schedule(front, watcher);
-    front->watchers.count++;
+    TAILQ_INSERT_TAIL(&api->watchers.queues[watcher->subscriber.cursor.commands], watcher, link);
+    watcher_schedule(api, watcher);
+    api->watchers.count++;
 }
 
 static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
@@ -318,12 +317,12 @@ static void watcher_writable(struct call *call)
 
 static void watcher_end(struct call *call)
 {
-    struct front *front = call->connection->front;
+    struct api *api = call->connection->api;
     if (call->watcher == NULL) return;
     topics_unsubscribe(call->watcher->topics, &call->watcher->subscriber);
-    TAILQ_REMOVE(&front->watchers.queues[call->watcher->subscriber.cursor.commands], call->watcher, link);
+    TAILQ_REMOVE(&api->watchers.queues[call->watcher->subscriber.cursor.commands], call->watcher, link);
     pool_give(&call->connection->budget, call->watcher);
-    front->watchers.count--;
+    api->watchers.count--;
 }
 
 const struct method method_watch = {

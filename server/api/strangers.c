@@ -17,28 +17,28 @@ void strangers_open(struct strangers *strangers)
 
 static void stranger_link(struct connection *connection)
 {
-    TAILQ_INSERT_TAIL(&connection->front->strangers.all, connection, stranger.link);
-    TAILQ_INSERT_TAIL(&connection->share->strangers, connection, stranger.address_link);
+    TAILQ_INSERT_TAIL(&connection->api->strangers.all, connection, stranger.link);
+    TAILQ_INSERT_TAIL(&connection->quota->strangers, connection, stranger.address_link);
 }
 
 static void stranger_unlink(struct connection *connection)
 {
-    TAILQ_REMOVE(&connection->front->strangers.all, connection, stranger.link);
-    TAILQ_REMOVE(&connection->share->strangers, connection, stranger.address_link);
+    TAILQ_REMOVE(&connection->api->strangers.all, connection, stranger.link);
+    TAILQ_REMOVE(&connection->quota->strangers, connection, stranger.address_link);
 }
 
 /* F11: strangers borrow the descriptors that clients do not use. An address with more than a quarter of the strangers
  * replaces its own, so a flood from one address closes no connection of another address. */
 void strangers_add(struct connection *connection)
 {
-    struct front *front = connection->front;
-    struct strangers *strangers = &front->strangers;
-    const uint32_t clients_max = front->options.connections_max;
-    pool_open_part(&connection->stranger.memory, &front->pool, STRANGER_BYTES_MAX);
+    struct api *api = connection->api;
+    struct strangers *strangers = &api->strangers;
+    const uint32_t clients_max = api->options.connections_max;
+    pool_open_part(&connection->stranger.memory, &api->pool, STRANGER_BYTES_MAX);
     pool_budget_move(&connection->budget, &connection->stranger.memory);
-    if (strangers->count > 0 && strangers->count + front->connection_count >= clients_max + FRONT_SPARE(clients_max)) {
-        const struct share *address = connection->share;
-        bool is_crowd = address->used[SHARE_CONNECTIONS] - 1 > strangers->count / 4;
+    if (strangers->count > 0 && strangers->count + api->connection_count >= clients_max + API_SPARE(clients_max)) {
+        const struct quota *address = connection->quota;
+        bool is_crowd = address->used[QUOTA_CONNECTIONS] - 1 > strangers->count / 4;
         connection_evict(TAILQ_FIRST(is_crowd ? &address->strangers : &strangers->all));
     }
     connection->stranger.is_listed = true;
@@ -50,24 +50,24 @@ void strangers_add(struct connection *connection)
 
 static void stranger_seat(struct connection *connection)
 {
-    struct strangers *strangers = &connection->front->strangers;
+    struct strangers *strangers = &connection->api->strangers;
     strangers_release(connection);
     stranger_unlink(connection);
     stranger_link(connection);
     TAILQ_INSERT_TAIL(&strangers->in_slots, connection, stranger.slot_link);
     strangers->slots_used++;
     connection->stranger.has_slot = true;
-    connection->stranger.since_ns = front_now_ns(connection->front);
+    connection->stranger.since_ns = api_now_ns(connection->api);
     if (connection->stranger.speaks_tls)
-        gate_begin(connection);
+        admission_begin(connection);
     else
         connection->kind = CONNECTION_SNIFFING;
 }
 
 void strangers_enqueue(struct connection *connection)
 {
-    struct strangers *strangers = &connection->front->strangers;
-    struct share *address = connection->share;
+    struct strangers *strangers = &connection->api->strangers;
+    struct quota *address = connection->quota;
     if (strangers->slots_used < strangers->slots && TAILQ_EMPTY(&strangers->waiting)) {
         stranger_seat(connection);
         return;
@@ -80,26 +80,26 @@ void strangers_enqueue(struct connection *connection)
 
 /* F2: close the stalest stranger whose grace is over. A handshake or a preface that is unread waits for this node,
  * and stays. */
-static bool strangers_free_slot(struct front *front)
+static bool strangers_free_slot(struct api *api)
 {
-    for (struct connection *c = TAILQ_FIRST(&front->strangers.in_slots); c != NULL;
+    for (struct connection *c = TAILQ_FIRST(&api->strangers.in_slots); c != NULL;
          c = TAILQ_NEXT(c, stranger.slot_link)) {
-        if (front_now_ns(front) - c->stranger.since_ns < (uint64_t)STRANGER_GRACE_MS * FRONT_MS) break;
+        if (api_now_ns(api) - c->stranger.since_ns < (uint64_t)STRANGER_GRACE_MS * API_MS) break;
         if (c->unread && (c->kind == CONNECTION_HANDSHAKE || c->kind == CONNECTION_SNIFFING)) continue;
         if (c->kind == CONNECTION_HANDSHAKE)
-            gate_refuse(c, "the other end did not go on with the handshake while other callers waited");
+            admission_refuse(c, "the other end did not go on with the handshake while other callers waited");
         connection_evict(c);
         return true;
     }
     return false;
 }
 
-void strangers_seat(struct front *front)
+void strangers_seat(struct api *api)
 {
-    struct strangers *strangers = &front->strangers;
+    struct strangers *strangers = &api->strangers;
     for (unsigned i = 0; i < STRANGER_SLOTS_PER_TURN && !TAILQ_EMPTY(&strangers->waiting); i++) {
-        if (strangers->slots_used >= strangers->slots && !strangers_free_slot(front)) return;
-        struct share *address = TAILQ_FIRST(&strangers->waiting);
+        if (strangers->slots_used >= strangers->slots && !strangers_free_slot(api)) return;
+        struct quota *address = TAILQ_FIRST(&strangers->waiting);
         struct connection *connection = TAILQ_FIRST(&address->waiting);
         TAILQ_REMOVE(&strangers->waiting, address, waiting_link);
         TAILQ_INSERT_TAIL(&strangers->waiting, address, waiting_link);
@@ -110,18 +110,18 @@ void strangers_seat(struct front *front)
 
 void strangers_note_read(struct connection *connection)
 {
-    struct connection_list *in_slots = &connection->front->strangers.in_slots;
+    struct connection_list *in_slots = &connection->api->strangers.in_slots;
     if (!connection->stranger.has_slot || connection->stranger.was_read) return;
     connection->stranger.was_read = true;
-    connection->stranger.since_ns = front_now_ns(connection->front);
+    connection->stranger.since_ns = api_now_ns(connection->api);
     TAILQ_REMOVE(in_slots, connection, stranger.slot_link);
     TAILQ_INSERT_TAIL(in_slots, connection, stranger.slot_link);
 }
 
 void strangers_release(struct connection *connection)
 {
-    struct strangers *strangers = &connection->front->strangers;
-    struct share *address = connection->share;
+    struct strangers *strangers = &connection->api->strangers;
+    struct quota *address = connection->quota;
     if (connection->stranger.waits) {
         TAILQ_REMOVE(&address->waiting, connection, stranger.slot_link);
         if (TAILQ_EMPTY(&address->waiting)) TAILQ_REMOVE(&strangers->waiting, address, waiting_link);
@@ -138,5 +138,5 @@ void strangers_remove(struct connection *connection)
     strangers_release(connection);
     stranger_unlink(connection);
     connection->stranger.is_listed = false;
-    connection->front->strangers.count--;
+    connection->api->strangers.count--;
 }

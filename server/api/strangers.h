@@ -15,7 +15,7 @@
 #include "proto/pool.h"
 
 struct connection;
-struct front;
+struct api;
 
 enum {
     STRANGER_SLOTS = 1024,
@@ -27,14 +27,14 @@ TAILQ_HEAD(connection_list, connection);
 
 struct strangers {
     struct connection_list all, in_slots; /* the stalest first */
-    TAILQ_HEAD(, share) waiting;          /* addresses with a stranger that waits for a slot; they take turns */
+    TAILQ_HEAD(, quota) waiting;          /* addresses with a stranger that waits for a slot; they take turns */
     uint32_t count, slots_used, slots;
 };
 
 /* This module's part of a connection. */
 struct stranger {
     TAILQ_ENTRY(connection) link, address_link;
-    TAILQ_ENTRY(connection) slot_link; /* in share.waiting, then in strangers.in_slots */
+    TAILQ_ENTRY(connection) slot_link; /* in quota.waiting, then in strangers.in_slots */
     bool is_listed, waits, has_slot;
     bool speaks_tls;
     bool was_read;     /* the handshake has had input */
@@ -44,12 +44,12 @@ struct stranger {
 };
 
 void strangers_open(struct strangers *strangers);
-/* Count a new connection, which has the share of its address for strangers. May close another stranger. */
+/* Count a new connection, which has the quota of its address for strangers. May close another stranger. */
 void strangers_add(struct connection *connection);
 /* The stranger has sent its first request or TLS record: give the stranger a slot, now or in strangers_seat(). */
 void strangers_enqueue(struct connection *connection);
 /* Hand out slots, and close stale strangers for that. Call once a turn. */
-void strangers_seat(struct front *front);
+void strangers_seat(struct api *api);
 /* The handshake has input. The first input starts the grace again, because it has waited for this node. Later input does
  * not, even if it completes the ClientHello: the stranger chooses when that input comes. */
 void strangers_note_read(struct connection *connection);

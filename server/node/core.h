@@ -45,7 +45,7 @@ struct node {
     bool in_turn; /* node_drain() runs: its callbacks may not propose or query */
     unsigned parts_open;
 
-    /* start.c; before the node is alive also bootstrap.c and repair.c */
+    /* start.c; before the node is operational also bootstrap.c and repair.c */
     struct identity_directory *directory;
     struct identity identity;
     uint64_t boot; /* number of this start, with a random part */
@@ -56,7 +56,7 @@ struct node {
     struct ring *ring;
     struct raft *raft;
     void *raft_memory;
-    _Atomic bool alive; /* storage and core are open */
+    _Atomic bool operational; /* storage and core are open */
 
     /* core.c */
     struct raft_effects effects; /* the effects that were performed last */
@@ -79,7 +79,7 @@ struct node {
     struct node_alerts *alerts;
     struct node_answers *answers;
     struct node_backups *backups;
-    struct node_birth *birth;
+    struct node_bootstrap *bootstrap;
     struct node_change *change;
     struct node_children *children;
     struct node_clocks *clocks;
@@ -91,7 +91,7 @@ struct node {
     struct node_events *events;
     struct node_fetch *fetch;
     struct node_forwards *forwards;
-    struct node_hello *hello;
+    struct node_handshake *handshake;
     struct node_holds *holds;
     struct node_install *install;
     struct node_leadership *leadership;
@@ -135,20 +135,20 @@ struct node_part {
     int (*open)(struct node *node);
     /* Free all that node_alloc() did not give. Called only if open succeeded, and before the storage closes. */
     void (*close)(struct node *node);
-    /* Called once in every turn of a node that is alive. Must not block. */
+    /* Called once in every turn of a node that is operational. Must not block. */
     void (*turn)(struct node *node);
     /* When the part needs a turn even if nothing happens; UINT64_MAX = never. */
     uint64_t (*deadline_ns)(const struct node *node);
     /* Do the work that may wait for the disk. Thread: control, after node_wake(node, NODE_CONTROL). */
     void (*control_work)(struct node *node);
-    /* Add the part's fields and warnings. If the node is alive, ret->raft, ret->storage and ret->runner are filled. */
+    /* Add the part's fields and warnings. If the node is operational, ret->raft, ret->storage and ret->runner are filled. */
     void (*status)(const struct node *node, struct node_status *ret);
 };
 
-extern const struct node_part node_alerts_part, node_answers_part, node_backups_part, node_birth_part,
+extern const struct node_part node_alerts_part, node_answers_part, node_backups_part, node_bootstrap_part,
     node_change_begin_part, node_change_part, node_children_part, node_clock_part, node_clocks_part,
     node_cluster_health_part, node_configurations_part, node_machine_changes_part, node_disk_part, node_divergence_part,
-    node_effects_part, node_events_part, node_fetch_part, node_forwards_part, node_hello_part, node_holds_part,
+    node_effects_part, node_events_part, node_fetch_part, node_forwards_part, node_handshake_part, node_holds_part,
     node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
     node_member_health_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part,
     node_skip_promises_part, node_progress_part, node_promise_part, node_proposals_part, node_read_round_part,
@@ -156,9 +156,9 @@ extern const struct node_part node_alerts_part, node_answers_part, node_backups_
     node_telemetry_part, node_ticks_part, node_dry_run_part, node_upgrade_part, node_verification_part,
     node_versions_part, node_watchdog_part;
 
-static inline bool node_is_alive(const struct node *node)
+static inline bool node_is_operational(const struct node *node)
 {
-    return atomic_load_explicit(&node->alive, memory_order_relaxed); /* only the loop stores the flag */
+    return atomic_load_explicit(&node->operational, memory_order_relaxed); /* only the loop stores the flag */
 }
 
 static inline bool node_machine_is_late(const struct node *node)
@@ -185,7 +185,7 @@ void node_log(struct node *node, enum node_log_level level, const char *format, 
     __attribute__((format(printf, 3, 4)));
 /* Let the process end after this turn, with this error and sentence. Only the first failure is kept. */
 void node_fail(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
-/* Truncate a text before the machine's own words, because people without the right to read see problems and events.
+/* Truncate a text before the machine's own words, because people without the permission to read see problems and events.
  * Returns whether the text had such words. */
 bool node_drop_machine_words(char *text, size_t capacity);
 /* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the

@@ -24,11 +24,11 @@
 enum { NODE_QUEUE_BYTES = 16 << 20 }; /* the default size of the machine's queues */
 
 static const struct node_part *const parts[] = {
-    /* These parts have no turn in a node that is alive. */
+    /* These parts have no turn in a node that is operational. */
     &node_configurations_part,  /* the members, by the log */
-    &node_hello_part,           /* checks that a peer belongs to this cluster */
-    &node_birth_part,           /* founds or joins a cluster */
-    &node_repair_part,          /* gets damaged data back at a start */
+    &node_handshake_part,       /* checks that a peer belongs to this cluster */
+    &node_bootstrap_part,       /* bootstraps or joins a cluster */
+    &node_repair_part,          /* gets corrupt data back at a start */
     &node_leadership_part,      /* follows the leader; transfers */
     &node_machine_changes_part, /* the versions and the skipped commands, by the log */
     &node_clocks_part,          /* the time by the members' wall clocks */
@@ -155,7 +155,7 @@ static struct ring *owner_ring(void *context)
 static const void *owner_secret(void *context, size_t *ret_bytes)
 {
     *ret_bytes = CONFIGURATION_SECRET_BYTES;
-    return node_birth_secret(context);
+    return node_bootstrap_secret(context);
 }
 
 struct transport_owner node_transport_owner(struct node *node)
@@ -163,7 +163,7 @@ struct transport_owner node_transport_owner(struct node *node)
     return (struct transport_owner){.context = node,
                                     .wake = owner_wake,
                                     .ring = owner_ring,
-                                    .hello_check = node_hello_check,
+                                    .handshake_check = node_handshake_check,
                                     .connected = node_reads_connected,
                                     .secret = owner_secret,
                                     .peer_known = node_peer_known,
@@ -184,9 +184,9 @@ static void node_waiting_turn(struct node *node)
     node_messages_receive(node);
     if (node_repair_runs(node))
         node_repair_turn(node);
-    else if (!node_is_alive(node))
-        node_birth_turn(node);
-    if (node_is_alive(node)) node->effects.deadline_ns = node->now_ns; /* the core's first turn is due */
+    else if (!node_is_operational(node))
+        node_bootstrap_turn(node);
+    if (node_is_operational(node)) node->effects.deadline_ns = node->now_ns; /* the core's first turn is due */
     node_peers_turn(node);
     node_member_health_part.turn(node);
     node_overview_refresh(node);
@@ -199,7 +199,7 @@ void node_drain(struct node *node)
     node->turn_ns = node->now_ns;
     lk_assert(!node->in_turn);
     node->in_turn = true;
-    if (node_is_alive(node)) {
+    if (node_is_operational(node)) {
         for (unsigned i = 0; i < PART_COUNT; i++)
             if (parts[i]->turn != NULL) parts[i]->turn(node);
     } else {
@@ -225,8 +225,8 @@ uint64_t node_deadline_ns(const struct node *node)
 
 uint64_t node_work(struct node *node, enum node_thread thread)
 {
-    /* acquire: pairs with the release store in node_come_alive() */
-    if (!atomic_load_explicit(&node->alive, memory_order_acquire)) return UINT64_MAX;
+    /* acquire: pairs with the release store in node_become_operational() */
+    if (!atomic_load_explicit(&node->operational, memory_order_acquire)) return UINT64_MAX;
     switch (thread) {
     case NODE_JOURNAL: return storage_journal_work(node->storage, node_clock_ns(node));
     case NODE_LOG: return storage_log_work(node->storage, node_clock_ns(node));
@@ -265,12 +265,12 @@ const struct node_options *node_options_of(const struct node *node)
 void node_status_read(struct node *node, struct node_status *ret)
 {
     memset(ret, 0, sizeof *ret);
-    ret->born = node_is_alive(node);
+    ret->operational = node_is_operational(node);
     ret->identity = node->identity;
     ret->counters = node->counters;
     ret->counters.frames_refused += node->transport->ops->frames_refused(node->transport);
     ret->leader_peer = RAFT_MEMBERS_MAX;
-    if (ret->born) {
+    if (ret->operational) {
         raft_status_read(node->raft, &ret->raft);
         storage_status_read(node->storage, &ret->storage);
         node_machine_status_read(node, &ret->runner);

@@ -83,7 +83,7 @@ struct node_options {
     uint64_t append_inflight_bytes_max;
     uint32_t proposals_max; /* most proposals that may wait for their outcome; a power of two */
     uint32_t queries_max;
-    /* The limits of a cluster that this node founds; an existing cluster keeps its own. 0 = the default limits. */
+    /* The limits of a cluster that this node bootstraps; an existing cluster keeps its own. 0 = the default limits. */
     struct session_limits sessions;
     uint64_t first_quota_bytes; /* M10; likewise. 0 = LOCKSTEP_QUOTA_BYTES_DEFAULT */
     /* Take the next snapshot after this many bytes of entries; 0 = take none and keep the whole log. */
@@ -189,20 +189,20 @@ struct node_owner {
 
 struct node;
 
-/* Open a node: lock the directory, read the identity and, if the node has a complete birth record, recover the
+/* Open a node: lock the directory, read the identity and, if the node has a complete bootstrap record, recover the
  * storage. This entries, so call it before the loop runs.
  * why  after an error, a sentence for people
  * Returns 0, EINVAL, or an error of storage_open() or identity_open(). */
 int node_open(const struct node_options *options, const struct node_env *env, const struct node_owner *owner,
               struct node **ret, char *why, size_t why_capacity);
-/* The options must name the cluster, machine and durability that the directory was born with. EFOREIGN. */
-int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why,
-                     size_t why_capacity);
-/* The caller owns the transport. It opens the transport after node_open(), with this owner and this hello, and
+/* The options must name the cluster, machine and durability that the directory was bootstrapped with. EFOREIGN. */
+int node_check_bootstrap(const struct node_options *options, const struct bootstrap_record *bootstrap, char *why,
+                         size_t why_capacity);
+/* The caller owns the transport. It opens the transport after node_open(), with this owner and this handshake, and
  * attaches it before the first node_drain(). It closes the transport after the last node_drain() and before
  * node_close(). */
 struct transport_owner node_transport_owner(struct node *node);
-void node_transport_hello(const struct node *node, struct transport_hello *ret);
+void node_transport_handshake(const struct node *node, struct transport_handshake *ret);
 void node_attach(struct node *node, struct transport *transport);
 /* Close a node after its threads have ended. The transport stays open. Takes NULL. */
 void node_close(struct node *node);
@@ -347,7 +347,7 @@ struct node_machine_overview {
         struct version_id configured;
     } members[RAFT_MEMBERS_MAX]; /* by peer number */
 };
-/* Returns 0, or EUNAVAILABLE: this node is not alive. */
+/* Returns 0, or EUNAVAILABLE: this node is not operational. */
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret);
 /* Whether the machine refuses commands and queries: the machine is halted (X4), or its state differs (D2). */
 bool node_machine_refuses(const struct node *node);
@@ -395,7 +395,7 @@ void node_finish(struct node *node);
  * call node_stop(). */
 bool node_removed(const struct node *node);
 
-/* Returns 0, or the error that must end this process (R8, damage); `why` is a sentence for people. */
+/* Returns 0, or the error that must end this process (R8, corruption); `why` is a sentence for people. */
 int node_failed(const struct node *node, const char **why);
 
 struct node_counters {
@@ -416,7 +416,7 @@ struct node_counters {
 enum node_holder { NODE_HOLDER_JOURNAL, NODE_HOLDER_LOG, NODE_HOLDER_PEERS, NODE_HOLDERS };
 
 struct node_status {
-    bool born;
+    bool operational;
     bool ready;                     /* /readyz: the cluster serves commands, and this node works and has caught up */
     const char *not_ready;          /* the reason if ready is false; owned by the node */
     bool machine_is_slow;           /* X9: a call into the machine has lasted 5 s */
@@ -424,7 +424,7 @@ struct node_status {
     bool may_upgrade;               /* U1: all members are configured with one file, which is not the active version */
     bool state_differs;             /* D2: this replica is stopped, because a majority has other hashes */
     struct machine_version version; /* the version that runs; the active version if none runs */
-    uint64_t commands_skipped;      /* since the cluster's birth */
+    uint64_t commands_skipped;      /* since the cluster's bootstrap */
     uint32_t format_level;
     struct raft_status raft;
     struct storage_status storage;
@@ -450,7 +450,7 @@ struct node_status {
     } members[RAFT_MEMBERS_MAX]; /* by peer number */
     struct transport_observers observers;
     raft_term last_term;            /* term of the last entry */
-    raft_index configuration_index; /* index of the newest configuration's entry; 0 = the birth record */
+    raft_index configuration_index; /* index of the newest configuration's entry; 0 = the bootstrap record */
     bool joint;
     /* What the running change of members does; "" = no change runs here. */
     char change[TRANSPORT_REASON_BYTES_MAX];
@@ -464,7 +464,7 @@ struct node_status {
 };
 void node_status_read(struct node *node, struct node_status *ret);
 const struct node_options *node_options_of(const struct node *node);
-/* The limits of the cluster, or those of the configuration file before birth. */
+/* The limits of the cluster, or those of the configuration file before bootstrap. */
 const struct session_limits *node_sessions(const struct node *node);
 
 #endif

@@ -15,7 +15,7 @@
 #include "statemachine/entities/entities_internal.h"
 
 enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */ };
-#define STATE_DAMAGED "the state is damaged"
+#define STATE_CORRUPT "the state is corrupt"
 
 struct state_head {
     uint32_t magic;
@@ -106,7 +106,7 @@ static bool restore_bytes(struct entities *e, struct restoring *r, void *to, siz
 
 static bool migration_plan(struct entities *e, struct migration *m)
 {
-    if (!name_is_valid(m->old.type) || !layout_check(&m->old.record, e->why)) return why_say(e->why, STATE_DAMAGED);
+    if (!name_is_valid(m->old.type) || !layout_check(&m->old.record, e->why)) return why_say(e->why, STATE_CORRUPT);
     m->obstacle[0] = 0;
     m->type = types_find(e, word_of(m->old.type));
     if (m->type == TYPE_UNKNOWN) {
@@ -159,7 +159,7 @@ static bool restore_put(struct entities *e, const struct cell *old, uint8_t type
 {
     struct cells *cells = type < SYSTEM_CELL_FIRST ? e->cells : e->system_cells;
     struct spot spot = cells_find(cells, type, cell_key(old), old->key_bytes);
-    if (spot.cell != NULL) return why_say(e->why, STATE_DAMAGED);
+    if (spot.cell != NULL) return why_say(e->why, STATE_CORRUPT);
     cells_put(cells, &spot, head, record);
     return !cells_have_failed(cells) || why_say(e->why, "out of memory");
 }
@@ -169,7 +169,7 @@ static bool restore_entity(struct entities *e, const struct migration *m, const 
     if (m->obstacle[0] != 0) return why_say(e->why, "%s", m->obstacle);
     if (!key_is_valid((struct word){cell_key(old), old->key_bytes}) || old->phase >= LOCKSTEP_PHASES_MAX ||
         old->condition > CONDITION_OVERDUE || old->record_bytes > m->old.record.bytes)
-        return why_say(e->why, STATE_DAMAGED);
+        return why_say(e->why, STATE_CORRUPT);
     const struct type *type = &e->types[m->type];
     if (m->phases[old->phase] == type->phase_count)
         return why_say(
@@ -189,13 +189,13 @@ static bool restore_cell(struct entities *e, struct restoring *r)
 {
     struct cell *cell = r->cell;
     if (!restore_bytes(e, r, cell, sizeof *cell)) return false;
-    if (cell->record_bytes > LINE_BYTES_MAX) return why_say(e->why, STATE_DAMAGED);
+    if (cell->record_bytes > LINE_BYTES_MAX) return why_say(e->why, STATE_CORRUPT);
     if (!restore_bytes(e, r, cell + 1, cell_bytes(cell) - sizeof *cell)) return false;
     if (cell->type < r->head.type_count) return restore_entity(e, &r->migrations[cell->type], cell);
     bool is_sound = cell->type == SYSTEM_CELL_JOB
                         ? cell->key_bytes == sizeof(uint64_t)
                         : cell->type > SYSTEM_CELL_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
-    return is_sound ? restore_put(e, cell, cell->type, *cell, cell_record(cell)) : why_say(e->why, STATE_DAMAGED);
+    return is_sound ? restore_put(e, cell, cell->type, *cell, cell_record(cell)) : why_say(e->why, STATE_CORRUPT);
 }
 
 static bool restore_all(struct entities *e, struct restoring *r)
@@ -204,7 +204,7 @@ static bool restore_all(struct entities *e, struct restoring *r)
         r->head.type_count > LOCKSTEP_TYPES_MAX)
         return why_say(e->why, "the state is not a state of entities");
     if (!FORMAT_IS_READ(ENTITIES, r->head.version)) return why_say(e->why, "a newer lockstep wrote the state");
-    if (r->head.ledger.limits.turns == 0) return why_say(e->why, STATE_DAMAGED);
+    if (r->head.ledger.limits.turns == 0) return why_say(e->why, STATE_CORRUPT);
     e->ledger = r->head.ledger;
     e->position = r->head.position;
     e->time_ns = r->head.time_ns;

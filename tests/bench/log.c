@@ -204,7 +204,7 @@ int main(int argc, char **argv)
                                             .member_id = 1,
                                             .random_id = workers_now_ns(),
                                             .level = DURABILITY_LEVEL_FSYNC,
-                                            .birth = {.next_position = 1},
+                                            .bootstrap = {.next_position = 1},
                                             .disk = disk_posix(),
                                             .kv = &timed,
                                             .wake = workers_wake};

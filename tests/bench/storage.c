@@ -108,7 +108,7 @@ int main(int argc, char **argv)
                                             .member_id = 1,
                                             .random_id = workers_now_ns(),
                                             .level = DURABILITY_LEVEL_FSYNC,
-                                            .birth = {.next_position = 1},
+                                            .bootstrap = {.next_position = 1},
                                             .disk = disk_posix(),
                                             .kv = kv_lmdb(),
                                             .wake = workers_wake};

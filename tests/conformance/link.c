@@ -12,11 +12,11 @@
 /* One process, and the callbacks that it has received. */
 struct side {
     struct local_link *link;
-    int refuse; /* if not 0, refuse every hello with this error */
+    int refuse; /* if not 0, refuse every handshake with this error */
     int disown; /* if not 0, reject every grant with this error */
     unsigned wakes, judged, granted, ended, packets;
     unsigned connection; /* the newest connection judged or granted */
-    struct local_hello hello;
+    struct local_handshake handshake;
     struct local_reply reply;
     struct local_grant grant;
     char why[LOCAL_WHY_BYTES_MAX];
@@ -41,15 +41,15 @@ static void on_wake(void *context)
     side->wakes++;
 }
 
-static int on_judge(void *context, unsigned connection, const struct local_hello *hello, struct local_reply *ret_reply,
-                    struct local_grant *ret_grant)
+static int on_judge(void *context, unsigned connection, const struct local_handshake *handshake,
+                    struct local_reply *ret_reply, struct local_grant *ret_grant)
 {
     struct side *side = context;
     told(side);
     side->judged++;
     side->connection = connection;
-    side->hello = *hello;
-    *ret_reply = (struct local_reply){.cluster_id = cluster, .member_id = hello->wanted_id, .boot = 3, .group = 9};
+    side->handshake = *handshake;
+    *ret_reply = (struct local_reply){.cluster_id = cluster, .member_id = handshake->wanted_id, .boot = 3, .group = 9};
     if (side->refuse != 0) snprintf(ret_reply->why, sizeof ret_reply->why, "not today");
     *ret_grant = (struct local_grant){.ring_fd = memory[0], .page_fd = memory[1]};
     return side->refuse;
@@ -147,15 +147,15 @@ static int listen_as(struct side *side, raft_member member)
 
 static int dial(unsigned *ret_connection)
 {
-    const struct local_hello hello = {.kind = LOCAL_FOLLOWER,
-                                      .group = 9,
-                                      .cluster_id = cluster,
-                                      .member_id = 1,
-                                      .boot = 5,
-                                      .wanted_id = 2,
-                                      .wanted_boot = 3};
+    const struct local_handshake handshake = {.kind = LOCAL_FOLLOWER,
+                                              .group = 9,
+                                              .cluster_id = cluster,
+                                              .member_id = 1,
+                                              .boot = 5,
+                                              .wanted_id = 2,
+                                              .wanted_boot = 3};
     sides[0].in_call = true;
-    int rc = sides[0].link->ops->dial(sides[0].link, &hello, ret_connection);
+    int rc = sides[0].link->ops->dial(sides[0].link, &handshake, ret_connection);
     sides[0].in_call = false;
     return rc;
 }
@@ -181,12 +181,12 @@ static void connect_sides(void)
 START_TEST(who_dials_is_granted_memory_that_both_see)
 {
     connect_sides();
-    ck_assert_uint_eq(sides[1].hello.kind, LOCAL_FOLLOWER);
-    ck_assert_uint_eq(sides[1].hello.cluster_id, cluster);
-    ck_assert_uint_eq(sides[1].hello.member_id, 1);
-    ck_assert_uint_eq(sides[1].hello.boot, 5);
-    ck_assert_uint_eq(sides[1].hello.wanted_boot, 3);
-    ck_assert_uint_eq(sides[1].hello.group, 9);
+    ck_assert_uint_eq(sides[1].handshake.kind, LOCAL_FOLLOWER);
+    ck_assert_uint_eq(sides[1].handshake.cluster_id, cluster);
+    ck_assert_uint_eq(sides[1].handshake.member_id, 1);
+    ck_assert_uint_eq(sides[1].handshake.boot, 5);
+    ck_assert_uint_eq(sides[1].handshake.wanted_boot, 3);
+    ck_assert_uint_eq(sides[1].handshake.group, 9);
     ck_assert_uint_eq(sides[0].reply.member_id, 2);
     ck_assert_uint_eq(sides[0].reply.boot, 3);
     char text[2][8] = {"", ""};
@@ -271,7 +271,7 @@ START_TEST(a_name_that_somebody_has_is_an_answer_and_free_when_he_is_gone)
 }
 END_TEST
 
-START_TEST(who_stops_listening_before_it_has_read_a_hello_is_gone_for_the_dialler)
+START_TEST(who_stops_listening_before_it_has_read_a_handshake_is_gone_for_the_dialler)
 {
     unsigned connection;
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
@@ -312,7 +312,7 @@ START_TEST(a_dialler_that_gives_up_is_no_connection_for_the_other_side)
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     ck_assert_int_eq(dial(&connection), 0);
     end(&sides[0], connection);
-    turns(20); /* if the hello is still judged, the connection ends afterwards */
+    turns(20); /* if the handshake is still judged, the connection ends afterwards */
     while (sides[1].ended < sides[1].judged && conformance_link_turn()) {
     }
     ck_assert_uint_eq(sides[1].ended, sides[1].judged);
@@ -398,7 +398,7 @@ void conformance_link_add(TCase *tests)
     tcase_add_test(tests, a_refusal_is_told_with_its_reason_and_is_no_connection);
     tcase_add_test(tests, nobody_there_is_known_at_once);
     tcase_add_test(tests, a_name_that_somebody_has_is_an_answer_and_free_when_he_is_gone);
-    tcase_add_test(tests, who_stops_listening_before_it_has_read_a_hello_is_gone_for_the_dialler);
+    tcase_add_test(tests, who_stops_listening_before_it_has_read_a_handshake_is_gone_for_the_dialler);
     tcase_add_test(tests, who_is_granted_what_it_does_not_want_ends_it_and_the_other_side_hears);
     tcase_add_loop_test(tests, hang_up_is_told_to_the_side_that_stays_and_to_nobody_else, 0, 2);
     tcase_add_test(tests, a_dialler_that_gives_up_is_no_connection_for_the_other_side);

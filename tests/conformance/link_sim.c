@@ -67,11 +67,11 @@ static void on_wake(void *context)
     seen[*(unsigned *)context].wakes++;
 }
 
-static int on_judge(void *context, unsigned connection, const struct local_hello *hello, struct local_reply *ret_reply,
-                    struct local_grant *ret_grant)
+static int on_judge(void *context, unsigned connection, const struct local_handshake *handshake,
+                    struct local_reply *ret_reply, struct local_grant *ret_grant)
 {
     (void)connection;
-    (void)hello;
+    (void)handshake;
     seen[*(unsigned *)context].judged++;
     *ret_reply = (struct local_reply){0};
     *ret_grant = (struct local_grant){.ring_fd = memory, .page_fd = memory};
@@ -106,7 +106,7 @@ static void on_ended(void *context, unsigned connection, const char *why)
     seen[*(unsigned *)context].ended++;
 }
 
-static const struct local_hello hello = {
+static const struct local_handshake handshake = {
     .kind = LOCAL_FOLLOWER, .group = 1, .cluster_id = 5, .member_id = 1, .boot = 1, .wanted_id = 2};
 static struct local_link *two[2];
 static unsigned numbers[2] = {0, 1};
@@ -148,7 +148,7 @@ START_TEST(however_a_handshake_breaks_no_side_is_left_with_half_of_it)
         unsigned connection;
         faults_begin(seed, &faults);
         uint64_t dialled_ns = now_ns;
-        if (two[0]->ops->dial(two[0], &hello, &connection) != 0) {
+        if (two[0]->ops->dial(two[0], &handshake, &connection) != 0) {
             refused++;
         } else {
             turns((unsigned)random_below(&randomness, 200));
@@ -174,7 +174,7 @@ START_TEST(a_bell_waits_for_a_paused_process)
 {
     unsigned connection;
     faults_begin(1, &(struct sim_link_faults){.delay_ns_max = TURN_NS});
-    ck_assert_int_eq(two[0]->ops->dial(two[0], &hello, &connection), 0);
+    ck_assert_int_eq(two[0]->ops->dial(two[0], &handshake, &connection), 0);
     turns(10);
     ck_assert_uint_eq(seen[0].granted, 1);
     unsigned before = seen[1].wakes;
@@ -194,16 +194,16 @@ START_TEST(memory_that_is_taken_away_ends_connections_and_can_be_given_back)
 {
     unsigned connection;
     faults_begin(1, &(struct sim_link_faults){.delay_ns_max = TURN_NS});
-    ck_assert_int_eq(two[0]->ops->dial(two[0], &hello, &connection), 0);
+    ck_assert_int_eq(two[0]->ops->dial(two[0], &handshake, &connection), 0);
     turns(10);
     for (unsigned i = 0; i < 2; i++) {
         sim_link_away(links_now, i, true);
         turns(10);
         ck_assert_uint_eq(seen[0].ended, i + 1);
         ck_assert_uint_eq(seen[1].ended, i + 1);
-        ck_assert_int_eq(two[0]->ops->dial(two[0], &hello, &connection), LOCKSTEP_EUNREACHABLE);
+        ck_assert_int_eq(two[0]->ops->dial(two[0], &handshake, &connection), LOCKSTEP_EUNREACHABLE);
         sim_link_away(links_now, i, false);
-        ck_assert_int_eq(two[0]->ops->dial(two[0], &hello, &connection), 0);
+        ck_assert_int_eq(two[0]->ops->dial(two[0], &handshake, &connection), 0);
         turns(10);
         ck_assert_uint_eq(seen[0].granted, i + 2);
     }
@@ -216,7 +216,7 @@ START_TEST(who_lives_on_another_host_is_not_found)
     unsigned connection;
     faults_begin(1, &(struct sim_link_faults){0});
     struct local_link *third = sim_link_open(links_now, 2, 8, clock_of, NULL);
-    ck_assert_int_eq(third->ops->dial(third, &hello, &connection), LOCKSTEP_EUNREACHABLE);
+    ck_assert_int_eq(third->ops->dial(third, &handshake, &connection), LOCKSTEP_EUNREACHABLE);
     ck_assert_int_eq(third->ops->listen(third, 5, 2), 0); /* each host has separate names */
     third->ops->close(third);
     faults_end();

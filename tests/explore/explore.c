@@ -52,7 +52,7 @@ static const struct bounds {
     const char *name, *words;
     unsigned level;
 } all_bounds[] = {
-    {"birth", "terms=1 entries=2 crash=1", 0},
+    {"bootstrap", "terms=1 entries=2 crash=1", 0},
     {"two-terms", "elected terms=2 entries=2", 0},
     {"three-terms", "elected terms=3 entries=1", 0},
     {"crash", "elected terms=2 entries=2 crash=1", 1},

@@ -33,7 +33,7 @@ static int read_memory(void *context, void *to, size_t bytes, uint64_t offset, s
 static int take_head(void *context, const struct backup_head *head)
 {
     struct memory *memory = context;
-    lk_assert(configuration_valid(&head->birth.configuration));
+    lk_assert(configuration_valid(&head->bootstrap.configuration));
     memory->last = head->snapshot.base.index;
     return 0;
 }
@@ -114,12 +114,12 @@ static uint8_t *part(uint8_t *at, uint32_t kind, const void *bytes, uint32_t cou
     return at + PART_BYTES + count;
 }
 
-/* Builds a backup (birth, two entries, a file, end) that is valid except for magic, numbers and checksums.
+/* Builds a backup (bootstrap, two entries, a file, end) that is valid except for magic, numbers and checksums.
  * file_end  the last two bytes of the file, whose true content is "abcd"; NULL = leave the file out */
 static size_t whole(uint8_t *to, const char *file_end)
 {
-    struct birth_record birth = {.cluster_id = 1, .time_ns = 5, .cluster = "c", .machine = "m"};
-    birth.configuration = (struct configuration){
+    struct bootstrap_record bootstrap = {.cluster_id = 1, .time_ns = 5, .cluster = "c", .machine = "m"};
+    bootstrap.configuration = (struct configuration){
         .level = DURABILITY_LEVEL_FSYNC,
         .member_count = 1,
         .machine.active.id = version_id_of("abcd", 4),
@@ -128,11 +128,12 @@ static size_t whole(uint8_t *to, const char *file_end)
     const uint64_t last = 2;
     uint8_t entry[ENTRY_HEADER_BYTES];
     memset(to, 0, HEAD_BYTES);
-    uint32_t birth_bytes = birth_record_write(&birth, to + HEAD_BYTES), head_bytes = HEAD_BYTES + birth_bytes;
+    uint32_t bootstrap_bytes = bootstrap_record_write(&bootstrap, to + HEAD_BYTES),
+             head_bytes = HEAD_BYTES + bootstrap_bytes;
     memcpy(to + 12, &head_bytes, sizeof head_bytes);
     to[32] = 'n';
     memcpy(to + 152, &last, sizeof last);
-    memcpy(to + 168, &birth_bytes, sizeof birth_bytes);
+    memcpy(to + 168, &bootstrap_bytes, sizeof bootstrap_bytes);
     uint8_t *at = to + head_bytes;
     for (raft_index i = 1; i <= last; i++) {
         struct entry_header header = {.type = ENTRY_TERM,
@@ -148,7 +149,7 @@ static size_t whole(uint8_t *to, const char *file_end)
     }
     if (file_end != NULL) {
         at = part(part(at, 4, "ab", 2), 4, file_end, 2);
-        at = part(at, 5, &birth.configuration.machine.active.id, sizeof(struct version_id));
+        at = part(at, 5, &bootstrap.configuration.machine.active.id, sizeof(struct version_id));
     }
     const uint64_t end[] = {last, base.index, base.term, base.next_position, base.time_ns, base.crc};
     return (size_t)(part(at, 3, end, sizeof end) - to);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_configuration.c - reads the input as a configuration and a birth record, unchanged and then with corrected
+/* fuzz_configuration.c - reads the input as a configuration and a bootstrap record, unchanged and then with corrected
  * magic, length and checksums. An accepted record must keep the rules and have only one encoding. */
 #include <stdlib.h>
 #include <string.h>
@@ -13,17 +13,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
 static void look(const uint8_t *bytes, size_t count)
 {
-    static uint8_t again[BIRTH_RECORD_BYTES_MAX];
+    static uint8_t again[BOOTSTRAP_RECORD_BYTES_MAX];
     struct configuration configuration;
-    struct birth_record record;
+    struct bootstrap_record record;
     if (configuration_read(bytes, count, &configuration) == 0) {
         lk_assert(configuration_valid(&configuration));
         uint32_t bytes_again = configuration_write(&configuration, again);
         lk_assert(bytes_again == count && memcmp(again, bytes, count) == 0);
     }
-    if (birth_record_read(bytes, (uint32_t)count, &record) == 0) {
+    if (bootstrap_record_read(bytes, (uint32_t)count, &record) == 0) {
         lk_assert(configuration_valid(&record.configuration));
-        lk_assert(birth_record_write(&record, again) == count);
+        lk_assert(bootstrap_record_write(&record, again) == count);
     }
 }
 
@@ -35,7 +35,7 @@ static void mend(uint8_t *at, size_t count, size_t members)
     little_put32(at + 12, (uint32_t)count);
     little_put32(at + 24, 1 + (at[24] & 1));
     little_put32(at + 28, (uint32_t)members);
-    at[48] |= 1; /* the id and the life must not be 0 */
+    at[48] |= 1; /* the id and the incarnation must not be 0 */
     at[56] |= 1;
     for (size_t i = 0; i < members; i++) {
         uint8_t *member = at + 104 + i * 624;

@@ -10,7 +10,7 @@
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
 /* Opening a machine is expensive, so the machines serve many inputs. They are then closed to expose leaks. */
-enum { INPUTS_A_LIFE = 512 };
+enum { INPUTS_PER_MACHINE = 512 };
 
 static struct direct one, other;
 static unsigned inputs;
@@ -83,7 +83,7 @@ static void put_and_get(const uint8_t *bytes, size_t count)
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
-    if (inputs++ % INPUTS_A_LIFE == 0) {
+    if (inputs++ % INPUTS_PER_MACHINE == 0) {
         if (inputs > 1) direct_close(&one);
         if (inputs > 1) direct_close(&other);
         direct_open(&one, &lockstep_machine);

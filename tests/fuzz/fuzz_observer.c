@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_observer.c - sends a node hellos, questions and garbage from local processes, and writes any bytes to their
+/* fuzz_observer.c - sends a node handshakes, questions and garbage from local processes, and writes any bytes to their
  * reader pages. The node's side is real: the packet parsers, transport/local.c, observers.c and a log with compacted,
  * small and large entries. This file provides a fake link (transport/local_link.h), called the door. Each accepted
  * question must be answered exactly once, on the right connection, with the log's contents. */
@@ -42,11 +42,12 @@ static struct local_link door;
 static struct local_link_owner owner;
 static struct visitor visitors[LOCAL_CONNECTIONS_MAX];
 
-static struct local_hello good_hello(void)
+static struct local_handshake good_handshake(void)
 {
-    struct transport_hello hello;
-    node_transport_hello(node, &hello);
-    return (struct local_hello){.kind = LOCAL_OBSERVER, .cluster_id = hello.cluster_id, .wanted_id = hello.member_id};
+    struct transport_handshake handshake;
+    node_transport_handshake(node, &handshake);
+    return (struct local_handshake){
+        .kind = LOCAL_OBSERVER, .cluster_id = handshake.cluster_id, .wanted_id = handshake.member_id};
 }
 
 static unsigned observers(void)
@@ -138,10 +139,10 @@ static int door_listen(struct local_link *link, uint64_t cluster_id, raft_member
     return 0;
 }
 
-static int door_dial(struct local_link *link, const struct local_hello *hello, unsigned *ret_connection)
+static int door_dial(struct local_link *link, const struct local_handshake *handshake, unsigned *ret_connection)
 {
     (void)link;
-    (void)hello;
+    (void)handshake;
     (void)ret_connection;
     lk_unreachable(); /* the node has no peers */
 }
@@ -258,7 +259,7 @@ static void start(void)
     door.ops = &door_ops;
     struct local_options local = {
         .owner = {.wake = nothing, .ring = the_ring}, .inner = node->transport, .link = &door, .report = report};
-    node_transport_hello(node, &local.hello);
+    node_transport_handshake(node, &local.handshake);
     lk_assert(local_open(&local, &node->transport) == 0); /* stays open until the process exits */
     node->transport->ops->flush(node->transport);         /* makes the transport find the ring and listen */
 }
@@ -278,19 +279,19 @@ static size_t spoil(struct input *input, uint8_t *packet, size_t whole)
     return input_byte(input) % (whole + 8);
 }
 
-static void hello(struct input *input)
+static void handshake(struct input *input)
 {
-    uint8_t packet[LOCAL_HELLO_BYTES + 8] = {0}, again[LOCAL_HELLO_BYTES];
-    const struct local_hello good = good_hello();
-    struct local_hello said;
+    uint8_t packet[LOCAL_HANDSHAKE_BYTES + 8] = {0}, again[LOCAL_HANDSHAKE_BYTES];
+    const struct local_handshake good = good_handshake();
+    struct local_handshake said;
     struct local_reply reply;
     struct local_grant grant;
     unsigned connection = 0, before = observers();
-    local_hello_write(&good, packet);
-    size_t count = spoil(input, packet, LOCAL_HELLO_BYTES);
-    if (local_hello_read(packet, count, &said) != 0) return; /* the link would reject this hello */
-    lk_assert(count == LOCAL_HELLO_BYTES);
-    local_hello_write(&said, again);
+    local_handshake_write(&good, packet);
+    size_t count = spoil(input, packet, LOCAL_HANDSHAKE_BYTES);
+    if (local_handshake_read(packet, count, &said) != 0) return; /* the link would reject this handshake */
+    lk_assert(count == LOCAL_HANDSHAKE_BYTES);
+    local_handshake_write(&said, again);
     lk_assert(memcmp(packet, again, sizeof again) == 0);
     while (visitors[connection].there) connection++;
     int rc = owner.judge(owner.context, connection, &said, &reply, &grant);
@@ -393,7 +394,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         switch (what % 16) {
         case 0:
         case 1:
-        case 2: hello(&input); break;
+        case 2: handshake(&input); break;
         case 3: write_slot(&input); break;
         case 4:
             visitor = somebody(&input);

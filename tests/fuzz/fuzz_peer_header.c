@@ -81,19 +81,19 @@ static size_t make_message(const uint8_t *bytes, size_t count, uint8_t encoded[1
 
 static void greet(const uint8_t *bytes, size_t count)
 {
-    uint8_t raw[PEER_HELLO_REPLY_BYTES] = {0}, again[PEER_HELLO_REPLY_BYTES];
-    struct transport_hello hello;
-    struct peer_hello_reply reply;
+    uint8_t raw[PEER_HANDSHAKE_REPLY_BYTES] = {0}, again[PEER_HANDSHAKE_REPLY_BYTES];
+    struct transport_handshake handshake;
+    struct peer_handshake_reply reply;
     memcpy(raw, bytes, count < sizeof raw ? count : sizeof raw);
-    if (peer_hello_read(raw, PEER_HELLO_BYTES, &hello) == 0) {
-        peer_hello_write(&hello, again);
-        lk_assert(memcmp(raw, again, PEER_HELLO_BYTES) == 0);
+    if (peer_handshake_read(raw, PEER_HANDSHAKE_BYTES, &handshake) == 0) {
+        peer_handshake_write(&handshake, again);
+        lk_assert(memcmp(raw, again, PEER_HANDSHAKE_BYTES) == 0);
     }
-    if (peer_hello_reply_read(raw, PEER_HELLO_REPLY_BYTES, &reply) == 0) {
-        peer_hello_reply_write(&reply, again);
-        lk_assert(memcmp(raw, again, PEER_HELLO_REPLY_BYTES) == 0);
+    if (peer_handshake_reply_read(raw, PEER_HANDSHAKE_REPLY_BYTES, &reply) == 0) {
+        peer_handshake_reply_write(&reply, again);
+        lk_assert(memcmp(raw, again, PEER_HANDSHAKE_REPLY_BYTES) == 0);
     }
-    lk_assert(peer_hello_read(raw, count < PEER_HELLO_BYTES ? count : 0, &hello) == LOCKSTEP_EPROTO);
+    lk_assert(peer_handshake_read(raw, count < PEER_HANDSHAKE_BYTES ? count : 0, &handshake) == LOCKSTEP_EPROTO);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_sessions.c - writes a session table and reads it back (sessions_read). The first half of the input drives the
- * table, which must survive the round trip unchanged. The second half damages the written bytes; reading them must then
+ * table, which must survive the round trip unchanged. The second half corrupts the written bytes; reading them must then
  * fail or give a working table. */
 #include "statemachine/sessions.h"
 
@@ -55,7 +55,7 @@ static struct sessions *opened(void)
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
-    struct sessions *one = opened(), *copy = opened(), *damaged = opened();
+    struct sessions *one = opened(), *copy = opened(), *corrupt = opened();
     uint64_t state_bytes, again_bytes;
     happen(one, bytes, count / 2);
     uint8_t *state = written(one, &state_bytes);
@@ -68,19 +68,19 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 
     for (size_t i = count / 2; i + 2 < count; i += 3)
         state[((uint64_t)bytes[i] << 8 | bytes[i + 1]) % state_bytes] ^= bytes[i + 2];
-    if (sessions_read(damaged, state, state_bytes) == 0) {
+    if (sessions_read(corrupt, state, state_bytes) == 0) {
         for (uint64_t seq = 1; seq < 40; seq++) {
             struct reply answer = {0};
-            if (sessions_judge(damaged, seq % 9, "ann", seq, &answer))
-                sessions_answered(damaged, seq % 9, seq, &(struct reply){.position = seq});
+            if (sessions_judge(corrupt, seq % 9, "ann", seq, &answer))
+                sessions_answered(corrupt, seq % 9, seq, &(struct reply){.position = seq});
         }
-        free(written(damaged, &again_bytes));
+        free(written(corrupt, &again_bytes));
     } else {
-        lk_assert(sessions_count(damaged) == 0);
+        lk_assert(sessions_count(corrupt) == 0);
     }
     free(state);
     sessions_close(one);
     sessions_close(copy);
-    sessions_close(damaged);
+    sessions_close(corrupt);
     return 0;
 }

@@ -32,7 +32,7 @@ static void expand(const uint8_t *bytes, size_t count)
     expand_close(stream);
 }
 
-/* Compressing and expanding must restore the bytes. A damaged stream may be refused or give other bytes. */
+/* Compressing and expanding must restore the bytes. A corrupt stream may be refused or give other bytes. */
 static void there_and_back(const uint8_t *bytes, size_t count)
 {
     static uint8_t made[1 << 17], again[1 << 17];

@@ -45,7 +45,7 @@ static uint64_t now_ns, boot;
 static struct lockstep_tail *tail;
 static struct ring *ring;
 static int connection = -1;
-static bool granted, owed, damaged;
+static bool granted, owed, corrupt;
 static struct local_ask question;
 static raft_index stored, committed, ever_committed; /* a restart resets committed, but not ever_committed */
 static bool forged;                                  /* an entry was altered and given valid checksums */
@@ -86,7 +86,7 @@ static void ring_up(void)
     const struct entry_base base = stored == 0 ? (struct entry_base){.next_position = 1}
                                                : entry_base_after(&headers[stored]); /* the node has restarted */
     ring_close(ring);
-    damaged = false;
+    corrupt = false;
     lk_assert(ring_open(&options, &ring) == 0);
     ring_start(ring, &base);
     committed = stored;
@@ -176,23 +176,23 @@ static void store(void)
     ring_release(ring, stored);
 }
 
-/* A change of leader truncates uncommitted entries. A damaged ring is not truncated, because truncation reads the ring's bytes. */
+/* A change of leader truncates uncommitted entries. A corrupt ring is not truncated, because truncation reads the ring's bytes. */
 static void change_epoch(struct input *input)
 {
     raft_index last = ring_last(ring).index;
     ring_epoch_begin(ring);
-    if (last > committed && !damaged) ring_truncate(ring, committed + 1 + input_byte(input) % (last - committed));
+    if (last > committed && !corrupt) ring_truncate(ring, committed + 1 + input_byte(input) % (last - committed));
     ring_epoch_end(ring, 1 + input_byte(input), false);
 }
 
 /* Flips a bit in a published entry, so that the checksum no longer matches. */
-static void damage(struct input *input)
+static void corrupt_memory(struct input *input)
 {
     struct ring_slot at;
     raft_index index = 1 + input_byte(input) % ENTRIES;
     if (ring_find(ring, index, &at) != 0) return;
     uint8_t *entry = (uint8_t *)(uintptr_t)ring_at(ring, at.pos);
-    damaged = true;
+    corrupt = true;
     entry[(size_t)(input_byte(input) << 8 | input_byte(input)) % at.bytes] ^= (uint8_t)(1u << (input_byte(input) % 8));
 }
 
@@ -275,9 +275,10 @@ static void listen_to_it(void)
     ssize_t got;
     if (connection < 0) return;
     while ((got = fds_receive(connection, packet, sizeof packet, NULL, 0)) > 0) {
-        struct local_hello hello;
-        if (local_hello_read(packet, (size_t)got, &hello) == 0) {
-            lk_assert(hello.kind == LOCAL_OBSERVER && hello.cluster_id == cluster_id && hello.wanted_id == MEMBER);
+        struct local_handshake handshake;
+        if (local_handshake_read(packet, (size_t)got, &handshake) == 0) {
+            lk_assert(handshake.kind == LOCAL_OBSERVER && handshake.cluster_id == cluster_id &&
+                      handshake.wanted_id == MEMBER);
             continue;
         }
         lk_assert(local_ask_read(packet, (size_t)got, &question) == 0);
@@ -347,7 +348,7 @@ static void step(struct input *input)
     case 9: hang_up(); break;
     case 10: now_ns += 50 * MS * input_byte(input); break;
     case 11: change_epoch(input); break;
-    case 12: damage(input); break;
+    case 12: corrupt_memory(input); break;
     case 13:
         hang_up();
         ring_up();

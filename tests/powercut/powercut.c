@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* powercut.c - cuts the power after every file call of the real storage, recovery included.
  *
- *   world ── life ── life ── ...      a process that works on the directory and is killed, its calls recorded
+ *   world ── process ── process ── ...      a process that works on the directory and is killed, its calls recorded
  *             │ point, point, ...     after each recorded call: one crash image, opened by the real recovery, twice
  *             │  └─ point, ...        some of these openings are recorded and cut too, up to DEPTH_MAX cuts in a row
  *             ▼
- *            the next life goes on from the cache's contents (kill -9), or from a crash image (power cut)
+ *            the next process goes on from the cache's contents (kill -9), or from a crash image (power cut)
  *
  * tests/support/exerciser.h describes the actions and checks, medium.h the images. World 0 tests J3: a process is killed
  * between a write and its flush, the next process shows the cached data, and then the power is cut.
  * Thread: one. Each opening is a separate process, so any failure is reported and the next opening starts clean.
- * An image is named WORLD/LIFE/POINT[/POINT...]. These numbers decide all choices, so the name replays the image. */
+ * An image is named WORLD/PROCESS/POINT[/POINT...]. These numbers decide all choices, so the name replays the image. */
 #include <errno.h>
 #include <fcntl.h>
 #include <ftw.h>
@@ -34,8 +34,8 @@
 #include "tests/support/exerciser.h"
 
 enum {
-    DEPTH_MAX = 3, /* of power cuts in a row, all but the first during recovery */
-    LIVES_MAX = 8, /* per world */
+    DEPTH_MAX = 3,     /* of power cuts in a row, all but the first during recovery */
+    PROCESSES_MAX = 8, /* per world */
     NAME_MAX_ = 4 + DEPTH_MAX,
     PATH_BYTES = 512,
     CHILD_SECONDS_MAX = 120,
@@ -52,7 +52,7 @@ struct identity_note {
 };
 
 struct promised {
-    struct lives_promise lives;
+    struct exerciser_promise storage;
     struct identity_note identity;
 };
 
@@ -68,19 +68,19 @@ static struct {
     struct image_name replay; /* count 0 = all images */
     bool quiet;               /* failures are expected */
     char base[PATH_BYTES / 4];
-    uint64_t images, images_in_recovery, lives, failures;
-    uint64_t acknowledged, installs, bases_moved; /* totals over all lives */
+    uint64_t images, images_in_recovery, processes, failures;
+    uint64_t acknowledged, installs, bases_moved; /* totals over all processes */
 } run = {.world_first = 1};
 
 static struct store store;
-static struct lives lives = {.store = &store};
+static struct exerciser exerciser = {.store = &store};
 
 /* --- a process on the directory ------------------------------------------------------------------------------------- */
 
-static void note_lives(void *context, const struct lives_note *note)
+static void note_exerciser(void *context, const struct exerciser_note *note)
 {
     (void)context;
-    if (recorder_note != NULL) recorder_note(note, (uint32_t)lives_note_bytes(note));
+    if (recorder_note != NULL) recorder_note(note, (uint32_t)exerciser_note_bytes(note));
 }
 
 __attribute__((noreturn)) static void give_up(const char *what, const char *why)
@@ -100,23 +100,23 @@ static void promise_identity(struct promised *promised, const struct identity *i
     if (recorded) recorder_note(&note, sizeof note);
 }
 
-static struct birth_record birth_of(raft_member member)
+static struct bootstrap_record bootstrap_of(raft_member member)
 {
-    return (struct birth_record){.cluster_id = 7,
-                                 .time_ns = 1000,
-                                 .cluster = "c",
-                                 .machine = "kv",
-                                 .configuration = {.uncommitted_bytes_max = 16384,
-                                                   .level = DURABILITY_LEVEL_FSYNC,
-                                                   .member_count = 1,
-                                                   .members = {{.id = member,
-                                                                .role = CONFIGURATION_VOTER,
-                                                                .name = "n1",
-                                                                .client = "127.0.0.1:1",
-                                                                .peer = "127.0.0.1:2"}}}};
+    return (struct bootstrap_record){.cluster_id = 7,
+                                     .time_ns = 1000,
+                                     .cluster = "c",
+                                     .machine = "kv",
+                                     .configuration = {.uncommitted_bytes_max = 16384,
+                                                       .level = DURABILITY_LEVEL_FSYNC,
+                                                       .member_count = 1,
+                                                       .members = {{.id = member,
+                                                                    .role = CONFIGURATION_VOTER,
+                                                                    .name = "n1",
+                                                                    .client = "127.0.0.1:1",
+                                                                    .peer = "127.0.0.1:2"}}}};
 }
 
-/* Open lock, identity and storage as a node does. A new directory first gets a birth record. */
+/* Open lock, identity and storage as a node does. A new directory first gets a bootstrap record. */
 static struct identity_directory *open_node(const char *root, uint64_t seed, struct promised *promised, bool recorded)
 {
     static char directory[PATH_BYTES];
@@ -129,19 +129,19 @@ static struct identity_directory *open_node(const char *root, uint64_t seed, str
     promise_identity(promised, &identity, recorded);
     while (identity.state != IDENTITY_COMPLETE) {
         identity.state = identity.state == IDENTITY_FRESH ? IDENTITY_PENDING : IDENTITY_COMPLETE;
-        identity.birth = birth_of(identity.member_id);
+        identity.bootstrap = bootstrap_of(identity.member_id);
         rc = identity_store(held, &identity);
-        if (rc != 0) give_up("birth", lockstep_error_text(rc));
+        if (rc != 0) give_up("bootstrap", lockstep_error_text(rc));
         promise_identity(promised, &identity, recorded);
     }
     store_options(&store, directory, disk_posix(), kv_lmdb());
-    lives_options(&store);
+    exerciser_options(&store);
     store.options.member_id = identity.member_id;
     rc = store_open(&store);
     if (rc != 0) give_up("open", store.why);
-    lives.promise = &promised->lives;
-    lives.noted = recorded ? note_lives : NULL;
-    lives_begin(&lives);
+    exerciser.promise = &promised->storage;
+    exerciser.noted = recorded ? note_exerciser : NULL;
+    exerciser_begin(&exerciser);
     return held;
 }
 
@@ -151,47 +151,47 @@ static void close_node(struct identity_directory *held)
     identity_close(held);
 }
 
-/* Run a life until the process is killed or the turns are over. A world's first life is killed during the start, at a
+/* Run a process until the process is killed or the turns are over. A world's first process is killed during the start, at a
  * different call in each world. */
-static void live(const char *root, uint64_t world, uint64_t life, uint64_t seed, struct promised *promised)
+static void work(const char *root, uint64_t world, uint64_t process, uint64_t seed, struct promised *promised)
 {
     struct random dice;
     random_seed(&dice, seed);
-    lives.dice = &dice;
+    exerciser.dice = &dice;
     uint64_t turns = random_between(&dice, 5, 300);
-    if (life == 0)
+    if (process == 0)
         recorder_kill_after(world % FIRST_START_CALLS);
     else if (random_chance(&dice, 7, 8))
         recorder_kill_after(random_below(&dice, random_chance(&dice, 1, 2) ? 60 : 400));
     struct identity_directory *held = open_node(root, seed, promised, true);
-    for (uint64_t i = 0; i < turns && lives_goes_on(&lives); i++) {
-        lives_turn(&lives);
+    for (uint64_t i = 0; i < turns && exerciser_goes_on(&exerciser); i++) {
+        exerciser_turn(&exerciser);
         const char *why = NULL;
         if (storage_failed(store.storage, &why) != 0) give_up("failed", why);
     }
     close_node(held);
 }
 
-/* J3: the first life is killed between a frame's write and flush. The second life only shows the recovered state. */
-static void live_j3(const char *root, uint64_t life, struct promised *promised)
+/* J3: the first process is killed between a frame's write and flush. The second process only shows the recovered state. */
+static void work_j3(const char *root, uint64_t process, struct promised *promised)
 {
     struct random dice;
-    random_seed(&dice, life);
-    lives.dice = &dice;
+    random_seed(&dice, process);
+    exerciser.dice = &dice;
     struct identity_directory *held = open_node(root, 3, promised, true);
-    if (life == 0) {
+    if (process == 0) {
         store.hard_state = (struct storage_hard_state){.term = 5, .vote = 2};
-        lives_persist(&lives, 0, true);
+        exerciser_persist(&exerciser, 0, true);
         store_run_journal(&store, 0);
-        lives_note_acked(&lives);
+        exerciser_note_acked(&exerciser);
         store_append(&store, 5, 100, 1);
         store_append(&store, 5, 100, 2);
-        lives_persist(&lives, 1, false);
+        exerciser_persist(&exerciser, 1, false);
         recorder_kill_after(1); /* the write, and not the flush */
         store_run_journal(&store, 0);
         give_up("J3", "the frame was not written and flushed in two calls");
     }
-    if (promised->lives.opened.last != 2) give_up("J3", "what the cache holds was not found after kill -9");
+    if (promised->storage.opened.last != 2) give_up("J3", "what the cache holds was not found after kill -9");
     close_node(held);
 }
 
@@ -200,7 +200,7 @@ static void examine_here(const char *root, uint64_t seed, struct promised *promi
 {
     struct random dice;
     random_seed(&dice, seed);
-    lives.dice = &dice;
+    exerciser.dice = &dice;
     close_node(open_node(root, seed, promised, recorded));
     close_node(open_node(root, seed, promised, recorded));
 }
@@ -373,16 +373,16 @@ static void examine(const struct medium *medium, const struct promised *promised
     free(now);
 }
 
-static void count_note(const struct lives_promise *before, const struct lives_note *note)
+static void count_note(const struct exerciser_promise *before, const struct exerciser_note *note)
 {
-    if (note->type == LIVES_ACKED) run.acknowledged += note->acked_count - before->acked_count;
-    if (note->type == LIVES_INSTALL_DONE) run.installs++;
-    if (note->type == LIVES_OPENED && note->view.base > before->opened.base) run.bases_moved++;
+    if (note->type == EXERCISER_ACKED) run.acknowledged += note->acked_count - before->acked_count;
+    if (note->type == EXERCISER_INSTALL_DONE) run.installs++;
+    if (note->type == EXERCISER_OPENED && note->view.base > before->opened.base) run.bases_moved++;
 }
 
 static void take_note(struct promised *promised, const struct trace_record *record, const struct image_name *name)
 {
-    static struct lives_note note;
+    static struct exerciser_note note;
     char why[512];
     uint32_t type;
     memcpy(&type, trace_payload(record), sizeof type);
@@ -392,8 +392,8 @@ static void take_note(struct promised *promised, const struct trace_record *reco
     }
     memset(&note, 0, sizeof note);
     memcpy(&note, trace_payload(record), record->bytes < sizeof note ? record->bytes : sizeof note);
-    count_note(&promised->lives, &note);
-    if (!lives_promise_take(&promised->lives, &note, why, sizeof why)) failed(name, why);
+    count_note(&promised->storage, &note);
+    if (!exerciser_promise_take(&promised->storage, &note, why, sizeof why)) failed(name, why);
 }
 
 /* Replay a recording to the end, updating `medium` and `promised`, and examine an image at every point. */
@@ -419,22 +419,23 @@ static void explore(const struct trace *trace, struct medium *medium, struct pro
 
 /* --- worlds ------------------------------------------------------------------------------------------------------- */
 
-/* Record one life in `root`, then cut the recording at every point. */
-static void run_life(const char *root, struct medium *medium, struct promised *promised, const struct image_name *name)
+/* Record one process in `root`, then cut the recording at every point. */
+static void record_process(const char *root, struct medium *medium, struct promised *promised,
+                           const struct image_name *name)
 {
     char why[PATH_BYTES];
     int trace_descriptor = trace_new();
-    uint64_t life = name->numbers[1];
+    uint64_t process = name->numbers[1];
     pid_t child = fork_child();
     if (child == 0) {
         recorder_start(root, trace_descriptor);
         if (name->numbers[0] == 0)
-            live_j3(root, life, promised);
+            work_j3(root, process, promised);
         else
-            live(root, name->numbers[0], life, seed_of(name, 4), promised);
+            work(root, name->numbers[0], process, seed_of(name, 4), promised);
         _exit(0);
     }
-    run.lives++;
+    run.processes++;
     if (wait_for(child, true, name)) {
         struct trace trace = trace_read(trace_descriptor);
         explore(&trace, medium, promised, name, 0);
@@ -448,17 +449,18 @@ static void run_world(uint64_t world)
 {
     char root[PATH_BYTES];
     struct image_name name = {.numbers = {world}, .count = 1};
-    int place = 0, lives_max = world == 0 ? 2 : LIVES_MAX;
+    int place = 0, processes_max = world == 0 ? 2 : PROCESSES_MAX;
     struct promised *promised = calloc(1, sizeof *promised);
     lk_assert(promised != NULL);
     new_directory(root, "live", place);
     struct medium *medium = medium_open(root, run.lie);
-    for (int life = 0;
-         life < lives_max && run.failures == 0 && (run.replay.count != 0 || run.images < run.images_wanted); life++) {
-        struct image_name now = name_below(&name, (uint64_t)life);
-        if (run.replay.count != 0 && (uint64_t)life > run.replay.numbers[1]) break;
-        run_life(root, medium, promised, &now);
-        if (world == 0 || life == 0 || seed_of(&now, 5) % 3 == 0)
+    for (int process = 0;
+         process < processes_max && run.failures == 0 && (run.replay.count != 0 || run.images < run.images_wanted);
+         process++) {
+        struct image_name now = name_below(&name, (uint64_t)process);
+        if (run.replay.count != 0 && (uint64_t)process > run.replay.numbers[1]) break;
+        record_process(root, medium, promised, &now);
+        if (world == 0 || process == 0 || seed_of(&now, 5) % 3 == 0)
             continue; /* kill -9: the cache keeps all unflushed data */
         place = 1 - place;
         new_directory(root, "live", place);
@@ -506,7 +508,7 @@ static int canary(void)
 static int usage(void)
 {
     fprintf(stderr,
-            "usage: powercut [--images N] [--first-seed S] [--every K] [--canary | --replay WORLD/LIFE/POINT...]\n");
+            "usage: powercut [--images N] [--first-seed S] [--every K] [--canary | --replay WORLD/PROCESS/POINT...]\n");
     return 2;
 }
 
@@ -591,12 +593,12 @@ int main(int count, char **words)
     } else {
         printf("first seed %" PRIu64 "\n", run.world_first);
         run_worlds();
-        printf("%" PRIu64 " lives: %" PRIu64 " steps acknowledged, %" PRIu64 " installs, the base moved %" PRIu64
+        printf("%" PRIu64 " processes: %" PRIu64 " steps acknowledged, %" PRIu64 " installs, the base moved %" PRIu64
                " times\n%" PRIu64 " images, %" PRIu64 " of them in a recovery; %" PRIu64 " failed\n",
-               run.lives, run.acknowledged, run.installs, run.bases_moved, run.images, run.images_in_recovery,
+               run.processes, run.acknowledged, run.installs, run.bases_moved, run.images, run.images_in_recovery,
                run.failures);
         bool enough = run.images < 5000 || (run.installs > 0 && run.bases_moved > 0);
-        if (!enough) printf("the lives reached too little to say anything\n");
+        if (!enough) printf("the processes reached too little to say anything\n");
         status = run.failures != 0 || !enough;
     }
     if (run.failures == 0 || is_canary)

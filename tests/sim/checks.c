@@ -6,7 +6,7 @@
  *   A8        replicas are equal
  *   A9        a majority holds each committed entry
  *   A10, A11  shared memory shows only real messages, and observers get only committed commands
- *   A12       a cluster is founded once
+ *   A12       a cluster is bootstrapped once
  *   A18       ticks are of the right kind
  * Each check examines only the changes since the previous check, so the cost is proportional to those changes. The
  * checks read the internal state of nodes, but never change that state. */
@@ -90,12 +90,12 @@ struct truth {
     raft_term said[SIM_NODES_MAX];                  /* highest term in any message */
     struct said told[SIM_NODES_MAX][SIM_NODES_MAX]; /* acks: from, to */
     struct asked asked[SIM_NODES_MAX];
-    struct array chain[SIM_NODES_MAX];       /* uint32_t crc by index: the entries seen on this node, in this life */
-    struct raft_configuration configuration; /* the newest that is committed; empty before the first birth */
+    struct array chain[SIM_NODES_MAX]; /* uint32_t crc by index: the entries seen on this node, in this incarnation */
+    struct raft_configuration configuration; /* the newest that is committed; empty before the first bootstrap */
     raft_index chain_last[SIM_NODES_MAX];
     struct map attempts; /* payload hash -> allowed copies in the log, minus actual copies */
     struct map queries;  /* (position, query) -> reply hash */
-    uint64_t cluster_id; /* from the first complete birth record; 0 = none yet */
+    uint64_t cluster_id; /* from the first complete bootstrap record; 0 = none yet */
     uint64_t turns;
 };
 
@@ -223,8 +223,8 @@ static void note_log(struct member *m)
 /* A9: whether node m reports the committed entry `index` as durable. If the node is down, its last report counts. */
 static bool holds_durably(const struct member *m, raft_index index, uint32_t crc)
 {
-    bool lives = m->host.node != NULL && m->host.node->raft != NULL;
-    raft_index durable = lives ? raft_durable_index(m->host.node->raft) : m->died_durable;
+    bool is_up = m->host.node != NULL && m->host.node->raft != NULL;
+    raft_index durable = is_up ? raft_durable_index(m->host.node->raft) : m->died_durable;
     return durable >= index && *ITEM(m->world->truth->chain[m->i], index, uint32_t) == crc;
 }
 
@@ -477,7 +477,7 @@ static void note_role(struct member *m)
 
 void checks_dies(struct member *m)
 {
-    if (node_birth_is_again(m->host.node)) checks_wiped(m); /* the new id was only in memory; see restarts.c */
+    if (node_bootstrap_is_again(m->host.node)) checks_wiped(m); /* the new id was only in memory; see restarts.c */
     if (m->host.node->raft == NULL) return;
     struct raft_status status;
     raft_status_read(m->host.node->raft, &status);
@@ -539,7 +539,7 @@ void checks_forget_from(struct world *world, log_position position)
 }
 
 /* Forget all entries after those that the survivor keeps. Their terms, indexes and positions will be used again. */
-void checks_new_life(struct member *m)
+void checks_new_incarnation(struct member *m)
 {
     struct truth *truth = m->world->truth;
     raft_index kept = committed_here(m);
@@ -556,7 +556,7 @@ void checks_new_life(struct member *m)
         if (applied->there && applied->index <= kept) break;
     }
     checks_forget_from(m->world, last + 1);
-    machine_changes_new_life(m->world, kept);
+    machine_changes_new_incarnation(m->world, kept);
     struct array *forgotten[] = {&truth->leaders, &truth->votes[m->i]};
     for (unsigned i = 0; i < 2; i++) {
         free(forgotten[i]->items);
@@ -575,7 +575,7 @@ void checks_new_life(struct member *m)
     m->died_durable = kept;
 }
 
-/* Check A6 and A7 when the node's log opens: at a start, at birth, or after peers have repaired damage. */
+/* Check A6 and A7 when the node's log opens: at a start, at bootstrap, or after peers have repaired corruption. */
 static void check_memory(struct member *m)
 {
     struct world *world = m->world;
@@ -606,20 +606,20 @@ static void check_memory(struct member *m)
 static void check_cluster(struct member *m)
 {
     struct truth *truth = m->world->truth;
-    uint64_t id = m->host.node->identity.birth.cluster_id;
+    uint64_t id = m->host.node->identity.bootstrap.cluster_id;
     if (truth->cluster_id == 0) truth->cluster_id = id;
     if (id != truth->cluster_id)
-        world_violated(m->world, "A12: n%u is in cluster %016llx, which was founded beside %016llx", m->i + 1,
+        world_violated(m->world, "A12: n%u is in cluster %016llx, which was bootstrapped beside %016llx", m->i + 1,
                        (unsigned long long)id, (unsigned long long)truth->cluster_id);
 }
 
 void checks_turned(struct member *m)
 {
     struct truth *truth = m->world->truth;
-    if (m->host.node->raft == NULL) return; /* the node is not born, or the log is not open */
-    if (!m->seen.alive) check_cluster(m);
-    if (!m->seen.alive) check_memory(m);
-    m->seen.alive = true;
+    if (m->host.node->raft == NULL) return; /* the node is not bootstrapped, or the log is not open */
+    if (!m->seen.operational) check_cluster(m);
+    if (!m->seen.operational) check_memory(m);
+    m->seen.operational = true;
     rot_survived(m);
     note_log(m);
     note_role(m);
@@ -637,7 +637,7 @@ void checks_started(struct member *m)
     if (m->id == 0) m->id = m->host.node->identity.member_id;
     if (m->id != m->host.node->identity.member_id) world_violated(world, "n%u has forgotten who it is", m->i + 1);
     if (m->host.node->raft == NULL && m->died_term != 0 && !node_repair_runs(m->host.node))
-        world_violated(world, "A7: n%u has forgotten its birth", m->i + 1);
+        world_violated(world, "A7: n%u has forgotten its bootstrap", m->i + 1);
     checks_turned(m);
 }
 
@@ -747,7 +747,7 @@ static void check_pulled_entry(struct member *m, const struct entry_header *head
 {
     struct truth *truth = m->world->truth;
     if (entry_body_check(entry, header) != 0)
-        world_violated(m->world, "A10: n%u pulls entry %llu, and its body is damaged", m->i + 1,
+        world_violated(m->world, "A10: n%u pulls entry %llu, and its body is corrupt", m->i + 1,
                        (unsigned long long)header->index);
     for (uint32_t at = *ITEM(truth->heads, header->index, uint32_t); at != 0;) {
         const struct entry_seen *seen = ITEM(truth->seen, at - 1, struct entry_seen);
@@ -814,10 +814,10 @@ void checks_shared(struct member *m, const struct transport_message *received)
     unsigned i = from == NULL ? TRACE_WORLD : from->i;
     if (message->to != m->id || message->from != received->member_id)
         world_violated(world, "A10: n%u finds a message in memory that is not for it", m->i + 1);
-    bool lives = from != NULL && from->host.node != NULL && from->host.node->raft != NULL;
+    bool is_up = from != NULL && from->host.node != NULL && from->host.node->raft != NULL;
     /* A running process's ring shows the current role. A dead process's ring keeps the old role, even after a
      * restart. */
-    if (lives && message->type != RAFT_APPEND_ENTRIES_RESPONSE && from->seen.role_term == message->term &&
+    if (is_up && message->type != RAFT_APPEND_ENTRIES_RESPONSE && from->seen.role_term == message->term &&
         (!raft_is_leader(from->host.node->raft) || raft_current_term(from->host.node->raft) != message->term))
         world_violated(world, "A10: n%u follows the ring of n%u, which does not lead in term %llu", m->i + 1, i + 1,
                        (unsigned long long)message->term);
@@ -826,7 +826,7 @@ void checks_shared(struct member *m, const struct transport_message *received)
         world_violated(world, "A10: n%u follows a ring, or counts acks, in term %llu, which another one leads",
                        m->i + 1, (unsigned long long)message->term);
     /* A client's request can seal a full entry before the leader's turn, so record the leader's log now. */
-    if (lives) note_log(&world->members[i]);
+    if (is_up) note_log(&world->members[i]);
     switch (message->type) {
     case RAFT_APPEND_ENTRIES:
         trace_event(&world->trace, world->now_ns, m->i, TRACE_PULL, i, message->term, append->prev_log_index,

@@ -29,12 +29,12 @@ struct call {
     uint32_t operation;
     uint64_t timeout_ns;
     uint64_t arrived_ns;
-    unsigned life;          /* world.lives when the call was answered */
-    uint64_t told_id;       /* the cluster's id when the call was answered */
-    raft_index min_index;   /* sent with the query */
-    uint64_t cluster_id;    /* sent beside min_index; 0 = none */
-    unsigned min_life;      /* world.lives when the client was told of min_index */
-    raft_index floor_index; /* promised by a read's level */
+    unsigned incarnation;     /* world.incarnations when the call was answered */
+    uint64_t told_id;         /* the cluster's id when the call was answered */
+    raft_index min_index;     /* sent with the query */
+    uint64_t cluster_id;      /* sent beside min_index; 0 = none */
+    unsigned min_incarnation; /* world.incarnations when the client was told of min_index */
+    raft_index floor_index;   /* promised by a read's level */
     /* The call's result. */
     int error;
     int32_t code;
@@ -46,11 +46,11 @@ struct call {
 
 struct operation {
     struct workload_operation what;
-    uint16_t kind; /* enum command_kind; not 0 = a session command */
-    unsigned life; /* world.lives when the operation began */
+    uint16_t kind;        /* enum command_kind; not 0 = a session command */
+    unsigned incarnation; /* world.incarnations when the operation began */
     uint64_t session, seq;
-    unsigned session_life; /* world.lives when the session was opened */
-    uint64_t command_hash; /* as checks.c sees the command */
+    unsigned session_incarnation; /* world.incarnations when the session was opened */
+    uint64_t command_hash;        /* as checks.c sees the command */
     uint32_t calls;
     uint32_t travelling; /* calls on their way to a node */
     uint32_t possible;   /* calls that may have put the command into the log */
@@ -169,10 +169,10 @@ static void call(struct world *world, struct client *client)
     c->operation = client->operation;
     c->timeout_ns = world->now_ns + world->plan.client_timeout_ns;
     if (operation->what.has_min_index) {
-        bool is_old = client->told_life != world->lives;
+        bool is_old = client->told_incarnation != world->incarnations;
         c->min_index = (is_old ? client->told_index : world->floor_index) + operation->what.entries_ahead;
         c->cluster_id = client->told_cluster_id;
-        c->min_life = client->told_life;
+        c->min_incarnation = client->told_incarnation;
     }
     c->outcome = operation->seq != 0 && operation->calls++ > 0 && random_chance(&world->random, 1, 4);
     if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* down or overloaded */
@@ -197,8 +197,8 @@ static void begin(struct world *world, struct client *client)
     struct operation *operation = &world->operations[client->operation];
     memset(operation, 0, sizeof *operation);
     operation->called_ns = world->now_ns;
-    operation->life = world->lives;
-    operation->session_life = client->session_life;
+    operation->incarnation = world->incarnations;
+    operation->session_incarnation = client->session_incarnation;
     operation->floor_position = world->floor_position;
     operation->floor_index = world->floor_index;
     if (client->has_sessions && client->session == 0) {
@@ -207,7 +207,8 @@ static void begin(struct world *world, struct client *client)
         operation->kind = random_chance(&world->random, 1, 3) ? COMMAND_SESSION_CLOSE : COMMAND_SESSION_KEEP;
         operation->session = client->session;
     } else {
-        uint32_t number = client->operation + world->lives * WORKLOAD_WINDOW; /* no key of an older life */
+        uint32_t number =
+            client->operation + world->incarnations * WORKLOAD_WINDOW; /* no key of an older incarnation */
         workload_make(world->workload, &world->random, &world->plan, number, &operation->what);
         if (client->has_sessions && !operation->what.query && !operation->what.is_of_operator) {
             operation->session = client->session;
@@ -247,22 +248,23 @@ static void end(struct world *world, struct client *client, bool known, bool non
         const struct call *c = &world->calls[client->call];
         client->told_index = c->index;
         client->told_cluster_id = c->told_id;
-        client->told_life = c->life;
+        client->told_incarnation = c->incarnation;
         if (operation->kind == COMMAND_SESSION_OPEN) {
-            client->session_life = c->life;
+            client->session_incarnation = c->incarnation;
             if (c->reply_bytes != sizeof client->session)
                 world_violated(world, "L2: a session is opened without an id");
             memcpy(&client->session, c->reply, sizeof client->session);
             client->seq = 0;
         }
         workload_understand(world->workload, &operation->what, c->code, c->reply, c->reply_bytes);
-        /* Each life has its own keys, and histories are judged by key. So an operation that began in an older life and ended in
+        /* Each incarnation has its own keys, and histories are judged by key. So an operation that began in an older incarnation and ended in
          * this one enters no history as known. */
-        operation->what.seen.known = c->life == operation->life;
-        if (operation->what.query && c->life != operation->life) operation->what.has_history = false;
+        operation->what.seen.known = c->incarnation == operation->incarnation;
+        if (operation->what.query && c->incarnation != operation->incarnation) operation->what.has_history = false;
         if (operation->what.consistency == NODE_BOUNDED_STALE) operation->what.seen.called_ns = oldest_ns(world, c);
-        if (c->life == world->lives && c->position > world->floor_position) world->floor_position = c->position;
-        if (c->life == world->lives) told(world, c->index);
+        if (c->incarnation == world->incarnations && c->position > world->floor_position)
+            world->floor_position = c->position;
+        if (c->incarnation == world->incarnations) told(world, c->index);
         world->applied_operations++;
         /* A node may answer LOCAL and BOUNDED_STALE reads alone, so those reads show no progress. */
         if (operation->what.consistency == NODE_LINEARIZABLE || operation->what.consistency == NODE_FOLLOWER)
@@ -347,7 +349,7 @@ static void answered(struct world *world, uint32_t number, int error, int32_t co
     trace_event(&world->trace, world->now_ns, c->node, TRACE_ANSWER, c->client, number, (uint64_t)(int64_t)error, index,
                 position, (uint64_t)(int64_t)code);
     c->state = CALL_ENDED;
-    c->life = world->lives;
+    c->incarnation = world->incarnations;
     c->told_id = node_cluster_id(world->members[c->node].host.node);
     c->error = error;
     c->code = code;
@@ -380,21 +382,22 @@ static bool leaves(const struct member *m)
     return sim_disk_powered(m->host.disk); /* after a power cut in this turn, no answer leaves the node */
 }
 
-/* L2: a session works only in the life of the cluster in which it was opened. */
+/* L2: a session works only in the incarnation of the cluster in which it was opened. */
 static void check_session(struct world *world, const struct operation *operation, uint64_t call)
 {
-    if (operation->session != 0 && operation->session_life != world->lives)
-        world_violated(world, "L2: call %llu is answered in session %016llx, which another life of the cluster opened",
+    if (operation->session != 0 && operation->session_incarnation != world->incarnations)
+        world_violated(world,
+                       "L2: call %llu is answered in session %016llx, which another incarnation of the cluster opened",
                        (unsigned long long)call, (unsigned long long)operation->session);
 }
 
-/* L3. A min_index of an older life is refused, and no other min_index is. */
-static void check_life(struct world *world, const struct call *c, uint64_t call, int error)
+/* L3. A min_index of an older incarnation is refused, and no other min_index is. */
+static void check_incarnation(struct world *world, const struct call *c, uint64_t call, int error)
 {
-    bool is_old = c->min_index != 0 && c->cluster_id != 0 && c->min_life != world->lives;
+    bool is_old = c->min_index != 0 && c->cluster_id != 0 && c->min_incarnation != world->incarnations;
     if ((error == 0 && is_old) || (error == LOCKSTEP_ENOTFOUND && !is_old))
-        world_violated(world, "L3: query %llu asked for entry %llu of %s life, and is %s", (unsigned long long)call,
-                       (unsigned long long)c->min_index, is_old ? "an older" : "this",
+        world_violated(world, "L3: query %llu asked for entry %llu of %s incarnation, and is %s",
+                       (unsigned long long)call, (unsigned long long)c->min_index, is_old ? "an older" : "this",
                        error == 0 ? "answered" : "refused");
 }
 
@@ -478,7 +481,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
      * that to a LOCAL read, which asks no leader. */
     bool counts = operation->what.consistency != NODE_LOCAL || !m->lost_skip_promise;
     if (answer->error == 0 && counts && world->shown.index < answer->index) world->shown.index = answer->index;
-    check_life(world, c, tag, answer->error);
+    check_incarnation(world, c, tag, answer->error);
     answered(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->body,
              (uint32_t)answer->body_bytes);
 }
@@ -553,7 +556,7 @@ void clients_arrive(struct world *world, struct member *m)
                                    .query_bytes = what->payload_bytes};
         c->floor_index = what->consistency == NODE_LOCAL ? 0 : floor_at(world, oldest_ns(world, c));
         rc = node_query(m->host.node, &query, forward && what->consistency == NODE_LINEARIZABLE, number);
-        if (rc != 0) check_life(world, c, number, rc);
+        if (rc != 0) check_incarnation(world, c, number, rc);
     } else {
         struct node_command command = {.kind = operation->kind,
                                        .session = operation->session,
@@ -596,9 +599,9 @@ void clients_node_died(struct world *world, struct member *m)
     }
 }
 
-void clients_new_life(struct world *world)
+void clients_new_incarnation(struct world *world)
 {
-    world->lives++;
+    world->incarnations++;
     keeper_forget(world);
     while (world->floor_count > 0 && world->floors[world->floor_count - 1].index > checks_committed(world))
         world->floor_count--;

@@ -20,7 +20,7 @@ static int64_t clocks_majority_offset_ns(const struct member *leader, bool after
         voters++;
         if (ever)
             offsets_ns[count++] = m->wall_offset_ns_max;
-        else if (m->id == v->id && m->host.node != NULL && m->seen.alive && !m->given_up)
+        else if (m->id == v->id && m->host.node != NULL && m->seen.operational && !m->given_up)
             offsets_ns[count++] = m->host.wall_offset_ns;
     }
     for (unsigned i = 0; i < count; i++) {

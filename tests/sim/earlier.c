@@ -2,9 +2,9 @@
 /* earlier.c - puts back an older copy of a member's data directory, or of one file (I1, I3).
  * The copy is made while the member runs. Later the process dies, and a node starts on the copy. That node gets no
  * turn, and the usual checks do not see it. The copy must be refused:
- *   one file    by the start, if another start has completed since the copy. A journal with a damaged frame is
- *               exempt: that frame may be the newest, so an older journal looks the same as a damaged journal.
- *   all files   by a peer's answer to the hello, if the peer has seen a newer start or an ack of an entry that
+ *   one file    by the start, if another start has completed since the copy. A journal with a corrupt frame is
+ *               exempt: that frame may be the newest, so an older journal looks the same as a corrupt journal.
+ *   all files   by a peer's answer to the handshake, if the peer has seen a newer start or an ack of an entry that
  *               the copy lacks. If the node reaches no such peer, the copy cannot be detected and need not be.
  * Then the newest files are put back, and the member goes on. */
 #include <stdio.h>
@@ -46,9 +46,10 @@ void earlier_forget(struct world *world)
 static void keep(struct world *world, struct member *m)
 {
     bool complete = false;
-    if (m->host.node == NULL || !m->seen.alive || !m->was_member) return;
+    if (m->host.node == NULL || !m->seen.operational || !m->was_member) return;
     struct earlier *earlier = &world->earlier;
-    *earlier = (struct earlier){.i = m->i, .id = m->id, .lives = world->lives, .disk = sim_disk_copy(m->host.disk)};
+    *earlier = (struct earlier){
+        .i = m->i, .id = m->id, .incarnations = world->incarnations, .disk = sim_disk_copy(m->host.disk)};
     earlier->kv = sim_kv_copy(m->host.kv, earlier->disk);
     earlier->start = newest_start(earlier->disk, m->i, &complete);
     earlier->last = raft_last_index(m->host.node->raft);
@@ -69,8 +70,8 @@ static void put(struct member *m, const struct sim_disk *disk, const struct sim_
     if (what == ALL_FILES || what == DATA) sim_kv_put_back(m->host.kv, kv);
 }
 
-/* Whether the header of a frame in this member's journal is damaged. */
-static bool has_damaged_frame(struct member *m)
+/* Whether the header of a frame in this member's journal is corrupt. */
+static bool has_corrupt_frame(struct member *m)
 {
     char path[32];
     uint64_t bytes = 0;
@@ -91,7 +92,7 @@ static void one_file(struct world *world, struct member *m, unsigned what)
 {
     char why[NODE_WHY_BYTES_MAX] = "";
     put(m, world->earlier.disk, world->earlier.kv, what);
-    bool excused = what == JOURNAL && has_damaged_frame(m);
+    bool excused = what == JOURNAL && has_corrupt_frame(m);
     int rc = world_try(world, m->i, why);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_EARLIER, what, (uint64_t)(int64_t)rc);
     if (rc != LOCKSTEP_ECORRUPT && !excused)
@@ -101,30 +102,30 @@ static void one_file(struct world *world, struct member *m, unsigned what)
 }
 
 /* How often the copied member has greeted node i. Returns 0 unless node i knows of state that the copy lacks. */
-static uint64_t hellos(const struct world *world, unsigned i)
+static uint64_t handshakes(const struct world *world, unsigned i)
 {
     const struct earlier *earlier = &world->earlier;
     const struct member *peer = &world->members[i];
-    if (i == earlier->i || peer->host.node == NULL || !peer->seen.alive) return 0;
+    if (i == earlier->i || peer->host.node == NULL || !peer->seen.operational) return 0;
     unsigned number = node_peer_of(peer->host.node, earlier->id);
     if (number == RAFT_MEMBERS_MAX) return 0;
     const struct node_peer *known = node_peer_at(peer->host.node, number);
     bool knows = boot_counter(known->boot_seen) > earlier->start || known->acked > earlier->last;
-    return knows ? known->hello_number : 0;
+    return knows ? known->handshake_number : 0;
 }
 
 static void all_files(struct world *world, struct member *m)
 {
     uint64_t before[SIM_NODES_MAX];
     char why[NODE_WHY_BYTES_MAX] = "";
-    for (unsigned i = 0; i < world->plan.nodes; i++) before[i] = hellos(world, i);
+    for (unsigned i = 0; i < world->plan.nodes; i++) before[i] = handshakes(world, i);
     put(m, world->earlier.disk, world->earlier.kv, ALL_FILES);
     int rc = world_try(world, m->i, why);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_EARLIER, ALL_FILES, (uint64_t)(int64_t)rc);
     if (rc != 0 && rc != LOCKSTEP_ECORRUPT)
         world_violated(world, "n%u cannot be started on a copy: error %d: %s", m->i + 1, rc, why);
     for (unsigned i = 0; i < world->plan.nodes; i++)
-        if (rc == 0 && hellos(world, i) > before[i])
+        if (rc == 0 && handshakes(world, i) > before[i])
             world_violated(world, "I1: n%u goes on in an older copy of its directory, though n%u knows what it lacks",
                            m->i + 1, i + 1);
     if (rc != 0) world->put_back++;
@@ -133,7 +134,8 @@ static void all_files(struct world *world, struct member *m)
 void earlier_happen(struct world *world, struct member *m)
 {
     struct earlier *earlier = &world->earlier;
-    if (earlier->disk != NULL && (world->members[earlier->i].id != earlier->id || earlier->lives != world->lives))
+    if (earlier->disk != NULL &&
+        (world->members[earlier->i].id != earlier->id || earlier->incarnations != world->incarnations))
         earlier_forget(world); /* the copied member is gone */
     if (earlier->disk != NULL) m = &world->members[earlier->i];
     if (m == world->survivor.m || m->full_until_ns != 0 || (world->rot.on && world->rot.i == m->i)) return;

@@ -325,7 +325,7 @@ void faults_work(struct world *world)
             if (world->partitions[from][to].until_ns != 0 && world->partitions[from][to].until_ns <= world->now_ns)
                 heal(world, from, to);
     rot_work(world);
-    life_work(world);
+    incarnation_work(world);
     admin_work(world);
     for (unsigned kind = 0; kind < FAULTS; kind++) {
         if (world->fault_due_ns[kind] > world->now_ns) continue;
@@ -378,10 +378,10 @@ void faults_end(struct world *world)
         world->net, &(struct sim_net_faults){.delay_ns_min = plan->delay_ns_min, .delay_ns_max = plan->delay_ns_max});
     sim_links_faults_set(
         world->links, &(struct sim_link_faults){.delay_ns_min = plan->bell_ns_min, .delay_ns_max = plan->bell_ns_max});
-    bool all_born = true;
+    bool all_bootstrapped = true;
     rot_end(world);
     if (world->survivor.m != NULL) mend(world, world->survivor.m); /* `recover` needs space */
-    life_end(world);
+    incarnation_end(world);
     defects_end(world);
     world->to_diverge = NULL;
     world->diverges_replays = false;
@@ -389,12 +389,12 @@ void faults_end(struct world *world)
         mend(world, &world->members[from]);
         world->members[from].slow_until_ns = 0;
         if (from < plan->listed && world->members[from].starts > 0 && !world->members[from].was_member)
-            all_born = false;
+            all_bootstrapped = false;
         for (unsigned to = 0; to < plan->nodes; to++)
             if (world->partitions[from][to].until_ns != 0) heal(world, from, to);
     }
     /* Give up no node during a change of members: the leader relies on the members that answered a heartbeat ago. */
-    bool may_lose = first && all_born && !members_change_runs(world);
+    bool may_lose = first && all_bootstrapped && !members_change_runs(world);
     unsigned lost = may_lose ? (unsigned)random_below(&world->random, (plan->listed + 1) / 2) : 0;
     for (unsigned k = 0; k < lost; k++) {
         struct member *m = &world->members[random_below(&world->random, plan->nodes)];

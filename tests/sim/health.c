@@ -10,7 +10,7 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
 {
     switch (problem->code) {
     case PROBLEM_ADDRESS_DIFFERS: /* members.c moves members, and leaves their files as they are */
-    case PROBLEM_DISK_DAMAGED:
+    case PROBLEM_DISK_CORRUPT:
     case PROBLEM_MACHINE_IMPAIRED:
     case PROBLEM_CLOCK_WRONG:
     case PROBLEM_LOG_TIME_AHEAD:
@@ -25,7 +25,7 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
  * microseconds that a turn lasts. */
 static bool member_is_left(const struct member *m)
 {
-    return m->host.node != NULL && m->seen.alive && !m->given_up && checks_role(m->world, m->i) != 0;
+    return m->host.node != NULL && m->seen.operational && !m->given_up && checks_role(m->world, m->i) != 0;
 }
 
 static bool is_serving_voter(const struct member *m)

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* incarnation.c - a majority is lost for good, and a survivor begins a new life of the cluster (storage/incarnation.h).
+/* incarnation.c - a majority is lost for good, and a survivor begins a new incarnation of the cluster (storage/incarnation.h).
  *   majority_lost   the survivor stops, and falls behind while the other nodes go on
- *   life_work       the other nodes lose their directories. The survivor runs `recover` until an attempt succeeds;
+ *   incarnation_work       the other nodes lose their directories. The survivor runs `recover` until an attempt succeeds;
  *                   the power may fail at any disk operation
  *   then            the survivor starts, and members.c admits the emptied nodes
- * An interrupted attempt has either begun the new life completely or changed nothing.
+ * An interrupted attempt has either begun the new incarnation completely or changed nothing.
  * Clients and observers keep running. Half of the clients with sessions restart when the survivor stops, and the rest
- * when the new life begins. So both lives open sessions at the same positions. */
+ * when the new incarnation begins. So both incarnations open sessions at the same positions. */
 #include <stdio.h>
 #include <string.h>
 
@@ -31,7 +31,7 @@ static void directory_look(struct member *m, struct inspect_view *ret)
     if (rc != 0) world_violated(m->world, "n%u cannot be looked at: error %d: %s", m->i + 1, rc, why);
     const struct inspect_issue *issues = inspect_issues(inspection, &count);
     if (count != 0)
-        world_violated(m->world, "n%u is damaged after its process died: %s: %s", m->i + 1, issues[0].file,
+        world_violated(m->world, "n%u is corrupt after its process died: %s: %s", m->i + 1, issues[0].file,
                        issues[0].text);
     *ret = *inspect_view(inspection);
     inspect_close(inspection);
@@ -66,8 +66,8 @@ static int recover(struct member *m)
     return rc;
 }
 
-/* Make one attempt to recover. Returns true if the new life has begun. */
-static bool life_begins(struct member *m)
+/* Make one attempt to recover. Returns true if the new incarnation has begun. */
+static bool incarnation_begins(struct member *m)
 {
     static struct inspect_view before, after;
     struct world *world = m->world;
@@ -80,17 +80,18 @@ static bool life_begins(struct member *m)
     if (power_cut) sim_disk_power_on(m->host.disk);
     world_disarm(m);
     directory_look(m, &after);
-    bool begun = after.configuration.configuration.life > before.configuration.configuration.life;
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_LIFE, begun, power_cut, after.last, after.hard_state.term);
+    bool begun = after.configuration.configuration.incarnation > before.configuration.configuration.incarnation;
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_INCARNATION, begun, power_cut, after.last,
+                after.hard_state.term);
     if (rc == 0 && !begun) world_violated(world, "n%u is told that it goes on alone, and does not", m->i + 1);
-    if (after.identity.birth.cluster_id != before.identity.birth.cluster_id)
-        world_violated(world, "n%u has another birth record after a recovery", m->i + 1);
+    if (after.identity.bootstrap.cluster_id != before.identity.bootstrap.cluster_id)
+        world_violated(world, "n%u has another bootstrap record after a recovery", m->i + 1);
     if (!begun && (after.last != before.last || after.commit != before.commit ||
                    after.hard_state.term != before.hard_state.term || after.hard_state.vote != before.hard_state.vote))
         world_violated(world, "n%u is changed by a recovery that was interrupted", m->i + 1);
     if (begun && (after.commit != after.last || after.configuration.configuration.member_count != 1 ||
                   after.last <= before.last || after.hard_state.term != after.last_term))
-        world_violated(world, "n%u has begun half of a new life", m->i + 1);
+        world_violated(world, "n%u has begun half of a new incarnation", m->i + 1);
     return begun;
 }
 
@@ -122,7 +123,7 @@ static void others_lost(struct world *world)
     world->survivor.due_ns = world->now_ns + random_between(&world->random, SIM_MS, 2 * SIM_S);
 }
 
-void life_work(struct world *world)
+void incarnation_work(struct world *world)
 {
     struct survivor *survivor = &world->survivor;
     struct member *m = survivor->m;
@@ -132,18 +133,18 @@ void life_work(struct world *world)
         if (!world->rot.on) others_lost(world);
         return;
     }
-    if (!life_begins(m)) return;
+    if (!incarnation_begins(m)) return;
     survivor->m = NULL;
-    checks_new_life(m);
-    clients_new_life(world);
+    checks_new_incarnation(m);
+    clients_new_incarnation(world);
     clients_start_anew(world, 1);
     m->restart_ns = survivor->due_ns;
 }
 
-void life_end(struct world *world)
+void incarnation_end(struct world *world)
 {
     while (world->survivor.m != NULL) {
         world->survivor.due_ns = world->now_ns;
-        life_work(world);
+        incarnation_work(world);
     }
 }

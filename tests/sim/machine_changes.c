@@ -134,7 +134,7 @@ void machine_changes_commit(struct member *m, const struct machine_record *recor
     if (skips) machine_changes_add_copies(m, record, d);
 }
 
-void machine_changes_new_life(struct world *world, raft_index kept)
+void machine_changes_new_incarnation(struct world *world, raft_index kept)
 {
     if (world->shown.index > kept) world->shown.index = kept;
     while (world->machine_change_count > 0 && world->machine_changes[world->machine_change_count - 1].is.index > kept) {

@@ -33,7 +33,8 @@ struct options {
 /* Shared with the workers. */
 struct shared {
     _Atomic uint64_t next; /* the next seed, counted from the first */
-    _Atomic uint64_t done, failed, undecided, repaired, healed, put_back, operations, committed, starts, steps, lives;
+    _Atomic uint64_t done, failed, undecided, repaired, healed, put_back, operations, committed, starts, steps,
+        incarnations;
     _Atomic uint64_t simulated_us, cpu_us, recovery_us_max;
     _Atomic uint64_t sharing; /* seeds in which nodes share memory */
     _Atomic uint64_t pulled, beats, page_acks, lapped, falls;
@@ -131,7 +132,7 @@ static void seed_run(uint64_t seed)
     shared->hash += trace_hash(0, pair, sizeof pair);
     shared->undecided += result.undecided;
     shared->repaired += result.repaired;
-    shared->lives += result.lives;
+    shared->incarnations += result.incarnations;
     shared->healed += result.healed;
     shared->put_back += result.put_back;
     shared->operations += result.operations;
@@ -182,7 +183,7 @@ static void canary_plan(struct sim_plan *plan, uint64_t seed)
     plan_spare_machine(plan);
     plan->nodes = 3;
     plan->lying_disk = true;
-    plan->faults_from_birth = false;
+    plan->faults_from_bootstrap = false;
     plan->fault_ns[FAULT_POWER_CUT] = 2 * SIM_S;
     plan->fault_ns[FAULT_ALL_DOWN] = 5 * SIM_S;
 }
@@ -256,12 +257,12 @@ static void summary(uint64_t real_us)
     uint64_t simulated_s = shared->simulated_us / 1000000;
     printf("%" PRIu64 " seeds, %" PRIu64 " failed; %" PRIu64 " simulated s in %" PRIu64 ".%" PRIu64 " s, %" PRIu64
            " a second and core; %" PRIu64 " starts, %" PRIu64 " entries, %" PRIu64 " repaired, %" PRIu64
-           " healed, %" PRIu64 " earlier files refused, %" PRIu64 " new lives, %" PRIu64
+           " healed, %" PRIu64 " earlier files refused, %" PRIu64 " new incarnations, %" PRIu64
            " operations; slowest recovery %" PRIu64 " ms; %" PRIu64 " histories undecided; hash %016" PRIx64 "\n",
            shared->done + shared->failed, (uint64_t)shared->failed, simulated_s, real_us / 1000000,
            real_us / 100000 % 10, shared->cpu_us > 0 ? shared->simulated_us / shared->cpu_us : 0,
            (uint64_t)shared->starts, (uint64_t)shared->committed, (uint64_t)shared->repaired, (uint64_t)shared->healed,
-           (uint64_t)shared->put_back, (uint64_t)shared->lives, (uint64_t)shared->operations,
+           (uint64_t)shared->put_back, (uint64_t)shared->incarnations, (uint64_t)shared->operations,
            shared->recovery_us_max / 1000, (uint64_t)shared->undecided, (uint64_t)shared->hash);
     printf("shared memory: %" PRIu64 " seeds; %" PRIu64 " entries pulled, %" PRIu64 " heartbeats, %" PRIu64
            " acks by slot; lapped %" PRIu64 " times, fell to TCP %" PRIu64 " times\n",

@@ -99,9 +99,9 @@ static int watch_peer_set(struct transport *t, unsigned peer, const char *name, 
     return watch_of(t)->inner->ops->peer_set(watch_of(t)->inner, peer, name, address);
 }
 
-static void watch_hello_set(struct transport *t, const struct transport_hello *hello)
+static void watch_handshake_set(struct transport *t, const struct transport_handshake *handshake)
 {
-    watch_of(t)->inner->ops->hello_set(watch_of(t)->inner, hello);
+    watch_of(t)->inner->ops->handshake_set(watch_of(t)->inner, handshake);
 }
 
 static void watch_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
@@ -144,7 +144,7 @@ static const struct transport_ops watch_ops = {
     .consume = watch_consume,
     .flush = watch_flush,
     .peer_set = watch_peer_set,
-    .hello_set = watch_hello_set,
+    .handshake_set = watch_handshake_set,
     .peer_status = watch_peer_status,
     .frames_refused = watch_frames_refused,
     .observers = watch_observers,
@@ -165,7 +165,7 @@ static void report(void *context, const char *text)
 }
 
 struct transport *memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
-                              const struct transport_hello *hello)
+                              const struct transport_handshake *handshake)
 {
     struct world *world = m->world;
     struct watch *watch = calloc(1, sizeof *watch);
@@ -174,7 +174,7 @@ struct transport *memory_open(struct member *m, struct transport *beneath, const
         .owner = *owner,
         .inner = beneath,
         .link = sim_link_open(world->links, m->i, world->plan.host[m->i], link_clock, m),
-        .hello = *hello,
+        .handshake = *handshake,
         .self = node_options_of(m->host.node)->self,
         .report_context = m,
         .report = report,

@@ -2,7 +2,7 @@
 /* observers.c - processes that follow a node's committed commands, with client/tail_reader.h over simulated links.
  * Observers dial any node of their host, pause, are lapped and are killed. The next process continues after the last
  * saved command, or elsewhere. A11: observers get the committed commands in order, each once. They save the cluster's
- * id with the position, and start over when the cluster begins a new life.
+ * id with the position, and start over when the cluster begins a new incarnation.
  *
  *   LOOKING -> GREETING [dial] -> FOLLOWING [granted] -> LOOKING [ended]     killed: LOOKING, as another process */
 #include <stdlib.h>
@@ -26,10 +26,10 @@ struct observer {
     uint64_t slow_ns_max; /* between two looks */
     struct local_link *link;
     unsigned connection;
-    unsigned node; /* the dialled node */
-    uint64_t life; /* that node's member.starts at the dial */
+    unsigned node;   /* the dialled node */
+    uint64_t starts; /* that node's member.starts at the dial */
     uint64_t cluster_id;
-    unsigned cluster_life; /* world.lives at the dial */
+    unsigned cluster_incarnation; /* world.incarnations at the dial */
     raft_member member;
     struct tail_reader reader;
     uint64_t lapped; /* the reader's laps that are already counted */
@@ -58,7 +58,7 @@ static struct member *whom(const struct observer *o)
 /* Whether the dialled process still runs. */
 static bool is_alive(const struct observer *o)
 {
-    return whom(o)->host.node != NULL && whom(o)->starts == o->life;
+    return whom(o)->host.node != NULL && whom(o)->starts == o->starts;
 }
 
 static void note(struct observer *o, enum trace_kind what, uint64_t number)
@@ -73,10 +73,10 @@ static void woken(void *context)
     (void)context; /* the observer's step follows anyway */
 }
 
-static int judge(void *context, unsigned connection, const struct local_hello *hello, struct local_reply *ret_reply,
-                 struct local_grant *ret_grant)
+static int judge(void *context, unsigned connection, const struct local_handshake *handshake,
+                 struct local_reply *ret_reply, struct local_grant *ret_grant)
 {
-    (void)context, (void)connection, (void)hello, (void)ret_reply, (void)ret_grant;
+    (void)context, (void)connection, (void)handshake, (void)ret_reply, (void)ret_grant;
     lk_unreachable(); /* an observer does not listen */
 }
 
@@ -192,7 +192,7 @@ static bool something_happens(struct observer *o)
 static bool may_be_found(const struct observer *o, const struct member *m)
 {
     if (m->i >= o->world->plan.nodes || o->world->plan.host[m->i] != o->host) return false;
-    if (m->host.node == NULL || !m->host.node->alive) return false;
+    if (m->host.node == NULL || !m->host.node->operational) return false;
     /* After the faults end, an observer dials only members that are not given up. */
     return o->world->faults_on || (!m->given_up && checks_role(o->world, m->i) != 0);
 }
@@ -206,9 +206,9 @@ static void dial(struct observer *o)
         struct member *m = &world->members[(first + n) % world->plan.nodes];
         if (!may_be_found(o, m)) continue;
         o->node = m->i;
-        o->life = m->starts;
+        o->starts = m->starts;
         o->cluster_id = node_cluster_id(m->host.node);
-        o->cluster_life = world->lives;
+        o->cluster_incarnation = world->incarnations;
         if (o->next_id != 0 && o->next_id != o->cluster_id) { /* a real tail ends here and is restarted */
             note(o, TRACE_OBSERVER_AGAIN, o->next);
             end(o);
@@ -216,8 +216,9 @@ static void dial(struct observer *o)
             return;
         }
         o->member = m->host.node->identity.member_id;
-        const struct local_hello hello = {.kind = LOCAL_OBSERVER, .cluster_id = o->cluster_id, .wanted_id = o->member};
-        if (o->link->ops->dial(o->link, &hello, &o->connection) != 0) return;
+        const struct local_handshake handshake = {
+            .kind = LOCAL_OBSERVER, .cluster_id = o->cluster_id, .wanted_id = o->member};
+        if (o->link->ops->dial(o->link, &handshake, &o->connection) != 0) return;
         o->state = GREETING;
         o->due_ns = SIM_NEVER;
         return;
@@ -248,8 +249,8 @@ static void hand_out(struct observer *o)
         if (o->next != 0 && record.position != o->next)
             world_violated(world, "A11: an observer of n%u is handed position %llu instead of %llu", o->node + 1,
                            (unsigned long long)record.position, (unsigned long long)o->next);
-        /* A dead process's ring may still show an older life, which the checks have forgotten. */
-        if (o->cluster_life == world->lives)
+        /* A dead process's ring may still show an older incarnation, which the checks have forgotten. */
+        if (o->cluster_incarnation == world->incarnations)
             checks_observed(is_alive(o) ? whom(o) : NULL, world, &record, o->reader.base.crc);
         if (o->handed[0] == 0) o->handed[0] = record.position;
         o->handed[1] = record.position;

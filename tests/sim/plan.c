@@ -99,7 +99,7 @@ static void plan_faults(struct sim_plan *plan, struct random *r)
         if (plan->nodes > SIM_NODES_MAX) plan->nodes = SIM_NODES_MAX;
     }
     plan->fault_length_ns_max = spread(r, 50 * SIM_MS, 8 * SIM_S);
-    plan->faults_from_birth = random_chance(r, 1, 4);
+    plan->faults_from_bootstrap = random_chance(r, 1, 4);
     plan->safety_ns = random_between(r, 8, 40) * SIM_S;
 }
 
@@ -185,20 +185,20 @@ static void plan_growth(struct sim_plan *plan, struct random *r)
     if (small && plan->fault_ns[FAULT_MEMBERS] != 0 && plan->nodes > 2 && plan->level == DURABILITY_LEVEL_FSYNC) {
         plan->listed = listed;
         plan->fault_ns[FAULT_MEMBERS] = members_ns;
-        plan->fault_ns[FAULT_ROT] = 0; /* a single member has no peer to repair damage */
+        plan->fault_ns[FAULT_ROT] = 0; /* a single member has no peer to repair corruption */
     }
     plan->hears = (unsigned)random_below(r, plan->listed);
 }
 
-/* Plan no new life at level memory, where a directory is not durable. */
-static void plan_lives(struct sim_plan *plan, struct random *r)
+/* Plan no new incarnation at level memory, where a directory is not durable. */
+static void plan_incarnations(struct sim_plan *plan, struct random *r)
 {
     if (plan->level != DURABILITY_LEVEL_FSYNC || plan->laps) return;
     plan_fault(plan, r, FAULT_MAJORITY);
     uint64_t members_ns = random_between(r, 300, 3000) * SIM_MS; /* an operator must admit the emptied nodes */
     if (plan->fault_ns[FAULT_MAJORITY] == 0) return;
     if (plan->fault_ns[FAULT_MEMBERS] == 0) plan->fault_ns[FAULT_MEMBERS] = members_ns;
-    if (plan->sessions_per_100 == 0) plan->sessions_per_100 = 50; /* clients carry sessions into the new life */
+    if (plan->sessions_per_100 == 0) plan->sessions_per_100 = 50; /* clients carry sessions into the new incarnation */
 }
 
 /* Plan outages that outlast a session, and shorten the sessions to fit. A third of these clusters have one node, which
@@ -216,7 +216,7 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
     plan->nodes = plan->listed = 1;
     plan->hears = plan->observers = 0;
     plan->shares_memory = false;
-    plan->fault_ns[FAULT_ROT] = 0; /* there is no peer to repair damage */
+    plan->fault_ns[FAULT_ROT] = 0; /* there is no peer to repair corruption */
 }
 
 static void plan_machine(struct sim_plan *plan, struct random *r)
@@ -248,15 +248,15 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan_faults(plan, &r);
     plan_clients(plan, &r);
     plan_level(plan, &r);
-    /* Rot needs peers to repair the damage, and flushes: without them a damaged frame may look like a torn frame. */
+    /* Rot needs peers to repair the corruption, and flushes: without them a corrupt frame may look like a torn frame. */
     if (plan->listed >= 3 && plan->level == DURABILITY_LEVEL_FSYNC) plan_fault(plan, &r, FAULT_ROT);
     random_seed(&r, ~seed); /* a separate stream keeps the seed's other choices unchanged */
     if (random_chance(&r, 1, 3)) plan->snapshot_age_ns = spread(&r, 1 * SIM_S, 20 * SIM_S);
     plan_hosts(plan, &r);
     plan_growth(plan, &r);
-    plan_lives(plan, &r);
+    plan_incarnations(plan, &r);
     plan->snapshot_look_ns = spread(&r, 100 * SIM_MS, 5 * SIM_S);
-    /* Take snapshots often, so that there are snapshots to damage. */
+    /* Take snapshots often, so that there are snapshots to corrupt. */
     if (plan->fault_ns[FAULT_ROT] != 0 && random_chance(&r, 2, 3)) plan->snapshot_after_bytes = spread(&r, 4096, 16384);
     random_seed(&r,
                 seed ^ UINT64_C(0x736c656570)); /* another separate stream, which keeps the choices above unchanged */
@@ -277,22 +277,22 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 
 void plan_print(const struct sim_plan *plan, FILE *to)
 {
-    fprintf(to,
-            "seed 0x%" PRIx64 ": nodes=%u of %u ring=%" PRIu64 "KiB journal=%" PRIu64
-            "KiB entry=%uKiB snapshot=%" PRIu64 "KiB age=%" PRIu64 "s chunk=%u election=%" PRIu64
-            "ms heartbeat=%" PRIu64 "ms delay=%" PRIu64 "..%" PRIu64 "us loss=%u/1000 twice=%u/1000 flush<=%" PRIu64
-            "us drift=%uppm clock_error=%" PRId64 "h%s%s clients=%u think<=%" PRIu64
-            "ms large=%u/1000 queries=%u/1000 sessions=%u%% expiry=%" PRIu64 "ms%s faults=%" PRIu64 "s%s hears=n%u%s:",
-            plan->seed, plan->listed, plan->nodes, plan->ring_bytes / 1024, plan->journal_bytes / 1024,
-            plan->entry_bytes_max / 1024, plan->snapshot_after_bytes / 1024, plan->snapshot_age_ns / SIM_S,
-            plan->chunk_bytes, plan->election_timeout_ns / SIM_MS, plan->heartbeat_ns / SIM_MS,
-            plan->delay_ns_min / SIM_US, plan->delay_ns_max / SIM_US, plan->loss_per_1000, plan->duplicate_per_1000,
-            plan->work_ns_max[NODE_JOURNAL] / SIM_US, plan->drift_ppm_max,
-            plan->clock_error_ns / (int64_t)(3600 * SIM_S), plan->lease_reads ? " leases" : "",
-            plan->level == DURABILITY_LEVEL_MEMORY ? " memory" : "", plan->clients, plan->think_ns_max / SIM_MS,
-            plan->large_per_1000, plan->query_per_1000, plan->sessions_per_100, plan->sessions.expiry_ns / SIM_MS,
-            plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S, plan->faults_from_birth ? " from birth" : "",
-            plan->hears + 1, plan->keeps_word ? " bootstrap" : "");
+    fprintf(
+        to,
+        "seed 0x%" PRIx64 ": nodes=%u of %u ring=%" PRIu64 "KiB journal=%" PRIu64 "KiB entry=%uKiB snapshot=%" PRIu64
+        "KiB age=%" PRIu64 "s chunk=%u election=%" PRIu64 "ms heartbeat=%" PRIu64 "ms delay=%" PRIu64 "..%" PRIu64
+        "us loss=%u/1000 twice=%u/1000 flush<=%" PRIu64 "us drift=%uppm clock_error=%" PRId64
+        "h%s%s clients=%u think<=%" PRIu64 "ms large=%u/1000 queries=%u/1000 sessions=%u%% expiry=%" PRIu64
+        "ms%s faults=%" PRIu64 "s%s hears=n%u%s:",
+        plan->seed, plan->listed, plan->nodes, plan->ring_bytes / 1024, plan->journal_bytes / 1024,
+        plan->entry_bytes_max / 1024, plan->snapshot_after_bytes / 1024, plan->snapshot_age_ns / SIM_S,
+        plan->chunk_bytes, plan->election_timeout_ns / SIM_MS, plan->heartbeat_ns / SIM_MS, plan->delay_ns_min / SIM_US,
+        plan->delay_ns_max / SIM_US, plan->loss_per_1000, plan->duplicate_per_1000,
+        plan->work_ns_max[NODE_JOURNAL] / SIM_US, plan->drift_ppm_max, plan->clock_error_ns / (int64_t)(3600 * SIM_S),
+        plan->lease_reads ? " leases" : "", plan->level == DURABILITY_LEVEL_MEMORY ? " memory" : "", plan->clients,
+        plan->think_ns_max / SIM_MS, plan->large_per_1000, plan->query_per_1000, plan->sessions_per_100,
+        plan->sessions.expiry_ns / SIM_MS, plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S,
+        plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_word ? " bootstrap" : "");
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)
         fprintf(to, " call_timeout=%" PRIu64 "ms%s%s%s", plan->call_timeout_ns / SIM_MS,

@@ -48,7 +48,7 @@ enum plan_fault {
     FAULT_CALL,         /* one kind of call into the machine fails, once or for a while */
     FAULT_COMMAND,      /* the machine fails at the next new command */
     FAULT_CHILDREN,     /* the machine's processes are killed, on one host or on all */
-    FAULT_VERSION_FILE, /* a version's file is damaged or lost */
+    FAULT_VERSION_FILE, /* a version's file is corrupt or lost */
     FAULT_DIVERGENCE,   /* the state of one replica gets another hash; once in a run */
     FAULT_UPGRADE,      /* an operator raises the format level, or tries or installs a version */
     FAULTS,
@@ -77,10 +77,10 @@ struct sim_plan {
     uint32_t drift_ppm_max;       /* of a node's clock; leases allow 5 % */
     int64_t clock_error_ns;       /* a minority of the listed nodes starts with wall clocks that are wrong by so much */
     bool lease_reads;
-    bool keeps_word;             /* every start has --bootstrap, as in a service file; false: only before the birth */
-    unsigned hears;              /* the listed node that hears of the existing cluster as soon as it starts empty */
+    bool keeps_word; /* every start has --bootstrap, as in a service file; false: only before the bootstrap */
+    unsigned hears;  /* the listed node that hears of the existing cluster as soon as it starts empty */
     enum durability_level level; /* at level memory, a node whose host goes down is lost */
-    bool faults_from_birth;      /* false: faults begin only after the birth */
+    bool faults_from_bootstrap;  /* false: faults begin only after the bootstrap */
     uint64_t safety_ns;          /* how long faults go on */
     unsigned clients;
     uint64_t think_ns_max;

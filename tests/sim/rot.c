@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rot.c - damages bytes of a member's files (J7, T54). Only one member at a time is damaged, so only a minority.
+/* rot.c - corrupts bytes of a member's files (J7, T54). Only one member at a time is corrupt, so only a minority.
  * Usually the member is down. The next start finds all data, fetches missing data from peers, or refuses. If no peer
  * can help, the simulator restores the bytes from a copy. Snapshots and log entries also rot while the member runs; the
- * member goes on and replaces those that it finds damaged. A damaged snapshot is no reason to exit or to refuse a
+ * member goes on and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to refuse a
  * start, unless the member is alone.
- * The journal's newest frames never rot. Damage counts as a torn tail unless a later frame records the damaged frame as
+ * The journal's newest frames never rot. Corruption counts as a torn tail unless a later frame records the corrupt frame as
  * flushed (J2), and a power cut may remove the newest frame. */
 #include <stdio.h>
 #include <string.h>
@@ -88,7 +88,7 @@ static bool pick_frame(struct world *world, const uint8_t *journal, size_t bytes
     return count > 0;
 }
 
-/* Choose the place, offset and count of the damage. Returns false if there is nothing to damage. */
+/* Choose the place, offset and count of the corruption. Returns false if there is nothing to corrupt. */
 static bool choose(struct world *world, struct member *m)
 {
     struct rot *rot = &world->rot;
@@ -125,7 +125,7 @@ void rot_happen(struct world *world, struct member *m, uint64_t until_ns)
 {
     struct rot *rot = &world->rot;
     if (rot->on || m->id == 0 || !m->was_member || m->stopping) return;
-    rot->runs = m->host.node != NULL && m->seen.alive && random_chance(&world->random, 1, 2);
+    rot->runs = m->host.node != NULL && m->seen.operational && random_chance(&world->random, 1, 2);
     if (m->host.node != NULL && !rot->runs) world_crash(world, m->i, random_chance(&world->random, 1, 2), until_ns);
     rot->i = m->i;
     rot->starts = m->starts;
@@ -160,7 +160,7 @@ void rot_undo(struct world *world)
 {
     struct rot *rot = &world->rot;
     size_t all = 0;
-    /* Keep bytes that were repaired or rewritten since the damage. */
+    /* Keep bytes that were repaired or rewritten since the corruption. */
     if (is_there(world)) memcpy(place(world, &all) + rot->offset, rot->was, rot->count);
     trace_event(&world->trace, world->now_ns, rot->i, TRACE_ROT_UNDONE, rot->where);
     rot->on = false;
@@ -170,7 +170,7 @@ void rot_survived(struct member *m)
 {
     struct world *world = m->world;
     if (!world->rot.on || world->rot.i != m->i) return;
-    if (world->rot.runs && world->rot.starts == m->starts) return; /* the damage may still be unnoticed */
+    if (world->rot.runs && world->rot.starts == m->starts) return; /* the corruption may still be unnoticed */
     world->rot.on = false;
     world->repaired += node_repair_count(m->host.node);
 }
@@ -181,7 +181,7 @@ void rot_work(struct world *world)
     if (!rot->on || rot->undo_ns > world->now_ns) return;
     struct member *m = &world->members[rot->i];
     rot->undo_ns = world->now_ns + SIM_S;
-    if (m->host.node == NULL) return; /* the node has not seen the damage yet */
+    if (m->host.node == NULL) return; /* the node has not seen the corruption yet */
     if (rot->runs && rot->starts == m->starts && !is_there(world)) {
         rot->on = false;
         world->healed++;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* run.c - runs one seed through all phases.
- *   birth      the nodes become a cluster; without faults, in most seeds
+ *   bootstrap      the nodes become a cluster; without faults, in most seeds
  *   safety     the planned faults happen; every rule must hold, but no progress is required
  *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
  *   end        the faults stop for all nodes, which must catch up and see no problem
@@ -31,7 +31,7 @@ static uint64_t bound_ns(const struct world *world)
     return machine_ns + 20 * SIM_S + 20 * world->plan.election_timeout_ns + 4 * world->plan.client_timeout_ns;
 }
 
-static bool born(const struct world *world)
+static bool bootstrapped(const struct world *world)
 {
     for (unsigned i = 0; i < world->plan.listed; i++)
         if (world->members[i].seen.commit == 0) return false;
@@ -94,7 +94,7 @@ static bool level(struct world *world)
         struct member *m = &world->members[i];
         if (m->given_up || checks_role(world, i) == 0) continue;
         if (m->host.node == NULL || m->seen.commit != checks_committed(world)) return false;
-        if (!m->seen.alive || node_machine_refuses(m->host.node)) return false;
+        if (!m->seen.operational || node_machine_refuses(m->host.node)) return false;
         node_machine_status_read(m->host.node, &machines[i]);
         if (machines[i].applied_index != checks_committed(world) || machines[i].hash_index != checks_committed(world))
             return false;
@@ -110,20 +110,20 @@ static void phase(struct world *world, const char *name, uint64_t number)
     trace_event(&world->trace, world->now_ns, TRACE_WORLD, TRACE_PHASE, number);
 }
 
-static void run_birth(struct world *world)
+static void run_bootstrap(struct world *world)
 {
-    phase(world, "birth", 0);
+    phase(world, "bootstrap", 0);
     uint64_t end_ns = world->now_ns + bound_ns(world);
     const struct sim_plan *plan = &world->plan;
     sim_net_faults_set(
         world->net, &(struct sim_net_faults){.delay_ns_min = plan->delay_ns_min, .delay_ns_max = plan->delay_ns_max});
     sim_links_faults_set(
         world->links, &(struct sim_link_faults){.delay_ns_min = plan->bell_ns_min, .delay_ns_max = plan->bell_ns_max});
-    if (plan->faults_from_birth) return;
-    while (!born(world) && world_step(world, end_ns)) {
+    if (plan->faults_from_bootstrap) return;
+    while (!bootstrapped(world) && world_step(world, end_ns)) {
     }
-    if (!born(world))
-        world_violated(world, "no cluster is born in %llu s", (unsigned long long)(bound_ns(world) / SIM_S));
+    if (!bootstrapped(world))
+        world_violated(world, "no cluster is bootstrapped in %llu s", (unsigned long long)(bound_ns(world) / SIM_S));
 }
 
 static void run_safety(struct world *world)
@@ -230,7 +230,7 @@ static void run_drain(struct world *world)
     if (!world->accounts.is_drained) world_violated(world, "A26: messages still wait, though the limits were lifted");
 }
 
-/* I2: no second cluster is founded if one emptied node hears of the existing cluster. That node must be a member,
+/* I2: no second cluster is bootstrapped if one emptied node hears of the existing cluster. That node must be a member,
  * because only members are dialled. A12 detects a second cluster. */
 static void run_set_up_anew(struct world *world)
 {
@@ -241,7 +241,7 @@ static void run_set_up_anew(struct world *world)
         others += world->members[i].host.node != NULL && checks_role(world, i) != 0;
     if (hears == plan->listed || others == 0) return;
     phase(world, "anew", 4);
-    plan->hears = SIM_NODES_MAX; /* hellos now arrive only through the network */
+    plan->hears = SIM_NODES_MAX; /* handshakes now arrive only through the network */
     plan->keeps_word = random_chance(&world->random, 1, 2);
     for (unsigned i = 0; i < plan->listed; i++) {
         if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
@@ -262,8 +262,8 @@ static void run_set_up_anew(struct world *world)
 }
 
 /* At level memory, take all hosts down at once, so that no node knows the last acknowledged command. Then no cluster
- * may go on or be born, and no start may change a member's files. Does nothing and returns false if no listed node is a
- * member, because only such a member keeps the listed nodes from founding a cluster. */
+ * may go on or be bootstrapped, and no start may change a member's files. Does nothing and returns false if no listed node is a
+ * member, because only such a member keeps the listed nodes from bootstrapping a cluster. */
 static bool run_outage(struct world *world)
 {
     struct sim_plan *plan = &world->plan;
@@ -275,7 +275,7 @@ static bool run_outage(struct world *world)
     }
     if (!any) return false;
     phase(world, "outage", 5);
-    plan->hears = SIM_NODES_MAX; /* no running cluster is left to send a hello */
+    plan->hears = SIM_NODES_MAX; /* no running cluster is left to send a handshake */
     for (unsigned i = 0; i < plan->nodes; i++) {
         world_host_down(world, i, world->now_ns + random_between(&world->random, SIM_MS, SIM_S));
         writes[i] = sim_disk_writes(world->members[i].host.disk);
@@ -285,7 +285,7 @@ static bool run_outage(struct world *world)
     }
     for (unsigned i = 0; i < plan->nodes; i++) {
         const struct member *m = &world->members[i];
-        if (m->host.node == NULL || m->seen.alive)
+        if (m->host.node == NULL || m->seen.operational)
             world_violated(world, "n%u does not wait, though all hosts went down", i + 1);
         if (was_member[i] && sim_disk_writes(m->host.disk) != writes[i])
             world_violated(world, "n%u changes its directory, which may be the only one left", i + 1);
@@ -298,7 +298,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
 {
     struct world *world = &world_now;
     world_open(world, plan, copies, workload, print);
-    run_birth(world);
+    run_bootstrap(world);
     run_safety(world);
     phase(world, "liveness", 2);
     faults_end(world);
@@ -330,7 +330,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     ret->undecided = world->undecided;
     ret->recovery_ns = recovery_ns;
     ret->repaired = world->repaired;
-    ret->lives = world->lives;
+    ret->incarnations = world->incarnations;
     ret->healed = world->healed;
     ret->put_back = world->put_back;
     ret->committed = checks_committed(world);

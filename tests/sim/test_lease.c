@@ -29,7 +29,7 @@ static void plan_make(struct sim_plan *plan, uint64_t seed, uint32_t drift_ppm, 
     plan->fault_ns[FAULT_SPLIT] = 2 * SIM_S;
     plan->fault_ns[FAULT_TRANSFER] = 5 * SIM_S; /* a node with a slow clock wins no election without help */
     plan->fault_length_ns_max = 4 * SIM_S;
-    plan->faults_from_birth = false;
+    plan->faults_from_bootstrap = false;
     plan->safety_ns = 40 * SIM_S;
     plan->election_timeout_ns = 1 * SIM_S; /* long compared with a client's operation */
     plan->heartbeat_ns = 200 * SIM_MS;

@@ -120,9 +120,9 @@ void watchers_work(struct world *world)
     struct random *r = &world->random;
     struct watcher *w = &world->watchers[random_below(r, world->watcher_count)];
     world->watchers_due_ns = world->now_ns + random_between(r, SIM_US, 20 * SIM_MS);
-    if (w->life != world->lives || (!world->clients_rest && random_chance(r, 1, 500)))
+    if (w->incarnation != world->incarnations || (!world->clients_rest && random_chance(r, 1, 500)))
         watcher_begin_at(world, w, 1 + random_below(r, checks_applied_last(world) + 1));
-    w->life = world->lives;
+    w->incarnation = world->incarnations;
     if (!random_chance(r, 1, watcher_read(world, w) ? 20 : 10)) return;
     watcher_hang_up(world, w);
     w->node = (unsigned)random_below(r, world->plan.nodes);

@@ -71,7 +71,7 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
     world->copies = copies;
     world->workload = workload;
     world->trace.print = print;
-    world->phase = "birth";
+    world->phase = "bootstrap";
     random_seed(&world->random, plan->seed ^ UINT64_C(0x6c6f636b73746570));
     world->now_ns = 1 * SIM_S;
     world->net = sim_net_open(&world->random, &world->now_ns);
@@ -199,15 +199,15 @@ static struct member *speaker(struct world *world)
     return NULL;
 }
 
-/* Deliver a member's hello directly to the node plan.hears. I2 needs one listed node to hear of the existing cluster
- * before founding another. Hellos to the other nodes are subject to faults. */
+/* Deliver a member's handshake directly to the node plan.hears. I2 needs one listed node to hear of the existing cluster
+ * before bootstrapping another. Handshakes to the other nodes are subject to faults. */
 static void member_dials(const struct member *from, const struct transport_owner *to)
 {
     char reason[TRANSPORT_REASON_BYTES_MAX];
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     unsigned peer = RAFT_MEMBERS_MAX;
-    node_transport_hello(from->host.node, &hello);
-    (void)to->hello_check(to->context, &peer, &hello, reason);
+    node_transport_handshake(from->host.node, &handshake);
+    (void)to->handshake_check(to->context, &peer, &handshake, reason);
 }
 
 /* Open the node on its directory as it is, and connect it. Returns node_open()'s error; then there is no node. */
@@ -225,9 +225,9 @@ static int member_open(struct member *m, char why[NODE_WHY_BYTES_MAX])
     int rc = sim_host_start(&m->host, &options, &env, &owner, why);
     if (rc != 0) return rc;
     struct transport_owner transport_owner = node_transport_owner(m->host.node);
-    struct transport_hello hello;
-    node_transport_hello(m->host.node, &hello);
-    if (world->plan.shares_memory) m->host.transport = memory_open(m, m->host.transport, &transport_owner, &hello);
+    struct transport_handshake handshake;
+    node_transport_handshake(m->host.node, &handshake);
+    if (world->plan.shares_memory) m->host.transport = memory_open(m, m->host.transport, &transport_owner, &handshake);
     node_attach(m->host.node, m->host.transport);
     return 0;
 }
@@ -333,7 +333,7 @@ unsigned world_leader(const struct member *m)
 
 bool world_serves(const struct member *m)
 {
-    return m->host.node != NULL && m->seen.alive && !m->given_up && !world_paused(m) &&
+    return m->host.node != NULL && m->seen.operational && !m->given_up && !world_paused(m) &&
            checks_role(m->world, m->i) != 0;
 }
 
@@ -355,9 +355,9 @@ static void ended(struct member *m, int error, const char *why)
 {
     struct world *world = m->world;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_EXIT, (uint64_t)(int64_t)error);
-    bool unborn = error == LOCKSTEP_ENOSPC && m->full_until_ns != 0 && m->seen.term == 0;
+    bool unbootstrapped = error == LOCKSTEP_ENOSPC && m->full_until_ns != 0 && m->seen.term == 0;
     bool rotten = rot_excuses(m, error);
-    if (m->flush_failed_ns == 0 && !m->stopping && !unborn && !was_removed(m) && !rotten)
+    if (m->flush_failed_ns == 0 && !m->stopping && !unbootstrapped && !was_removed(m) && !rotten)
         world_violated(world, "n%u ends by itself: error %d: %s", m->i + 1, error, why);
     world_crash(world, m->i, false, restart_soon(world));
     if (rotten) rot_undo(world);

@@ -3,7 +3,7 @@
  *
  *   world.c      starts and ends nodes through sim_host.h, and runs the step that is due next
  *   faults.c     chooses the faults and their times
- *   rot.c        damages bytes of a member's files
+ *   rot.c        corrupts bytes of a member's files
  *   members.c    an operator who changes the members
  *   admin.c      an operator who upgrades the machine and skips commands
  *   defects.c    decides which calls of the machine fail
@@ -19,7 +19,7 @@
  *   machine_changes.c    checks versions and skipped commands
  *   audit.c      checks the money, the quota and the timers of machines/accounts.c
  *   leases.c     checks the promises that reads by lease rely on
- *   run.c        one seed: birth, safety phase, liveness phase, end
+ *   run.c        one seed: bootstrap, safety phase, liveness phase, end
  *
  * No floating point, address or hash table order decides anything. So a seed gives the same run, byte for byte, on
  * every host and compiler. */
@@ -59,7 +59,7 @@ struct seen {
     raft_index last, commit;
     uint32_t last_crc;
     uint64_t state_transfers;
-    bool alive; /* the node's log is open */
+    bool operational; /* the node's log is open */
 };
 
 struct member {
@@ -122,11 +122,11 @@ struct client {
     uint64_t give_up_ns; /* when the client gives up the operation */
     bool has_sessions;   /* the client uses sessions, and repeats a command whose outcome is unknown */
     uint64_t session, seq;
-    unsigned session_life; /* world.lives when the session was opened */
+    unsigned session_incarnation; /* world.incarnations when the session was opened */
     /* The newest entry that this client was told of. */
     raft_index told_index;
     uint64_t told_cluster_id; /* 0 = the client was told of no entry */
-    unsigned told_life;
+    unsigned told_incarnation;
 };
 
 /* A client that does nothing but keep its session alive. */
@@ -144,7 +144,7 @@ struct event_hashes {
 
 struct watcher {
     struct subscriber subscriber;
-    unsigned prefix, node, life;
+    unsigned prefix, node, incarnation;
     uint64_t starts;          /* member.starts of the node when the watcher subscribed */
     log_position checked;     /* the last command whose events are complete */
     struct event_hashes seen; /* of the next command */
@@ -164,11 +164,11 @@ struct lease_promise {
     uint64_t until_ns;
 };
 
-/* Damage to a member's files whose outcome is not known yet. */
+/* Corruption to a member's files whose outcome is not known yet. */
 struct rot {
     bool on;
-    bool runs;       /* the member was running when damaged, and keeps running */
-    uint64_t starts; /* member.starts at the time of the damage */
+    bool runs;       /* the member was running when corrupt, and keeps running */
+    uint64_t starts; /* member.starts at the time of the corruption */
     unsigned i;
     unsigned where;
     uint64_t number, offset; /* which value or file, and where in it */
@@ -183,12 +183,12 @@ struct earlier {
     struct sim_kv *kv;
     unsigned i;
     raft_member id;
-    unsigned lives;
+    unsigned incarnations;
     uint64_t start;  /* the node's start counter when the copy was made */
     raft_index last; /* the log ended here, or before */
 };
 
-/* The node that keeps its directory when all others lose theirs. The node stays down until it has begun a new life of
+/* The node that keeps its directory when all others lose theirs. The node stays down until it has begun a new incarnation of
  * the cluster. */
 struct survivor {
     struct member *m; /* NULL: there is none */
@@ -340,11 +340,11 @@ struct world {
     struct rot rot;
     struct survivor survivor;
     struct earlier earlier;
-    unsigned lives;    /* new lives of the cluster that have begun */
-    uint64_t repaired; /* entries and snapshots that peers supplied */
-    uint64_t healed;   /* entries and snapshots that a running node replaced by itself */
-    uint64_t put_back; /* earlier directories and files that were refused */
-    raft_member lost;  /* the voter whose directory was taken away; 0 = none */
+    unsigned incarnations; /* new incarnations of the cluster that have begun */
+    uint64_t repaired;     /* entries and snapshots that peers supplied */
+    uint64_t healed;       /* entries and snapshots that a running node replaced by itself */
+    uint64_t put_back;     /* earlier directories and files that were refused */
+    raft_member lost;      /* the voter whose directory was taken away; 0 = none */
     unsigned lost_i;
     unsigned changes; /* changes of members that were requested and have not ended */
     uint64_t changes_until_ns;
@@ -394,7 +394,7 @@ static inline bool world_paused(const struct member *m)
     return m->host.blocked_ns[NODE_LOOP] > m->world->now_ns;
 }
 
-/* Whether the node is a member that is alive and can be asked now. */
+/* Whether the node is a member that is operational and can be asked now. */
 bool world_serves(const struct member *m);
 
 /* faults.c */
@@ -406,11 +406,11 @@ void faults_work(struct world *world);
 /* rot.c */
 void rot_happen(struct world *world, struct member *m,
                 uint64_t until_ns);                  /* usually the node dies first, and restarts at until_ns */
-bool rot_excuses(const struct member *m, int error); /* whether the damage explains this exit or failed start */
+bool rot_excuses(const struct member *m, int error); /* whether the corruption explains this exit or failed start */
 void rot_undo(struct world *world);
-/* Whether this entry of the member's log is damaged now and cannot be read. */
+/* Whether this entry of the member's log is corrupt now and cannot be read. */
 bool rot_hides_entry(const struct member *m, raft_index index);
-void rot_survived(struct member *m); /* the member's node is alive despite the damage */
+void rot_survived(struct member *m); /* the member's node is operational despite the corruption */
 void rot_work(struct world *world);
 void rot_end(struct world *world);
 
@@ -420,8 +420,8 @@ void earlier_forget(struct world *world);
 
 /* incarnation.c */
 void majority_lost(struct world *world, struct member *survivor);
-void life_work(struct world *world);
-void life_end(struct world *world); /* if a survivor is waiting, begin the new life now */
+void incarnation_work(struct world *world);
+void incarnation_end(struct world *world); /* if a survivor is waiting, begin the new incarnation now */
 
 /* members.c */
 /* I4: follow the advice of a node that refuses a member. */
@@ -433,7 +433,7 @@ void members_changed(struct member *m, const struct node_change_result *result);
 /* memory.c */
 /* Put the shared-memory filter over the transport `beneath`. Closing the filter closes `beneath` too. */
 struct transport *memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
-                              const struct transport_hello *hello);
+                              const struct transport_handshake *handshake);
 
 /* observers.c */
 void observers_open(struct world *world);
@@ -457,9 +457,9 @@ void clients_work(struct world *world);
 /* Deliver the oldest call that is on its way to this node. */
 void clients_arrive(struct world *world, struct member *m);
 void clients_node_died(struct world *world, struct member *m);
-/* The cluster has begun a new life, and the clients keep running. Their earlier answers count only for commands that
+/* The cluster has begun a new incarnation, and the clients keep running. Their earlier answers count only for commands that
  * are still committed. */
-void clients_new_life(struct world *world);
+void clients_new_incarnation(struct world *world);
 /* Replace one half (0 or 1) of the clients that have sessions with new processes, which know nothing. All other clients
  * pause for a while. */
 void clients_start_anew(struct world *world, unsigned half);
@@ -513,7 +513,7 @@ void admin_work(struct world *world);
 /* machine_changes.c */
 void machine_changes_commit(struct member *m,
                             const struct machine_record *record); /* the record's newest machine change */
-void machine_changes_new_life(struct world *world, raft_index kept);
+void machine_changes_new_incarnation(struct world *world, raft_index kept);
 void machine_changes_check_level(struct world *world, const struct configuration *committed);
 bool machine_changes_skip_position(const struct world *world, log_position position);
 unsigned machine_changes_version(const struct world *world, log_position position);
@@ -533,7 +533,7 @@ void checks_turned(struct member *m);
 void checks_sent(struct world *world, unsigned from, unsigned to, const struct transport_send *send);
 void checks_wiped(struct member *m);
 /* The cluster goes on with this node's log. Entries that are committed and durable there stay; others may be lost. */
-void checks_new_life(struct member *m);
+void checks_new_incarnation(struct member *m);
 /* checks_said() records a message that a node sends to a peer by any transport. checks_shared() checks that a message
  * from shared memory was really sent. */
 void checks_said(struct member *m, const struct raft_message *message);
@@ -602,7 +602,7 @@ void health_expect_refusal(struct world *world, uint64_t bound_ns);
 /* run.c */
 struct run_result {
     uint64_t hash, steps, events, simulated_ns, operations, undecided, recovery_ns, starts, repaired, healed, put_back,
-        lives;
+        incarnations;
     struct memory_counts memory;
     raft_index committed;
     uint64_t counts[COUNTS];

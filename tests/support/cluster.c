@@ -406,7 +406,7 @@ void cluster_wipe(struct cluster *cluster, unsigned i)
     sim_host_wipe(&cluster->members[i].host);
 }
 
-/* Forget the recorded leaders, because a new cluster or a new life reuses terms. */
+/* Forget the recorded leaders, because a new cluster or a new incarnation reuses terms. */
 static void leaders_forget(struct cluster *cluster)
 {
     if (cluster->terms_capacity > 0)
@@ -507,7 +507,7 @@ struct random *cluster_random(struct cluster *cluster)
     return &cluster->random;
 }
 
-void cluster_damage(struct cluster *cluster, unsigned i, raft_index index)
+void cluster_corrupt(struct cluster *cluster, unsigned i, raft_index index)
 {
     size_t bytes;
     uint8_t *entry = sim_kv_value(cluster->members[i].host.kv, TABLE_ENTRIES, index, &bytes);
@@ -704,7 +704,7 @@ void cluster_run(struct cluster *cluster, uint64_t ns)
 /* Whether a running node leads. Called after each step, for which node_status_read() would be too costly. */
 static bool member_leads(const struct member *m, struct raft_status *ret)
 {
-    if (m->host.node == NULL || !node_is_alive(m->host.node)) return false;
+    if (m->host.node == NULL || !node_is_operational(m->host.node)) return false;
     raft_status_read(m->host.node->raft, ret);
     return ret->role == RAFT_LEADER;
 }
@@ -737,8 +737,9 @@ static bool level(struct cluster *cluster)
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
         if (cluster->members[i].host.node == NULL) continue;
         node_status_read(cluster->members[i].host.node, &status);
-        if (!status.born && strstr(status.not_ready, "lockstep member") != NULL) continue; /* waits to be admitted */
-        if (!status.born || status.runner.applied_index != last) return false;
+        if (!status.operational && strstr(status.not_ready, "lockstep member") != NULL)
+            continue; /* waits to be admitted */
+        if (!status.operational || status.runner.applied_index != last) return false;
     }
     return true;
 }
@@ -985,7 +986,7 @@ static void check_leaders(struct cluster *cluster)
         raft_term term = status.term;
         uint64_t cluster_id = node_cluster_id(cluster->members[i].host.node);
         if (cluster->cluster_id != 0 && cluster->cluster_id != cluster_id)
-            violated(cluster, "a second cluster was founded");
+            violated(cluster, "a second cluster was bootstrapped");
         cluster->cluster_id = cluster_id;
         cluster->bootstrap = false;
         if (term >= cluster->terms_capacity) {

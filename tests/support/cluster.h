@@ -101,7 +101,7 @@ void cluster_kill(struct cluster *cluster, unsigned i);
 struct identity cluster_identity(struct cluster *cluster, unsigned i);
 /* Empty the data directory of node i. The node must not run. */
 void cluster_wipe(struct cluster *cluster, unsigned i);
-/* Run `recover` on node i; no node may run. Node i becomes the only member in a new life of the cluster, so
+/* Run `recover` on node i; no node may run. Node i becomes the only member in a new incarnation of the cluster, so
  * acknowledged commands may be lost. Returns the error of `recover`. */
 int cluster_recover(struct cluster *cluster, unsigned i);
 /* Likewise `backup restore`, into the empty directory of node i. */
@@ -124,7 +124,7 @@ struct node *cluster_node(struct cluster *cluster, unsigned i);
 struct sim_net *cluster_net(struct cluster *cluster);
 struct random *cluster_random(struct cluster *cluster);
 /* Flip a bit in node i's stored copy of entry `index`. The node notices only when it reads the entry. */
-void cluster_damage(struct cluster *cluster, unsigned i, raft_index index);
+void cluster_corrupt(struct cluster *cluster, unsigned i, raft_index index);
 /* The bytes of a file in the data directory of node i; valid until the file changes. */
 uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uint64_t *ret_bytes);
 /* Let node i open `count` more readers of its log. Further readers find no memory. */

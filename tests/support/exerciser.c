@@ -22,25 +22,25 @@
 
 /* --- the promise -------------------------------------------------------------------------------------------------- */
 
-static void view_take(struct lives_view *view, const struct lives_step *step)
+static void view_take(struct exerciser_view *view, const struct exerciser_step *step)
 {
     if (step->index == 0) {
         view->hard_state = step->hard_state;
         return;
     }
     if (step->install) view->base = step->index;
-    lk_assert(step->install || (step->index <= view->last + 1 && step->index < LIVES_LOG_MAX));
+    lk_assert(step->install || (step->index <= view->last + 1 && step->index < EXERCISER_LOG_MAX));
     view->crcs[step->index] = step->crc;
     view->last = step->index;
 }
 
-static bool same_hard_state(const struct lives_view *a, const struct lives_view *b)
+static bool same_hard_state(const struct exerciser_view *a, const struct exerciser_view *b)
 {
     return a->hard_state.term == b->hard_state.term && a->hard_state.vote == b->hard_state.vote;
 }
 
 /* Compare the views from the found base on, because compacted entries are no longer visible. */
-static bool shows(const struct lives_view *found, const struct lives_view *expected)
+static bool shows(const struct exerciser_view *found, const struct exerciser_view *expected)
 {
     if (found->last != expected->last || found->base > found->last || found->base < expected->base) return false;
     if (!same_hard_state(found, expected)) return false;
@@ -49,8 +49,8 @@ static bool shows(const struct lives_view *found, const struct lives_view *expec
 }
 
 /* Whether `found` may be the state after `count` steps. */
-static bool prefix_matches(const struct lives_promise *p, const struct lives_view *found,
-                           const struct lives_view *expected, uint32_t count)
+static bool prefix_matches(const struct exerciser_promise *p, const struct exerciser_view *found,
+                           const struct exerciser_view *expected, uint32_t count)
 {
     bool with_old_log = !p->install.done || count > p->install.steps_before;
     if (with_old_log && shows(found, expected)) return true;
@@ -60,9 +60,10 @@ static bool prefix_matches(const struct lives_promise *p, const struct lives_vie
            same_hard_state(found, expected);
 }
 
-static bool opened_matches(const struct lives_promise *p, const struct lives_view *found, char *why, size_t capacity)
+static bool opened_matches(const struct exerciser_promise *p, const struct exerciser_view *found, char *why,
+                           size_t capacity)
 {
-    static struct lives_view expected;
+    static struct exerciser_view expected;
     expected = p->opened;
     bool matches = p->acked_count == 0 && prefix_matches(p, found, &expected, 0);
     for (uint32_t i = 0; i < p->step_count && !matches; i++) {
@@ -91,27 +92,28 @@ static bool opened_matches(const struct lives_promise *p, const struct lives_vie
     return fits;
 }
 
-bool lives_promise_take(struct lives_promise *p, const struct lives_note *note, char *why, size_t why_capacity)
+bool exerciser_promise_take(struct exerciser_promise *p, const struct exerciser_note *note, char *why,
+                            size_t why_capacity)
 {
     switch (note->type) {
-    case LIVES_OPENED:
+    case EXERCISER_OPENED:
         if (!opened_matches(p, &note->view, why, why_capacity)) return false;
         p->opened = note->view;
         p->step_count = p->acked_count = 0;
         p->commit = note->view.commit;
         memset(&p->install, 0, sizeof p->install);
         return true;
-    case LIVES_STEP:
-        lk_assert(p->step_count < LIVES_STEPS_MAX);
+    case EXERCISER_STEP:
+        lk_assert(p->step_count < EXERCISER_STEPS_MAX);
         p->steps[p->step_count++] = note->step;
         return true;
-    case LIVES_ACKED: p->acked_count = note->acked_count; return true;
-    case LIVES_COMMIT: p->commit = note->commit; return true;
-    case LIVES_INSTALL_ASKED:
+    case EXERCISER_ACKED: p->acked_count = note->acked_count; return true;
+    case EXERCISER_COMMIT: p->commit = note->commit; return true;
+    case EXERCISER_INSTALL_ASKED:
         p->install.base = note->install;
         p->install.asked = true;
         return true;
-    case LIVES_INSTALL_DONE:
+    case EXERCISER_INSTALL_DONE:
         p->install.done = true;
         p->install.steps_before = p->step_count;
         p->commit = note->install.index;
@@ -120,17 +122,17 @@ bool lives_promise_take(struct lives_promise *p, const struct lives_note *note, 
     lk_unreachable();
 }
 
-size_t lives_note_bytes(const struct lives_note *note)
+size_t exerciser_note_bytes(const struct exerciser_note *note)
 {
-    if (note->type != LIVES_OPENED) return offsetof(struct lives_note, view) + sizeof note->step;
-    return offsetof(struct lives_note, view) + offsetof(struct lives_view, crcs) +
+    if (note->type != EXERCISER_OPENED) return offsetof(struct exerciser_note, view) + sizeof note->step;
+    return offsetof(struct exerciser_note, view) + offsetof(struct exerciser_view, crcs) +
            (note->view.last + 1) * sizeof note->view.crcs[0];
 }
 
-static void take(struct lives *l, const struct lives_note *note)
+static void take(struct exerciser *l, const struct exerciser_note *note)
 {
     char why[512];
-    require(lives_promise_take(l->promise, note, why, sizeof why), "opened: %s", why);
+    require(exerciser_promise_take(l->promise, note, why, sizeof why), "opened: %s", why);
     if (l->noted != NULL) l->noted(l->context, note);
 }
 
@@ -151,7 +153,7 @@ static void content(uint32_t crc, uint8_t *to)
 static void check_taken(const struct store *store, struct storage_reader *reader, const uint8_t *expected)
 {
     const struct storage_snapshot *is = &store->recovered.snapshot;
-    uint8_t bytes[LIVES_CONTENT_BYTES_MAX];
+    uint8_t bytes[EXERCISER_CONTENT_BYTES_MAX];
     struct storage_content *from;
     size_t at = 0, count = 0;
     int rc = storage_content_open(reader, STORAGE_SNAPSHOT_NEWEST, &from);
@@ -168,7 +170,7 @@ static void check_taken(const struct store *store, struct storage_reader *reader
 
 static void check_snapshot(const struct store *store, struct storage_reader *reader)
 {
-    uint8_t expected[LIVES_CONTENT_BYTES_MAX];
+    uint8_t expected[EXERCISER_CONTENT_BYTES_MAX];
     const struct storage_snapshot *is = &store->recovered.snapshot;
     require(store->recovered.base.index <= is->base.index, "compacted beyond the snapshot");
     if (is->base.index == 0) return;
@@ -225,7 +227,7 @@ static void check_runs(const struct storage_recovered *r)
 }
 
 /* Entries in LMDB are read through the reader, and the other entries from the ring. */
-void lives_read(struct lives *l, struct lives_view *view)
+void exerciser_read(struct exerciser *l, struct exerciser_view *view)
 {
     struct store *store = l->store;
     const struct storage_recovered *recovered = &store->recovered;
@@ -238,7 +240,7 @@ void lives_read(struct lives *l, struct lives_view *view)
     view->last = recovered->last.index;
     view->stored = recovered->stored;
     view->commit = recovered->commit;
-    require(view->last < LIVES_LOG_MAX, "entry %lu was never written", (unsigned long)view->last);
+    require(view->last < EXERCISER_LOG_MAX, "entry %lu was never written", (unsigned long)view->last);
     view->crcs[view->base] = recovered->base.crc;
     l->known[view->base] = recovered->base;
     check_snapshot(store, reader);
@@ -268,23 +270,23 @@ void lives_read(struct lives *l, struct lives_view *view)
 
 /* --- the actions of a node --------------------------------------------------------------------------------------- */
 
-void lives_note_acked(struct lives *l)
+void exerciser_note_acked(struct exerciser *l)
 {
-    const struct lives_promise *p = l->promise;
+    const struct exerciser_promise *p = l->promise;
     uint64_t seq = storage_persisted(l->store->storage);
     uint32_t count = p->acked_count;
     while (count < p->step_count && p->steps[count].seq <= seq) {
         if (p->steps[count].index == 0) l->durable_term = p->steps[count].hard_state.term;
         count++;
     }
-    if (count != p->acked_count) take(l, &(struct lives_note){.type = LIVES_ACKED, .acked_count = count});
+    if (count != p->acked_count) take(l, &(struct exerciser_note){.type = EXERCISER_ACKED, .acked_count = count});
 }
 
-void lives_persist(struct lives *l, raft_index first, bool with_hard_state)
+void exerciser_persist(struct exerciser *l, raft_index first, bool with_hard_state)
 {
     struct store *store = l->store;
     uint64_t seq = store_persist(store, first, with_hard_state); /* queued: nothing is written yet */
-    struct lives_note note = {.type = LIVES_STEP, .step = {.hard_state = store->hard_state, .seq = seq}};
+    struct exerciser_note note = {.type = EXERCISER_STEP, .step = {.hard_state = store->hard_state, .seq = seq}};
     if (with_hard_state) take(l, &note);
     for (raft_index i = first; first != 0 && i <= ring_last(store->ring).index; i++) {
         struct ring_slot slot;
@@ -293,12 +295,12 @@ void lives_persist(struct lives *l, raft_index first, bool with_hard_state)
         lk_assert(rc == 0);
         memcpy(&header, ring_at(store->ring, slot.pos), sizeof header);
         l->known[i] = entry_base_after(&header);
-        note.step = (struct lives_step){.index = i, .crc = slot.header_crc, .seq = seq};
+        note.step = (struct exerciser_step){.index = i, .crc = slot.header_crc, .seq = seq};
         take(l, &note);
     }
 }
 
-static bool append_some(struct lives *l)
+static bool append_some(struct exerciser *l)
 {
     uint64_t count = random_between(l->dice, 1, 4);
     bool any = false;
@@ -311,28 +313,28 @@ static bool append_some(struct lives *l)
     return any;
 }
 
-static void do_append(struct lives *l)
+static void do_append(struct exerciser *l)
 {
     raft_index first = ring_last(l->store->ring).index + 1;
-    if (append_some(l)) lives_persist(l, first, false);
+    if (append_some(l)) exerciser_persist(l, first, false);
 }
 
-static void do_term(struct lives *l)
+static void do_term(struct exerciser *l)
 {
     l->store->hard_state.term += random_between(l->dice, 1, 3);
     l->store->hard_state.vote = random_below(l->dice, 3);
-    lives_persist(l, 0, true);
+    exerciser_persist(l, 0, true);
 }
 
-static void do_vote(struct lives *l)
+static void do_vote(struct exerciser *l)
 {
     if (l->store->hard_state.vote != 0) return;
     l->store->hard_state.vote = random_between(l->dice, 1, 3);
-    lives_persist(l, 0, true);
+    exerciser_persist(l, 0, true);
 }
 
 /* A new leader overwrites uncommitted entries. */
-static void do_truncate(struct lives *l)
+static void do_truncate(struct exerciser *l)
 {
     struct store *store = l->store;
     raft_index last = ring_last(store->ring).index, commit = l->promise->commit;
@@ -344,20 +346,20 @@ static void do_truncate(struct lives *l)
     store_truncate(store, first);
     bool any = append_some(l);
     lk_assert(any);
-    lives_persist(l, first, true);
+    exerciser_persist(l, first, true);
 }
 
-static void do_commit(struct lives *l)
+static void do_commit(struct exerciser *l)
 {
     raft_index last = ring_last(l->store->ring).index;
     if (last <= l->promise->commit) return;
     raft_index commit =
         random_between(l->dice, l->promise->commit, last); /* need not be durable here: two peers hold the entry */
-    take(l, &(struct lives_note){.type = LIVES_COMMIT, .commit = commit});
+    take(l, &(struct exerciser_note){.type = EXERCISER_COMMIT, .commit = commit});
     storage_commit(l->store->storage, commit);
 }
 
-static void do_republish(struct lives *l)
+static void do_republish(struct exerciser *l)
 {
     struct ring *ring = l->store->ring;
     if (ring_last(ring).index <= l->promise->commit) return;
@@ -367,9 +369,9 @@ static void do_republish(struct lives *l)
 }
 
 /* This node takes a snapshot at some committed entry, and may break it off. */
-static void do_snapshot(struct lives *l)
+static void do_snapshot(struct exerciser *l)
 {
-    uint8_t bytes[LIVES_CONTENT_BYTES_MAX];
+    uint8_t bytes[EXERCISER_CONTENT_BYTES_MAX];
     struct storage *storage = l->store->storage;
     struct storage_status status;
     struct ring_slot slot;
@@ -390,11 +392,11 @@ static void do_snapshot(struct lives *l)
     l->counts.snapshots++;
 }
 
-/* Choose the leader's snapshot for this life. Either the local log conflicts with the snapshot or ends before it, or
- * the snapshot's transfer began in an earlier life and resumes. */
-static void choose_offer(struct lives *l)
+/* Choose the leader's snapshot for this run. Either the local log conflicts with the snapshot or ends before it, or
+ * the snapshot's transfer began in an earlier run and resumes. */
+static void choose_offer(struct exerciser *l)
 {
-    uint8_t bytes[LIVES_CONTENT_BYTES_MAX];
+    uint8_t bytes[EXERCISER_CONTENT_BYTES_MAX];
     struct storage_incoming held;
     struct entry_base last = ring_last(l->store->ring);
     raft_index commit = l->promise->commit;
@@ -416,10 +418,10 @@ static void choose_offer(struct lives *l)
 }
 
 /* Receive the next chunk of the leader's snapshot, or take the next step of the install. */
-static void do_install(struct lives *l)
+static void do_install(struct exerciser *l)
 {
     static const struct storage_install_configuration none;
-    uint8_t bytes[LIVES_CONTENT_BYTES_MAX];
+    uint8_t bytes[EXERCISER_CONTENT_BYTES_MAX];
     struct storage *storage = l->store->storage;
     struct storage_incoming held;
     if (l->promise->install.asked) return;
@@ -440,11 +442,11 @@ static void do_install(struct lives *l)
     }
     /* The core makes the term durable before an install. Entries and votes need not be durable. */
     if (l->store->hard_state.term != l->durable_term) return;
-    take(l, &(struct lives_note){.type = LIVES_INSTALL_ASKED, .install = l->offered.base});
+    take(l, &(struct exerciser_note){.type = EXERCISER_INSTALL_ASKED, .install = l->offered.base});
     storage_install(storage, &none);
 }
 
-static void look_for_install(struct lives *l)
+static void look_for_install(struct exerciser *l)
 {
     struct entry_base base;
     struct ring *ring = l->store->ring;
@@ -454,22 +456,22 @@ static void look_for_install(struct lives *l)
     if (!done) return;
     require(base.index == l->offered.base.index && ring_last(ring).crc == base.crc, "another snapshot was installed");
     l->known[base.index] = base;
-    take(l, &(struct lives_note){.type = LIVES_INSTALL_DONE, .install = base});
-    take(l,
-         &(struct lives_note){.type = LIVES_STEP,
-                              .step = {.index = base.index, .crc = base.crc, .seq = l->store->seq, .install = true}});
+    take(l, &(struct exerciser_note){.type = EXERCISER_INSTALL_DONE, .install = base});
+    take(l, &(struct exerciser_note){
+                .type = EXERCISER_STEP,
+                .step = {.index = base.index, .crc = base.crc, .seq = l->store->seq, .install = true}});
     l->counts.installs++;
 }
 
-/* --- a life ------------------------------------------------------------------------------------------------------- */
+/* --- a run ------------------------------------------------------------------------------------------------------- */
 
-void lives_options(struct store *store)
+void exerciser_options(struct store *store)
 {
     store->options.chunk_bytes = 512;
     store->options.keep_bytes = 4000;
 }
 
-static void choose_mood(struct lives *l)
+static void choose_mood(struct exerciser *l)
 {
     static const struct {
         uint32_t term, truncate, commit, republish, log, journal, idle, append, snapshot, install, entry_bytes_max;
@@ -486,23 +488,24 @@ static void choose_mood(struct lives *l)
     memcpy(&l->mood, &moods[face], sizeof l->mood);
 }
 
-void lives_begin(struct lives *l)
+void exerciser_begin(struct exerciser *l)
 {
-    static struct lives_note note;
-    note.type = LIVES_OPENED;
-    lives_read(l, &note.view);
+    static struct exerciser_note note;
+    note.type = EXERCISER_OPENED;
+    exerciser_read(l, &note.view);
     take(l, &note);
     l->durable_term = note.view.hard_state.term;
     l->offered.base.index = 0;
     choose_mood(l);
 }
 
-bool lives_goes_on(const struct lives *l)
+bool exerciser_goes_on(const struct exerciser *l)
 {
-    return ring_last(l->store->ring).index < LIVES_LOG_MAX - 64 && l->promise->step_count < LIVES_STEPS_MAX - 64;
+    return ring_last(l->store->ring).index < EXERCISER_LOG_MAX - 64 &&
+           l->promise->step_count < EXERCISER_STEPS_MAX - 64;
 }
 
-void lives_turn(struct lives *l)
+void exerciser_turn(struct exerciser *l)
 {
     if (l->store->hard_state.term == 0) do_term(l); /* no entry before the first term */
     uint64_t face =
@@ -534,10 +537,10 @@ void lives_turn(struct lives *l)
         do_install(l);
     }
     look_for_install(l);
-    lives_note_acked(l);
+    exerciser_note_acked(l);
 }
 
-void lives_end(struct lives *l)
+void exerciser_end(struct exerciser *l)
 {
     struct storage_status status;
     storage_status_read(l->store->storage, &status);

@@ -31,7 +31,7 @@ dep_store = declare_dependency(include_directories: inc, dependencies: [dep_stor
 # Real threads for a storage's parts.
 dep_workers = declare_dependency(include_directories: inc, dependencies: dep_storage,
   link_with: static_library('workers', 'workers.c', dependencies: dep_storage, include_directories: inc))
-dep_lives = declare_dependency(include_directories: inc, dependencies: dep_store,
-  link_with: static_library('lives', 'exerciser.c', dependencies: dep_store, include_directories: inc))
+dep_exerciser = declare_dependency(include_directories: inc, dependencies: dep_store,
+  link_with: static_library('exerciser', 'exerciser.c', dependencies: dep_store, include_directories: inc))
 dep_cluster = declare_dependency(include_directories: inc, dependencies: [dep_sim_host, dep_threads],
   link_with: static_library('cluster', 'cluster.c', 'cluster_machine.c', dependencies: dep_sim_host, include_directories: inc))

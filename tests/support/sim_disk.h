@@ -64,7 +64,7 @@ struct sim_disk_watch {
 };
 void sim_disk_watch_set(struct sim_disk *sim, const struct sim_disk_watch *watch);
 
-/* A file's current bytes, for tests that damage them; NULL = no such file. Valid until the file changes. */
+/* A file's current bytes, for tests that corrupt them; NULL = no such file. Valid until the file changes. */
 uint8_t *sim_disk_bytes(struct sim_disk *sim, const char *path, uint64_t *ret_bytes);
 
 /* Make a new disk with this disk's current files, as `cp` would read them. The disk may be in use. */

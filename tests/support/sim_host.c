@@ -164,9 +164,9 @@ int sim_host_start(struct sim_host *host, const struct node_options *options, co
         return LOCKSTEP_EIO;
     }
     struct transport_owner transport_owner = node_transport_owner(host->node);
-    struct transport_hello hello;
-    node_transport_hello(host->node, &hello);
-    host->transport = sim_net_attach(host->site->net, host->end, &transport_owner, &hello);
+    struct transport_handshake handshake;
+    node_transport_handshake(host->node, &handshake);
+    host->transport = sim_net_attach(host->site->net, host->end, &transport_owner, &handshake);
     /* As with TCP, only the listed peers have a number at first, and a node does not dial itself. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (peer >= options->member_count || peer == options->self)

@@ -457,7 +457,7 @@ void sim_kv_put_back(struct sim_kv *sim, const struct sim_kv *copy)
     sim->committed = version_copy(copy->committed);
     version_hold_values(sim->committed);
     for (uint32_t t = 0; t < TABLES_MAX; t++) {
-        for (size_t i = 0; i < sim->committed->tables[t].count; i++) { /* copy the values: tests may damage them */
+        for (size_t i = 0; i < sim->committed->tables[t].count; i++) { /* copy the values: tests may corrupt them */
             struct value **value = &sim->committed->tables[t].pairs[i].value, *shared = *value;
             *value = malloc(sizeof *shared + shared->bytes + 1);
             lk_assert(*value != NULL);

@@ -21,7 +21,7 @@ uint64_t sim_kv_bytes(const struct sim_kv *sim); /* of values, now */
 /* Let `count` more readers open. Further readers fail with ENOMEM. */
 void sim_kv_readers_left(struct sim_kv *sim, uint32_t count);
 
-/* A value's bytes, for tests that damage them; NULL = none. */
+/* A value's bytes, for tests that corrupt them; NULL = none. */
 uint8_t *sim_kv_value(struct sim_kv *sim, uint32_t table, uint64_t key, size_t *ret_bytes);
 
 /* sim_kv_copy() makes a new map of the committed contents; a write may be under way. sim_kv_put_back() replaces the

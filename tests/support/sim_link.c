@@ -12,14 +12,14 @@
 
 enum { PACKETS_WAITING_MAX = 8, MS = 1000000, LATE_MS_MAX = 3000 };
 
-enum news_kind { NEWS_HELLO, NEWS_GRANTED, NEWS_REFUSED, NEWS_NO_ANSWER, NEWS_BELL, NEWS_PACKET, NEWS_ENDED };
+enum news_kind { NEWS_HANDSHAKE, NEWS_GRANTED, NEWS_REFUSED, NEWS_NO_ANSWER, NEWS_BELL, NEWS_PACKET, NEWS_ENDED };
 
 /* One side of a connection: DIALLED, LISTENED. */
 struct side {
     struct end *end;
     unsigned number;
     bool there;         /* the owner holds this side, or will be told that the connection ended */
-    bool granted;       /* the hello was accepted, and this side knows that */
+    bool granted;       /* the handshake was accepted, and this side knows that */
     bool bell;          /* a bell is in flight */
     bool end_announced; /* NEWS_ENDED is in flight */
     uint64_t last_ns;   /* the next event is due no earlier than this */
@@ -29,7 +29,7 @@ enum { DIALLED, LISTENED };
 
 struct wire {
     struct wire *next;
-    struct local_hello hello;
+    struct local_handshake handshake;
     struct side sides[2];
     uint32_t news; /* the number of events that wait for either side */
 };
@@ -123,9 +123,9 @@ static void news_send(struct news *news)
     struct side *side = &news->wire->sides[news->to];
     struct sim_links *links = side->end->links;
     const struct sim_link_faults *faults = &links->faults;
-    bool handshake = news->kind == NEWS_HELLO || news->kind == NEWS_GRANTED || news->kind == NEWS_REFUSED;
+    bool is_handshake = news->kind == NEWS_HANDSHAKE || news->kind == NEWS_GRANTED || news->kind == NEWS_REFUSED;
     uint64_t delay = random_between(links->random, faults->delay_ns_min, faults->delay_ns_max);
-    if (handshake && random_chance(links->random, faults->late_per_1000, 1000))
+    if (is_handshake && random_chance(links->random, faults->late_per_1000, 1000))
         delay = random_below(links->random, (uint64_t)LATE_MS_MAX * MS);
     news->due_ns = *links->now_ns + delay;
     if (news->due_ns < side->last_ns) news->due_ns = side->last_ns;
@@ -191,12 +191,12 @@ static bool side_open(struct side *side)
     return true;
 }
 
-/* Drop the unread hellos of a listener that is gone, and tell each dialler. */
-static void hellos_lost(struct end *end)
+/* Drop the unread handshakes of a listener that is gone, and tell each dialler. */
+static void handshakes_lost(struct end *end)
 {
     for (struct news **at = &end->inbox; *at != NULL;) {
         struct news *news = *at;
-        if (news->kind != NEWS_HELLO) {
+        if (news->kind != NEWS_HANDSHAKE) {
             at = &news->next;
             continue;
         }
@@ -219,7 +219,7 @@ static struct wire *wire_of(struct side *side, unsigned *ret_which)
 
 /* --- callbacks ---------------------------------------------------------------------------------------------------- */
 
-static void hello_came(struct news *news)
+static void handshake_came(struct news *news)
 {
     struct wire *wire = news->wire;
     struct side *side = &wire->sides[LISTENED];
@@ -231,7 +231,7 @@ static void hello_came(struct news *news)
         side_end(wire, DIALLED, "it closed the connection without an answer");
         return;
     }
-    int rc = end->owner.judge(end->owner.context, side->number, &wire->hello, &reply, &grant);
+    int rc = end->owner.judge(end->owner.context, side->number, &wire->handshake, &reply, &grant);
     reply.error = rc;
     const struct side *dialler = &wire->sides[DIALLED];
     if (rc != 0) {
@@ -293,8 +293,8 @@ static void news_came(struct news *news)
     struct wire *wire = news->wire;
     struct side *side = &wire->sides[news->to];
     struct end *end = side->end;
-    if (news->kind == NEWS_HELLO) {
-        hello_came(news);
+    if (news->kind == NEWS_HANDSHAKE) {
+        handshake_came(news);
         return;
     }
     if (!side->there) return;
@@ -381,7 +381,7 @@ static int op_listen(struct local_link *link, uint64_t cluster_id, raft_member m
 {
     struct end *end = end_of(link);
     struct sim_links *links = end->links;
-    hellos_lost(end);
+    handshakes_lost(end);
     end->cluster_id = 0;
     if (cluster_id == 0) return 0;
     if (who_listens(end, cluster_id, member_id) != NULL) return LOCKSTEP_EEXIST;
@@ -392,16 +392,16 @@ static int op_listen(struct local_link *link, uint64_t cluster_id, raft_member m
     return 0;
 }
 
-static int op_dial(struct local_link *link, const struct local_hello *hello, unsigned *ret_connection)
+static int op_dial(struct local_link *link, const struct local_handshake *handshake, unsigned *ret_connection)
 {
-    struct end *end = end_of(link), *to = who_listens(end, hello->cluster_id, hello->wanted_id);
+    struct end *end = end_of(link), *to = who_listens(end, handshake->cluster_id, handshake->wanted_id);
     struct sim_links *links = end->links;
     if (to == NULL || to->away || end->away || end->mute) return LOCKSTEP_EUNREACHABLE;
     if (random_chance(links->random, links->faults.refused_per_1000, 1000))
         return random_chance(links->random, 1, 2) ? LOCKSTEP_EUNREACHABLE : LOCKSTEP_EFULL;
     struct wire *wire = calloc(1, sizeof *wire);
     lk_assert(wire != NULL);
-    wire->hello = *hello;
+    wire->handshake = *handshake;
     wire->sides[DIALLED].end = end;
     wire->sides[LISTENED].end = to;
     if (!side_open(&wire->sides[DIALLED])) {
@@ -410,9 +410,9 @@ static int op_dial(struct local_link *link, const struct local_hello *hello, uns
     }
     wire->next = links->wires;
     links->wires = wire;
-    news_send(news_new(wire, LISTENED, NEWS_HELLO, NULL, 0));
+    news_send(news_new(wire, LISTENED, NEWS_HANDSHAKE, NULL, 0));
     struct news *timeout = news_new(wire, DIALLED, NEWS_NO_ANSWER, NULL, 0);
-    timeout->due_ns = *links->now_ns + (uint64_t)SIM_LINK_HELLO_MS * MS;
+    timeout->due_ns = *links->now_ns + (uint64_t)SIM_LINK_HANDSHAKE_MS * MS;
     news_queue(timeout); /* a local timeout, so not ordered with the connection's events */
     *ret_connection = wire->sides[DIALLED].number;
     return 0;
@@ -474,7 +474,7 @@ static uint64_t op_refused(const struct local_link *link)
 static void op_close(struct local_link *link)
 {
     struct end *end = end_of(link);
-    hellos_lost(end);
+    handshakes_lost(end);
     for (unsigned i = 0; i < LOCAL_CONNECTIONS_MAX; i++)
         if (end->numbers[i] != NULL) side_close(end->numbers[i]);
     end->open = false;

@@ -14,7 +14,7 @@
 #include "base/random.h"
 #include "transport/local_link.h"
 
-enum { SIM_LINK_HELLO_MS = 2000 /* how long a dialler waits for an answer */ };
+enum { SIM_LINK_HANDSHAKE_MS = 2000 /* how long a dialler waits for an answer */ };
 
 struct sim_links;
 

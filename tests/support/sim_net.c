@@ -27,15 +27,17 @@ struct end {
     unsigned peer;
     bool attached, mute;
     struct transport_owner owner;
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     struct packet *inbox; /* ordered */
     struct packet *handed;
     unsigned end_of[RAFT_MEMBERS_MAX]; /* by peer number; RAFT_MEMBERS_MAX = nobody, or not dialled */
     uint32_t generation[RAFT_MEMBERS_MAX];
     char peers[RAFT_MEMBERS_MAX][TRANSPORT_NAME_BYTES_MAX + TRANSPORT_ADDRESS_BYTES_MAX];
-    int refused[RAFT_MEMBERS_MAX]; /* by peer: the error for our hello; refuses: our error for the peer's hello */
+    int refused
+        [RAFT_MEMBERS_MAX]; /* by peer: the error for our handshake; refuses: our error for the peer's handshake */
     int refuses[RAFT_MEMBERS_MAX];
-    raft_member accepted[RAFT_MEMBERS_MAX]; /* by peer: the member that answered the last hello; 0 = none, or gone */
+    raft_member
+        accepted[RAFT_MEMBERS_MAX]; /* by peer: the member that answered the last handshake; 0 = none, or gone */
     char reason[RAFT_MEMBERS_MAX][TRANSPORT_REASON_BYTES_MAX];
 };
 
@@ -46,7 +48,7 @@ struct sim_net {
     struct sim_net_watch watch;
     void (*edit_report[RAFT_MEMBERS_MAX])(uint8_t *body, size_t *bytes);
     struct end ends[RAFT_MEMBERS_MAX];
-    bool judging; /* a hello is being checked; the callback may ask for a peer's status */
+    bool judging; /* a handshake is being checked; the callback may ask for a peer's status */
     bool partitioned[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
 };
 
@@ -142,7 +144,7 @@ static struct packet *packet_between(const struct sim_net *net, unsigned from, u
     packet->from = from;
     packet->peer = peer;
     packet->generation = end->generation[peer];
-    packet->from_id = net->ends[from].hello.member_id;
+    packet->from_id = net->ends[from].handshake.member_id;
     packet->type = type;
     return packet;
 }
@@ -176,17 +178,17 @@ void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
     *after = packet;
 }
 
-/* Whether a node listens at this peer's address. The port must also match the port in that node's hello. */
+/* Whether a node listens at this peer's address. The port must also match the port in that node's handshake. */
 static bool listens(const struct end *end, unsigned peer)
 {
     const struct end *to = &end->net->ends[end->end_of[peer]];
     const char *dialled = strchr(end->peers[peer], ' '); /* NULL: no address was set */
-    return to->attached && to != end && (dialled == NULL || strcmp(dialled + 1, to->hello.address) == 0);
+    return to->attached && to != end && (dialled == NULL || strcmp(dialled + 1, to->handshake.address) == 0);
 }
 
-/* Exchange hellos, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends that
- * exchanged hellos before their link was partitioned stay connected. */
-static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
+/* Exchange handshakes, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends that
+ * exchanged handshakes before their link was partitioned stay connected. */
+static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
 {
     if (end->end_of[peer] == RAFT_MEMBERS_MAX) return false;
     struct end *to = &end->net->ends[end->end_of[peer]];
@@ -198,29 +200,29 @@ static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
         return false;
     }
     bool is_partitioned = end->net->partitioned[end->peer][to->peer] || end->net->partitioned[to->peer][end->peer];
-    if (is_partitioned && end->accepted[peer] != to->hello.member_id) {
+    if (is_partitioned && end->accepted[peer] != to->handshake.member_id) {
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "no answer");
         return false;
     }
     struct transport_known known = {0};
     lk_assert(!end->net->judging);
     end->net->judging = true;
-    struct transport_hello answer = to->hello;
-    if (end->hello.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp_accept.c answers */
-    end->refused[peer] = to->owner.hello_check(to->owner.context, ret_peer, &end->hello, reason);
-    if (to->owner.peer_known != NULL) to->owner.peer_known(to->owner.context, &end->hello, &known);
+    struct transport_handshake answer = to->handshake;
+    if (end->handshake.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp_accept.c answers */
+    end->refused[peer] = to->owner.handshake_check(to->owner.context, ret_peer, &end->handshake, reason);
+    if (to->owner.peer_known != NULL) to->owner.peer_known(to->owner.context, &end->handshake, &known);
     if (end->refused[peer] == 0) known.leader[0] = 0; /* only a refusal has space for the name */
     if (end->owner.self_known != NULL)
         end->refuses[peer] = end->owner.self_known(end->owner.context, peer, &known, reason);
     if (end->refused[peer] == 0 && end->refuses[peer] == 0)
-        end->refuses[peer] = end->owner.hello_check(end->owner.context, &dialled, &answer, reason);
+        end->refuses[peer] = end->owner.handshake_check(end->owner.context, &dialled, &answer, reason);
     end->net->judging = false;
     bool accepted = end->refused[peer] == 0 && end->refuses[peer] == 0;
     if (accepted && end->accepted[peer] == 0) {
         if (end->owner.connected != NULL) end->owner.connected(end->owner.context, peer);
         if (to->owner.connected != NULL) to->owner.connected(to->owner.context, *ret_peer);
     }
-    end->accepted[peer] = accepted ? to->hello.member_id : 0;
+    end->accepted[peer] = accepted ? to->handshake.member_id : 0;
     if (accepted) reason[0] = 0;
     return accepted;
 }
@@ -234,7 +236,7 @@ static struct packet *packet_of(const struct end *end, const struct transport_se
     *packet = (struct packet){.from = end->peer,
                               .peer = peer,
                               .generation = generation,
-                              .from_id = end->hello.member_id,
+                              .from_id = end->handshake.member_id,
                               .type = send->type,
                               .bytes = bytes};
     if (send->raft != NULL) packet->message = *send->raft;
@@ -259,7 +261,7 @@ static int net_send(struct transport *t, const struct transport_send *send)
     unsigned peer, to = end->end_of[send->peer];
     if (end->mute) return LOCKSTEP_EUNREACHABLE;
     if (net->watch.sent != NULL && to != RAFT_MEMBERS_MAX) net->watch.sent(net->watch.context, end->peer, to, send);
-    if (!hello_accepted(end, send->peer, &peer)) return LOCKSTEP_EUNREACHABLE;
+    if (!handshake_accepted(end, send->peer, &peer)) return LOCKSTEP_EUNREACHABLE;
     struct end *other = &net->ends[to];
     bool lost = net->partitioned[end->peer][to] || random_chance(net->random, net->faults.loss_per_1000, 1000);
     struct packet *packet = lost ? NULL : packet_of(end, send, peer, other->generation[peer]);
@@ -333,9 +335,9 @@ static int net_peer_set(struct transport *t, unsigned number, const char *name, 
     return 0;
 }
 
-static void net_hello_set(struct transport *t, const struct transport_hello *hello)
+static void net_handshake_set(struct transport *t, const struct transport_handshake *handshake)
 {
-    ((struct end *)t)->hello = *hello;
+    ((struct end *)t)->handshake = *handshake;
 }
 
 static void net_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
@@ -343,11 +345,11 @@ static void net_peer_status(struct transport *t, unsigned peer, struct transport
     struct end *end = (struct end *)t;
     unsigned there;
     *ret = (struct transport_peer_status){0};
-    /* While a hello is being checked, report the earlier state and start no further hello. */
-    ret->connected_out = end->net->judging ? end->accepted[peer] != 0 : hello_accepted(end, peer, &there);
+    /* While a handshake is being checked, report the earlier state and start no further handshake. */
+    ret->connected_out = end->net->judging ? end->accepted[peer] != 0 : handshake_accepted(end, peer, &there);
     ret->connected_in = ret->connected_out;
     if (ret->connected_out) ret->member_id = end->accepted[peer];
-    if (ret->connected_out) ret->boot = end->net->ends[end->end_of[peer]].hello.boot;
+    if (ret->connected_out) ret->boot = end->net->ends[end->end_of[peer]].handshake.boot;
     ret->refused = end->refused[peer];
     ret->refuses = end->refuses[peer];
     snprintf(ret->reason, sizeof ret->reason, "%s", end->reason[peer]);
@@ -373,21 +375,21 @@ static const struct transport_ops net_ops = {
     .consume = net_consume,
     .flush = net_flush,
     .peer_set = net_peer_set,
-    .hello_set = net_hello_set,
+    .handshake_set = net_handshake_set,
     .peer_status = net_peer_status,
     .frames_refused = net_frames_refused,
     .close = net_close,
 };
 
 struct transport *sim_net_attach(struct sim_net *net, unsigned peer, const struct transport_owner *owner,
-                                 const struct transport_hello *hello)
+                                 const struct transport_handshake *handshake)
 {
     struct end *end = &net->ends[peer];
     lk_assert(!end->attached);
     *end = (struct end){.transport.ops = &net_ops, .net = net, .peer = peer, .attached = true};
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) end->end_of[i] = i;
     end->owner = *owner;
-    end->hello = *hello;
+    end->handshake = *handshake;
     return &end->transport;
 }
 

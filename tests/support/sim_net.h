@@ -38,7 +38,7 @@ void sim_net_forge(struct sim_net *net, unsigned from, unsigned to, const struct
  * owner assigns n to the address "END:..." with peer_set. Detaching is a crash: the messages on their way to the node
  * are lost, and all peers see a hang-up. */
 struct transport *sim_net_attach(struct sim_net *net, unsigned end, const struct transport_owner *owner,
-                                 const struct transport_hello *hello);
+                                 const struct transport_handshake *handshake);
 void sim_net_detach(struct sim_net *net, unsigned end);
 /* Drop all that the node sends until it is attached again, as if its power had failed in the middle of a turn. */
 void sim_net_mute(struct sim_net *net, unsigned end);

@@ -21,7 +21,7 @@ void store_options(struct store *store, const char *directory, const struct disk
                                         .member_id = 0x1234,
                                         .random_id = 0x5678,
                                         .level = DURABILITY_LEVEL_FSYNC,
-                                        .birth = {.next_position = 1, .time_ns = 1000},
+                                        .bootstrap = {.next_position = 1, .time_ns = 1000},
                                         .disk = disk,
                                         .kv = kv,
                                         .wake = no_wake}};

@@ -88,7 +88,7 @@ int main(int argc, char **argv)
     if (rc != 0) return fail(argv[1], why);
     if (identity.state != IDENTITY_COMPLETE) {
         identity_close(directory);
-        return fail(argv[1], "holds no complete birth record");
+        return fail(argv[1], "holds no complete bootstrap record");
     }
     struct storage_options options = {
         .directory = argv[1],
@@ -98,8 +98,8 @@ int main(int argc, char **argv)
         .entry_bytes_max = ENTRY_BYTES_MAX,
         .member_id = identity.member_id,
         .random_id = 1,
-        .level = (enum durability_level)identity.birth.configuration.level,
-        .birth = {.next_position = 1, .time_ns = identity.birth.time_ns},
+        .level = (enum durability_level)identity.bootstrap.configuration.level,
+        .bootstrap = {.next_position = 1, .time_ns = identity.bootstrap.time_ns},
         .disk = disk_posix(),
         .kv = kv_lmdb(),
         .wake = wake,

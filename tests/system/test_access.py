@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""TLS and rights on the client port, as grpcio, curl and openssl see them."""
+"""TLS and permissions on the client port, as grpcio, curl and openssl see them."""
 import json
 import pathlib
 import re
@@ -68,10 +68,10 @@ class Access(Case):
         self.audited("refusals.log", "the other end does not trust CA")
         cluster.stop()
 
-    def test_a_client_without_the_right_is_told_why(self):
+    def test_a_client_without_the_permission_is_told_why(self):
         cluster = self.cluster(nodes=1, tls=True)
         self.start(cluster)
-        for identity, sentence in ((cluster.authority.client("guest"), 'client guest lacks the right "monitor"'),
+        for identity, sentence in ((cluster.authority.client("guest"), 'client guest lacks the permission "monitor"'),
                                    (cluster.authority.node("n9"), "node n9 is no client"),
                                    (cluster.authority.nobody, "a client without a certificate")):
             error = self.grpc_error(identity)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster is founded exactly once, even if processes die during the birth."""
+"""A cluster is bootstrapped exactly once, even if processes die during the bootstrap."""
 import shutil
 import time
 
@@ -21,13 +21,13 @@ class Clusters(Case):
         self.assertEqual(len({s.member_id for s in seen.values()}), len(cluster.nodes))
         members = {tuple(sorted((m.name, m.id) for m in s.members)) for s in seen.values()}
         self.assertEqual(len(members), 1, "the nodes disagree on who is a member")
-        self.assertEqual(cluster.leader().write(b"put born x").code, 0)
+        self.assertEqual(cluster.leader().write(b"put bootstrapped x").code, 0)
         cluster.wait_equal()
         cluster.wait_hashes()
 
 
-class Births(Clusters):
-    def test_nodes_that_are_killed_while_the_cluster_is_born_are_born_once(self):
+class Bootstrap(Clusters):
+    def test_nodes_that_are_killed_while_the_cluster_is_bootstrapped_are_bootstrapped_once(self):
         for number in range(ROUNDS):
             cluster = self.cluster(nodes=self.random.choice([3, 5]), directory=f"{self.directory}/{number}",
                                    ring=8 << 20, journal=32 << 20)
@@ -45,7 +45,7 @@ class Births(Clusters):
                 f"{(time.monotonic() - began) * 1e3:.0f} ms")
             cluster.close()
 
-    def test_a_node_that_was_emptied_before_the_birth_was_complete_everywhere_takes_part(self):
+    def test_a_node_that_was_emptied_before_the_bootstrap_was_complete_everywhere_takes_part(self):
         """This is safe because no node has promised anything yet."""
         cluster = self.cluster(nodes=3)
         for node in cluster.nodes[:2]:
@@ -58,8 +58,8 @@ class Births(Clusters):
         self.assert_one_cluster(cluster)
 
 
-class Founded(Clusters):
-    """An emptied node never founds a second cluster beside the running one, regardless of its configuration file."""
+class Bootstrapped(Clusters):
+    """An emptied node never bootstraps a second cluster beside the running one, regardless of its configuration file."""
 
     def assert_waits(self, node, *words):
         """The node refuses commands, and gives the operator instructions in log lines, status and /readyz."""
@@ -69,7 +69,7 @@ class Founded(Clusters):
             return known and known in node.output.read_text() and known in node.status_now().warnings and known
         text = until(said, settings.timeout(30), lambda: f"{node.readyz()}: {words}\n{node.tail()}")
         say(f"{node.name}: {text}")
-        self.assertEqual(node.status_now().role, "unborn")
+        self.assertEqual(node.status_now().role, "starting")
         with self.assertRaises(grpc.RpcError) as caught:
             node.client.propose(b"put account 100")
         self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAVAILABLE)

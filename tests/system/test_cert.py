@@ -116,7 +116,7 @@ class Certificates(Case):
             until(lambda: words in node.output.read_text(), settings.timeout(20), words)
         logs("started:")
         node.popen.send_signal(signal.SIGHUP)
-        logs("rights reloaded: clients=1")
+        logs("permissions reloaded: clients=1")
         cluster.authority.node("n2").key.rename(cluster.authority.folder / "n1.key")
         logs("the previous ones stay in force: the key")
         cluster.stop()

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Damages the files of one of three nodes. A start must repair the damage from the peers or report it, and never serve
-damaged data. LOCKSTEP_FULL=1 runs a thousand cases. A start must also refuse an older copy of the whole directory."""
+"""Corrupts the files of one of three nodes. A start must repair the corruption from the peers or report it, and never serve
+corrupt data. LOCKSTEP_FULL=1 runs a thousand cases. A start must also refuse an older copy of the whole directory."""
 import shutil
 
 from harness import settings
@@ -12,7 +12,7 @@ ENTRY_MAGIC = b"LSLK"
 FILES = ("journal", "data.mdb", "identity", "boot")
 
 
-class Damage(Case):
+class Corruption(Case):
     def begin(self, commands):
         """Run some load on a cluster, kill one node, and copy that node's directory."""
         cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20)
@@ -28,8 +28,8 @@ class Damage(Case):
         shutil.copytree(node.data, copy)
         return cluster, load, node, copy
 
-    def damage(self, node):
-        """Damage one bit, sector or page in the written part of one file."""
+    def corrupt(self, node):
+        """Corrupt one bit, sector or page in the written part of one file."""
         name = self.random.choices(FILES, weights=(60, 60, 2, 2))[0]
         path = node.data / name
         content = bytearray(path.read_bytes())
@@ -54,11 +54,11 @@ class Damage(Case):
         until(settled, settings.timeout(60), lambda: f"{node.name} is ready or ends\n{node.tail()}")
         return None if node.running() else node.wait_exit()
 
-    def test_damages_of_a_minority_are_repaired_by_the_others_or_named(self):
+    def test_corruptions_of_a_minority_are_repaired_by_the_others_or_named(self):
         cluster, load, node, copy = self.begin(300)
         seen = {"as if nothing was": 0, "repaired": 0, "named": 0}
         for _ in range(settings.by_length(2, 5, 1000)):
-            what = self.damage(node)
+            what = self.corrupt(node)
             node.output.write_bytes(b"")
             node.start()
             code = self.settle(cluster, node)
@@ -66,7 +66,7 @@ class Damage(Case):
             if code is not None:
                 self.assertEqual(code, 7, f"{what}\n{text}")
                 self.assertIn(str(node.data), node.last_message(), what)
-                self.assertNotIn(" alive: ", text, what)  # the node promised nothing, so the copy may be put back
+                self.assertNotIn(" operational: ", text, what)  # the node promised nothing, so the copy may be put back
                 seen["named"] += 1
                 say(f"{what}: {node.last_message()[:200]}")
                 shutil.rmtree(node.data)
@@ -108,7 +108,7 @@ class Damage(Case):
         node.start()
         until(lambda: "no voter" in node.tail() and f"lockstep member replace {node.name}" in node.tail(), settings.timeout(30),
               node.tail)
-        self.assertEqual(node.status_now().role, "unborn")
+        self.assertEqual(node.status_now().role, "starting")
         code, out, errors = cluster.member("replace", node.name)
         self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
         self.assertEqual(cluster.leader().read(b"get account").reply, b"100")

@@ -310,7 +310,7 @@ class Faults(EntityCase):
             code, out, errors = process.run([settings.PROGRAM, "backup", *words], seconds=settings.timeout(30))
             self.assertEqual(code, 0, out + errors)
 
-        def ids_of_a_life():
+        def ids_of_an_incarnation():
             shutil.rmtree(node.data)
             offline("restore", backup, "--config", self.nodes.config, "--node", node.name)
             node.start()
@@ -323,8 +323,8 @@ class Faults(EntityCase):
         node.write(b"pump/1 service")  # the backup must hold this last command, too
         self.nodes.stop()
         offline("create", node.data, "--to", backup)
-        kept, lost = ids_of_a_life()
-        restored, new = ids_of_a_life()
+        kept, lost = ids_of_an_incarnation()
+        restored, new = ids_of_an_incarnation()
         self.assertEqual(restored, kept)
         self.assertEqual(new.split("-")[0], lost.split("-")[0], "both jobs have the same number")
         self.assertNotEqual(new, lost)

@@ -137,7 +137,7 @@ class Operator(LimitCase):
         for words, lacks in ((["ask", "pump/1", "set"], "write:pump"), (["show", "pump/1"], "read:pump"), (["dead-letters"], "read"),
                              (["watch", "pump/"], "read:pump"), (["work", "mechanics", "--exec", "true"], "work:mechanics"),
                              (["tail", "--results"], "tail"), (["ask", "valve/1", ".restart"], "operate")):
-            self.assertIn(f'lacks the right "{lacks}"', run(stranger, *words, code=5))
+            self.assertIn(f'lacks the permission "{lacks}"', run(stranger, *words, code=5))
         job = run(worker, "propose", ".take mechanics").split()[0]
         self.assertIn("there is no job", run(stranger, "propose", f".done others/{job}", code=5))
         run(worker, "propose", f".done mechanics/{job}")

@@ -233,11 +233,11 @@ class Hostile(SharedCase):
     # ---- the peer port ----
 
     def test_garbage_at_the_peer_port(self):
-        hello = b"".join(struct.pack("<I", n) for n in (0, 1, 2, 3))
+        handshake = b"".join(struct.pack("<I", n) for n in (0, 1, 2, 3))
         for number in range(settings.by_length(30, 60, 2000)):
             node = self.random.choice(self.nodes.nodes)
             connection = self.connect(node, node.peer_port)
-            connection.send((hello if number % 2 else b"") + self.random.randbytes(self.random.randrange(1, 5000)))
+            connection.send((handshake if number % 2 else b"") + self.random.randbytes(self.random.randrange(1, 5000)))
             if number % 10 == 0:
                 self.assert_closed(connection, "garbage at the peer port")
             connection.close()
@@ -274,11 +274,11 @@ class ForgedPeers(SharedCase):
         for claims in (dict(cluster_id=0, member_id=77), dict(cluster_id=0, member_id=77, name="n9"),
                        dict(cluster_id=cluster_id ^ 1), dict(cluster="other"),
                        dict(machine="other"), dict(feature_level=3), dict(name='x"} 1'), dict(protocol=9)):
-            _, accepted, reason, hello = self.greet(**{"member_id": self.member_id, "name": name, **claims})
+            _, accepted, reason, handshake = self.greet(**{"member_id": self.member_id, "name": name, **claims})
             say(f"{claims}: {reason}")
             self.assertFalse(accepted)
             self.assertNotEqual(reason, "")
-            self.assertEqual({value for value in hello.values() if value}, set())
+            self.assertEqual({value for value in handshake.values() if value}, set())
             for secret in (f"{cluster_id:016x}", f"{self.member_id:016x}", self.leader.name, str(self.leader.peer_port)):
                 self.assertNotIn(secret, reason)
         self.office.check_kept()

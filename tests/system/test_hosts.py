@@ -64,9 +64,9 @@ class Hosts(Case):
         for node in nodes:
             until(lambda: any(f"{ours}, the other node does not" in m.note for m in node.status_now().members),
                   settings.timeout(20), node.tail)
-            self.assertEqual(node.status_now().role, "unborn")
-            until(lambda: f"hello refused: n3 {theirs}" in node.output.read_text(), settings.timeout(20), node.tail)
-        until(lambda: f"hello refused: n1 {ours.removesuffix(' 1')}" in stranger.output.read_text(), settings.timeout(20), stranger.tail)
+            self.assertEqual(node.status_now().role, "starting")
+            until(lambda: f"handshake refused: n3 {theirs}" in node.output.read_text(), settings.timeout(20), node.tail)
+        until(lambda: f"handshake refused: n1 {ours.removesuffix(' 1')}" in stranger.output.read_text(), settings.timeout(20), stranger.tail)
         return cluster
 
 

@@ -93,7 +93,7 @@ class BadPlugins(Case):
         code, out, err = process.run([settings.PROGRAM, "serve", "--config", file], seconds=settings.timeout(30))
         self.assertEqual(code, exit_code, err)
         self.assertRegex(err.replace("\n  ", "; ").splitlines()[-1], "^lockstep: .*" + pattern)
-        self.assertFalse((pathlib.Path(self.directory) / "n1" / "identity").exists(), "the node was born")
+        self.assertFalse((pathlib.Path(self.directory) / "n1" / "identity").exists(), "the node was bootstrapped")
 
     def test_what_is_no_plugin(self):
         (pathlib.Path(self.directory) / "text.so").write_text("this is text")
@@ -158,17 +158,17 @@ class BadDirectories(Case):
         copy[4:8] = struct.pack("<I", peer.crc32c(copy[8:struct.unpack("<I", copy[12:16])[0]]))
         (node.data / "identity").write_bytes(copy + copy)
 
-    def test_damaged_files(self):
-        """Damages data.mdb, and random bytes in both copies of the identity. The node reports this and exits 7."""
+    def test_corrupt_files(self):
+        """Corrupts data.mdb, and random bytes in both copies of the identity. The node reports this and exits 7."""
         node = self.make()
         identity = node.data / "identity"
         data = identity.read_bytes()
         copy = data[:len(data) // 2]
         for at in sorted(self.random.sample(range(struct.unpack("<I", copy[12:16])[0]), 2)):
             identity.write_bytes(2 * (copy[:at] + bytes([copy[at] ^ 0x55]) + copy[at + 1:]))
-            self.refuses(node, 7, "identity.*damaged")
+            self.refuses(node, 7, "identity.*corrupt")
         identity.write_bytes(data[:100])
-        self.refuses(node, 7, "identity.*damaged")
+        self.refuses(node, 7, "identity.*corrupt")
         identity.write_bytes(data)
         with open(node.data / "data.mdb", "r+b") as file:
             file.truncate(100)

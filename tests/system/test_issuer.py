@@ -6,7 +6,7 @@ import pathlib
 from harness import node, process, settings
 from harness.case import Case, main
 from harness.issuer import Issuer
-from harness.tls import ALL_RIGHTS
+from harness.tls import ALL_PERMISSIONS
 from harness.waiting import until
 
 PYTHON = """
@@ -32,7 +32,7 @@ class IssuerCase(Case):
         cluster = self.cluster(nodes=nodes, sections={"tls": {"peers": "require"}})
         self.issuer = Issuer(cluster.directory / "tls")
         cluster.identity = self.issuer.issue("admin", common_name="Ann Admin")
-        cluster.sections["access.admin"] = {"certificate_name": "CN:Ann Admin", "permissions": ALL_RIGHTS}
+        cluster.sections["access.admin"] = {"certificate_name": "CN:Ann Admin", "permissions": ALL_PERMISSIONS}
         cluster.write_config()
         for member in cluster.nodes:
             self.issuer.issue(member.name, f"URI:spiffe://corp/{member.name}", "IP:127.0.0.1")
@@ -80,7 +80,7 @@ class Nodes(IssuerCase):
         newcomer.start()
         self.wait_logged(leader, "none of its names (DNS:n2.corp, CN:service) is listed")
         cluster.config.write_text(newcomer.config.read_text())
-        self.wait_logged(leader, "rights reloaded")
+        self.wait_logged(leader, "permissions reloaded")
         code, _, errors = self.lockstep(cluster.identity, leader.client_endpoint, "member", "add", "n2", "--client",
                                         newcomer.client_endpoint, "--peer", newcomer.peer_endpoint)
         self.assertEqual(code, 0, errors)
@@ -106,7 +106,7 @@ class Nodes(IssuerCase):
         difference = "The nodes differ in [access] (n1, n2 against n3)."
         wait_problems(difference)
         late.write_text(after.replace("[access.app]", "[acess.app]"))
-        wait_problems("n3 keeps its previous rights", difference)
+        wait_problems("n3 keeps its previous permissions", difference)
         self.assertRegex(cluster["n3"].get("/metrics")[1], r'lockstep_problem\{code="reload_refused"\} 1')
         late.write_text(after)
         wait_problems()

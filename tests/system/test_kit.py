@@ -113,7 +113,7 @@ class Commands(KitCase):
         self.assertIn("> ? mark\nthe machine does not answer this query\n> recall\n0\n",
                       self.machine("run machine.so", 0, "? mark\nrecall\n", "refuses"))
 
-    def test_check_names_symbols_and_survives_damaged_sections(self):
+    def test_check_names_symbols_and_survives_corrupt_sections(self):
         self.build("machine")
         remarks = json.loads(self.machine("check machine.so -o json", 1))["remarks"]
         self.assertEqual({r["name"]: (r["level"], *sorted(r["symbols"].split(", "))) for r in remarks},

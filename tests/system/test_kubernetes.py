@@ -141,7 +141,7 @@ class TlsManifest(Case):
             renamed = self.mount(self.node_pod, name)(text).replace("CN:lockstep-ops", "CN:somebody-else")
             project(folder / f"{name}-config", {"lockstep.toml": renamed.encode()})
         for log in (folder / f"{name}.log" for name in NAMES):
-            until(lambda: all(f"{files} reloaded" in log.read_text() for files in ("certificates", "rights")), settings.timeout(30),
+            until(lambda: all(f"{files} reloaded" in log.read_text() for files in ("certificates", "permissions")), settings.timeout(30),
                   log.read_text)
         self.assertIn("refused our certificate", propose()[2])
 

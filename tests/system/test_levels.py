@@ -63,7 +63,7 @@ class WithoutFlushes:
         before = self.files(node)
         node.start()
         self.assertEqual(node.wait_exit(), 1)
-        self.assertIn(f'born with durability "{self.level}", the configuration says "fsync"', node.output.read_text())
+        self.assertIn(f'bootstrapped with durability "{self.level}", the configuration says "fsync"', node.output.read_text())
         self.assertEqual(self.files(node), before)
 
 
@@ -199,7 +199,7 @@ class LevelMemory(WithoutFlushes, Level):
             for node in down:
                 until(lambda: (s := node.status()) is not None and any("lockstep recover" in w for w in s.warnings),
                       settings.timeout(30), cluster.tails)
-                self.assertEqual(node.status_now().role, "unborn")
+                self.assertEqual(node.status_now().role, "starting")
             for node in down:
                 node.kill()
                 self.assertEqual(self.files(node), before[node.name])

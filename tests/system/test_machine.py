@@ -694,7 +694,7 @@ class OtherComputers(BankCase):
         self.addCleanup(links.close)
         self.nodes = self.cluster(nodes=2, machine=str(self.first), network=links)
         self.nodes.secure(clients="accept")
-        operator, builder = (self.nodes.grant(name, ["monitor", right]) for name, right in (("ops", "operate"), ("ci", "deploy")))
+        operator, builder = (self.nodes.grant(name, ["monitor", permission]) for name, permission in (("ops", "operate"), ("ci", "deploy")))
         leader = self.nodes.start_steady()
         follower = self.nodes.followers(leader)[0]
         self.refuse_a_transfer()

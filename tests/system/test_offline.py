@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the offline commands on directories that real nodes wrote under load. The commands must show the contents,
-report damage, and change no byte."""
+report corruption, and change no byte."""
 import hashlib
 import json
 import os
@@ -112,7 +112,7 @@ class Log(Offline):
         self.assertIn("holds no file 'identity'", errors)
         self.assertEqual(os.listdir(self.directory), [])
 
-    def test_a_damaged_byte_is_named_with_file_place_and_entry(self):
+    def test_a_corrupt_byte_is_named_with_file_place_and_entry(self):
         cluster = self.killed_cluster()
         data = cluster["n1"].data
         _, objects, _ = as_json("log", "inspect", data, "--from", "1")
@@ -120,7 +120,7 @@ class Log(Offline):
         flip(data / "data.mdb", [(entry["offset"] + 100, 1)])
         code, out, errors = lockstep("log", "verify", data)
         self.assertEqual(code, 7, out)
-        self.assertIn(f"data.mdb at byte {entry['offset']}: entry {entry['index']} is damaged", errors)
+        self.assertIn(f"data.mdb at byte {entry['offset']}: entry {entry['index']} is corrupt", errors)
         self.assertIn("member replace", errors)  # the error names the remedy
         code, objects, _ = as_json("log", "verify", data)
         self.assertEqual(code, 7)
@@ -259,9 +259,9 @@ class Epochs(Offline):
         for node in cluster.nodes:
             self.assertEqual(node.read(b"get key%d" % (5 * PUTS)).reply, b"value-%d" % (5 * PUTS))
 
-    def test_a_damaged_backup_is_named_and_nothing_is_made_from_it(self):
+    def test_a_corrupt_backup_is_named_and_nothing_is_made_from_it(self):
         cluster = self.killed_cluster()
-        backup, damaged = cluster.directory / "backup", cluster.directory / "damaged"
+        backup, corrupt = cluster.directory / "backup", cluster.directory / "corrupt"
         self.assertEqual(lockstep("backup", "create", cluster["n1"].data, "--to", backup)[0], 0)
         shutil.rmtree(cluster["n2"].data)
         whole = backup.read_bytes()
@@ -271,14 +271,14 @@ class Epochs(Offline):
                 del content[self.random.randrange(len(content)):]
             else:
                 content[self.random.randrange(len(content))] ^= 1 << self.random.randrange(8)
-            damaged.write_bytes(content)
-            code, out, errors = lockstep("backup", "verify", damaged)
-            self.assertEqual(code, 7, f"damage {number}: {out}{errors}")
+            corrupt.write_bytes(content)
+            code, out, errors = lockstep("backup", "verify", corrupt)
+            self.assertEqual(code, 7, f"corruption {number}: {out}{errors}")
             self.assertIn("at byte ", errors)
-        code, _, errors = lockstep("backup", "restore", damaged, "--config", cluster.config, "--node", "n2")
+        code, _, errors = lockstep("backup", "restore", corrupt, "--config", cluster.config, "--node", "n2")
         self.assertEqual(code, 7)
         self.assertFalse(cluster["n2"].data.exists())
-        say(f"{FLIPS} damaged backups of {len(whole)} bytes, each of them named")
+        say(f"{FLIPS} corrupt backups of {len(whole)} bytes, each of them named")
 
     def bank(self, name, refusal):
         """Build the bank with this code for a lack of funds. Return the file and its SHA-256."""

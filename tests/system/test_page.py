@@ -62,12 +62,12 @@ class PageCase(Case):
 
 
 class Outages(PageCase):
-    def test_a_cluster_is_born_and_loses_one_node_after_another(self):
+    def test_a_cluster_is_bootstrapped_and_loses_one_node_after_another(self):
         cluster = self.cluster(name="orders")
         n1, n2, n3 = cluster.nodes
         n1.start()
         self.open(n1)
-        self.see(lambda view: (view.level, view.headline) == ("info", "Waiting for n2 and n3"), "not-born")
+        self.see(lambda view: (view.level, view.headline) == ("info", "Waiting for n2 and n3"), "not-bootstrapped")
 
         cluster.start().hand_over(n3)
         self.see(lambda view: n3.write(b"put a 1") and re.search(r"median \d", view.captions[1]))

@@ -137,13 +137,13 @@ class Expiry(PeerCase):
 
 
 class Hostile(PeerCase):
-    def test_a_true_hello_is_worthless_without_the_certificate_of_its_member(self):  # P1, P6
+    def test_a_true_handshake_is_worthless_without_the_certificate_of_its_member(self):  # P1, P6
         seconds = settings.timeout(20)
         cluster = self.cluster(nodes=2).start()
         cluster.wait_equal()
         victim = cluster["n1"]
         victim.kill()
-        hello = peer.overhear(victim.host, victim.peer_port, seconds)
+        handshake = peer.overhear(victim.host, victim.peer_port, seconds)
         cluster.stop()
         client = cluster.secure(clients="accept")
         ours = cluster.authority
@@ -157,12 +157,12 @@ class Hostile(PeerCase):
                                  (client, "client admin of cluster system, not a node"), (forged, "not in our CA file"),
                                  (foreign, "node n2 of cluster other, but our certificate is for cluster system")]:
             with self.assertRaises(OSError):
-                peer.greet(victim, hello, seconds, identity)
+                peer.greet(victim, handshake, seconds, identity)
             wait_logged(victim, reason)
         n2, n3 = Identity(ours.folder, "n2"), ours.node("n3")
         for identity, name, reason in [(n3, "n2", "the certificate is of node n3"),
                                        (n3, "n3", "n3 has the member id of a node with another name"), (n2, "n2", "")]:
-            connection, accepted, said, _ = peer.greet(victim, {**hello, "name": name}, seconds, identity)
+            connection, accepted, said, _ = peer.greet(victim, {**handshake, "name": name}, seconds, identity)
             connection.close()
             self.assertEqual(accepted, identity is n2, said)
             self.assertIn(reason, said)
@@ -176,7 +176,7 @@ class Hostile(PeerCase):
         cluster = self.cluster().start()
         cluster.settled()
         cluster["n3"].kill()
-        hello = peer.overhear(cluster["n3"].host, cluster["n3"].peer_port, seconds)
+        handshake = peer.overhear(cluster["n3"].host, cluster["n3"].peer_port, seconds)
         cluster.change("remove", "n3", "--force")
         cluster.nodes.remove(removed := cluster["n3"])
         cluster.stop()
@@ -187,7 +187,7 @@ class Hostile(PeerCase):
         leader = cluster.start().settled()
         leader.write(b"put a 1")
         for name, words in (("n3", "n3 was removed"), ("n9", "n9 is neither in")):
-            claims = {**hello, "name": name, "member_id": 0x999, "configuration_index": 1 << 40}
+            claims = {**handshake, "name": name, "member_id": 0x999, "configuration_index": 1 << 40}
             connection, accepted, said, _ = peer.greet(leader, claims, seconds, cluster.authority.node(name))
             connection.close()
             self.assertEqual((accepted, words in said), (False, True), said)

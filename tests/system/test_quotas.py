@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shares, clients' names in the log, and folders that others may write: Z1 to Z6 of docs/security.md."""
+"""Quotas, clients' names in the log, and folders that others may write: Z1 to Z6 of docs/security.md."""
 import contextlib
 import json
 import shutil
@@ -25,7 +25,7 @@ def refusal(call):
     return ""
 
 
-class Shares(Case):
+class Quotas(Case):
     def connect(self, node, identity):
         client = Client(node.client_endpoint, identity=identity)
         self.addCleanup(client.close)
@@ -47,10 +47,10 @@ class Shares(Case):
             return connection if connection.is_read() else None
         return None
 
-    def test_a_greedy_client_gets_its_share_and_an_honest_client_is_served(self):
-        share = 50
+    def test_a_greedy_client_gets_its_quota_and_an_honest_client_is_served(self):
+        quota = 50
         cluster = self.cluster(nodes=1, tls=True, ring=64 << 20, journal=256 << 20,
-                               sections={"limits": {"connections": 4 * share, "sessions": 1600}})
+                               sections={"limits": {"connections": 4 * quota, "sessions": 1600}})
         greedy, honest = (cluster.grant(name, ["read", "write"]) for name in ("greedy", "honest"))
         node = cluster.start().settled()
         probe = self.connect(node, greedy)
@@ -58,9 +58,9 @@ class Shares(Case):
         next(keeps_busy)
 
         context = greedy.ssl(["h2"])
-        kept = [connection for _ in range(share + 20) if (connection := self.open_stream(node, context))]
-        self.assertEqual(len(kept), share - 1)
-        until(lambda: f"client greedy has its share of {share} connections" in node.output.read_text(), settings.timeout(20), node.tail)
+        kept = [connection for _ in range(quota + 20) if (connection := self.open_stream(node, context))]
+        self.assertEqual(len(kept), quota - 1)
+        until(lambda: f"client greedy has its quota of {quota} connections" in node.output.read_text(), settings.timeout(20), node.tail)
 
         calls = b"".join(http2.call(2 * number + 3, LOCKSTEP + method, data, (b"grpc-timeout", b"600S"))
                          for number, (method, data) in enumerate(CALLS))
@@ -72,13 +72,13 @@ class Shares(Case):
             "4096 streams and watchers": lambda: list(probe.lockstep.ProposeStream(iter([]), timeout=CALL_SECONDS)),
             "100 sessions": lambda: probe.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS),
         }.items():
-            expected = f"RESOURCE_EXHAUSTED: client greedy has its share of {limit};"
+            expected = f"RESOURCE_EXHAUSTED: client greedy has its quota of {limit};"
             until(lambda: expected in refusal(call), settings.timeout(20), lambda: f"{expected} and not {refusal(call)}")
 
         client = self.connect(node, honest)  # no call is repeated, so a single refusal fails the test
         session = client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session
         for seq in range(1, settings.by_length(6, 6, 100)):
-            for connection in kept:  # together more than the share of waiting commands
+            for connection in kept:  # together more than the quota of waiting commands
                 connection.send(http2.frame(http2.DATA, 0, 1, http2.message(COMMANDS)))
             client.propose(b"put a b", session=session, seq=seq)
             client.query(b"get a")

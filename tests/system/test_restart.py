@@ -83,7 +83,7 @@ class Restarts(Case):
         follower.output.write_bytes(b"")
         follower.start()
         until(lambda: "repair: done" in follower.output.read_text(), settings.timeout(30), follower.tail)
-        self.assertRegex(follower.output.read_text(), r"is damaged|damaged: entry \d+ ")  # in data.mdb, or still in the journal
+        self.assertRegex(follower.output.read_text(), r"is corrupt|corrupt: entry \d+ ")  # in data.mdb, or still in the journal
         self.assertNotIn("member replace", follower.output.read_text())
 
 

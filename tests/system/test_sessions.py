@@ -235,8 +235,8 @@ class Sessions(Case):
             self.judge_counters({"stream": [int(line) for line in file.read().split()]})
 
 
-class Lives(Case):
-    """A cluster begins a new life while old clients still run. New sessions open at the old sessions' positions."""
+class Incarnations(Case):
+    """A cluster begins a new incarnation while old clients still run. New sessions open at the old sessions' positions."""
     OTHERS = 8
 
     def setUp(self):

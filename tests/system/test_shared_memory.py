@@ -76,7 +76,7 @@ class OfOneHost(SharedMemory):
         office = Office(leader)
         follower = cluster.followers(leader)[0]
         boots = {n.name: struct.unpack_from("<Q", (n.data / "boot").read_bytes(), 16)[0] for n in cluster.nodes}
-        hello = struct.pack("<IIIIQQQQQQ", 0x4c48534c, 1, 1, 0, status.cluster_id, follower.status_now().member_id,
+        handshake = struct.pack("<IIIIQQQQQQ", 0x4c48534c, 1, 1, 0, status.cluster_id, follower.status_now().member_id,
                             boots[follower.name], status.member_id, boots[leader.name], 0)
 
         def attack():
@@ -85,7 +85,7 @@ class OfOneHost(SharedMemory):
             with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as s, contextlib.suppress(OSError):
                 s.settimeout(settings.timeout(10))
                 s.connect(address(status.cluster_id, status.member_id))
-                s.send(hello)
+                s.send(handshake)
                 fds = socket.recv_fds(s, 4096, 2)[1]
                 for fd in fds:
                     self.addCleanup(os.close, fd)

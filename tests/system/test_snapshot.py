@@ -67,7 +67,7 @@ class Snapshots(Case):
         self.check_keys(cluster, KEYS + 500)
         self.assertGreater(away.status_now().base_index, 0)
 
-    def damage_snapshot(self, node):
+    def corrupt_snapshot(self, node):
         """Flip one bit in the middle of the node's newest snapshot."""
         path = max(node.data.glob("snapshot-*"), key=lambda file: int(file.name.split("-")[1]))
         with open(path, "r+b") as file:
@@ -77,13 +77,13 @@ class Snapshots(Case):
             file.seek(middle)
             file.write(bytes([byte ^ 16]))
 
-    def test_damaged_snapshots_end_neither_a_leader_nor_a_start(self):
+    def test_corrupt_snapshots_end_neither_a_leader_nor_a_start(self):
         cluster = self.make()
         self.put(cluster, 0, KEYS)
         until(lambda: all(n.status_now().base_index > 0 for n in cluster.nodes) or self.put(cluster, 0, 1000),
               settings.timeout(60), lambda: f"logs without their beginnings\n{cluster.tails()}")
         cluster.wait_equal()
-        cluster.stop()  # from now on no regular snapshot may replace a damaged snapshot before that is read
+        cluster.stop()  # from now on no regular snapshot may replace a corrupt snapshot before that is read
         for node in cluster.nodes:
             node.environment["LOCKSTEP_STORAGE_SNAPSHOT_AFTER"] = "1GiB"
         leader = cluster.start().leader()
@@ -92,7 +92,7 @@ class Snapshots(Case):
         lost.kill()
         shutil.rmtree(lost.data)
         for node in (leader, other):  # either node may lead and have to send a snapshot to the new member
-            self.damage_snapshot(node)
+            self.corrupt_snapshot(node)
         lost.start()
         lost.status_now()
         cluster.change("replace", lost.name)
@@ -100,9 +100,9 @@ class Snapshots(Case):
               settings.timeout(30), cluster.tails)
         self.check_equal(cluster)
         lost.kill()
-        self.damage_snapshot(lost)
+        self.corrupt_snapshot(lost)
         lost.start()
-        until(lambda: b"has taken the damaged one's place" in lost.output.read_bytes(), settings.timeout(60),
+        until(lambda: b"has taken the corrupt one's place" in lost.output.read_bytes(), settings.timeout(60),
               lambda: f"a snapshot from another node\n{cluster.tails()}")
         self.check_equal(cluster)
         self.check_keys(cluster, KEYS)

@@ -137,7 +137,7 @@ class RealNodes(Case):
             connection = socket.create_connection((node.host, node.client_port), source_address=(f"127.0.0.{host}", 0))
             self.enterContext(connection).sendall(http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0))
             connection.recv(1)  # the node has accepted the connection
-        rows = run(node.client_endpoint, "top", "--clients")[1].partition("SHARE USED\n")[2].splitlines()
+        rows = run(node.client_endpoint, "top", "--clients")[1].partition("QUOTA USED\n")[2].splitlines()
         self.assertEqual(len(rows), 30)
         self.assertRegex(rows[0], r"^127.0.0.30 +20 .* 10% connections$")
         self.assertRegex(rows[1], r"^127.0.0.45 +10 ")

@@ -230,7 +230,7 @@ class NoEffect(TailCase):
         with self.load(cluster, streams=0, readers=0) as load:
             load.wait_acknowledged(100)
             for _ in range(2 * EAGER):
-                for rave in (self.garbage_for_hello, self.garbage_for_questions, self.flood_of_questions, self.deaf):
+                for rave in (self.garbage_for_handshake, self.garbage_for_questions, self.flood_of_questions, self.deaf):
                     rave(status)
             load.wait_acknowledged(100)
         office.check_kept()
@@ -272,7 +272,7 @@ class NoEffect(TailCase):
             pass
         s.close()
 
-    def garbage_for_hello(self, status):
+    def garbage_for_handshake(self, status):
         s = self.dial(status)
         with contextlib.suppress(ConnectionError):
             s.send(self.random.randbytes(self.random.randrange(1, 200)))

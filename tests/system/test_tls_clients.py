@@ -119,12 +119,12 @@ class Refusals(ClientCase):
             ("signed by another CA", trusting(ours.nobody.ca, other.client("eve")), secure, "does not trust.*client.eve"),
             ("expired", expired, secure, f"client.late(?=.*expired).*{DATE}"),
             ("another cluster", ours.client("guest", "--cluster", "elsewhere"), secure, "cluster.*elsewhere"),
-            ("no rights", ours.client("idle"), secure, "client idle lacks the right"),
+            ("no permissions", ours.client("idle"), secure, "client idle lacks the permission"),
             ("plain text to TLS", None, secure, "requires TLS"),
             ("TLS to plain text", cluster.identity, plain, "answered TLS with plain text"),
         ]:
             with self.subTest(cause):
-                denied = cause == "no rights"
+                denied = cause == "no permissions"
                 self.check_c(identity, f"{DEAD},{to}", sentence, denied)
                 for check in (self.check_python, self.check_node):
                     check(identity, f"{DEAD},{to}", sentence, "Denied" if denied else "HandshakeFailed")
@@ -209,12 +209,12 @@ class Commands(ClientCase):
         work = ["work", "payments", "--drain", "--exec", "echo charged payment=1"]
         for words in (work, ["propose", "-"], ["status"]):
             code, _, err = lockstep(reader, to, *words, stdin=b"x\n")
-            self.assertEqual((code, err.count("lacks the right")), (5, 1), err)
+            self.assertEqual((code, err.count("lacks the permission")), (5, 1), err)
         shop = shutil.copytree(EXAMPLES / "shop", cluster.directory / "shop")
         (shop / "client.js").symlink_to(node.example() / "client.js")
         for worker in (["node", "worker.js"], ["env", f"PYTHONPATH={EXAMPLES / 'python'}", "/usr/bin/python3", "worker.py"]):
             code, _, err = process.run([*worker, to], settings.timeout(60), reader.environment(), shop)
-            self.assertEqual((code, err.count('reader lacks the right "write"')), (1, 1), err)
+            self.assertEqual((code, err.count('reader lacks the permission "write"')), (1, 1), err)
         self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
 
     def test_local_prints_the_page_and_the_variables_that_a_shell_needs(self):

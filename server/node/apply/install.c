@@ -124,7 +124,7 @@ static void install_replace_log(struct node *node, const struct entry_base *base
         node_fail(node, LOCKSTEP_ECORRUPT,
                   "a snapshot of entry %" PRIu64
                   " contradicts what is committed here: the group's safety is lost; keep "
-                  "all data directories as they are and find the damaged one",
+                  "all data directories as they are and find the corrupt one",
                   base->index);
     if (result.error != 0 && result.error != LOCKSTEP_EUNAVAILABLE) install_cancel(node, true);
     if (result.error != 0) return;
@@ -272,7 +272,7 @@ uint64_t node_install_bytes(const struct node *node)
 static void install_status(const struct node *node, struct node_status *ret)
 {
     const struct node_install *in = node->install;
-    if (!ret->born || !install_log_lags(node) || in->snapshot.bytes == 0) return;
+    if (!ret->operational || !install_log_lags(node) || in->snapshot.bytes == 0) return;
     if (in->why[0] != 0)
         node_warn(ret, PROBLEM_SNAPSHOT_REFUSED, "this node cannot take the leader's snapshot: %s", in->why);
     else if (node_disk_trouble(node) == NULL) /* otherwise the disk is the problem to name */

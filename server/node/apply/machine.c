@@ -139,7 +139,7 @@ raft_index node_machine_limit(const struct node *node)
 
 const struct session_limits *node_sessions(const struct node *node)
 {
-    return node_is_alive(node) ? &node->machine->sessions : &node->options.sessions;
+    return node_is_operational(node) ? &node->machine->sessions : &node->options.sessions;
 }
 
 uint64_t node_machine_resident_bytes(const struct node *node)
@@ -419,7 +419,7 @@ static void machine_turn(struct node *node)
 void node_machine_start(struct node *node, raft_index commit)
 {
     struct node_machine *m = node->machine;
-    const struct configuration *first = &node->identity.birth.configuration;
+    const struct configuration *first = &node->identity.bootstrap.configuration;
     m->sessions = (struct session_limits){.window = first->session_window,
                                           .sessions_max = first->sessions_max,
                                           .replies_bytes = first->session_replies_bytes,
@@ -435,7 +435,7 @@ static void machine_status(const struct node *node, struct node_status *ret)
     const struct node_machine *m = node->machine;
     ret->version.id = node->options.plugin->file.id;
     snprintf(ret->version.text, sizeof ret->version.text, "%s", node->options.plugin->version);
-    if (ret->born) ret->version = child_runs(m->child) ? m->child->version : node_record(node)->active;
+    if (ret->operational) ret->version = child_runs(m->child) ? m->child->version : node_record(node)->active;
     ret->machine_halted = m->halt.at.index != 0;
     if (ret->machine_halted)
         node_warn(ret, m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED, "%s",

@@ -18,7 +18,7 @@ struct machine_halt {
     char why[CHANNEL_TEXT_BYTES_MAX];
 };
 
-/* The node is about to be alive, with entries up to `commit` to apply. */
+/* The node is about to be operational, with entries up to `commit` to apply. */
 void node_machine_start(struct node *node, raft_index commit);
 /* The child that answers clients; NULL = none. The child may be starting, or have just ended. */
 struct child *node_machine_child(const struct node *node);

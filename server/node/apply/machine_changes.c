@@ -163,7 +163,7 @@ int node_machine_changes_recover(struct node *node, raft_index snapshot)
 void node_machine_changes_commit(struct node *node, const struct storage_configuration *configuration)
 {
     const struct machine_record *record = &configuration->configuration.machine;
-    if (!node_is_alive(node) || record->newest.index != configuration->index) return;
+    if (!node_is_operational(node) || record->newest.index != configuration->index) return;
     if (machine_changes_insert(node->machine_changes, node->machine_changes->count, record) != 0)
         node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
                   configuration->index);
@@ -252,7 +252,7 @@ int node_append_skip(struct node *node)
 static void machine_changes_status(const struct node *node, struct node_status *ret)
 {
     ret->format_level = node_format_level(node);
-    if (!node_is_alive(node)) return;
+    if (!node_is_operational(node)) return;
     const struct machine_record *record = node_record(node);
     const struct node_machine_changes *d = node->machine_changes;
     ret->commands_skipped = node_machine_skipped(node);

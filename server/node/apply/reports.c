@@ -35,7 +35,7 @@ struct report_peer {
     raft_member from;
     struct report report;
     uint64_t heard_ns;
-    uint64_t boot_seen; /* the member's start by its hello, when the report came */
+    uint64_t boot_seen; /* the member's start by its handshake, when the report came */
     raft_index known_since;
     /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
     struct runner_hashes ours, theirs;
@@ -93,7 +93,7 @@ bool node_report_take(struct node *node, const struct transport_message *message
 
 bool node_report_is_due(const struct node *node)
 {
-    return node_is_alive(node) && node->now_ns >= node->reports->due_ns;
+    return node_is_operational(node) && node->now_ns >= node->reports->due_ns;
 }
 
 void node_reports_soon(struct node *node)
@@ -399,7 +399,7 @@ static void reports_status(const struct node *node, struct node_status *ret)
                  node->options.members[peer].name, r->peers[peer].ours.index);
         node_warn_about(ret, peer, PROBLEM_STATE_DIFFERS, line);
     }
-    /* U9: an older build refuses the hello of a raised cluster, but it may have connected just before the raise. */
+    /* U9: an older build refuses the handshake of a raised cluster, but it may have connected just before the raise. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report = node_report_of(node, node_peer_at(node, peer)->id);
         if (report == NULL || report->format_level >= node_format_level(node)) continue;

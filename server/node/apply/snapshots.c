@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshots.c - takes this node's snapshots, and replaces a damaged snapshot or entry.
+/* snapshots.c - takes this node's snapshots, and replaces a corrupt snapshot or entry.
  * Thread: loop, except functions marked control or snapshots. Owns: the log's base as the core knows it.
  *
  *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> verification.c
@@ -34,16 +34,16 @@
  * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
-/* How often the newest snapshot is read to find damage. Damage that is not found before the process ends costs a
+/* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs a
  * cluster of one node its state; any other node has to wait until the others have sent the state again. */
 #define LOOK_NS (3600 * 1000 * NODE_MS)
 
-/* J7: damage on this node's disk that a new snapshot can replace, because the machine still has the state. */
+/* J7: corruption on this node's disk that a new snapshot can replace, because the machine still has the state. */
 struct node_heal {
-    bool is_snapshot;  /* true: the snapshot is damaged; false: an entry of the log */
-    raft_index index;  /* the damaged entry, or the last entry of the damaged snapshot; 0 = no damage is left */
+    bool is_snapshot;  /* true: the snapshot is corrupt; false: an entry of the log */
+    raft_index index;  /* the corrupt entry, or the last entry of the corrupt snapshot; 0 = no corruption is left */
     uint64_t again_ns; /* no new snapshot is requested before then */
-    /* For people, kept until the process ends; "" = there was no damage. */
+    /* For people, kept until the process ends; "" = there was no corruption. */
     char why[TRANSPORT_REASON_BYTES_MAX];
 };
 
@@ -106,7 +106,7 @@ bool node_base_same(const struct entry_base *a, const struct entry_base *b)
 void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
                                  struct configuration *ret)
 {
-    *ret = node->identity.birth.configuration;
+    *ret = node->identity.bootstrap.configuration;
     int rc = from->index != 0 ? configuration_read(from->bytes, from->count, ret) : 0;
     lk_assert(rc == 0);
 }
@@ -340,9 +340,9 @@ static void snapshots_log(struct node *node, const struct storage_status *status
     }
 }
 
-/* --- damage that a new snapshot repairs ----------------------------------------------------------------------------- */
+/* --- corruption that a new snapshot repairs ----------------------------------------------------------------------------- */
 
-/* Report damage in the log, and in the status from now on. index 0: the damage reported before has been repaired. */
+/* Report corruption in the log, and in the status from now on. index 0: the corruption reported before has been repaired. */
 static void heal_say(struct node *node, bool is_snapshot, raft_index index)
 {
     struct node_heal *heal = &node->snapshots->heal;
@@ -365,15 +365,15 @@ static void heal_say(struct node *node, bool is_snapshot, raft_index index)
 static void heal_turn(struct node *node, const struct storage_status *status)
 {
     struct node_heal *heal = &node->snapshots->heal;
-    bool is_snapshot = status->damaged_snapshot != 0;
-    raft_index index = is_snapshot ? status->damaged_snapshot : status->damaged_entry;
+    bool is_snapshot = status->corrupt_snapshot != 0;
+    raft_index index = is_snapshot ? status->corrupt_snapshot : status->corrupt_entry;
     if (index != heal->index || (index != 0 && is_snapshot != heal->is_snapshot)) heal_say(node, is_snapshot, index);
     if (!is_snapshot && index <= status->snapshot)
-        return; /* no damage, or a snapshot covers the entry and the log thread erases it */
+        return; /* no corruption, or a snapshot covers the entry and the log thread erases it */
     if (node->now_ns < heal->again_ns || node_snapshots_busy(node)) return;
     if (node_install_runs(node) || node_machine_status(node)->applied_index < index) return;
     heal->again_ns = node->now_ns + NODE_HEAL_RETRY_NS;
-    /* X8: beside a damaged snapshot, a machine that has given up snapshots may have the only state, so the node goes on. */
+    /* X8: beside a corrupt snapshot, a machine that has given up snapshots may have the only state, so the node goes on. */
     if (node->options.snapshot_after_bytes != 0 && node_machine_can_snapshot(node) &&
         (is_snapshot || !node_child_fails_snapshots(node, node_machine_child(node))))
         (void)node_snapshot_want(node);
@@ -440,7 +440,7 @@ static void snapshots_turn(struct node *node)
 
 /* --- checking the newest snapshot: thread snapshots ----------------------------------------------------------------- */
 
-/* Read the next chunk of the newest snapshot from the disk, not from the page cache. The storage notes damage, and
+/* Read the next chunk of the newest snapshot from the disk, not from the page cache. The storage notes corruption, and
  * heal_turn() acts on it. A snapshot that replaces this one meanwhile is checked after the next interval. Returns the
  * ns until the next chunk is due. */
 static uint64_t snapshots_scrub(struct node *node)
@@ -493,7 +493,7 @@ const char *node_snapshots_healing(const struct node *node)
 
 static void snapshots_status(const struct node *node, struct node_status *ret)
 {
-    if (node->snapshots->heal.why[0] != 0) node_warn(ret, PROBLEM_DISK_DAMAGED, "%s", node->snapshots->heal.why);
+    if (node->snapshots->heal.why[0] != 0) node_warn(ret, PROBLEM_DISK_CORRUPT, "%s", node->snapshots->heal.why);
 }
 
 static void snapshots_close(struct node *node)

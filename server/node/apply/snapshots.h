@@ -9,7 +9,7 @@
 void node_snapshots_start(struct node *node, const struct storage_recovered *recovered);
 /* An install has told the core that the log begins after this entry. */
 void node_snapshots_installed(struct node *node, raft_index base);
-/* J7: the damage that a new snapshot is about to replace, as a sentence; NULL = there is none. */
+/* J7: the corruption that a new snapshot is about to replace, as a sentence; NULL = there is none. */
 const char *node_snapshots_healing(const struct node *node);
 /* The last entry of the newest snapshot; 0 = there is none. */
 raft_index node_snapshot_index(const struct node *node);
@@ -35,7 +35,7 @@ void node_snapshot_conclude(struct node *node, bool keep);
 uint64_t node_snapshot_cost_ns(const struct node *node);
 /* N1: from how much time of applying on a snapshot is cheaper than a replay; UINT64_MAX = never. */
 uint64_t node_snapshot_worth_ns(const struct node *node);
-/* Convert the configuration that runner_snapshot_peek() has checked; index 0 gives that of the birth record. */
+/* Convert the configuration that runner_snapshot_peek() has checked; index 0 gives that of the bootstrap record. */
 void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
                                  struct configuration *ret);
 bool node_base_same(const struct entry_base *a, const struct entry_base *b);

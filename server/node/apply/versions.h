@@ -5,7 +5,7 @@
 
 #include "server/node/replication/fetch.h"
 
-/* Store the configured file, before the node is alive. Entries. Returns 0, or an error of the disk with `why`. */
+/* Store the configured file, before the node is operational. Entries. Returns 0, or an error of the disk with `why`. */
 int node_versions_start(struct node *node, char *why, size_t why_capacity);
 
 const struct version_list *node_versions_stored(const struct node *node);
@@ -16,7 +16,7 @@ const struct version_id *node_version_file(const struct node *node, const struct
 /* U5: get a file from the other members. Call this in every turn from since_ns on, while the result is EUNAVAILABLE.
  * Returns 0: the file is stored; or an error, with the next step in `why`. */
 int node_version_want(struct node *node, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX]);
-/* The file that runs for this version is damaged or gone. */
+/* The file that runs for this version is corrupt or gone. */
 void node_version_lost(struct node *node, const struct machine_version *version);
 
 void node_version_store_request(struct node *node, const struct node_machine_request *request,

@@ -53,16 +53,16 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Each member must reach the peer address of every other member. The log lines of the two members "
                      "say why a connection fails.",
         },
-    [PROBLEM_NOT_FOUNDED] =
+    [PROBLEM_NOT_BOOTSTRAPPED] =
         {
-            .code = "not_founded",
+            .code = "not_bootstrapped",
             .level = LEVEL_INFO,
             .effects = PROBLEM_STOPS_LOG,
             .cell = "waits",
-            .sentence = "NODE waits for the cluster to be founded.",
+            .sentence = "NODE waits for the cluster to be bootstrapped.",
             .advice = "Start all nodes of the configuration file.",
             .meaning = "The node's data directory is new, and the node has heard of no cluster.",
-            .by_itself = "The cluster is founded 2 s after all nodes of the configuration file run and reach each "
+            .by_itself = "The cluster is bootstrapped 2 s after all nodes of the configuration file run and reach each "
                          "other.",
             .to_do = "Start the other nodes. A node that is listed alone needs `lockstep serve --bootstrap`, once.",
         },
@@ -87,7 +87,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .effects = PROBLEM_STOPS_LOG,
             .cell = "repairing",
-            .sentence = "NODE found damaged data at its start.",
+            .sentence = "NODE found corrupt data at its start.",
             .advice = "Keep the other members running, and check that disk.",
             .meaning =
                 "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
@@ -149,15 +149,15 @@ const struct problem_kind problem_kinds[] = {
                          "voter fails.",
             .to_do = "See what else uses the disk, or give the journal a disk of its own with journal_dir.",
         },
-    [PROBLEM_DISK_DAMAGED] =
+    [PROBLEM_DISK_CORRUPT] =
         {
-            .code = "disk_damaged",
+            .code = "disk_corrupt",
             .level = LEVEL_WARN,
-            .cell = "disk damaged",
+            .cell = "disk corrupt",
             .sentence = "NODE could not read data back from its disk.",
             .advice = "Check that disk, then restart NODE.",
-            .meaning = "The running node has found a damaged log entry or snapshot on its disk.",
-            .by_itself = "The machine still has the state, so the node replaces the damaged data by a new snapshot. "
+            .meaning = "The running node has found a corrupt log entry or snapshot on its disk.",
+            .by_itself = "The machine still has the state, so the node replaces the corrupt data by a new snapshot. "
                          "The problem is shown until the node restarts, because the disk may fail again.",
             .to_do = "Check the disk, and replace it if it reports errors. Then restart the node.",
         },
@@ -390,7 +390,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "NODE accepts connections without TLS.",
             .advice = "Set tls.clients and tls.peers to \"require\".",
             .meaning = "The node has certificates, but still accepts clients or peers without TLS. Such a connection "
-                       "has all rights.",
+                       "has all permissions.",
             .by_itself = "Nothing changes. The setting is meant for the time in which a running cluster moves to TLS.",
             .to_do = "When all clients and nodes have certificates, set tls.clients and tls.peers to \"require\".",
         },

@@ -70,7 +70,7 @@ const struct equal_setting_kind equal_setting_kinds[] = {
     [EQUAL_HEARTBEAT] = {.keys = "raft.heartbeat"},
     [EQUAL_COMMAND] = {.keys = "limits.command"},
     [EQUAL_GRPC_MESSAGE] = {.keys = "limits.grpc_message"},
-    [EQUAL_CLIENT_SHARE] = {.keys = "limits.client_share"},
+    [EQUAL_CLIENT_QUOTA] = {.keys = "limits.client_quota"},
     [EQUAL_ON_FAULT] = {.keys = "runner.on_fault"},
     [EQUAL_STUCK_AFTER] = {.keys = "runner.stuck_after"},
 };

@@ -199,7 +199,7 @@ static void alerts_silent(struct node *node, unsigned peer)
     const char *why = link.connected_out    ? "it is connected, but sends nothing"
                       : link.reason[0] != 0 ? link.reason
                                             : "there is no connection";
-    if (link.connected_out && link.member_id != view->id && node_peer_at(node, peer)->hello_cluster_id == 0)
+    if (link.connected_out && link.member_id != view->id && node_peer_at(node, peer)->handshake_cluster_id == 0)
         alerts_raise(node, peer, PROBLEM_NOT_ADMITTED, 0, "%s has an empty directory and does not vote", name);
     else if (witness < RAFT_MEMBERS_MAX)
         alerts_raise(node, peer, PROBLEM_MEMBER_SILENT, 0,
@@ -286,7 +286,7 @@ static void alerts_settings(struct node *node)
 static void alerts_no_leader(struct node *node, const struct presence *presence)
 {
     /* A node in repair learns of the leader only by a report. */
-    uint64_t after_ns = node_is_alive(node) ? 2 * node->options.election_timeout_ns : node_silence_ns(node);
+    uint64_t after_ns = node_is_operational(node) ? 2 * node->options.election_timeout_ns : node_silence_ns(node);
     unsigned needed = presence->voters / 2 + 1;
     if (presence->here < needed)
         alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,

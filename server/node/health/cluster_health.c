@@ -128,11 +128,11 @@ void node_report_message(struct node *node, const struct transport_message *mess
     if (message->partial) return;
     if (!report_body_read(message->body, message->body_bytes, &body)) {
         node->counters.frames_refused++;
-    } else if (node_is_alive(node) && body.health.state.role != ROLE_UNBORN) {
+    } else if (node_is_operational(node) && body.health.state.role != ROLE_STARTING) {
         if (node_report_take(node, message, &body.report)) cluster_health_take(node, message, &body);
     } else { /* A node in repair has no machine, but it answers a report with its health. */
         cluster_health_take(node, message, &body);
-        if (body.health.state.role != ROLE_UNBORN) cluster_health_send(node, message->peer, &empty);
+        if (body.health.state.role != ROLE_STARTING) cluster_health_send(node, message->peer, &empty);
     }
 }
 
@@ -231,7 +231,7 @@ struct presence node_cluster_presence(const struct node *node, const struct node
 
 unsigned node_cluster_leader(const struct node *node)
 {
-    if (node_is_alive(node)) return node_leader(node);
+    if (node_is_operational(node)) return node_leader(node);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (node_view_of(node, peer)->is_heard && cluster_health_state(node, peer)->role == ROLE_LEADER) return peer;
     return RAFT_MEMBERS_MAX;
@@ -277,11 +277,11 @@ static void headline_leaderless(struct overview *o)
                  o->nodes[o->self].listed.name);
 }
 
-static void headline_unfounded(struct overview *o)
+static void headline_not_bootstrapped(struct overview *o)
 {
     unsigned missing = headline_count_unheard(o);
-    headline_set(o, LEVEL_INFO, missing > 0 ? "Waiting for " : "Not founded yet",
-                 "Commands are refused until the cluster is founded.");
+    headline_set(o, LEVEL_INFO, missing > 0 ? "Waiting for " : "Not bootstrapped yet",
+                 "Commands are refused until the cluster is bootstrapped.");
     for (unsigned i = 0; i < o->node_count; i++) {
         if (o->nodes[i].is_heard) continue;
         missing--;
@@ -327,8 +327,8 @@ static void headline_refusing(const struct presence *presence, struct overview *
 
 void node_cluster_health_describe(const struct node *node, const struct presence *presence, struct overview *o)
 {
-    if (o->own_problems >> PROBLEM_NOT_FOUNDED & 1)
-        headline_unfounded(o);
+    if (o->own_problems >> PROBLEM_NOT_BOOTSTRAPPED & 1)
+        headline_not_bootstrapped(o);
     else if (node->identity.state != IDENTITY_COMPLETE)
         headline_set(o, LEVEL_BAD, "Not a member", "This node refuses commands. Ask a member how the cluster is.");
     else if (o->own_problems >> PROBLEM_NO_LEADER & 1)
@@ -346,7 +346,7 @@ static int cluster_health_open(struct node *node)
 {
     /* A node in repair may answer a report before its first update of the overview. */
     node->cluster_health->of[node->options.self].latest.health = (struct member_health){
-        .bytes = sizeof(struct member_health), .state = {.role = ROLE_UNBORN, .effects = PROBLEM_STOPS_LOG}};
+        .bytes = sizeof(struct member_health), .state = {.role = ROLE_STARTING, .effects = PROBLEM_STOPS_LOG}};
     return 0;
 }
 

@@ -11,8 +11,8 @@
 #include "server/node/apply/reports.h"
 #include "server/node/health/overview.h"
 
-/* UNKNOWN: the member has not reported. UNBORN: the member is not alive, so the rest of its report is empty. */
-enum health_role { ROLE_UNKNOWN, ROLE_UNBORN, ROLE_FOLLOWER, ROLE_CANDIDATE, ROLE_LEADER, HEALTH_ROLES };
+/* UNKNOWN: the member has not reported. STARTING: the member is not operational, so the rest of its report is empty. */
+enum health_role { ROLE_UNKNOWN, ROLE_STARTING, ROLE_FOLLOWER, ROLE_CANDIDATE, ROLE_LEADER, HEALTH_ROLES };
 enum health_phase { PHASE_RUNS, PHASE_CATCHES_UP, PHASE_STOPS, HEALTH_PHASES };
 enum health_path { PATH_NONE, PATH_TCP, PATH_MEMORY, HEALTH_PATHS };
 

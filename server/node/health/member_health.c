@@ -152,7 +152,7 @@ struct node_gauges node_gauges_read(const struct node *node)
     struct node_gauges ret = {.fullest = NODE_QUEUE_RING};
     gauges_set(&ret, NODE_QUEUE_CONNECTIONS, host->connections, host->connections_max);
     gauges_set(&ret, NODE_QUEUE_DESCRIPTORS, host->descriptors, host->descriptors_max);
-    if (!node_is_alive(node)) return ret;
+    if (!node_is_operational(node)) return ret;
 
     struct ring_status ring;
     struct storage_status storage;
@@ -194,8 +194,8 @@ static void health_measure_progress(struct node *node)
 static void health_turn(struct node *node)
 {
     struct node_member_health *h = node->member_health;
-    if (node_is_alive(node)) health_measure_lag(node);
-    if (node_is_alive(node) && (h->goal == 0 || h->goal > raft_commit_index(node->raft))) health_find_goal(node);
+    if (node_is_operational(node)) health_measure_lag(node);
+    if (node_is_operational(node) && (h->goal == 0 || h->goal > raft_commit_index(node->raft))) health_find_goal(node);
     if (!h->was_linked && h->goal != 0 && health_leader_report(node) != NULL) h->was_linked = health_is_linked(node);
     if (node->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
     h->second = (node->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
@@ -339,7 +339,7 @@ static void health_status(const struct node *node, struct node_status *ret)
 
 static enum health_role health_role_of(const struct node_status *status)
 {
-    if (!status->born) return ROLE_UNBORN;
+    if (!status->operational) return ROLE_STARTING;
     if (status->raft.role == RAFT_LEADER) return ROLE_LEADER;
     return status->raft.role == RAFT_FOLLOWER ? ROLE_FOLLOWER : ROLE_CANDIDATE;
 }
@@ -372,7 +372,7 @@ void node_health_describe(struct node *node, const struct node_status *status, s
     state->role = (uint8_t)health_role_of(status);
     if (node->stopping || node_removal_is_known(node))
         state->phase = PHASE_STOPS;
-    else if (status->born && node->leader != 0 && health_catches_up(node, status))
+    else if (status->operational && node->leader != 0 && health_catches_up(node, status))
         state->phase = PHASE_CATCHES_UP;
     if (state->role == ROLE_FOLLOWER && status->leader_peer < RAFT_MEMBERS_MAX)
         state->path = status->members[status->leader_peer].shared_memory ? PATH_MEMORY : PATH_TCP;
@@ -380,7 +380,7 @@ void node_health_describe(struct node *node, const struct node_status *status, s
         if (!node_view_of(node, peer)->is_heard) state->misses[peer] = node_view_of(node, peer)->id;
     health_list_problems(node, status, before.codes, own);
     state->refuses = state->role == ROLE_LEADER && node_cluster_leader_refuses(node, status);
-    if (memcmp(&before, state, sizeof before) == 0 || !status->born) return;
+    if (memcmp(&before, state, sizeof before) == 0 || !status->operational) return;
     node->changed = true;
     node_reports_soon(node);
 }

@@ -83,7 +83,7 @@ static uint64_t application_now_ns(const struct node *node)
 {
     const struct application_cache *a = &node->overview->application;
     uint64_t log_ns = a->figures.totals.time_ns + (node->now_ns - a->moved_ns);
-    uint64_t majority_ns = node_is_alive(node) ? node_majority_time(node).reached_ns : 0;
+    uint64_t majority_ns = node_is_operational(node) ? node_majority_time(node).reached_ns : 0;
     uint64_t now_ns = MAX(log_ns, majority_ns);
     return now_ns - MIN(now_ns, node->apply_lag_ns);
 }
@@ -157,7 +157,7 @@ static void history_sample(struct node_overview *o)
 static void overview_describe(const struct node *node, const struct node_status *status, unsigned peer,
                               struct overview_node *ret)
 {
-    static const char *const roles[HEALTH_ROLES] = {"", "unborn", "follower", "candidate", "leader"};
+    static const char *const roles[HEALTH_ROLES] = {"", "starting", "follower", "candidate", "leader"};
     static const char *const phases[HEALTH_PHASES] = {"", "catching up", "stopping"};
     static const char *const paths[HEALTH_PATHS] = {"", "tcp", "memory"};
     const struct member_view *view = node_view_of(node, peer);

@@ -42,7 +42,7 @@ struct overview_node {
     const char *state;
     enum problem_level level;              /* of `state` */
     char note[TRANSPORT_REASON_BYTES_MAX]; /* about the connection, or a snapshot on its way; "" = none */
-    const char *role;                      /* "leader", "candidate", "follower", "unborn"; "" = not known */
+    const char *role;                      /* "leader", "candidate", "follower", "starting"; "" = not known */
     const char *path;                      /* from the leader: "memory", "tcp"; "" = none, or not known */
     raft_index applied;
     struct runner_hashes hashes;
@@ -82,7 +82,7 @@ struct overview_application {
 };
 
 struct overview {
-    /* BAD: commands are refused. WARN: there is a problem above INFO. INFO: the cluster is not founded yet. */
+    /* BAD: commands are refused. WARN: there is a problem above INFO. INFO: the cluster is not bootstrapped yet. */
     enum problem_level level;
     char headline[OVERVIEW_TEXT_BYTES]; /* "Working, with a problem" */
     char sentence[OVERVIEW_TEXT_BYTES]; /* "n1 has led for 2 h. If one more node fails, commands are refused." */
@@ -128,7 +128,7 @@ struct node_gauges {
     enum node_queue fullest;
     uint64_t machine_call_ns; /* X9: for how long the present call into the machine has made no progress */
 };
-/* The values of this moment. The node need not be alive. */
+/* The values of this moment. The node need not be operational. */
 struct node_gauges node_gauges_read(const struct node *node);
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bootstrap.c - founds a cluster, once, and brings a node without a cluster into an existing one.
+/* bootstrap.c - bootstraps a cluster, once, and brings a node without a cluster into an existing one.
  * Thread: loop. Owns: the identity until it is complete.
- * I2 (README.md) says when the first listed node may found the cluster. That node makes a birth record, or goes on
+ * I2 (README.md) says when the first listed node may found the cluster. That node makes a bootstrap record, or goes on
  * with its pending record if all ids in that record still match. A node is fresh while it has no complete record.
  *
  *   fresh --store--> pending --all acknowledged / complete record seen--> complete
@@ -9,7 +9,7 @@
  * A node that is admitted later stores the same complete record and also the committed configuration that names its
  * id. The node repeats its request until that configuration is committed. Then any member sends both.
  *
- * Messages: {kind u8, state u8, 2 reserved, record_bytes u32}, then a birth record if the kind has one. COMPLETE in answer
+ * Messages: {kind u8, state u8, 2 reserved, record_bytes u32}, then a bootstrap record if the kind has one. COMPLETE in answer
  * to ASK also contains {index u64} and the committed configuration of that index.
  *   ASK       from a node without a complete record to every peer, again and again; also from a node that has no leader
  *             and meets an unknown peer (I4)
@@ -18,7 +18,7 @@
  *   STORED    the record is stored durably. The message repeats the record, so that an old acknowledgement does not
  *             count.
  *   COMPLETE  the complete record, to a member or to a node that was admitted
- *   REFUSED   a cluster exists, and the asking id is not admitted; state: enum birth_refusal */
+ *   REFUSED   a cluster exists, and the asking id is not admitted; state: enum bootstrap_refusal */
 #include "server/node/membership/bootstrap.h"
 
 #include <stdarg.h>
@@ -30,11 +30,11 @@
 #include "server/node/membership/repair.h"
 #include "server/node/membership/start.h"
 
-#define NODE_BIRTH_RETRY_NS (50 * NODE_MS)
+#define NODE_BOOTSTRAP_RETRY_NS (50 * NODE_MS)
 
-struct node_birth {
+struct node_bootstrap {
     uint64_t retry_ns;
-    unsigned listen_rounds; /* for so many more periods of NODE_BIRTH_RETRY_NS this node only listens */
+    unsigned listen_rounds; /* for so many more periods of NODE_BOOTSTRAP_RETRY_NS this node only listens */
     /* A member of an existing cluster has contacted this node. identity.has_heard is the durable copy. */
     bool heard;
     /* What must happen before this node belongs to a cluster; "" = this node has a cluster. */
@@ -46,31 +46,38 @@ struct node_birth {
     struct {
         bool answered; /* the peer belongs to no cluster and has heard of none */
         raft_member id;
-        bool stored; /* the peer has stored our pending birth record durably */
+        bool stored; /* the peer has stored our pending bootstrap record durably */
     } peers[RAFT_MEMBERS_MAX];
 };
 
-enum birth_refusal {
+enum bootstrap_refusal {
     REFUSED_UNKNOWN, /* from a member: no configuration has the id or the name of the asking node */
     REFUSED_WIPED,   /* from a member: the name of the asking node belongs to another id */
     REFUSED_HEARSAY, /* from a fresh node that a member has contacted */
 };
-enum birth_kind { BIRTH_ASK = 1, BIRTH_STATE, BIRTH_STORE, BIRTH_STORED, BIRTH_COMPLETE, BIRTH_REFUSED };
+enum bootstrap_kind {
+    BOOTSTRAP_ASK = 1,
+    BOOTSTRAP_STATE,
+    BOOTSTRAP_STORE,
+    BOOTSTRAP_STORED,
+    BOOTSTRAP_COMPLETE,
+    BOOTSTRAP_REFUSED
+};
 
-struct birth_message {
+struct bootstrap_message {
     uint8_t kind;
-    uint8_t state; /* enum identity_state of the sender; in REFUSED: enum birth_refusal */
+    uint8_t state; /* enum identity_state of the sender; in REFUSED: enum bootstrap_refusal */
     uint8_t reserved[2];
     uint32_t record_bytes;
 };
-static_assert(sizeof(struct birth_message) == 8, "no padding on the wire");
+static_assert(sizeof(struct bootstrap_message) == 8, "no padding on the wire");
 
-static void birth_send_all(struct node *node, unsigned peer, const struct birth_message *head,
-                           const struct birth_record *record, const struct storage_configuration *joined)
+static void bootstrap_send_all(struct node *node, unsigned peer, const struct bootstrap_message *head,
+                               const struct bootstrap_record *record, const struct storage_configuration *joined)
 {
-    uint8_t bytes[BIRTH_RECORD_BYTES_MAX + sizeof joined->index + CONFIGURATION_BYTES_MAX];
-    struct birth_message message = *head;
-    if (record != NULL) message.record_bytes = birth_record_write(record, bytes);
+    uint8_t bytes[BOOTSTRAP_RECORD_BYTES_MAX + sizeof joined->index + CONFIGURATION_BYTES_MAX];
+    struct bootstrap_message message = *head;
+    if (record != NULL) message.record_bytes = bootstrap_record_write(record, bytes);
     size_t count = message.record_bytes;
     if (joined != NULL) {
         memcpy(bytes + count, &joined->index, sizeof joined->index);
@@ -78,72 +85,73 @@ static void birth_send_all(struct node *node, unsigned peer, const struct birth_
         count += configuration_write(&joined->configuration, bytes + count);
     }
     /* The peer may not be connected, or there may be no space. Every request is repeated, so nothing is lost. */
-    (void)node_send(node, peer, MESSAGE_BIRTH, &message, sizeof message, bytes, count);
+    (void)node_send(node, peer, MESSAGE_BOOTSTRAP, &message, sizeof message, bytes, count);
 }
 
-static void birth_send(struct node *node, unsigned peer, enum birth_kind kind, const struct birth_record *record)
+static void bootstrap_send(struct node *node, unsigned peer, enum bootstrap_kind kind,
+                           const struct bootstrap_record *record)
 {
-    const struct birth_message head = {.kind = (uint8_t)kind, .state = (uint8_t)node->identity.state};
-    birth_send_all(node, peer, &head, record, NULL);
+    const struct bootstrap_message head = {.kind = (uint8_t)kind, .state = (uint8_t)node->identity.state};
+    bootstrap_send_all(node, peer, &head, record, NULL);
 }
 
-void node_birth_ask(struct node *node, unsigned peer)
+void node_bootstrap_ask(struct node *node, unsigned peer)
 {
-    birth_send(node, peer, BIRTH_ASK, NULL);
+    bootstrap_send(node, peer, BOOTSTRAP_ASK, NULL);
 }
 
-static void birth_refuse(struct node *node, unsigned peer, enum birth_refusal why)
+static void bootstrap_refuse(struct node *node, unsigned peer, enum bootstrap_refusal why)
 {
-    const struct birth_message head = {.kind = BIRTH_REFUSED, .state = (uint8_t)why};
-    birth_send_all(node, peer, &head, NULL, NULL);
+    const struct bootstrap_message head = {.kind = BOOTSTRAP_REFUSED, .state = (uint8_t)why};
+    bootstrap_send_all(node, peer, &head, NULL, NULL);
 }
 
 /* Set what must happen before this node has a cluster, and log it if it is new. `status` and /readyz show it, too. */
-__attribute__((format(printf, 3, 4))) static void birth_waits(struct node *node, enum node_log_level level,
-                                                              const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void bootstrap_waits(struct node *node, enum node_log_level level,
+                                                                  const char *format, ...)
 {
-    char waits[sizeof node->birth->waits];
+    char waits[sizeof node->bootstrap->waits];
     va_list args;
     va_start(args, format);
     vsnprintf(waits, sizeof waits, format, args);
     va_end(args);
-    if (strcmp(waits, node->birth->waits) == 0) return;
-    memcpy(node->birth->waits, waits, sizeof waits);
+    if (strcmp(waits, node->bootstrap->waits) == 0) return;
+    memcpy(node->bootstrap->waits, waits, sizeof waits);
     node->changed = true;
     node_log(node, level, "%s", waits);
 }
 
 /* `who` has shown that the cluster exists. It is not known yet whether the cluster has this node as a member. */
-static void birth_exists(struct node *node, enum node_log_level level, const char *who)
+static void bootstrap_exists(struct node *node, enum node_log_level level, const char *who)
 {
     const struct node_options *o = &node->options;
     const struct node_member_options *self = &o->members[o->self];
-    birth_waits(
+    bootstrap_waits(
         node, level,
-        "not admitted: %s has shown that cluster \"%s\" exists, and no other one is founded: lockstep member "
+        "not admitted: %s has shown that cluster \"%s\" exists, and no other one is bootstrapped: lockstep member "
         "replace %s --client %s --peer %s, or member add, if it is new. If that cluster is gone for good, empty "
         "the data directory",
         who, o->cluster, self->name, self->client, self->peer);
 }
 
-void node_birth_begin(struct node *node)
+void node_bootstrap_begin(struct node *node)
 {
     const struct node_options *o = &node->options;
     const struct node_member_options *self = &o->members[o->self];
-    node->birth->listen_rounds = (unsigned)(o->bootstrap_wait_ns / NODE_BIRTH_RETRY_NS);
-    node->birth->heard = node->identity.has_heard;
-    if (node->birth->heard)
-        birth_exists(node, NODE_LOG_WARN, "a member");
+    node->bootstrap->listen_rounds = (unsigned)(o->bootstrap_wait_ns / NODE_BOOTSTRAP_RETRY_NS);
+    node->bootstrap->heard = node->identity.has_heard;
+    if (node->bootstrap->heard)
+        bootstrap_exists(node, NODE_LOG_WARN, "a member");
     else if (node->listed_count > 1)
-        birth_waits(node, NODE_LOG_INFO,
-                    "no cluster yet: \"%s\" is founded when all %u nodes of the configuration file have met",
-                    o->cluster, node->listed_count);
+        bootstrap_waits(node, NODE_LOG_INFO,
+                        "no cluster yet: \"%s\" is bootstrapped when all %u nodes of the configuration file have met",
+                        o->cluster, node->listed_count);
     else if (o->bootstrap)
-        birth_waits(node, NODE_LOG_INFO,
-                    "no cluster yet: \"%s\" is founded in %g s, unless a member of a living one speaks to %s",
-                    o->cluster, (double)o->bootstrap_wait_ns / 1e9, self->name);
+        bootstrap_waits(node, NODE_LOG_INFO,
+                        "no cluster yet: \"%s\" is bootstrapped in %g s, unless a member of a living one speaks to %s",
+                        o->cluster, (double)o->bootstrap_wait_ns / 1e9, self->name);
     else
-        birth_waits(
+        bootstrap_waits(
             node, NODE_LOG_WARN,
             "the configuration file lists %s alone, so nobody can be asked for cluster \"%s\". If it is new: start "
             "with --bootstrap. If it exists: lockstep member replace %s --client %s --peer %s, or member add, if it is "
@@ -151,53 +159,54 @@ void node_birth_begin(struct node *node)
             self->name, o->cluster, self->name, self->client, self->peer);
 }
 
-/* Whether this node may found a cluster or take part in founding one. */
+/* Whether this node may found a cluster or take part in bootstrapping one. */
 static bool may_found(const struct node *node)
 {
-    return !node->birth->heard && node->birth->listen_rounds == 0 &&
+    return !node->bootstrap->heard && node->bootstrap->listen_rounds == 0 &&
            (node->listed_count > 1 || node->options.bootstrap);
 }
 
-static bool same_record(const struct birth_record *a, const struct birth_record *b)
+static bool same_record(const struct bootstrap_record *a, const struct bootstrap_record *b)
 {
-    uint8_t a_bytes[BIRTH_RECORD_BYTES_MAX], b_bytes[BIRTH_RECORD_BYTES_MAX];
-    uint32_t a_count = birth_record_write(a, a_bytes), b_count = birth_record_write(b, b_bytes);
+    uint8_t a_bytes[BOOTSTRAP_RECORD_BYTES_MAX], b_bytes[BOOTSTRAP_RECORD_BYTES_MAX];
+    uint32_t a_count = bootstrap_record_write(a, a_bytes), b_count = bootstrap_record_write(b, b_bytes);
     return a_count == b_count && memcmp(a_bytes, b_bytes, a_count) == 0;
 }
 
-static bool names_id(const struct birth_record *record, raft_member id)
+static bool names_id(const struct bootstrap_record *record, raft_member id)
 {
     return configuration_find(&record->configuration, id) != NULL;
 }
 
-static int birth_store(struct node *node, enum identity_state state, const struct birth_record *record,
-                       const struct storage_configuration *joined)
+static int bootstrap_store(struct node *node, enum identity_state state, const struct bootstrap_record *record,
+                           const struct storage_configuration *joined)
 {
     struct identity next = node->identity;
     next.state = state;
-    next.birth = *record;
+    next.bootstrap = *record;
     if (joined != NULL) next.joined = *joined;
     /* This write ends the old member, so its files may be deleted now. */
-    next.has_old_files = node->birth->old_cluster_id != 0;
+    next.has_old_files = node->bootstrap->old_cluster_id != 0;
     if (state == IDENTITY_COMPLETE) next.has_heard = false;
     int rc = next.has_old_files ? identity_renew(node->directory, &next) : identity_store(node->directory, &next);
     if (rc == 0)
         node->identity = next;
     else if (rc == LOCKSTEP_ENOSPC) /* the other nodes are asked again, and send this record again */
-        birth_waits(node, NODE_LOG_WARN, "%s: the disk is full, so the birth record cannot be stored; free some space",
-                    node->options.data_directory);
+        bootstrap_waits(node, NODE_LOG_WARN,
+                        "%s: the disk is full, so the bootstrap record cannot be stored; free some space",
+                        node->options.data_directory);
     else
-        node_fail(node, rc, "%s: cannot store the birth record: %s; repair the disk, then start again",
+        node_fail(node, rc, "%s: cannot store the bootstrap record: %s; repair the disk, then start again",
                   node->options.data_directory, lockstep_error_text(rc));
     return rc;
 }
 
-/* A member of an existing cluster has contacted this node. From now on this directory never founds a cluster, even
+/* A member of an existing cluster has contacted this node. From now on this directory never bootstraps a cluster, even
  * after a restart. If the disk is full, this is stored at the next contact. */
-static void birth_hear(struct node *node)
+static void bootstrap_hear(struct node *node)
 {
-    node->birth->heard = true;
-    if (node->identity.has_heard || node->birth->old_cluster_id != 0)
+    node->bootstrap->heard = true;
+    if (node->identity.has_heard || node->bootstrap->old_cluster_id != 0)
         return; /* the directory may still belong to the old member */
     struct identity next = node->identity;
     next.has_heard = true;
@@ -209,28 +218,28 @@ static void birth_hear(struct node *node)
                   node->options.data_directory, node->options.cluster, lockstep_error_text(rc));
 }
 
-static void become_complete(struct node *node, const struct birth_record *record,
+static void become_complete(struct node *node, const struct bootstrap_record *record,
                             const struct storage_configuration *joined)
 {
     char why[NODE_WHY_BYTES_MAX];
-    if (birth_store(node, IDENTITY_COMPLETE, record, joined) != 0) return;
-    node->birth->waits[0] = 0;
-    node->birth->old_cluster_id = 0;
+    if (bootstrap_store(node, IDENTITY_COMPLETE, record, joined) != 0) return;
+    node->bootstrap->waits[0] = 0;
+    node->bootstrap->old_cluster_id = 0;
     const struct configuration *members = joined != NULL ? &joined->configuration : &record->configuration;
-    node_log(node, NODE_LOG_INFO, "birth record complete: cluster=%s id=%016llx members=%u", record->cluster,
+    node_log(node, NODE_LOG_INFO, "bootstrap record complete: cluster=%s id=%016llx members=%u", record->cluster,
              (unsigned long long)members->cluster_id, members->member_count);
-    int rc = node_come_alive(node, why, sizeof why);
+    int rc = node_become_operational(node, why, sizeof why);
     if (rc != 0) {
         node_fail(node, rc, "%s", why);
         return;
     }
-    struct transport_hello hello;
-    node_transport_hello(node, &hello);
-    node->transport->ops->hello_set(node->transport, &hello);
+    struct transport_handshake handshake;
+    node_transport_handshake(node, &handshake);
+    node->transport->ops->handshake_set(node->transport, &handshake);
 }
 
 /* M10 */
-static struct machine_constants birth_constants(struct node *node)
+static struct machine_constants bootstrap_constants(struct node *node)
 {
     struct machine_constants constants = {.first_quota_bytes = node->options.first_quota_bytes};
     for (size_t at = 0; at < sizeof constants.secret; at += sizeof(uint64_t)) {
@@ -249,7 +258,7 @@ static int record_make(struct node *node)
     for (unsigned i = 0; i < node->listed_count; i++)
         if (i != o->self && node_peer_at(node, i)->ring_bytes < ring_bytes)
             ring_bytes = node_peer_at(node, i)->ring_bytes;
-    struct birth_record record = {
+    struct bootstrap_record record = {
         .cluster_id = node->env.random(node->env.context),
         .configuration = {.uncommitted_bytes_max = node_ring_share(ring_bytes),
                           .level = (uint32_t)o->level,
@@ -257,13 +266,13 @@ static int record_make(struct node *node)
                           .sessions_max = o->sessions.sessions_max,
                           .session_replies_bytes = (uint32_t)o->sessions.replies_bytes,
                           .session_expiry_ms = (uint32_t)(o->sessions.expiry_ns / NODE_MS),
-                          .life = 1,
+                          .incarnation = 1,
                           .format_level = o->format_level_max,
                           .machine.active_from = 1,
                           .member_count = node->listed_count},
     };
     record.configuration.cluster_id = record.cluster_id;
-    record.configuration.constants = birth_constants(node);
+    record.configuration.constants = bootstrap_constants(node);
     struct machine_version *first = &record.configuration.machine.active;
     first->id = o->plugin->file.id;
     snprintf(first->text, sizeof first->text, "%s", o->plugin->version);
@@ -271,66 +280,67 @@ static int record_make(struct node *node)
     snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);
     for (unsigned i = 0; i < node->listed_count; i++) {
         struct configuration_member *member = &record.configuration.members[i];
-        member->id = i == o->self ? node->identity.member_id : node->birth->peers[i].id;
+        member->id = i == o->self ? node->identity.member_id : node->bootstrap->peers[i].id;
         member->role = CONFIGURATION_VOTER;
         snprintf(member->name, sizeof member->name, "%s", o->members[i].name);
         snprintf(member->client, sizeof member->client, "%s", o->members[i].client);
         snprintf(member->peer, sizeof member->peer, "%s", o->members[i].peer);
     }
     if (node->identity.state == IDENTITY_PENDING) {
-        struct birth_record again = record; /* the new record with the id and the constants of the pending one */
-        again.cluster_id = again.configuration.cluster_id = node->identity.birth.cluster_id;
-        again.configuration.constants = node->identity.birth.configuration.constants;
-        if (same_record(&again, &node->identity.birth)) return 0;
+        struct bootstrap_record again = record; /* the new record with the id and the constants of the pending one */
+        again.cluster_id = again.configuration.cluster_id = node->identity.bootstrap.cluster_id;
+        again.configuration.constants = node->identity.bootstrap.configuration.constants;
+        if (same_record(&again, &node->identity.bootstrap)) return 0;
     }
-    for (unsigned i = 0; i < node->listed_count; i++) node->birth->peers[i].stored = false;
-    return birth_store(node, IDENTITY_PENDING, &record, NULL);
+    for (unsigned i = 0; i < node->listed_count; i++) node->bootstrap->peers[i].stored = false;
+    return bootstrap_store(node, IDENTITY_PENDING, &record, NULL);
 }
 
 /* The first node of the configuration file takes the next step, if all listed nodes have answered. */
-static void birth_lead(struct node *node)
+static void bootstrap_lead(struct node *node)
 {
     const struct node_options *o = &node->options;
     if (!may_found(node)) return;
     for (unsigned i = 0; i < node->listed_count; i++)
-        if (i != o->self && (!node->birth->peers[i].answered || node_peer_at(node, i)->ring_bytes == 0)) return;
+        if (i != o->self && (!node->bootstrap->peers[i].answered || node_peer_at(node, i)->ring_bytes == 0)) return;
     if (record_make(node) != 0) return;
     bool all = true;
     for (unsigned i = 0; i < node->listed_count; i++) {
-        if (i == o->self || node->birth->peers[i].stored) continue;
+        if (i == o->self || node->bootstrap->peers[i].stored) continue;
         all = false;
-        birth_send(node, i, BIRTH_STORE, &node->identity.birth);
+        bootstrap_send(node, i, BOOTSTRAP_STORE, &node->identity.bootstrap);
     }
     if (!all) return;
-    struct birth_record record = node->identity.birth;
+    struct bootstrap_record record = node->identity.bootstrap;
     become_complete(node, &record, NULL);
     if (node->identity.state != IDENTITY_COMPLETE || node->failed != 0) return;
     for (unsigned i = 0; i < node->listed_count; i++)
-        if (i != o->self) birth_send(node, i, BIRTH_COMPLETE, &record);
+        if (i != o->self) bootstrap_send(node, i, BOOTSTRAP_COMPLETE, &record);
 }
 
-void node_birth_turn(struct node *node)
+void node_bootstrap_turn(struct node *node)
 {
-    if (node->failed != 0 || node->now_ns < node->birth->retry_ns) return;
-    node->birth->retry_ns = node->now_ns + NODE_BIRTH_RETRY_NS;
+    if (node->failed != 0 || node->now_ns < node->bootstrap->retry_ns) return;
+    node->bootstrap->retry_ns = node->now_ns + NODE_BOOTSTRAP_RETRY_NS;
     /* Turns are counted, not time: while the process is stopped, it hears no other node. */
-    if (node->birth->listen_rounds > 0) node->birth->listen_rounds--;
+    if (node->bootstrap->listen_rounds > 0) node->bootstrap->listen_rounds--;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (i != node->options.self && node->options.members[i].name[0] != 0) birth_send(node, i, BIRTH_ASK, NULL);
-    if (node->options.self == 0) birth_lead(node);
+        if (i != node->options.self && node->options.members[i].name[0] != 0)
+            bootstrap_send(node, i, BOOTSTRAP_ASK, NULL);
+    if (node->options.self == 0) bootstrap_lead(node);
 }
 
 /* Read the parts of a message. ret_joined does not change if the message has no configuration. Returns an error if the
  * message is malformed. */
-static int birth_read(const struct transport_message *message, struct birth_message *ret_head,
-                      struct birth_record *ret_record, struct storage_configuration *ret_joined)
+static int bootstrap_read(const struct transport_message *message, struct bootstrap_message *ret_head,
+                          struct bootstrap_record *ret_record, struct storage_configuration *ret_joined)
 {
     if (message->body_bytes < sizeof *ret_head) return LOCKSTEP_EPROTO;
     memcpy(ret_head, message->body, sizeof *ret_head);
     const uint8_t *at = message->body + sizeof *ret_head;
     size_t left = message->body_bytes - sizeof *ret_head;
     if (ret_head->record_bytes > left) return LOCKSTEP_EPROTO;
-    if (ret_head->record_bytes != 0 && birth_record_read(at, ret_head->record_bytes, ret_record) != 0)
+    if (ret_head->record_bytes != 0 && bootstrap_record_read(at, ret_head->record_bytes, ret_record) != 0)
         return LOCKSTEP_EPROTO;
     at += ret_head->record_bytes;
     left -= ret_head->record_bytes;
@@ -357,134 +367,135 @@ static bool is_wiped(const struct node *node, const struct transport_message *me
 static void answer_complete(struct node *node, const struct transport_message *message)
 {
     const struct storage_configuration *committed = node_configuration_committed(node);
-    struct birth_message head = {.kind = BIRTH_COMPLETE, .state = IDENTITY_COMPLETE};
-    bool is_first_life = node_cluster_id(node) == node->identity.birth.configuration.cluster_id;
-    bool is_founder = is_first_life && names_id(&node->identity.birth, message->member_id);
+    struct bootstrap_message head = {.kind = BOOTSTRAP_COMPLETE, .state = IDENTITY_COMPLETE};
+    bool is_first_incarnation = node_cluster_id(node) == node->identity.bootstrap.configuration.cluster_id;
+    bool is_first_member = is_first_incarnation && names_id(&node->identity.bootstrap, message->member_id);
     /* I4: the record has the cluster's secret, and ids are public. The name that owns this id must have asked. */
     const struct node_peer *peer = node_peer_at(node, message->peer);
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
-    if (is_member && (is_founder || configuration_find(&committed->configuration, message->member_id) != NULL)) {
-        birth_send_all(node, message->peer, &head, &node->identity.birth, committed);
+    if (is_member && (is_first_member || configuration_find(&committed->configuration, message->member_id) != NULL)) {
+        bootstrap_send_all(node, message->peer, &head, &node->identity.bootstrap, committed);
     } else {
-        birth_refuse(node, message->peer, is_wiped(node, message) ? REFUSED_WIPED : REFUSED_UNKNOWN);
+        bootstrap_refuse(node, message->peer, is_wiped(node, message) ? REFUSED_WIPED : REFUSED_UNKNOWN);
     }
 }
 
-void node_birth_hello(struct node *node, const struct transport_hello *hello, bool is_asked)
+void node_bootstrap_handshake(struct node *node, const struct transport_handshake *handshake, bool is_asked)
 {
     const struct identity *identity = &node->identity;
-    if (identity->state == IDENTITY_COMPLETE || hello->cluster_id == 0) return;
-    /* A node of another cluster. Its hello is refused with an explanation. */
-    if (strcmp(hello->cluster, node->options.cluster) != 0) return;
-    /* A member of the cluster that is being founded. Its record is complete already. */
-    if (identity->state == IDENTITY_PENDING && hello->cluster_id == identity->birth.cluster_id) return;
-    bool again = node->birth->heard;
-    birth_hear(node);
+    if (identity->state == IDENTITY_COMPLETE || handshake->cluster_id == 0) return;
+    /* A node of another cluster. Its handshake is refused with an explanation. */
+    if (strcmp(handshake->cluster, node->options.cluster) != 0) return;
+    /* A member of the cluster that is being bootstrapped. Its record is complete already. */
+    if (identity->state == IDENTITY_PENDING && handshake->cluster_id == identity->bootstrap.cluster_id) return;
+    bool again = node->bootstrap->heard;
+    bootstrap_hear(node);
     if (again) return;
-    birth_exists(node, is_asked ? NODE_LOG_DEBUG : NODE_LOG_WARN, hello->name);
+    bootstrap_exists(node, is_asked ? NODE_LOG_DEBUG : NODE_LOG_WARN, handshake->name);
 }
 
-void node_birth_refused(struct node *node, bool wiped)
+void node_bootstrap_refused(struct node *node, bool wiped)
 {
     const struct node_options *o = &node->options;
     const struct node_member_options *self = &o->members[o->self];
-    birth_hear(node);
+    bootstrap_hear(node);
     if (wiped && o->level == DURABILITY_LEVEL_MEMORY)
-        birth_waits(
+        bootstrap_waits(
             node, NODE_LOG_WARN,
             "%s, so %s is no voter: the leader of cluster \"%s\" replaces it by itself while a majority of the voters "
             "runs; without a majority: lockstep recover on the node that has the most",
-            node->birth->old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
+            node->bootstrap->old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
             o->cluster);
-    else if (node->birth->old_cluster_id != 0)
-        birth_waits(
+    else if (node->bootstrap->old_cluster_id != 0)
+        bootstrap_waits(
             node, NODE_LOG_WARN,
             "%s is no member of cluster \"%s\" any more: it was removed, or the cluster began again without it; "
             "give it an empty data directory, then: lockstep member add %s --client %s --peer %s",
             self->name, o->cluster, self->name, self->client, self->peer);
     else if (wiped)
-        birth_waits(node, NODE_LOG_WARN,
-                    "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is no voter: "
-                    "lockstep member replace %s --client %s --peer %s",
-                    o->cluster, self->name, self->name, self->client, self->peer);
+        bootstrap_waits(
+            node, NODE_LOG_WARN,
+            "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is no voter: "
+            "lockstep member replace %s --client %s --peer %s",
+            o->cluster, self->name, self->name, self->client, self->peer);
     else
-        birth_waits(node, NODE_LOG_INFO,
-                    "waiting to be admitted to cluster \"%s\": lockstep member add %s --client %s --peer %s",
-                    o->cluster, self->name, self->client, self->peer);
+        bootstrap_waits(node, NODE_LOG_INFO,
+                        "waiting to be admitted to cluster \"%s\": lockstep member add %s --client %s --peer %s",
+                        o->cluster, self->name, self->client, self->peer);
 }
 
 /* I4: admission deletes the old log. The cluster's id is public, but only a member can have learnt the secret. */
-static bool record_is_of_old_cluster(const struct node *node, const struct birth_record *record)
+static bool record_is_of_old_cluster(const struct node *node, const struct bootstrap_record *record)
 {
     uint8_t differences = 0; /* the time of the comparison tells nothing about the secret */
     for (size_t i = 0; i < CONFIGURATION_SECRET_BYTES; i++)
-        differences |= record->configuration.constants.secret[i] ^ node->birth->old_secret[i];
-    return differences == 0 && record->cluster_id == node->birth->old_cluster_id;
+        differences |= record->configuration.constants.secret[i] ^ node->bootstrap->old_secret[i];
+    return differences == 0 && record->cluster_id == node->bootstrap->old_cluster_id;
 }
 
-void node_birth_message(struct node *node, const struct transport_message *message)
+void node_bootstrap_message(struct node *node, const struct transport_message *message)
 {
-    struct birth_message head;
-    struct birth_record record;
+    struct bootstrap_message head;
+    struct bootstrap_record record;
     struct storage_configuration joined = {0};
     if (node_repair_runs(node)) return;
-    if (birth_read(message, &head, &record, &joined) != 0) goto refuse;
+    if (bootstrap_read(message, &head, &record, &joined) != 0) goto refuse;
     bool has_record = head.record_bytes != 0;
     bool complete = node->identity.state == IDENTITY_COMPLETE;
     bool first_listed = node->options.self == 0;
     switch (head.kind) {
-    case BIRTH_ASK:
+    case BOOTSTRAP_ASK:
         if (complete)
             answer_complete(node, message);
-        else if (node->birth->heard)
-            birth_refuse(node, message->peer, REFUSED_HEARSAY);
+        else if (node->bootstrap->heard)
+            bootstrap_refuse(node, message->peer, REFUSED_HEARSAY);
         else if (may_found(node))
-            birth_send(node, message->peer, BIRTH_STATE, NULL);
+            bootstrap_send(node, message->peer, BOOTSTRAP_STATE, NULL);
         return; /* otherwise this node still listens, and the peer asks again */
-    case BIRTH_STATE:
+    case BOOTSTRAP_STATE:
         if (complete || !first_listed) return;
-        if (node->birth->peers[message->peer].id != message->member_id)
-            node->birth->peers[message->peer].stored = false;
-        node->birth->peers[message->peer].answered = true;
-        node->birth->peers[message->peer].id = message->member_id;
+        if (node->bootstrap->peers[message->peer].id != message->member_id)
+            node->bootstrap->peers[message->peer].stored = false;
+        node->bootstrap->peers[message->peer].answered = true;
+        node->bootstrap->peers[message->peer].id = message->member_id;
         return;
-    case BIRTH_STORE:
+    case BOOTSTRAP_STORE:
         if (!has_record) goto refuse;
         if (complete || first_listed || message->peer != 0 || !may_found(node)) return;
         /* Ignore a record that names an earlier id of this node. */
         if (!names_id(&record, node->identity.member_id)) return;
         if (strcmp(record.cluster, node->options.cluster) != 0 ||
             strcmp(record.machine, node->options.plugin->name) != 0)
-            return; /* such a hello is refused with an explanation */
-        bool stored = node->identity.state == IDENTITY_PENDING && same_record(&node->identity.birth, &record);
-        if (!stored && birth_store(node, IDENTITY_PENDING, &record, NULL) != 0) return;
-        birth_send(node, message->peer, BIRTH_STORED, &record);
+            return; /* such a handshake is refused with an explanation */
+        bool stored = node->identity.state == IDENTITY_PENDING && same_record(&node->identity.bootstrap, &record);
+        if (!stored && bootstrap_store(node, IDENTITY_PENDING, &record, NULL) != 0) return;
+        bootstrap_send(node, message->peer, BOOTSTRAP_STORED, &record);
         return;
-    case BIRTH_STORED:
+    case BOOTSTRAP_STORED:
         if (!has_record) goto refuse;
         if (complete || !first_listed || node->identity.state != IDENTITY_PENDING) return;
-        if (same_record(&record, &node->identity.birth)) {
-            node->birth->peers[message->peer].stored = true;
-            birth_lead(node);
+        if (same_record(&record, &node->identity.bootstrap)) {
+            node->bootstrap->peers[message->peer].stored = true;
+            bootstrap_lead(node);
         }
         return;
-    case BIRTH_COMPLETE:
+    case BOOTSTRAP_COMPLETE:
         if (!has_record) goto refuse;
         if (complete) node_peers_vouch(node, message, &joined);
         if (complete || strcmp(record.cluster, node->options.cluster) != 0) return;
-        if (node_birth_is_again(node) && !record_is_of_old_cluster(node, &record)) return;
+        if (node_bootstrap_is_again(node) && !record_is_of_old_cluster(node, &record)) return;
         if (names_id(&record, node->identity.member_id))
             become_complete(node, &record, NULL);
         else if (joined.index != 0 && configuration_find(&joined.configuration, node->identity.member_id) != NULL)
             become_complete(node, &record, &joined);
         return;
-    case BIRTH_REFUSED:
+    case BOOTSTRAP_REFUSED:
         if (complete) return;
-        node->birth->peers[message->peer].answered = false;
+        node->bootstrap->peers[message->peer].answered = false;
         if (head.state != REFUSED_HEARSAY)
-            node_birth_refused(node, head.state == REFUSED_WIPED);
-        else if (!node->birth->heard) /* that node may be wrong, so this one goes on asking */
-            birth_exists(node, NODE_LOG_WARN, "another listed node");
+            node_bootstrap_refused(node, head.state == REFUSED_WIPED);
+        else if (!node->bootstrap->heard) /* that node may be wrong, so this one goes on asking */
+            bootstrap_exists(node, NODE_LOG_WARN, "another listed node");
         return;
     default: break;
     }
@@ -492,36 +503,36 @@ refuse:
     node->counters.frames_refused++;
 }
 
-void node_birth_again(struct node *node, const struct identity *identity)
+void node_bootstrap_again(struct node *node, const struct identity *identity)
 {
-    node->birth->old_cluster_id = node->identity.birth.cluster_id;
-    memcpy(node->birth->old_secret, node_birth_secret(node), CONFIGURATION_SECRET_BYTES);
+    node->bootstrap->old_cluster_id = node->identity.bootstrap.cluster_id;
+    memcpy(node->bootstrap->old_secret, node_bootstrap_secret(node), CONFIGURATION_SECRET_BYTES);
     node->identity = *identity;
-    node_birth_refused(node, true);
+    node_bootstrap_refused(node, true);
 }
 
-bool node_birth_is_again(const struct node *node)
+bool node_bootstrap_is_again(const struct node *node)
 {
-    return node->birth->old_cluster_id != 0;
+    return node->bootstrap->old_cluster_id != 0;
 }
 
-const uint8_t *node_birth_secret(const struct node *node)
+const uint8_t *node_bootstrap_secret(const struct node *node)
 {
-    if (node->identity.state == IDENTITY_COMPLETE) return node->identity.birth.configuration.constants.secret;
-    return node_birth_is_again(node) ? node->birth->old_secret : NULL;
+    if (node->identity.state == IDENTITY_COMPLETE) return node->identity.bootstrap.configuration.constants.secret;
+    return node_bootstrap_is_again(node) ? node->bootstrap->old_secret : NULL;
 }
 
-static uint64_t birth_deadline_ns(const struct node *node)
+static uint64_t bootstrap_deadline_ns(const struct node *node)
 {
-    return node_is_alive(node) || node_repair_runs(node) ? UINT64_MAX : node->birth->retry_ns;
+    return node_is_operational(node) || node_repair_runs(node) ? UINT64_MAX : node->bootstrap->retry_ns;
 }
 
-static void birth_status(const struct node *node, struct node_status *ret)
+static void bootstrap_status(const struct node *node, struct node_status *ret)
 {
-    bool exists = node->birth->heard || node->birth->old_cluster_id != 0;
-    if (node->birth->waits[0] != 0)
-        node_warn(ret, exists ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_FOUNDED, "%s", node->birth->waits);
+    bool exists = node->bootstrap->heard || node->bootstrap->old_cluster_id != 0;
+    if (node->bootstrap->waits[0] != 0)
+        node_warn(ret, exists ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_BOOTSTRAPPED, "%s", node->bootstrap->waits);
 }
 
-const struct node_part node_birth_part = {
-    .state = NODE_STATE(birth), .deadline_ns = birth_deadline_ns, .status = birth_status};
+const struct node_part node_bootstrap_part = {
+    .state = NODE_STATE(bootstrap), .deadline_ns = bootstrap_deadline_ns, .status = bootstrap_status};

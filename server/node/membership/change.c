@@ -2,7 +2,7 @@
 /* change.c - the leader adds, promotes, removes, replaces and moves members, one change at a time.
  * Thread: loop. Owns: the running change.
  *
- *   add      DIAL ─> LEARN ─> CATCH_UP ─> VOTE ─> done        DIAL      connect to the new node and read its hello; nothing
+ *   add      DIAL ─> LEARN ─> CATCH_UP ─> VOTE ─> done        DIAL      connect to the new node and read its handshake; nothing
  *   promote                   CATCH_UP ─> VOTE ─> done                  is appended unless the node is fresh and alike (I2, R11)
  *   replace  DIAL ─> LEARN ─> CATCH_UP ─> VOTE ─> done        LEARN     append its id as a learner (T36)
  *   remove                                VOTE ─> done        CATCH_UP  send it the log until the core says that it caught up
@@ -257,7 +257,7 @@ static void begin_dial(struct node *node)
     change_step_to(node, CHANGE_DIAL);
 }
 
-/* Wait until the new node is connected in both directions. Both sides have then accepted the hello: cluster, versions,
+/* Wait until the new node is connected in both directions. Both sides have then accepted the handshake: cluster, versions,
  * machine and durability level agree. */
 static void dial_turn(struct node *node)
 {
@@ -272,7 +272,7 @@ static void dial_turn(struct node *node)
         return;
     }
     raft_member id = node_peer_at(node, c->peer)->id;
-    if (peer.connected_out && node_peer_at(node, c->peer)->hello_cluster_id != 0) { /* no need to dial back */
+    if (peer.connected_out && node_peer_at(node, c->peer)->handshake_cluster_id != 0) { /* no need to dial back */
         c->id = id;
         /* If the new node has the old node's name, the old id may already be the replacement's: the request was
          * repeated, which is no error. If the names differ, the new node runs with the old node's directory. */
@@ -437,7 +437,7 @@ static void vote_turn(struct node *node)
                     c->request.name);
 }
 
-/* Whether a move would disconnect the member: it answers at its present address, and its hello does not name the new one. */
+/* Whether a move would disconnect the member: it answers at its present address, and its handshake does not name the new one. */
 static bool move_disconnects(const struct node *node, const struct configuration_member *m)
 {
     struct raft_status status;
@@ -678,7 +678,7 @@ int node_change_members(struct node *node, const struct node_change_request *req
     struct node_change *c = node->change;
     lk_assert(!node->in_turn);
     node_wake(node, NODE_LOOP);
-    if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (c->begins || c->superseded || (c->step != CHANGE_NONE && !is_same(node, &c->request, request)))
         return LOCKSTEP_EUNAVAILABLE;

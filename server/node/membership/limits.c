@@ -6,7 +6,7 @@
  *     members.
  *   - A node whose ring is too small for this number does not start (storage/open.c) and is not admitted
  *     (change.c).
- *   - A rolling restart raises the limits. Each node says the size of its ring in its hello. When all members have
+ *   - A rolling restart raises the limits. Each node says the size of its ring in its handshake. When all members have
  *     space for more, the leader appends a configuration with the larger number.
  *   - The number never falls, because the log holds entries of that size. */
 #include "server/node/membership/limits.h"
@@ -107,7 +107,7 @@ void node_limits_look(struct node *node)
 static void limits_status(const struct node *node, struct node_status *ret)
 {
     char why[TRANSPORT_REASON_BYTES_MAX];
-    if (node_is_alive(node) && node_limits_why(node, why)) node_warn(ret, PROBLEM_FILE_DIFFERS, "%s", why);
+    if (node_is_operational(node) && node_limits_why(node, why)) node_warn(ret, PROBLEM_FILE_DIFFERS, "%s", why);
 }
 
 const struct node_part node_limits_part = {.state = NODE_STATE(limits), .turn = limits_turn, .status = limits_status};

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* recover.c - decides whether a running node may begin a new life of its cluster alone (`recover --online`).
+/* recover.c - decides whether a running node may begin a new incarnation of its cluster alone (`recover --online`).
  * Thread: loop. server.c carries the recovery out. */
 
 #include "base/text.h"
@@ -32,7 +32,7 @@ static bool hears_majority(const struct node *node, const struct configuration *
 int node_recover_check(const struct node *node, char *why, size_t why_capacity)
 {
     const struct node_options *o = &node->options;
-    if (!node_is_alive(node) || node_removal_is_known(node) || node->failed != 0)
+    if (!node_is_operational(node) || node_removal_is_known(node) || node->failed != 0)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s is no member that runs: recover another one",
                          o->members[o->self].name);
     if (node_snapshots_healing(node) != NULL)

@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* repair.c - J7: gets damaged data back from other members before this node is alive: entries of the journal or
+/* repair.c - J7: gets corrupt data back from other members before this node is operational: entries of the journal or
  * the log, and the newest snapshot.
  * Thread: loop. The other members read the data in their control threads. Owns: the received data, until the storage
  * is open.
  *
  * The storage says which data is missing, and opens only when all of this data is here. Until then the node is not
- * alive: it neither votes, leads nor acknowledges entries, and its status says why. The node fetches the data from any
+ * operational: it neither votes, leads nor acknowledges entries, and its status says why. The node fetches the data from any
  * member; no leader is needed. When all data is here, the node opens the storage again.
  *
  *   entries   An entry is requested by {index, header_crc}, kept in memory and given to the storage as a patch.
  *             Checksums alone prove that the entry is right: header_crc covers the header, and the header covers the
  *             body and the previous entry.
  *   snapshot  The chunks of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
- *             is checked, and then replaces the damaged snapshot (builder_heal()). The node's votes and
+ *             is checked, and then replaces the corrupt snapshot (builder_heal()). The node's votes and
  *             the log after the snapshot stay.
  *
  * Entries come first: a snapshot is requested when nothing else is missing. */
@@ -31,8 +31,8 @@
 #include "storage/builder.h"
 
 struct node_repair {
-    bool opening; /* a repair runs: the storage is damaged and not open yet */
-    /* Not NULL: only the newest snapshot is damaged, and the builder stores the snapshot that another member sends.
+    bool opening; /* a repair runs: the storage is corrupt and not open yet */
+    /* Not NULL: only the newest snapshot is corrupt, and the builder stores the snapshot that another member sends.
      * NULL: entries are missing. */
     struct builder *builder;
     raft_index needed; /* the new snapshot must contain the log up to this entry at least */
@@ -71,7 +71,7 @@ static int entries_begin(struct node *node, const struct storage_recovered *reco
     repair->missing_count = recovered->missing_count;
     snprintf(repair->why, sizeof repair->why,
              "entry %" PRIu64
-             " in %.512s is damaged: this node neither votes nor leads until another one has given it back",
+             " in %.512s is corrupt: this node neither votes nor leads until another one has given it back",
              repair->missing[0].index, node->options.data_directory);
     return 0;
 }
@@ -92,7 +92,7 @@ static int snapshot_begin(struct node *node, const struct storage_recovered *rec
     repair->missing_count = 0;
     repair->needed = recovered->base.index != 0 ? recovered->base.index : 1;
     snprintf(repair->why, sizeof repair->why,
-             "the snapshot in %.512s is damaged: this node neither votes nor leads until another one has given it the "
+             "the snapshot in %.512s is corrupt: this node neither votes nor leads until another one has given it the "
              "state; if no other member is left, restore a backup",
              node->options.data_directory);
     return 0;
@@ -102,10 +102,10 @@ int node_repair_begin(struct node *node, const struct storage_recovered *recover
 {
     struct node_repair *repair = node->repair;
     bool entries = recovered->missing_count != 0;
-    if (!entries && !recovered->snapshot_damaged) return LOCKSTEP_ECORRUPT;
+    if (!entries && !recovered->snapshot_corrupt) return LOCKSTEP_ECORRUPT;
     int rc = entries ? entries_begin(node, recovered) : snapshot_begin(node, recovered, why, why_capacity);
     if (rc != 0) return rc;
-    /* Log the damage without the advice that follows it. That advice is for the case that no repair can begin. */
+    /* Log the corruption without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);
     if (!repair->opening)
         node_log(node, NODE_LOG_WARN, "%.*s", (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
@@ -146,7 +146,7 @@ static void open_again(struct node *node)
     struct node_repair *repair = node->repair;
     char why[NODE_WHY_BYTES_MAX] = "";
     uint32_t count = repair->patch_count;
-    int rc = node_come_alive(node, why, sizeof why);
+    int rc = node_become_operational(node, why, sizeof why);
     if (rc == LOCKSTEP_EUNAVAILABLE) return;
     if (rc != 0) {
         node_fail(node, rc, "%s", why);
@@ -157,7 +157,7 @@ static void open_again(struct node *node)
     repair->repaired += count;
     repair->missing_count = 0;
     repair_forget(repair);
-    node_peers_hello_update(node); /* the hello contains the number of this start */
+    node_peers_handshake_update(node); /* the handshake contains the number of this start */
     node->changed = true;
 }
 
@@ -197,7 +197,7 @@ static int repair_snapshot_read(struct node *node, struct storage_install_config
     return rc;
 }
 
-/* The whole snapshot is here: check it, then replace the damaged one. */
+/* The whole snapshot is here: check it, then replace the corrupt one. */
 static void snapshot_place(struct node *node)
 {
     struct node_repair *repair = node->repair;
@@ -218,7 +218,7 @@ static void snapshot_place(struct node *node)
     builder_close(repair->builder);
     repair->builder = NULL;
     repair->repaired++;
-    node_log(node, NODE_LOG_INFO, "repair: the snapshot of entry %llu has taken the damaged one's place",
+    node_log(node, NODE_LOG_INFO, "repair: the snapshot of entry %llu has taken the corrupt one's place",
              (unsigned long long)index);
     open_again(node);
 }
@@ -240,7 +240,7 @@ int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
     if (chunk->count == 0) {
         snprintf(
             repair->why, sizeof repair->why,
-            "the snapshot in %.512s is damaged, and %s has none yet that reaches entry %" PRIu64
+            "the snapshot in %.512s is corrupt, and %s has none yet that reaches entry %" PRIu64
             "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
             node->options.data_directory, node->options.members[chunk->peer].name, repair->needed);
         return 0;
@@ -255,7 +255,7 @@ int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
         return 0;
     }
     snprintf(repair->why, sizeof repair->why,
-             "the snapshot in %.512s is damaged: this node neither votes nor leads until %s has given it another one, "
+             "the snapshot in %.512s is corrupt: this node neither votes nor leads until %s has given it another one, "
              "%" PRIu64 " of %" PRIu64 " bytes have come",
              node->options.data_directory, node->options.members[chunk->peer].name, chunk->head.offset + chunk->count,
              is.bytes);
@@ -298,7 +298,7 @@ int node_repair_entry(struct node *node, const struct fetch_chunk *chunk)
     struct entry_header header;
     if (chunk->count == 0) {
         snprintf(repair->why, sizeof repair->why,
-                 "entry %" PRIu64 " in %.512s is damaged and %s does not have it any more; if none has, give the node "
+                 "entry %" PRIu64 " in %.512s is corrupt and %s does not have it any more; if none has, give the node "
                  "an empty directory and run member replace",
                  name->index, node->options.data_directory, node->options.members[chunk->peer].name);
         return 0;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* repair.h - a node gets damaged data back from other members before it is alive (J7). Thread: loop. */
+/* repair.h - a node gets corrupt data back from other members before it is operational (J7). Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_REPAIR_H
 #define LOCKSTEP_SERVER_NODE_REPAIR_H
 
@@ -15,7 +15,7 @@ int node_repair_begin(struct node *node, const struct storage_recovered *recover
 bool node_repair_runs(const struct node *node);
 void node_repair_turn(struct node *node); /* during a repair */
 fetch_take node_repair_entry, node_repair_chunk;
-/* The entries that other members have given, for storage_open(). The repair owns them until the node is alive. */
+/* The entries that other members have given, for storage_open(). The repair owns them until the node is operational. */
 const struct storage_patch *node_repair_patches(const struct node *node, uint32_t *ret_count);
 /* The number of entries and snapshots that were repaired since the start. */
 uint64_t node_repair_count(const struct node *node);

@@ -41,9 +41,9 @@ static raft_member restart_newcomer(const struct node *node, unsigned number)
 {
     struct transport_peer_status peer;
     const struct node_peer *s = node_peer_at(node, number);
-    /* A peer that is being admitted has the id of its last hello. The change knows the learner's id. */
+    /* A peer that is being admitted has the id of its last handshake. The change knows the learner's id. */
     raft_member known = s->kind == NODE_PEER_JOINING ? node_change_member(node) : node_peer_at(node, number)->id;
-    if (number == node->options.self || s->hello_cluster_id != 0) return 0;
+    if (number == node->options.self || s->handshake_cluster_id != 0) return 0;
     if (s->kind != NODE_PEER_MEMBER && s->kind != NODE_PEER_JOINING) return 0;
     node->transport->ops->peer_status(node->transport, number, &peer);
     bool other = peer.member_id != 0 && peer.member_id != known;
@@ -60,10 +60,10 @@ void node_restarts_begin(struct node *node, const struct storage_configuration *
         "deleted there before the cluster has admitted this node as a new member: member=%016" PRIx64
         " before=%016" PRIx64,
         node->options.data_directory, next.member_id, node->identity.member_id);
-    node_peers_remember(node, &(struct storage_configuration){.configuration = node->identity.birth.configuration});
+    node_peers_remember(node, &(struct storage_configuration){.configuration = node->identity.bootstrap.configuration});
     node_peers_remember(node, &node->identity.joined);
     node_peers_remember(node, stored);
-    node_birth_again(node, &next);
+    node_bootstrap_again(node, &next);
 }
 
 static bool restart_is_heard(const struct raft_status *status, raft_member id)
@@ -113,8 +113,8 @@ static void restart_drop(struct node *node, const struct configuration_member *l
 void node_restarts_look(struct node *node)
 {
     struct raft_status status;
-    bool alive = node_is_alive(node);
-    if (!alive || node->options.level != DURABILITY_LEVEL_MEMORY || !raft_is_leader(node->raft)) return;
+    bool operational = node_is_operational(node);
+    if (!operational || node->options.level != DURABILITY_LEVEL_MEMORY || !raft_is_leader(node->raft)) return;
     const struct storage_configuration *newest = node_configuration(node);
     const struct configuration *c = &newest->configuration;
     raft_status_read(node->raft, &status);

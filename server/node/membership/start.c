@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* start.c - takes a node from its data directory to being alive: checks the identity, then opens storage and
+/* start.c - takes a node from its data directory to being operational: checks the identity, then opens storage and
  * Raft core. The first turn starts the machine.
  * Thread: loop. These functions block on the disk.
  *
- *   no complete birth record ──> bootstrap.c ────────────────┐
- *   damaged entries or snapshot ─> repair.c ─────────────┼──> node_come_alive() ──> alive
+ *   no complete bootstrap record ──> bootstrap.c ────────────────┐
+ *   corrupt entries or snapshot ─> repair.c ─────────────┼──> node_become_operational() ──> operational
  *   level memory, data lost ──> restarts.c ──> bootstrap.c ──┘ */
 #include "server/node/membership/start.h"
 
@@ -96,7 +96,7 @@ static int core_open(struct node *node, const struct storage_recovered *recovere
 void node_storage_options(struct node *node, struct storage_options *ret)
 {
     const struct node_options *o = &node->options;
-    const struct birth_record *birth = &node->identity.birth;
+    const struct bootstrap_record *bootstrap = &node->identity.bootstrap;
     const struct storage_configuration *joined = &node->identity.joined;
     *ret = (struct storage_options){
         .directory = o->data_directory,
@@ -106,13 +106,13 @@ void node_storage_options(struct node *node, struct storage_options *ret)
         .map_bytes = o->map_bytes,
         .entry_bytes_max = ENTRY_BYTES_MAX,
         .uncommitted_bytes_max =
-            (joined->index != 0 ? &joined->configuration : &birth->configuration)->uncommitted_bytes_max,
+            (joined->index != 0 ? &joined->configuration : &bootstrap->configuration)->uncommitted_bytes_max,
         .member_id = node->identity.member_id,
         .random_id = node->env.random(node->env.context),
         .start_random = (uint32_t)node->env.random(node->env.context),
-        .level = (enum durability_level)birth->configuration.level,
+        .level = (enum durability_level)bootstrap->configuration.level,
         .promise_ns = node_promise_ns(node),
-        .birth = birth_record_base(birth),
+        .bootstrap = bootstrap_record_base(bootstrap),
         .disk = o->disk,
         .kv = o->kv,
         .chunk_bytes = o->chunk_bytes,
@@ -126,14 +126,15 @@ void node_storage_options(struct node *node, struct storage_options *ret)
     ret->patches = node_repair_patches(node, &ret->patch_count);
 }
 
-int node_come_alive(struct node *node, char *why, size_t why_capacity)
+int node_become_operational(struct node *node, char *why, size_t why_capacity)
 {
     const struct node_options *o = &node->options;
-    const struct birth_record *birth = &node->identity.birth;
-    if (node->identity.joined.index == 0 && configuration_find(&birth->configuration, node->identity.member_id) == NULL)
+    const struct bootstrap_record *bootstrap = &node->identity.bootstrap;
+    if (node->identity.joined.index == 0 &&
+        configuration_find(&bootstrap->configuration, node->identity.member_id) == NULL)
         return text_fail(
             LOCKSTEP_EFOREIGN, why, why_capacity,
-            "%s: the cluster's birth record does not know %s by this directory; start it with its own name",
+            "%s: the cluster's bootstrap record does not know %s by this directory; start it with its own name",
             o->data_directory, o->members[o->self].name);
     if (node->identity.has_old_files) {
         int rc = storage_forget(o->disk, o->kv, o->data_directory, node->directory, &node->identity, why, why_capacity);
@@ -175,14 +176,15 @@ int node_come_alive(struct node *node, char *why, size_t why_capacity)
     node_ring_follow_raft(node, 0);
     ring_cluster_set(node->ring, node_cluster_id(node));
     node->changed = true;
-    node_log(node, NODE_LOG_INFO,
-             "alive: member=%016llx start=%llu term=%llu base=%llu snapshot=%llu last=%llu commit=%llu stored=%llu",
-             (unsigned long long)node->identity.member_id, (unsigned long long)boot_counter(recovered.boot),
-             (unsigned long long)recovered.hard_state.term, (unsigned long long)recovered.base.index,
-             (unsigned long long)recovered.snapshot.base.index, (unsigned long long)recovered.last.index,
-             (unsigned long long)recovered.commit, (unsigned long long)recovered.stored);
+    node_log(
+        node, NODE_LOG_INFO,
+        "operational: member=%016llx start=%llu term=%llu base=%llu snapshot=%llu last=%llu commit=%llu stored=%llu",
+        (unsigned long long)node->identity.member_id, (unsigned long long)boot_counter(recovered.boot),
+        (unsigned long long)recovered.hard_state.term, (unsigned long long)recovered.base.index,
+        (unsigned long long)recovered.snapshot.base.index, (unsigned long long)recovered.last.index,
+        (unsigned long long)recovered.commit, (unsigned long long)recovered.stored);
     /* release: pairs with the acquire load in node_work(); the storage must be visible before the flag */
-    atomic_store_explicit(&node->alive, true, memory_order_release);
+    atomic_store_explicit(&node->operational, true, memory_order_release);
     for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++) node_wake(node, thread);
     return 0;
 }
@@ -197,21 +199,22 @@ static const char *level_name(uint32_t level)
     }
 }
 
-int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why,
-                     size_t why_capacity)
+int node_check_bootstrap(const struct node_options *options, const struct bootstrap_record *bootstrap, char *why,
+                         size_t why_capacity)
 {
-    if (strcmp(birth->cluster, options->cluster) != 0)
+    if (strcmp(bootstrap->cluster, options->cluster) != 0)
         return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
                          "%s: belongs to cluster \"%s\", the configuration says \"%s\"; give it its own configuration",
-                         options->data_directory, birth->cluster, options->cluster);
-    if (strcmp(birth->machine, options->plugin->name) != 0)
+                         options->data_directory, bootstrap->cluster, options->cluster);
+    if (strcmp(bootstrap->machine, options->plugin->name) != 0)
         return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
                          "%s: its log is for machine \"%s\", the configuration names \"%s\"; name the same one",
-                         options->data_directory, birth->machine, options->plugin->name);
-    if (birth->configuration.level != (uint32_t)options->level)
+                         options->data_directory, bootstrap->machine, options->plugin->name);
+    if (bootstrap->configuration.level != (uint32_t)options->level)
         return text_fail(LOCKSTEP_EFOREIGN, why, why_capacity,
-                         "%s: born with durability \"%s\", the configuration says \"%s\"; write the former",
-                         options->data_directory, level_name(birth->configuration.level), level_name(options->level));
+                         "%s: bootstrapped with durability \"%s\", the configuration says \"%s\"; write the former",
+                         options->data_directory, level_name(bootstrap->configuration.level),
+                         level_name(options->level));
     return 0;
 }
 
@@ -227,11 +230,11 @@ int node_start(struct node *node, char *why, size_t why_capacity)
     if (node->identity.state != IDENTITY_COMPLETE) {
         const char *journal = options->journal_directory[0] != 0 ? options->journal_directory : NULL;
         rc = storage_journal_absent(options->disk, options->data_directory, journal, why, why_capacity);
-        if (rc == 0) node_birth_begin(node);
+        if (rc == 0) node_bootstrap_begin(node);
         return rc;
     }
-    rc = node_check_birth(options, &node->identity.birth, why, why_capacity);
-    if (rc == 0) rc = node_come_alive(node, why, why_capacity);
+    rc = node_check_bootstrap(options, &node->identity.bootstrap, why, why_capacity);
+    if (rc == 0) rc = node_become_operational(node, why, why_capacity);
     if (rc != 0 && rc != LOCKSTEP_EUNAVAILABLE) return rc;
     if (options->bootstrap)
         node_log(node, NODE_LOG_WARN,

@@ -24,7 +24,7 @@ void node_stop(struct node *node)
     node_wake(node, NODE_LOOP);
     node->stopping = true;
     node->stop->deadline_ns = node->now_ns + NODE_STOP_NS;
-    node->stop->index = node_is_alive(node) ? raft_last_index(node->raft) : 0;
+    node->stop->index = node_is_operational(node) ? raft_last_index(node->raft) : 0;
     node->stop->apply_ns = node_machine_status(node)->apply_ns;
     node->changed = true;
 }
@@ -66,7 +66,7 @@ static uint64_t stop_deadline_ns(const struct node *node)
 bool node_drained(const struct node *node)
 {
     if (!node->stopping) return false;
-    if (!node_is_alive(node) || node->failed != 0) return true;
+    if (!node_is_operational(node) || node->failed != 0) return true;
     if (node->now_ns >= node->stop->deadline_ns + NODE_STOP_NS) return true;
     if (node_snapshots_healing(node) != NULL || stop_awaits_snapshot(node))
         return false; /* J7, N1: the next start needs the snapshot that is being taken */
@@ -84,7 +84,7 @@ bool node_drained(const struct node *node)
 
 void node_finish(struct node *node)
 {
-    if (node != NULL && node_is_alive(node) && !storage_installing(node->storage))
+    if (node != NULL && node_is_operational(node) && !storage_installing(node->storage))
         storage_finish(node->storage, node_clock_ns(node));
 }
 

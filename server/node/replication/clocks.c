@@ -94,7 +94,7 @@ struct majority_time node_majority_time(const struct node *node)
 
 static void clocks_status(const struct node *node, struct node_status *ret)
 {
-    if (!node_is_alive(node)) return;
+    if (!node_is_operational(node)) return;
     struct majority_time time = node_majority_time(node);
     uint64_t own_ns = clocks_own_ns(node);
     if (!time.is_known) return;

@@ -24,7 +24,7 @@ struct majority_time {
 struct clock_report node_clock_report(const struct node *node, unsigned peer);
 /* Returns whether the peer had been silent. That peer then needs a report soon, to have a recent echo. */
 bool node_clock_take(struct node *node, const struct transport_message *message, const struct clock_report *report);
-/* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be alive. */
+/* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be operational. */
 struct majority_time node_majority_time(const struct node *node);
 
 #endif

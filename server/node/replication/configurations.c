@@ -149,12 +149,13 @@ void node_configurations_commit(struct node *node, raft_index commit)
     uint32_t old = 0;
     while (old + 1 < c->count && c->list[old + 1].index <= commit) node_machine_changes_commit(node, &c->list[++old]);
     if (old == 0) return;
-    if (node_is_alive(node)) configurations_log_events(node, &c->list[0].configuration, &c->list[old].configuration);
+    if (node_is_operational(node))
+        configurations_log_events(node, &c->list[0].configuration, &c->list[old].configuration);
     memmove(c->list, c->list + old, (c->count - old) * sizeof *c->list);
     c->count -= old;
     node->changed = true;
     node_peers_update(node);
-    node_peers_hello_update(node);
+    node_peers_handshake_update(node);
     look_for_removal(node);
 }
 
@@ -163,15 +164,15 @@ void node_configuration_install(struct node *node, raft_index index, const struc
     node->configurations->count = 0;
     int rc = node_configuration_push(node, index, configuration);
     lk_assert(rc == 0); /* the list always has space for one */
-    node_peers_hello_update(node);
+    node_peers_handshake_update(node);
     look_for_removal(node);
 }
 
 int node_configurations_assume(struct node *node, const struct storage_configuration *known)
 {
-    const struct configuration *birth = &node->identity.birth.configuration;
+    const struct configuration *bootstrap = &node->identity.bootstrap.configuration;
     node->configurations->count = 0;
-    int rc = node_configuration_push(node, known->index, known->index != 0 ? &known->configuration : birth);
+    int rc = node_configuration_push(node, known->index, known->index != 0 ? &known->configuration : bootstrap);
     if (rc == 0) node_peers_fill(node);
     return rc;
 }
@@ -179,7 +180,7 @@ int node_configurations_assume(struct node *node, const struct storage_configura
 int node_configurations_recover(struct node *node, const struct storage_recovered *recovered)
 {
     node->configurations->count = 0; /* forget the configurations used while the log could not be read */
-    int rc = node_configuration_push(node, 0, &node->identity.birth.configuration);
+    int rc = node_configuration_push(node, 0, &node->identity.bootstrap.configuration);
     for (uint32_t i = 0; rc == 0 && i < recovered->configuration_count; i++)
         rc = node_configuration_push(node, recovered->configurations[i].index,
                                      &recovered->configurations[i].configuration);

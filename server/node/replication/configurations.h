@@ -22,7 +22,7 @@ void node_configuration_core(const struct configuration *from, struct raft_confi
 
 /* Take the configurations of the log that was just opened. Returns 0 or ENOMEM. */
 int node_configurations_recover(struct node *node, const struct storage_recovered *recovered);
-/* The node cannot be alive yet. Take the members that it can ask for help from `known`, or from the birth record if
+/* The node cannot be operational yet. Take the members that it can ask for help from `known`, or from the bootstrap record if
  * known->index is 0. Returns 0 or ENOMEM. */
 int node_configurations_assume(struct node *node, const struct storage_configuration *known);
 /* A configuration was appended as this entry. Returns 0 or ENOMEM. */

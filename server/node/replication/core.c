@@ -140,7 +140,7 @@ static void clock_turn(struct node *node)
 
 static uint64_t clock_deadline_ns(const struct node *node)
 {
-    return node_is_alive(node) ? node->effects.deadline_ns : UINT64_MAX;
+    return node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX;
 }
 
 const struct node_part node_clock_part = {.turn = clock_turn, .deadline_ns = clock_deadline_ns};

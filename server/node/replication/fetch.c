@@ -131,7 +131,7 @@ static int fetch_snapshot_take(struct node *node, const struct fetch_chunk *chun
     if (chunk->count > 0 && (head->snapshot.base.index < head->request.needed || head->offset > head->snapshot.bytes ||
                              chunk->count > head->snapshot.bytes - head->offset))
         return LOCKSTEP_EINVAL;
-    return node_is_alive(node) ? node_install_chunk(node, chunk) : node_repair_chunk(node, chunk);
+    return node_is_operational(node) ? node_install_chunk(node, chunk) : node_repair_chunk(node, chunk);
 }
 
 static size_t fetch_file_read(struct node *node, struct fetch_reply *reply, uint8_t *to)

@@ -45,7 +45,7 @@ struct fetch_chunk {
 typedef int fetch_take(struct node *node, const struct fetch_chunk *chunk);
 
 /* Ask for a chunk. Call this in every turn while the chunk is wanted: the request is sent when it is due, and the reply
- * goes to the kind's fetch_take. Also before the node is alive.
+ * goes to the kind's fetch_take. Also before the node is operational.
  * from  the member to ask; 0 = all members in turn */
 void node_fetch(struct node *node, const struct fetch_request *request, raft_member from);
 /* The same for the chunk after `held`. Chunks that were stored before a restart are not fetched again (T40). */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* handshake.c - I1: this node's hello, and the checks of a peer's hello that need no memory of that peer. peers.c
- * decides which peer a hello is from.
+/* handshake.c - I1: this node's handshake, and the checks of a peer's handshake that need no memory of that peer. peers.c
+ * decides which peer a handshake is from.
  * Thread: loop. */
 #include "server/node/replication/handshake.h"
 
@@ -21,7 +21,7 @@ enum {
     NODE_REFUSALS_A_MINUTE_MAX = 32, /* lines in the log; a peer can vary the text of its refusal */
 };
 
-struct node_hello {
+struct node_handshake {
     /* Checksums of the refusals that were logged last, so that the same line is not logged again and again. */
     uint32_t refused_said[NODE_REFUSALS_REMEMBERED];
     unsigned refused_next;
@@ -29,10 +29,10 @@ struct node_hello {
     uint64_t minute_ends_ns;
 };
 
-void node_transport_hello(const struct node *node, struct transport_hello *ret)
+void node_transport_handshake(const struct node *node, struct transport_handshake *ret)
 {
     const struct node_options *o = &node->options;
-    *ret = (struct transport_hello){
+    *ret = (struct transport_handshake){
         .protocol = PEER_PROTOCOL_VERSION,
         .format = STORAGE_VERSION,
         .feature_level = node_format_level(node),
@@ -52,13 +52,13 @@ void node_transport_hello(const struct node *node, struct transport_hello *ret)
     snprintf(ret->client, sizeof ret->client, "%s", node_peer_at(node, o->self)->said_client);
 }
 
-int node_hello_refuse(struct node *node, char *reason, int code, const char *format, ...)
+int node_handshake_refuse(struct node *node, char *reason, int code, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
     vsnprintf(reason, TRANSPORT_REASON_BYTES_MAX, format, args);
     va_end(args);
-    struct node_hello *m = node->hello;
+    struct node_handshake *m = node->handshake;
     uint32_t crc = crc32c(reason, strlen(reason));
     for (unsigned i = 0; i < NODE_REFUSALS_REMEMBERED; i++)
         if (m->refused_said[i] == crc) return code;
@@ -69,61 +69,61 @@ int node_hello_refuse(struct node *node, char *reason, int code, const char *for
     if (m->lines == NODE_REFUSALS_A_MINUTE_MAX) return code;
     m->lines++;
     m->refused_said[m->refused_next++ % NODE_REFUSALS_REMEMBERED] = crc;
-    node_log(node, NODE_LOG_WARN, "hello refused: %s", reason);
+    node_log(node, NODE_LOG_WARN, "handshake refused: %s", reason);
     return code;
 }
 
-int node_hello_compare(struct node *node, const struct transport_hello *hello, char *reason)
+int node_handshake_compare(struct node *node, const struct transport_handshake *handshake, char *reason)
 {
     const struct node_options *o = &node->options;
-    if (!text_is_name(hello->name) || hello->member_id == 0 || hello->ring_bytes < RING_BYTES_MIN)
-        return node_hello_refuse(node, reason, LOCKSTEP_EINVAL,
-                                 "a node without a valid name, member id or ring said hello");
-    if (!FORMAT_IS_READ(PEER_PROTOCOL, hello->protocol) || hello->format != STORAGE_VERSION ||
-        hello->feature_level < FORMAT_LEVEL_MIN || hello->feature_level > o->format_level_max)
-        return node_hello_refuse(
+    if (!text_is_name(handshake->name) || handshake->member_id == 0 || handshake->ring_bytes < RING_BYTES_MIN)
+        return node_handshake_refuse(node, reason, LOCKSTEP_EINVAL,
+                                     "a node without a valid name, member id or ring sent a handshake");
+    if (!FORMAT_IS_READ(PEER_PROTOCOL, handshake->protocol) || handshake->format != STORAGE_VERSION ||
+        handshake->feature_level < FORMAT_LEVEL_MIN || handshake->feature_level > o->format_level_max)
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EVERSION,
             "%s has peer protocol %u, storage format %u and feature level %u, the other node has not; run the "
             "same version on all nodes",
-            hello->name, hello->protocol, hello->format, hello->feature_level);
-    if (strcmp(hello->cluster, o->cluster) != 0)
-        return node_hello_refuse(
+            handshake->name, handshake->protocol, handshake->format, handshake->feature_level);
+    if (strcmp(handshake->cluster, o->cluster) != 0)
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
-            "%s belongs to cluster \"%s\", the other node does not; check addresses and configuration", hello->name,
-            hello->cluster);
-    if (hello->member_id == node->identity.member_id)
-        return node_hello_refuse(
+            "%s belongs to cluster \"%s\", the other node does not; check addresses and configuration", handshake->name,
+            handshake->cluster);
+    if (handshake->member_id == node->identity.member_id)
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
-            "%s has the member id of the other node: its directory is a copy; give each node its own", hello->name);
-    if (strcmp(hello->machine, o->plugin->name) != 0) /* U1: the versions may differ, because the log names one */
-        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
-                                 "%s runs machine %s %s, the other node does not; give all nodes the same plugin",
-                                 hello->name, hello->machine, hello->machine_version);
-    if (hello->level != (uint32_t)o->level)
-        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
-                                 "%s has durability level %u, the other node has not; give all nodes the same",
-                                 hello->name, hello->level);
+            "%s has the member id of the other node: its directory is a copy; give each node its own", handshake->name);
+    if (strcmp(handshake->machine, o->plugin->name) != 0) /* U1: the versions may differ, because the log names one */
+        return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                     "%s runs machine %s %s, the other node does not; give all nodes the same plugin",
+                                     handshake->name, handshake->machine, handshake->machine_version);
+    if (handshake->level != (uint32_t)o->level)
+        return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                     "%s has durability level %u, the other node has not; give all nodes the same",
+                                     handshake->name, handshake->level);
     /* A leader's lease relies on the promises of the other nodes, so all need the same settings. */
     uint64_t promise_ns = node_promise_ns(node);
-    if (hello->promise_ns != promise_ns && (hello->promise_ns == 0 || promise_ns == 0))
-        return node_hello_refuse(
+    if (handshake->promise_ns != promise_ns && (handshake->promise_ns == 0 || promise_ns == 0))
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
             "%s has raft.lease_reads %s, the other node has not; give all nodes the same and restart them all",
-            hello->name, hello->promise_ns != 0 ? "on" : "off");
-    if (hello->promise_ns != promise_ns)
-        return node_hello_refuse(
+            handshake->name, handshake->promise_ns != 0 ? "on" : "off");
+    if (handshake->promise_ns != promise_ns)
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
             "%s has an election timeout of %llu ms, the other node has not; with raft.lease_reads give all "
             "nodes the same and restart them all",
-            hello->name, (unsigned long long)(hello->promise_ns / NODE_MS));
-    /* one side has no cluster yet: birth decides */
-    if (node->identity.state != IDENTITY_COMPLETE || hello->cluster_id == 0) return 0;
-    if (hello->cluster_id != node_cluster_id(node))
-        return node_hello_refuse(
+            handshake->name, (unsigned long long)(handshake->promise_ns / NODE_MS));
+    /* one side has no cluster yet: bootstrap decides */
+    if (node->identity.state != IDENTITY_COMPLETE || handshake->cluster_id == 0) return 0;
+    if (handshake->cluster_id != node_cluster_id(node))
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
             "%s belongs to cluster %016llx, the other node does not; one of them has a foreign directory, "
             "or one from before a restore or recover: empty it, and member add",
-            hello->name, (unsigned long long)hello->cluster_id);
+            handshake->name, (unsigned long long)handshake->cluster_id);
     return 0;
 }
 
@@ -132,7 +132,7 @@ int node_self_known(void *context, unsigned peer, const struct transport_known *
 {
     struct node *node = context;
     node_peer_names_leader(node, peer, known->leader);
-    if (!node_is_alive(node)) return 0; /* this node promises nothing yet */
+    if (!node_is_operational(node)) return 0; /* this node promises nothing yet */
     bool knows_start = known->boot == 0 || storage_knows_start(node->storage, known->boot);
     raft_term term = raft_term_at(node->raft, known->index); /* 0 on either side: compacted, so committed */
     bool has_entry =
@@ -140,9 +140,9 @@ int node_self_known(void *context, unsigned peer, const struct transport_known *
     if (knows_start && has_entry) return 0;
     bool is_member = node_peer_at(node, peer)->kind == NODE_PEER_MEMBER;
     if (!is_member && !node_peer_may_lead(node, peer)) /* I4 */
-        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
-                                 "%s is no member, but claims to know a newer directory of the other node",
-                                 node->options.members[peer].name);
+        return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                     "%s is no member, but claims to know a newer directory of the other node",
+                                     node->options.members[peer].name);
     if (!knows_start)
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX,
                  "this directory is an older copy: this member was started with another one since (start %llu)",
@@ -152,10 +152,10 @@ int node_self_known(void *context, unsigned peer, const struct transport_known *
                  "this directory is an older copy: it lacks log entry %llu of term %llu, which this member held",
                  (unsigned long long)known->index, (unsigned long long)known->term);
     if (node->failed == 0) node_log(node, NODE_LOG_WARN, "%s", reason);
-    /* An old copy may not know a newer member. So this process also ends at the report of a guest, but the
+    /* An old copy may not know a newer member. So this process also ends at the report of a provisional peer, but the
      * directory is given up for good only if a known member reports it. */
     storage_disown(node->storage, is_member && known->from == node_peer_at(node, peer)->id);
     return LOCKSTEP_ECORRUPT;
 }
 
-const struct node_part node_hello_part = {.state = NODE_STATE(hello)};
+const struct node_part node_handshake_part = {.state = NODE_STATE(handshake)};

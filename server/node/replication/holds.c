@@ -30,7 +30,7 @@ static void holds_turn(struct node *node)
 
 static void holds_status(const struct node *node, struct node_status *ret)
 {
-    if (!node_is_alive(node)) return;
+    if (!node_is_operational(node)) return;
     ring_status_read(node->ring, &ret->ring);
     for (unsigned i = 0; i < NODE_HOLDERS; i++) {
         if (node->holds->of[i].pos >= ret->ring.tail) continue; /* this reader needs no byte of the ring */

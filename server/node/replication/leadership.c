@@ -125,14 +125,14 @@ void node_transfer_follow(struct node *node, const struct raft_effects *fx)
 
 bool node_hands_over(const struct node *node)
 {
-    return node_is_alive(node) && !node->stopping && raft_is_transferring(node->raft);
+    return node_is_operational(node) && !node->stopping && raft_is_transferring(node->raft);
 }
 
 int node_transfer(struct node *node, const char *target, uint64_t tag)
 {
     lk_assert(!node->in_turn);
     node_wake(node, NODE_LOOP);
-    if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (node->leadership->transfer_waits) return LOCKSTEP_EUNAVAILABLE;
     struct raft_event event = {.type = RAFT_EVENT_TRANSFER};

@@ -101,7 +101,7 @@ static void load_read(struct node *node, struct node_load *load)
         const uint8_t *entry;
         struct entry_header header;
         /* A failed read is temporary, and the core asks again: the entry is not stored yet, or memory was short. A
-         * damaged entry will be removed, and the peer then needs a snapshot (J7). */
+         * corrupt entry will be removed, and the peer then needs a snapshot (J7). */
         if (storage_read(node->control_reader, index, &entry, &header) != 0) break;
         if (load->ret_bytes > 0 && load->ret_bytes + header.bytes > load->wanted.bytes_max) break;
         if (load->ret_bytes + header.bytes > ENTRY_BYTES_MAX) break;

@@ -42,7 +42,7 @@ static void safety_lost(struct node *node, const struct transport_message *recei
     const struct raft_message *message = &received->raft;
     node_fail(node, LOCKSTEP_ECORRUPT,
               "a message from %s (type %u, term %llu) proves that the group's safety is lost: two leaders in a term "
-              "or a committed entry contradicted; keep all data directories as they are and find the damaged one",
+              "or a committed entry contradicted; keep all data directories as they are and find the corrupt one",
               node->options.members[received->peer].name, message->type, (unsigned long long)message->term);
 }
 
@@ -187,7 +187,7 @@ static void messages_raft(struct node *node, const struct transport_message *rec
         if (node->failed != 0) return;
         if (count < 0) {
             node->counters.frames_refused++;
-            node_log(node, NODE_LOG_WARN, "AppendEntries refused: damaged or out of chain: from=%s first=%llu",
+            node_log(node, NODE_LOG_WARN, "AppendEntries refused: corrupt or out of chain: from=%s first=%llu",
                      node->options.members[received->peer].name,
                      (unsigned long long)message->as.append.prev_log_index + 1);
             return;
@@ -216,27 +216,27 @@ static void messages_hangup(struct node *node, const struct transport_message *m
     node_forwards_hangup(node, message->peer);
 }
 
-/* The handler of each message that the transport delivers. The transport itself handles the two hellos. */
+/* The handler of each message that the transport delivers. The transport itself handles the two handshakes. */
 static const struct message_handler {
     void (*handle)(struct node *node, const struct transport_message *message);
-    bool before_alive;  /* also handled by a node that is not alive; other messages are dropped then */
-    bool from_stranger; /* I1: the sender need not have proven that it belongs to the cluster */
-    bool from_guest;    /* I4: needed to follow a leader that the log does not know; other messages need a member */
+    bool while_starting;   /* also handled by a node that is not operational; other messages are dropped then */
+    bool from_stranger;    /* I1: the sender need not have proven that it belongs to the cluster */
+    bool from_provisional; /* I4: needed to follow a leader that the log does not know; other messages need a member */
 } handlers[] = {
-    [MESSAGE_RAFT] = {.handle = messages_raft, .from_guest = true},
-    [MESSAGE_BIRTH] = {.handle = node_birth_message, .before_alive = true, .from_stranger = true},
+    [MESSAGE_RAFT] = {.handle = messages_raft, .from_provisional = true},
+    [MESSAGE_BOOTSTRAP] = {.handle = node_bootstrap_message, .while_starting = true, .from_stranger = true},
     [MESSAGE_FORWARD] = {.handle = node_forward_request_message},
-    [MESSAGE_FORWARD_REPLY] = {.handle = node_forward_reply_message, .from_guest = true},
+    [MESSAGE_FORWARD_REPLY] = {.handle = node_forward_reply_message, .from_provisional = true},
     [MESSAGE_FETCH] = {.handle = node_fetch_request_message},
-    [MESSAGE_FETCH_REPLY] = {.handle = node_fetch_reply_message, .before_alive = true, .from_guest = true},
-    [MESSAGE_REPORT] = {.handle = node_report_message, .before_alive = true},
+    [MESSAGE_FETCH_REPLY] = {.handle = node_fetch_reply_message, .while_starting = true, .from_provisional = true},
+    [MESSAGE_REPORT] = {.handle = node_report_message, .while_starting = true},
 };
 static_assert(sizeof handlers / sizeof handlers[0] == MESSAGE_TYPES, "every type of message needs a handler");
 
 static void messages_dispatch(struct node *node, const struct transport_message *message)
 {
     if (message->type == MESSAGE_HANGUP) {
-        if (node_is_alive(node)) messages_hangup(node, message);
+        if (node_is_operational(node)) messages_hangup(node, message);
         return;
     }
     node_member_heard(node, message->peer);
@@ -247,8 +247,8 @@ static void messages_dispatch(struct node *node, const struct transport_message 
     if (handler->handle == NULL || !may_speak) {
         node->counters.frames_refused++;
     } else if (is_member || handler->from_stranger ||
-               (handler->from_guest && node_peer_may_lead(node, message->peer))) {
-        if (handler->before_alive || node_is_alive(node)) handler->handle(node, message);
+               (handler->from_provisional && node_peer_may_lead(node, message->peer))) {
+        if (handler->while_starting || node_is_operational(node)) handler->handle(node, message);
     } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {
         node_peer_request_refused(node, message->peer); /* a newer member sends the other types in good faith */
     }
@@ -260,7 +260,7 @@ void node_messages_receive(struct node *node)
     const struct transport_ops *ops = node->transport->ops;
     for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
         /* A step may need a persist. Without space for one, messages wait in the transport. */
-        if (node_is_alive(node) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ) return;
+        if (node_is_operational(node) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ) return;
         if (!ops->next(node->transport, &message)) return;
         /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
          * turn began. */

@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a hello is from.
+/* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a handshake is from.
  * Thread: loop. Owns: the table of peers, and their names and addresses in node->options.members.
- *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before birth,
- *     and which may be guests; `status` later warns where the file differs from the log.
+ *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before bootstrap,
+ *     and which may be provisional peers; `status` later warns where the file differs from the log.
  *   - A peer's number means something in this process alone. A number is given to another peer only between turns, when no
  *     message and no send of the turn refers to it.
  *
- *   FREE -> LISTED   in the file; before birth             -> MEMBER  when a configuration names the peer
- *   FREE -> GUEST    I4: may lead a node with an old log    -> MEMBER, or FREE when we have one that does not name it
+ *   FREE -> LISTED   in the file; before bootstrap             -> MEMBER  when a configuration names the peer
+ *   FREE -> PROVISIONAL    I4: may lead a node with an old log    -> MEMBER, or FREE when we have one that does not name it
  *   FREE -> JOINING  dialled by `member add`               -> MEMBER, or FREE when the change ends
  *   MEMBER -> FREE   neither the committed configuration nor a later one names the peer
- *   GUEST -> FREE    also when a member leads, when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
- *                    for another GUEST only if no node answers at the address that the old guest named */
+ *   PROVISIONAL -> FREE    also when a member leads, when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
+ *                    for another PROVISIONAL only if no node answers at the address that the old provisional peer named */
 #include "server/node/replication/peers.h"
 
 #include <stdio.h>
@@ -31,8 +31,8 @@
 #define NODE_CLAIM_NS        (5000 * NODE_MS) /* a refused claim is shown so long; a member repeats it every second */
 #define NODE_CONFIRM_NS      (3000 * NODE_MS) /* in this time a node without a cluster has dialled all listed nodes again */
 
-/* I4: election timeouts without a leader, after which guests are heard. An ordinary election is over by then. */
-enum { NODE_GUEST_TIMEOUTS = 4 };
+/* I4: election timeouts without a leader, after which provisional peers are heard. An ordinary election is over by then. */
+enum { NODE_PROVISIONAL_TIMEOUTS = 4 };
 
 /* I4: a peer that was refused although it claims a newer configuration. */
 struct peer_claim {
@@ -44,15 +44,16 @@ struct peer_claim {
 struct node_peers {
     struct node_peer table[RAFT_MEMBERS_MAX];            /* by number; this node has a row, too */
     struct node_member_options listed[RAFT_MEMBERS_MAX]; /* the members of the configuration file */
-    uint64_t hello_count;
+    uint64_t handshake_count;
     uint64_t led_ns; /* when a member last led this node; at first, the start */
     struct peer_claim claims[RAFT_MEMBERS_MAX];
     /* A committed configuration from outside the log: the newest that a member has sent while this node had no leader, or
-     * the last one that this node stored before its host went down. Life 0 = none. */
+     * the last one that this node stored before its host went down. Incarnation 0 = none. */
     struct storage_configuration vouched;
-    raft_member voucher;        /* the member that has sent it; 0 = none */
-    bool update_due, hello_due; /* update the transport's peers, or this node's hello, at the end of this turn */
-    uint64_t look_ns;           /* when to look at the connections again */
+    raft_member voucher; /* the member that has sent it; 0 = none */
+    bool update_due,
+        handshake_due; /* update the transport's peers, or this node's handshake, at the end of this turn */
+    uint64_t look_ns;  /* when to look at the connections again */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
     char moved[NODE_WHY_BYTES_MAX];
 };
@@ -74,16 +75,16 @@ void node_peers_update(struct node *node)
     node->peers->update_due = true;
 }
 
-void node_peers_hello_update(struct node *node)
+void node_peers_handshake_update(struct node *node)
 {
-    node->peers->hello_due = true;
+    node->peers->handshake_due = true;
 }
 
-/* --- guests (I4) ------------------------------------------------------------------------------------------------ */
+/* --- provisional peers (I4) ------------------------------------------------------------------------------------------------ */
 
 static void vouched_forget(struct node_peers *peers)
 {
-    peers->voucher = peers->vouched.index = peers->vouched.configuration.life = 0;
+    peers->voucher = peers->vouched.index = peers->vouched.configuration.incarnation = 0;
 }
 
 void node_peers_led(struct node *node)
@@ -92,17 +93,17 @@ void node_peers_led(struct node *node)
     node->peers->led_ns = node->now_ns;
 }
 
-/* A node that a member leads learns of new members from that leader, and needs no guest. */
-static bool peers_need_guests(const struct node *node)
+/* A node that a member leads learns of new members from that leader, and needs no provisional peer. */
+static bool peers_need_provisional(const struct node *node)
 {
     if (node->identity.state != IDENTITY_COMPLETE) return true;
-    if (node_is_alive(node) && raft_is_leader(node->raft)) return false;
-    return node->now_ns >= node->peers->led_ns + NODE_GUEST_TIMEOUTS * node->options.election_timeout_ns;
+    if (node_is_operational(node) && raft_is_leader(node->raft)) return false;
+    return node->now_ns >= node->peers->led_ns + NODE_PROVISIONAL_TIMEOUTS * node->options.election_timeout_ns;
 }
 
 bool node_peer_may_lead(const struct node *node, unsigned number)
 {
-    return node->peers->table[number].kind == NODE_PEER_GUEST && peers_need_guests(node);
+    return node->peers->table[number].kind == NODE_PEER_PROVISIONAL && peers_need_provisional(node);
 }
 
 /* Whether the members should be asked about a peer that was refused. */
@@ -110,7 +111,7 @@ static bool claims_are_open(const struct node *node)
 {
     bool any = false;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) any |= node->now_ns < node->peers->claims[i].ends_ns;
-    return any && peers_need_guests(node);
+    return any && peers_need_provisional(node);
 }
 
 void node_peers_vouch(struct node *node, const struct transport_message *message,
@@ -120,7 +121,7 @@ void node_peers_vouch(struct node *node, const struct transport_message *message
     if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id || !node_peer_is_proven(node, message->peer))
         return;
     const struct configuration *own = &node_configuration_known(node)->configuration, *sent = &committed->configuration;
-    if (!claims_are_open(node) || sent->life != own->life || sent->cluster_id != own->cluster_id) return;
+    if (!claims_are_open(node) || sent->incarnation != own->incarnation || sent->cluster_id != own->cluster_id) return;
     if (!configuration_is_newer(committed, &node->peers->vouched)) return;
     node->peers->vouched = *committed;
     node->peers->voucher = from->id;
@@ -135,7 +136,7 @@ void node_peer_names_leader(struct node *node, unsigned number, const char *lead
 {
     struct node_peer *peer = &node->peers->table[number];
     const struct configuration *former = &node->peers->vouched.configuration;
-    if (former->life == 0 || configuration_has_name(former, node->options.members[number].name))
+    if (former->incarnation == 0 || configuration_has_name(former, node->options.members[number].name))
         snprintf(peer->named_leader, sizeof peer->named_leader, "%s", leader);
 }
 
@@ -187,7 +188,7 @@ static uint64_t claim_note(struct node *node, const char *name, bool was_removed
 /* Judge the name of a peer whose member id is not in the log. Only the name is proven (P1): anybody with a node's key can
  * invent an id and a configuration index. A replaced member keeps its name and has a new id.
  * Source: Raft thesis 4.1 (a server accepts a leader that is not in its configuration). */
-static int guest_name_check(struct node *node, const char *name, char *reason)
+static int provisional_name_check(struct node *node, const char *name, char *reason)
 {
     const struct storage_configuration *known = node_configuration_known(node);
     const struct storage_configuration *own = node_configuration_settled(node), *vouched = &node->peers->vouched;
@@ -200,14 +201,16 @@ static int guest_name_check(struct node *node, const char *name, char *reason)
     bool is_early = claim_note(node, name, was_removed) < NODE_CONFIRM_NS && node->identity.state != IDENTITY_COMPLETE;
     int code = is_early ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EDENIED;
     if (was_removed)
-        return node_hello_refuse(node, reason, code,
-                                 "%s was removed, by the other node's log; if it is a member again, restart the other "
-                                 "node with --raft.trusted_peers %s",
-                                 name, name);
-    return node_hello_refuse(node, reason, code,
-                             "%s is neither in the other node's log nor in its file; if it is a member, add [node.%s] "
-                             "to that file and restart the other node",
-                             name, name);
+        return node_handshake_refuse(
+            node, reason, code,
+            "%s was removed, by the other node's log; if it is a member again, restart the other "
+            "node with --raft.trusted_peers %s",
+            name, name);
+    return node_handshake_refuse(
+        node, reason, code,
+        "%s is neither in the other node's log nor in its file; if it is a member, add [node.%s] "
+        "to that file and restart the other node",
+        name, name);
 }
 
 static void warn_of_claims(const struct node *node, struct node_status *ret)
@@ -245,7 +248,7 @@ static void peers_assign(struct node *node, unsigned number, enum node_peer_kind
     struct node_member_options *options = &node->options.members[number];
     struct node_peer *s = &node->peers->table[number];
     if (s->kind != kind || s->id != id) node->changed = true;
-    if (s->id != id) s->boot_seen = s->acked = s->hello_number = s->far_term = 0;
+    if (s->id != id) s->boot_seen = s->acked = s->handshake_number = s->far_term = 0;
     s->kind = (uint8_t)kind;
     s->id = id;
     snprintf(options->name, sizeof options->name, "%s", name);
@@ -261,21 +264,21 @@ static void peers_free(struct node *node, unsigned peer)
     node_peers_update(node); /* the transport is told at the end of the turn */
 }
 
-/* Whether a node answers at the address that this guest named. At an invented address, none does. */
-static bool guest_answers(const struct node *node, unsigned number)
+/* Whether a node answers at the address that this provisional peer named. At an invented address, none does. */
+static bool provisional_answers(const struct node *node, unsigned number)
 {
     struct transport_peer_status peer;
     node->transport->ops->peer_status(node->transport, number, &peer);
     return peer.connected_out;
 }
 
-/* Free the number of a guest and end its connections. For a member or a joining node any guest may lose its number; for
- * another guest, only a guest that does not answer. Returns the number, or RAFT_MEMBERS_MAX: no guest may lose its number. */
-static unsigned guest_evict(struct node *node, bool for_guest)
+/* Free the number of a provisional peer and end its connections. For a member or a joining node any provisional peer may lose its number; for
+ * another provisional peer, only a provisional peer that does not answer. Returns the number, or RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
+static unsigned provisional_evict(struct node *node, bool for_provisional)
 {
     unsigned peer = 0;
-    while (peer < RAFT_MEMBERS_MAX &&
-           (node->peers->table[peer].kind != NODE_PEER_GUEST || (for_guest && guest_answers(node, peer))))
+    while (peer < RAFT_MEMBERS_MAX && (node->peers->table[peer].kind != NODE_PEER_PROVISIONAL ||
+                                       (for_provisional && provisional_answers(node, peer))))
         peer++;
     if (peer == RAFT_MEMBERS_MAX) return peer;
     peers_free(node, peer);
@@ -289,7 +292,7 @@ unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char 
 {
     unsigned number = 0;
     while (number < RAFT_MEMBERS_MAX && !peer_is_free(node, number)) number++;
-    if (number == RAFT_MEMBERS_MAX) number = guest_evict(node, kind == NODE_PEER_GUEST);
+    if (number == RAFT_MEMBERS_MAX) number = provisional_evict(node, kind == NODE_PEER_PROVISIONAL);
     if (number == RAFT_MEMBERS_MAX) return number;
     peers_assign(node, number, kind, 0, name, client, address);
     if (node->transport != NULL && node->transport->ops->peer_set(node->transport, number, name, address) != 0) {
@@ -329,8 +332,8 @@ static bool peer_stays(const struct node *node, unsigned peer, const struct stor
     const struct node_peer *s = &node->peers->table[peer];
     switch (s->kind) {
     case NODE_PEER_MEMBER: return node_configurations_name(node, s->id);
-    case NODE_PEER_GUEST: /* a guest that became a member keeps its connection and what its hello said */
-        return s->guest_index > known->index || configuration_find(&known->configuration, s->id) != NULL;
+    case NODE_PEER_PROVISIONAL: /* a provisional peer that became a member keeps its connection and what its handshake said */
+        return s->provisional_index > known->index || configuration_find(&known->configuration, s->id) != NULL;
     case NODE_PEER_JOINING: return true; /* the end of its change frees the number */
     case NODE_PEER_LISTED: return configuration_has_name(&known->configuration, node->options.members[peer].name);
     case NODE_PEER_FREE: break;
@@ -346,7 +349,7 @@ void node_peers_fill(struct node *node)
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *member = &known->configuration.members[i];
         unsigned peer = peers_number_for(node, member);
-        if (peer == RAFT_MEMBERS_MAX) peer = guest_evict(node, false);
+        if (peer == RAFT_MEMBERS_MAX) peer = provisional_evict(node, false);
         /* only while this node is no member itself: the members then need one number more than there are */
         if (peer == RAFT_MEMBERS_MAX) continue;
         peers_assign(node, peer, NODE_PEER_MEMBER, member->id, member->name, member->client, member->peer);
@@ -389,10 +392,10 @@ static bool peer_yields_address(const struct node *node, unsigned number, const 
 {
     const struct node_peer *table = node->peers->table;
     unsigned other = node_peer_of(node, rival->id);
-    /* The member that said hello last runs there, also if the old directory came back before the change was over. */
-    uint64_t rival_hello = other < RAFT_MEMBERS_MAX ? table[other].hello_number : 0;
-    if (rival_hello != table[number].hello_number) return rival_hello > table[number].hello_number;
-    /* Neither has said hello. A node that knows only the joint configuration must be able to answer the replacement.
+    /* The member that sent a handshake last runs there, also if the old directory came back before the change was over. */
+    uint64_t rival_handshake = other < RAFT_MEMBERS_MAX ? table[other].handshake_number : 0;
+    if (rival_handshake != table[number].handshake_number) return rival_handshake > table[number].handshake_number;
+    /* Neither has sent a handshake. A node that knows only the joint configuration must be able to answer the replacement.
      * So prefer the member that stays, and then the newer member. */
     const struct configuration_member *own =
         configuration_find(&node_configuration_known(node)->configuration, table[number].id);
@@ -424,7 +427,7 @@ static const char *address_to_dial(const struct node *node, unsigned number)
 /* I1: note what each member acknowledged. node_peer_known() needs this also after this node's leadership ended. */
 static void acks_note(struct node *node)
 {
-    if (!node_is_alive(node) || !raft_is_leader(node->raft)) return;
+    if (!node_is_operational(node) || !raft_is_leader(node->raft)) return;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_peer *s = &node->peers->table[peer];
         raft_index index = s->id != 0 ? raft_acked_index(node->raft, s->id) : 0;
@@ -445,7 +448,7 @@ void node_peer_term_refused(struct node *node, const struct transport_message *m
         node_log(
             node, NODE_LOG_WARN,
             "a message was refused because its term is too far ahead: from=%s term=%llu our_term=%llu; it is forged or "
-            "damaged, unless one of the two nodes was away for very long",
+            "corrupt, unless one of the two nodes was away for very long",
             node->options.members[message->peer].name, (unsigned long long)term, (unsigned long long)ours);
     if (peer->far_term < term) peer->far_term = term;
 }
@@ -454,7 +457,7 @@ void node_peer_term_refused(struct node *node, const struct transport_message *m
 static void presence_look(struct node *node)
 {
     struct raft_status status;
-    if (!node_is_alive(node)) return;
+    if (!node_is_operational(node)) return;
     raft_status_read(node->raft, &status);
     for (unsigned at = 0; at < RAFT_MEMBERS_MAX && status.role != RAFT_LEADER; at++) {
         node->peers->table[at].silent_since_ns = 0;
@@ -504,7 +507,7 @@ static bool advise_move(const struct node *node, unsigned peer, char *ret, size_
 static void moves_look(struct node *node)
 {
     char text[sizeof node->peers->moved];
-    bool leads = node_is_alive(node) && raft_is_leader(node->raft);
+    bool leads = node_is_operational(node) && raft_is_leader(node->raft);
     node->peers->moved[0] = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_peer *s = &node->peers->table[peer];
@@ -529,13 +532,13 @@ static void peers_look(struct node *node)
         if (number == node->options.self || m->table[number].kind == NODE_PEER_FREE) continue;
         node->transport->ops->peer_status(node->transport, number, &peer);
         if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(node, number, &peer);
-        if (m->table[number].kind == NODE_PEER_MEMBER && claims_are_open(node)) node_birth_ask(node, number);
-        bool is_needed = peers_need_guests(node) && (peer.connected_in || peer.connected_out);
-        if (m->table[number].kind == NODE_PEER_GUEST && !is_needed) peers_free(node, number);
+        if (m->table[number].kind == NODE_PEER_MEMBER && claims_are_open(node)) node_bootstrap_ask(node, number);
+        bool is_needed = peers_need_provisional(node) && (peer.connected_in || peer.connected_out);
+        if (m->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(node, number);
         if (m->table[number].kind == NODE_PEER_MEMBER && peer.refused == LOCKSTEP_EGONE) node_removal_note(node);
         bool refused = peer.refused == LOCKSTEP_ENOTFOUND || peer.refused == LOCKSTEP_EEXIST;
         if (refused && node->identity.state != IDENTITY_COMPLETE)
-            node_birth_refused(node, peer.refused == LOCKSTEP_EEXIST);
+            node_bootstrap_refused(node, peer.refused == LOCKSTEP_EEXIST);
     }
 }
 
@@ -544,7 +547,7 @@ void node_peers_turn(struct node *node)
     struct node_peers *m = node->peers;
     const struct storage_configuration *known = node_configuration_known(node);
     acks_note(node);
-    if (node_is_alive(node) && raft_is_leader(node->raft)) node_peers_led(node);
+    if (node_is_operational(node) && raft_is_leader(node->raft)) node_peers_led(node);
     if (m->update_due) {
         if (node->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(node);
         m->update_due = false;
@@ -558,27 +561,27 @@ void node_peers_turn(struct node *node)
                          lockstep_error_text(rc));
         }
     }
-    if (m->hello_due) {
-        struct transport_hello hello;
-        m->hello_due = false;
-        node_transport_hello(node, &hello);
-        node->transport->ops->hello_set(node->transport, &hello);
+    if (m->handshake_due) {
+        struct transport_handshake handshake;
+        m->handshake_due = false;
+        node_transport_handshake(node, &handshake);
+        node->transport->ops->handshake_set(node->transport, &handshake);
     }
     if (node->now_ns < m->look_ns) return;
     m->look_ns = node->now_ns + NODE_MEMBERS_LOOK_NS;
     peers_look(node);
 }
 
-/* --- hello --------------------------------------------------------------------------------------------------- */
+/* --- handshake --------------------------------------------------------------------------------------------------- */
 
 /* Note that this member runs at its address, even if another member was dialled there. */
-static void said_hello(struct node *node, unsigned peer)
+static void sent_handshake(struct node *node, unsigned peer)
 {
     struct node_peers *m = node->peers;
-    uint64_t before = m->table[peer].hello_number;
-    m->table[peer].hello_number = ++m->hello_count;
+    uint64_t before = m->table[peer].handshake_number;
+    m->table[peer].handshake_number = ++m->handshake_count;
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
-        if (other != peer && m->table[other].kind == NODE_PEER_MEMBER && m->table[other].hello_number >= before &&
+        if (other != peer && m->table[other].kind == NODE_PEER_MEMBER && m->table[other].handshake_number >= before &&
             strcmp(node->options.members[other].peer, node->options.members[peer].peer) == 0)
             m->update_due = true; /* two members share the address: choose again which to dial */
 }
@@ -592,68 +595,70 @@ static unsigned peer_named(const struct node *node, enum node_peer_kind kind, co
     return peer;
 }
 
-/* The number of the node that said hello on an accepted connection. Before birth no ids are known, so the name counts. */
-static unsigned peer_of_hello(const struct node *node, const struct transport_hello *hello)
+/* The number of the node that sent a handshake on an accepted connection. Before bootstrap no ids are known, so the name counts. */
+static unsigned peer_of_handshake(const struct node *node, const struct transport_handshake *handshake)
 {
-    unsigned peer = node_peer_of(node, hello->member_id);
+    unsigned peer = node_peer_of(node, handshake->member_id);
     if (peer != RAFT_MEMBERS_MAX || node->identity.state == IDENTITY_COMPLETE) return peer;
-    return peer_named(node, NODE_PEER_LISTED, hello->name);
+    return peer_named(node, NODE_PEER_LISTED, handshake->name);
 }
 
 /* Refuse a node that has no cluster yet and whose id was never admitted. The reason tells its operator what to do. */
-static int refuse_fresh(struct node *node, const struct transport_hello *hello, char *reason)
+static int refuse_fresh(struct node *node, const struct transport_handshake *handshake, char *reason)
 {
-    const char *name = hello->name;
+    const char *name = handshake->name;
     if (peer_named(node, NODE_PEER_JOINING, name) != RAFT_MEMBERS_MAX)
-        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE,
-                                 "%s is being asked at the address that was given for it", name);
+        return node_handshake_refuse(node, reason, LOCKSTEP_EUNAVAILABLE,
+                                     "%s is being asked at the address that was given for it", name);
     if (peer_named(node, NODE_PEER_MEMBER, name) != RAFT_MEMBERS_MAX)
-        return node_hello_refuse(node, reason, LOCKSTEP_EEXIST,
-                                 "%s is a member of cluster \"%s\" with another directory", name, hello->cluster);
-    return node_hello_refuse(
+        return node_handshake_refuse(node, reason, LOCKSTEP_EEXIST,
+                                     "%s is a member of cluster \"%s\" with another directory", name,
+                                     handshake->cluster);
+    return node_handshake_refuse(
         node, reason, LOCKSTEP_ENOTFOUND,
         "%s is no member of cluster \"%s\"; admit it: lockstep member add %s --client HOST:PORT --peer "
         "HOST:PORT",
-        name, hello->cluster, name);
+        name, handshake->cluster, name);
 }
 
-/* Handle a hello from an unknown node. The node gets a number if it belongs to a cluster while this node waits to be
+/* Handle a handshake from an unknown node. The node gets a number if it belongs to a cluster while this node waits to be
  * admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up.
  * In both cases I4 must allow the name. */
-static int welcome_guest(struct node *node, unsigned *peer, const struct transport_hello *hello, char *reason)
+static int welcome_provisional(struct node *node, unsigned *peer, const struct transport_handshake *handshake,
+                               char *reason)
 {
     bool complete = node->identity.state == IDENTITY_COMPLETE;
-    if (complete && hello->cluster_id == 0) return refuse_fresh(node, hello, reason);
-    if (hello->cluster_id == 0)
-        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
-                                 "%s is not in the other node's configuration file; give all nodes the same file",
-                                 hello->name);
-    if (complete && hello->configuration_index <= node_configuration_known(node)->index) {
-        if (node_configurations_name(node, hello->member_id))
-            return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted", hello->name);
-        if (hello->configuration_index < node_configuration_committed(node)->index)
-            return node_hello_refuse(
+    if (complete && handshake->cluster_id == 0) return refuse_fresh(node, handshake, reason);
+    if (handshake->cluster_id == 0)
+        return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                     "%s is not in the other node's configuration file; give all nodes the same file",
+                                     handshake->name);
+    if (complete && handshake->configuration_index <= node_configuration_known(node)->index) {
+        if (node_configurations_name(node, handshake->member_id))
+            return node_handshake_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted", handshake->name);
+        if (handshake->configuration_index < node_configuration_committed(node)->index)
+            return node_handshake_refuse(
                 node, reason, LOCKSTEP_EGONE,
-                "%s (member %016llx) was removed from cluster \"%s\"; its directory is of no more use", hello->name,
-                (unsigned long long)hello->member_id, hello->cluster);
-        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
-                                 hello->name);
+                "%s (member %016llx) was removed from cluster \"%s\"; its directory is of no more use", handshake->name,
+                (unsigned long long)handshake->member_id, handshake->cluster);
+        return node_handshake_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
+                                     handshake->name);
     }
-    int rc = guest_name_check(node, hello->name, reason);
+    int rc = provisional_name_check(node, handshake->name, reason);
     if (rc != 0) return rc;
-    if (!peers_need_guests(node))
-        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
-                                 hello->name);
-    *peer = node_peer_take(node, NODE_PEER_GUEST, hello->name, "", hello->address);
+    if (!peers_need_provisional(node))
+        return node_handshake_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
+                                     handshake->name);
+    *peer = node_peer_take(node, NODE_PEER_PROVISIONAL, handshake->name, "", handshake->address);
     if (*peer == RAFT_MEMBERS_MAX)
-        return node_hello_refuse(node, reason, LOCKSTEP_EFULL,
-                                 "there is no space for %s: the other node knows %d others", hello->name,
-                                 RAFT_MEMBERS_MAX - 1);
-    node->peers->table[*peer].id = hello->member_id;
-    node->peers->table[*peer].guest_index = hello->configuration_index;
-    node->peers->table[*peer].said_cluster_id = hello->cluster_id;
-    node_log(node, NODE_LOG_INFO, "%s may lead this node, whose log does not know it yet: member=%016llx", hello->name,
-             (unsigned long long)hello->member_id);
+        return node_handshake_refuse(node, reason, LOCKSTEP_EFULL,
+                                     "there is no space for %s: the other node knows %d others", handshake->name,
+                                     RAFT_MEMBERS_MAX - 1);
+    node->peers->table[*peer].id = handshake->member_id;
+    node->peers->table[*peer].provisional_index = handshake->configuration_index;
+    node->peers->table[*peer].said_cluster_id = handshake->cluster_id;
+    node_log(node, NODE_LOG_INFO, "%s may lead this node, whose log does not know it yet: member=%016llx",
+             handshake->name, (unsigned long long)handshake->member_id);
     return 0;
 }
 
@@ -663,102 +668,107 @@ bool node_peer_is_proven(const struct node *node, unsigned peer)
            node->peers->table[peer].said_cluster_id == node_cluster_id(node);
 }
 
-/* Check a member's start number against the newest known one. Only a hello from the member's own address changes the
+/* Check a member's start number against the newest known one. Only a handshake from the member's own address changes the
  * known number; otherwise any node could use the member's name to make the others refuse the member. A member that
- * runs in an older copy of its directory finds that out itself, from the answers to its hello (node_self_known). */
-static int start_check(struct node *node, unsigned number, const struct transport_hello *hello, bool dialled,
+ * runs in an older copy of its directory finds that out itself, from the answers to its handshake (node_self_known). */
+static int start_check(struct node *node, unsigned number, const struct transport_handshake *handshake, bool dialled,
                        char *reason)
 {
     uint64_t seen = node->peers->table[number].boot_seen;
     struct transport_peer_status peer;
-    if (hello->boot == 0 || hello->boot == seen) return 0; /* 0: the node has no log yet and promises nothing */
-    if (boot_counter(hello->boot) <= boot_counter(seen))
-        return node_hello_refuse(
+    if (handshake->boot == 0 || handshake->boot == seen) return 0; /* 0: the node has no log yet and promises nothing */
+    if (boot_counter(handshake->boot) <= boot_counter(seen))
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
             "%s runs in an older copy of its directory: it says start %llu, and another start %llu was met",
-            hello->name, (unsigned long long)boot_counter(hello->boot), (unsigned long long)boot_counter(seen));
+            handshake->name, (unsigned long long)boot_counter(handshake->boot), (unsigned long long)boot_counter(seen));
     if (dialled) {
-        node->peers->table[number].boot_seen = hello->boot;
+        node->peers->table[number].boot_seen = handshake->boot;
         return 0;
     }
     node->transport->ops->peer_status(node->transport, number, &peer);
     if (!peer.connected_out || seen == 0) return 0;
-    return node_hello_refuse(
+    return node_handshake_refuse(
         node, reason, LOCKSTEP_EUNAVAILABLE,
-        "%s is connected with its start %llu, and says hello with start %llu: the former has just ended, or one "
+        "%s is connected with its start %llu, and sends a handshake with start %llu: the former has just ended, or one "
         "of the two runs in a copy of the directory",
-        hello->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(hello->boot));
+        handshake->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(handshake->boot));
 }
 
-int node_hello_check(void *context, unsigned *peer, const struct transport_hello *hello,
-                     char reason[TRANSPORT_REASON_BYTES_MAX])
+int node_handshake_check(void *context, unsigned *peer, const struct transport_handshake *handshake,
+                         char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     struct node *node = context;
     const struct node_options *o = &node->options;
     bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
-    node_birth_hello(node, hello, listed_find(node, hello->name) != NULL || name_is_trusted(node, hello->name));
-    int rc = node_hello_compare(node, hello, reason);
+    node_bootstrap_handshake(node, handshake,
+                             listed_find(node, handshake->name) != NULL || name_is_trusted(node, handshake->name));
+    int rc = node_handshake_compare(node, handshake, reason);
     if (rc != 0) return rc;
-    if (!dialled) *peer = peer_of_hello(node, hello);
+    if (!dialled) *peer = peer_of_handshake(node, handshake);
     if (*peer == RAFT_MEMBERS_MAX || *peer == o->self) {
-        if (strcmp(hello->name, o->members[o->self].name) == 0 && hello->cluster_id == 0 &&
+        if (strcmp(handshake->name, o->members[o->self].name) == 0 && handshake->cluster_id == 0 &&
             node->identity.state != IDENTITY_COMPLETE)
-            return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
-                                     "two nodes call themselves %s; start each with its own --node", hello->name);
+            return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                         "two nodes call themselves %s; start each with its own --node",
+                                         handshake->name);
         *peer = RAFT_MEMBERS_MAX;
-        return welcome_guest(node, peer, hello, reason);
+        return welcome_provisional(node, peer, handshake, reason);
     }
     struct node_peer *s = &node->peers->table[*peer];
     /* P1: a certificate proves the name, so the member id must belong to that name. */
-    if (!dialled && strcmp(hello->name, o->members[*peer].name) != 0)
-        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
-                                 "%s has the member id of a node with another name; give each node its own directory",
-                                 hello->name);
+    if (!dialled && strcmp(handshake->name, o->members[*peer].name) != 0)
+        return node_handshake_refuse(
+            node, reason, LOCKSTEP_EFOREIGN,
+            "%s has the member id of a node with another name; give each node its own directory", handshake->name);
     /* I4: the file may still list a name whose removal this node has stored before its host went down. */
-    if (!dialled && s->kind == NODE_PEER_LISTED && (rc = guest_name_check(node, hello->name, reason)) != 0) return rc;
-    if (!dialled && hello->cluster_id == 0 && node_peer_is_proven(node, *peer))
-        return node_hello_refuse(
+    if (!dialled && s->kind == NODE_PEER_LISTED && (rc = provisional_name_check(node, handshake->name, reason)) != 0)
+        return rc;
+    if (!dialled && handshake->cluster_id == 0 && node_peer_is_proven(node, *peer))
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
             "%s has lost its record of the cluster: its directory is an old copy, or another node has its id",
-            hello->name);
-    if (dialled && s->kind == NODE_PEER_JOINING) node->peers->table[*peer].id = hello->member_id;
+            handshake->name);
+    if (dialled && s->kind == NODE_PEER_JOINING) node->peers->table[*peer].id = handshake->member_id;
     raft_member known = node->peers->table[*peer].id;
-    unsigned there = node_peer_of(node, hello->member_id);
+    unsigned there = node_peer_of(node, handshake->member_id);
     if (dialled) {
-        s->hello_cluster_id = hello->cluster_id;
-        s->ring_bytes = hello->ring_bytes;
-        if (there != RAFT_MEMBERS_MAX && strcmp(o->members[there].name, hello->name) == 0) said_hello(node, there);
+        s->handshake_cluster_id = handshake->cluster_id;
+        s->ring_bytes = handshake->ring_bytes;
+        if (there != RAFT_MEMBERS_MAX && strcmp(o->members[there].name, handshake->name) == 0)
+            sent_handshake(node, there);
     }
-    bool is_judged = known != 0 && hello->cluster_id != 0 && node->identity.state == IDENTITY_COMPLETE;
-    if (is_judged && hello->member_id != known)
-        return node_hello_refuse(
+    bool is_judged = known != 0 && handshake->cluster_id != 0 && node->identity.state == IDENTITY_COMPLETE;
+    if (is_judged && handshake->member_id != known)
+        return node_handshake_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
             "%s has the directory of member %016llx, the cluster knows it as %016llx; start it with its "
             "own directory, or with an empty one and run member replace",
-            hello->name, (unsigned long long)hello->member_id, (unsigned long long)known);
-    if (is_judged) rc = start_check(node, *peer, hello, dialled, reason);
+            handshake->name, (unsigned long long)handshake->member_id, (unsigned long long)known);
+    if (is_judged) rc = start_check(node, *peer, handshake, dialled, reason);
     if (rc == 0 && is_judged) {
-        memcpy(s->said_client, hello->client, sizeof s->said_client);
-        memcpy(s->said_peer, hello->address, sizeof s->said_peer);
+        memcpy(s->said_client, handshake->client, sizeof s->said_client);
+        memcpy(s->said_peer, handshake->address, sizeof s->said_peer);
     }
     if (rc != 0 || dialled) return rc;
-    /* A refused hello changes nothing above: an earlier connection may still be the real member's. */
-    s->said_cluster_id = hello->cluster_id;
-    if (there != RAFT_MEMBERS_MAX) said_hello(node, there);
+    /* A refused handshake changes nothing above: an earlier connection may still be the real member's. */
+    s->said_cluster_id = handshake->cluster_id;
+    if (there != RAFT_MEMBERS_MAX) sent_handshake(node, there);
     return 0;
 }
 
-void node_peer_known(void *context, const struct transport_hello *hello, struct transport_known *ret)
+void node_peer_known(void *context, const struct transport_handshake *handshake, struct transport_known *ret)
 {
     struct node *node = context;
-    unsigned peer = node_peer_of(node, hello->member_id), leader = node_peer_of(node, node->leader);
+    unsigned peer = node_peer_of(node, handshake->member_id), leader = node_peer_of(node, node->leader);
     /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: a stranger is told nothing. */
-    if (node->options.names_are_proven && hello->cluster_id == 0 &&
-        strcmp(hello->cluster, node->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
+    if (node->options.names_are_proven && handshake->cluster_id == 0 &&
+        strcmp(handshake->cluster, node->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
         node->peers->table[leader].kind == NODE_PEER_MEMBER)
         snprintf(ret->leader, sizeof ret->leader, "%s", node->options.members[leader].name);
     if (peer == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||
-        hello->cluster_id != node_cluster_id(node) || strcmp(hello->name, node->options.members[peer].name) != 0)
+        handshake->cluster_id != node_cluster_id(node) ||
+        strcmp(handshake->name, node->options.members[peer].name) != 0)
         return;
     *ret = (struct transport_known){.boot = node->peers->table[peer].boot_seen,
                                     .index = node->peers->table[peer].acked,

@@ -8,27 +8,27 @@
 
 enum node_peer_kind {
     NODE_PEER_FREE,
-    NODE_PEER_LISTED,  /* from the configuration file, before birth */
-    NODE_PEER_MEMBER,  /* named by the newest configuration */
-    NODE_PEER_GUEST,   /* I4: is not in the log, but claims a newer configuration and may lead this node */
-    NODE_PEER_JOINING, /* dialled because it is to be admitted as a member */
+    NODE_PEER_LISTED,      /* from the configuration file, before bootstrap */
+    NODE_PEER_MEMBER,      /* named by the newest configuration */
+    NODE_PEER_PROVISIONAL, /* I4: is not in the log, but claims a newer configuration and may lead this node */
+    NODE_PEER_JOINING,     /* dialled because it is to be admitted as a member */
 };
 
 struct node_peer {
     uint8_t kind;       /* enum node_peer_kind */
     raft_member id;     /* 0 = not known */
-    uint64_t boot_seen; /* the member's newest start, by a hello from its own address */
+    uint64_t boot_seen; /* the member's newest start, by a handshake from its own address */
     /* The last entry that the member acknowledged to this node as leader, and the term of that entry. */
     raft_index acked;
     raft_term acked_term;
-    /* The cluster id in the last hello from the member's own address; 0 = the node there has no complete birth
+    /* The cluster id in the last handshake from the member's own address; 0 = the node there has no complete bootstrap
      * record. */
-    uint64_t hello_cluster_id;
-    uint64_t said_cluster_id; /* the cluster id in the hello of the connection that was accepted last */
-    raft_index guest_index;   /* GUEST: index of the newer configuration that this peer knows */
-    uint64_t ring_bytes;      /* size of the member's ring, by the last hello from its own address */
-    /* The number of the last hello with this member's id, counted over the hellos of all members; 0 = none came. */
-    uint64_t hello_number;
+    uint64_t handshake_cluster_id;
+    uint64_t said_cluster_id;     /* the cluster id in the handshake of the connection that was accepted last */
+    raft_index provisional_index; /* PROVISIONAL: index of the newer configuration that this peer knows */
+    uint64_t ring_bytes;          /* size of the member's ring, by the last handshake from its own address */
+    /* The number of the last handshake with this member's id, counted over the handshakes of all members; 0 = none came. */
+    uint64_t handshake_number;
     raft_term far_term; /* R12: the highest term for which a message of this peer was refused; 0 = none */
     /* Since when this node, as the leader, has heard nothing of the member; 0 = the member is heard. */
     uint64_t silent_since_ns;
@@ -54,12 +54,12 @@ unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char 
 void node_peer_release(struct node *node, unsigned number); /* does nothing unless the peer is JOINING */
 /* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
 bool node_peer_is_proven(const struct node *node, unsigned number);
-/* I4: whether this peer is a guest, and no member has led this node for a while. */
+/* I4: whether this peer is a provisional peer, and no member has led this node for a while. */
 bool node_peer_may_lead(const struct node *node, unsigned number);
 /* I4: a member has sent a message as the leader of this node. */
 void node_peers_led(struct node *node);
 /* I4: a peer has sent its committed configuration. If the peer is a member that was asked, the names in it may be
- * guests until a member leads this node, or the peer is removed. */
+ * provisional peers until a member leads this node, or the peer is removed. */
 void node_peers_vouch(struct node *node, const struct transport_message *message,
                       const struct storage_configuration *committed);
 /* I4: this node gives up its log. Until it is admitted again, it judges names by the newest of these configurations. */
@@ -73,17 +73,17 @@ void node_peer_term_refused(struct node *node, const struct transport_message *m
 
 /* Give each member of node_configuration_known() a number now, and free the numbers of former members. */
 void node_peers_fill(struct node *node);
-/* The members, or this node's hello, have changed. The transport is told at the end of the turn. */
+/* The members, or this node's handshake, have changed. The transport is told at the end of the turn. */
 void node_peers_update(struct node *node);
-void node_peers_hello_update(struct node *node);
-/* The end of every turn, also before the node is alive. */
+void node_peers_handshake_update(struct node *node);
+/* The end of every turn, also before the node is operational. */
 void node_peers_turn(struct node *node);
 /* The advice to run `member move`, if the cluster knows another address of this node; NULL = the address is right. */
 const char *node_peers_move_advice(const struct node *node);
 
-/* hello_check and peer_known of struct transport_owner. The context is the node. */
-int node_hello_check(void *context, unsigned *number, const struct transport_hello *hello,
-                     char reason[TRANSPORT_REASON_BYTES_MAX]);
-void node_peer_known(void *context, const struct transport_hello *hello, struct transport_known *ret);
+/* handshake_check and peer_known of struct transport_owner. The context is the node. */
+int node_handshake_check(void *context, unsigned *number, const struct transport_handshake *handshake,
+                         char reason[TRANSPORT_REASON_BYTES_MAX]);
+void node_peer_known(void *context, const struct transport_handshake *handshake, struct transport_known *ret);
 
 #endif

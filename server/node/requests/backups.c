@@ -240,7 +240,7 @@ int node_backup(struct node *node, const struct backup_request *request, uint64_
     if (request->part < BACKUP_NEWEST || request->part > BACKUP_DONE) return LOCKSTEP_EINVAL;
     if (request->part == BACKUP_ENTRIES && (request->index == 0 || request->last < request->index))
         return LOCKSTEP_EINVAL;
-    if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (b->buffer == NULL) b->buffer = malloc(BACKUP_BUFFER_BYTES);
     if (b->buffer == NULL || b->job_count == BACKUP_JOBS_MAX) return LOCKSTEP_EFULL;
     const struct backup_job job = {.request = *request,
@@ -294,7 +294,7 @@ static bool backup_begin(struct node *node, struct backup_job *job)
     if (!request->is_continuous || request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT)
         b->hold_until_ns = b->keep_until_ns;
     if (request->part == BACKUP_HEAD) {
-        b->head = (struct backup_head){.member_id = node->identity.member_id, .birth = node->identity.birth};
+        b->head = (struct backup_head){.member_id = node->identity.member_id, .bootstrap = node->identity.bootstrap};
         memcpy(b->head.node, node->identity.name, sizeof b->head.node);
         if (node_snapshots_busy(node)) job->error = LOCKSTEP_EFULL;
     }
@@ -361,7 +361,7 @@ static void backups_turn(struct node *node)
 static void backups_status(const struct node *node, struct node_status *ret)
 {
     uint64_t age_ms = node_backups_known(node).continuous_ms;
-    if (node_is_alive(node) && raft_is_leader(node->raft) && age_ms >= STALLED_MS && age_ms < FORGOTTEN_MS)
+    if (node_is_operational(node) && raft_is_leader(node->raft) && age_ms >= STALLED_MS && age_ms < FORGOTTEN_MS)
         node_warn(ret, PROBLEM_BACKUP_STALLED, "the continuous backup has stored nothing for %s",
                   text_about_duration(age_ms).text);
 }

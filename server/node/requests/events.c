@@ -154,7 +154,7 @@ static void events_turn(struct node *node)
 struct node_watch_view node_watch_view(struct node *node)
 {
     struct node_events *e = node->events;
-    if (!node_is_alive(node)) return (struct node_watch_view){.topics = e->topics};
+    if (!node_is_operational(node)) return (struct node_watch_view){.topics = e->topics};
     if (!events_are_watched(node)) node_wake(node, NODE_LOOP);
     e->watched_until_ns = node_clock_ns(node) + EVENTS_FRESH_NS;
     return (struct node_watch_view){

@@ -108,7 +108,7 @@ static bool observer_read_entry(struct node *node, raft_index index, const uint8
 {
     struct node_observers *o = node->observers;
     if (storage_read(node->control_reader, index, ret_entry, ret) == 0) return true;
-    /* The observer asks again. The entry was compacted just now, memory was short, or the entry is damaged and will be
+    /* The observer asks again. The entry was compacted just now, memory was short, or the entry is corrupt and will be
      * removed (J7). */
     o->answer.error = LOCKSTEP_EUNAVAILABLE;
     return false;

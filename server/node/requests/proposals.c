@@ -254,7 +254,7 @@ struct command_header node_command_header(const struct node_command *command)
 int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag)
 {
     struct node_proposals *p = node->proposals;
-    if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (command->payload_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
     if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS && !command->rewinds)
@@ -472,7 +472,7 @@ int node_propose(struct node *node, const struct node_command *command, bool may
 
 static void proposals_status(const struct node *node, struct node_status *ret)
 {
-    if (!node_is_alive(node) || !raft_is_leader(node->raft) || node->proposals->term_entry_due) return;
+    if (!node_is_operational(node) || !raft_is_leader(node->raft) || node->proposals->term_entry_due) return;
     uint64_t excess_ns = log_time_excess_ns(node);
     if (excess_ns != 0)
         node_warn(ret, PROBLEM_LOG_TIME_AHEAD, "log time is %s ahead of the majority's clocks",

@@ -286,7 +286,7 @@ static int queue_choose(const struct node *node, const struct node_query *query,
 static int query_take(struct node *node, const struct node_query *query, bool index_only, uint8_t origin, uint64_t tag)
 {
     struct node_reads *r = node->reads;
-    if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
     if (query->query_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
     bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;
     if (checks_cluster && query->cluster_id != node_cluster_id(node)) return LOCKSTEP_ENOTFOUND;

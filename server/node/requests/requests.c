@@ -104,7 +104,7 @@ void node_machine_request(struct node *node, const struct node_machine_request *
     lk_assert(!node->in_turn);
     *ret = (struct node_machine_result){.error = 0};
     node_wake(node, NODE_LOOP);
-    if (!node_is_alive(node) || node->stopping)
+    if (!node_is_operational(node) || node->stopping)
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)
         request_finalize_upgrade(node, ret);
@@ -124,7 +124,7 @@ void node_machine_request(struct node *node, const struct node_machine_request *
 
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret)
 {
-    if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
     *ret = (struct node_machine_overview){
         .format_level = node_format_level(node), .record = *node_record(node), .stored = *node_versions_stored(node)};
     ret->commands_skipped = node_machine_skipped(node);

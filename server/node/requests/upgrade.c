@@ -303,7 +303,7 @@ void node_upgrade_request(struct node *node, struct node_machine_request request
 
 static void upgrade_status(const struct node *node, struct node_status *ret)
 {
-    if (!node_is_alive(node)) return;
+    if (!node_is_operational(node)) return;
     if (node_format_level(node) < node->options.format_level_max && raft_is_leader(node->raft))
         node_warn(ret, PROBLEM_UPGRADE_WAITS,
                   "the cluster writes format level %u; when all members run this build for good, run `lockstep cluster "

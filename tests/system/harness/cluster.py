@@ -15,7 +15,7 @@ from harness import privileges, process, settings
 from harness.api import Client, again
 from harness.history import parse_dump
 from harness.ports import free_port
-from harness.tls import ALL_RIGHTS, Authority
+from harness.tls import ALL_PERMISSIONS, Authority
 from harness.waiting import Stillness, until
 
 # With these timeouts the leader stays even if the host stalls for seconds. A new cluster still elects n1 at once.
@@ -234,16 +234,16 @@ class Cluster:
         self.write_config()
 
     def secure(self, **modes):
-        """Make a CA and the nodes' certificates, and write [tls]. Returns the client "admin", which has all rights."""
+        """Make a CA and the nodes' certificates, and write [tls]. Returns the client "admin", which has all permissions."""
         self.authority = Authority(self.directory / "tls", self.name)
         for node in self.nodes:
             self.authority.node(node.name, host=node.host)
         self.sections["tls"] = {"peers": "require", "clients": "require", **modes}
-        return self.grant("admin", ALL_RIGHTS)
+        return self.grant("admin", ALL_PERMISSIONS)
 
-    def grant(self, name, rights, *flags):
-        """Return a new client with these rights. Running nodes need about a second to read them."""
-        self.sections.setdefault("access", {})[name] = rights
+    def grant(self, name, permissions, *flags):
+        """Return a new client with these permissions. Running nodes need about a second to read them."""
+        self.sections.setdefault("access", {})[name] = permissions
         self.write_config()
         return self.authority.client(name, *flags)
 

@@ -4,7 +4,7 @@ import contextlib
 import socket
 import struct
 
-HELLO, HELLO_REPLY, RAFT, FETCH, FETCH_REPLY, REPORT = 1, 2, 3, 7, 8, 9  # enum transport_message_type
+HANDSHAKE, HANDSHAKE_REPLY, RAFT, FETCH, FETCH_REPLY, REPORT = 1, 2, 3, 7, 8, 9  # enum transport_message_type
 PRE_VOTE, PRE_VOTE_RESPONSE, REQUEST_VOTE, REQUEST_VOTE_RESPONSE, APPEND_ENTRIES, HEARTBEAT, APPEND_ENTRIES_RESPONSE, TIMEOUT_NOW, INSTALL_SNAPSHOT = range(1, 10)  # enum raft_message_type
 NUMBERS = {PRE_VOTE: 3, PRE_VOTE_RESPONSE: 1, REQUEST_VOTE: 3, REQUEST_VOTE_RESPONSE: 1, APPEND_ENTRIES: 5, HEARTBEAT: 4, APPEND_ENTRIES_RESPONSE: 6, TIMEOUT_NOW: 0,
            INSTALL_SNAPSHOT: 4}
@@ -12,10 +12,10 @@ HIGHEST_TERM = (1 << 62) - 1
 
 FIELDS = ("protocol format feature_level level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "
           "machine machine_version address client").split()
-HELLO_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s")
+HANDSHAKE_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s")
 HEADER_BYTES, REASON_BYTES = 32, 256
-HELLO_AT = 40  # offset in a reply, after {accepted, code, known start, index and term, the member that knows them}
-REPLY_BYTES = HEADER_BYTES + HELLO_AT + HELLO_FORM.size + REASON_BYTES
+HANDSHAKE_AT = 40  # offset in a reply, after {accepted, code, known start, index and term, the member that knows them}
+REPLY_BYTES = HEADER_BYTES + HANDSHAKE_AT + HANDSHAKE_FORM.size + REASON_BYTES
 REPORT_BYTES, HEALTH_BYTES = 896, 552  # struct report, and the struct member_health that follows it
 HEALTH_HEAD = struct.pack("<II", HEALTH_BYTES, 0)  # no problems follow
 FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/fetch.h)
@@ -42,12 +42,12 @@ def message(kind, sender, to, term, numbers=()):
     return frame(RAFT, struct.pack("<BB6xQQQ", kind, 0, sender, to, term) + struct.pack(f"<{len(numbers)}Q", *numbers))
 
 
-def hello_write(hello):
-    return HELLO_FORM.pack(*[hello[field].encode() if isinstance(hello[field], str) else hello[field] for field in FIELDS])
+def handshake_write(handshake):
+    return HANDSHAKE_FORM.pack(*[handshake[field].encode() if isinstance(handshake[field], str) else handshake[field] for field in FIELDS])
 
 
-def hello_read(data):
-    values = HELLO_FORM.unpack(data)
+def handshake_read(data):
+    values = HANDSHAKE_FORM.unpack(data)
     return {f: v.rstrip(b"\0").decode() if isinstance(v, bytes) else v for f, v in zip(FIELDS, values)}
 
 
@@ -61,9 +61,9 @@ def receive(connection, count):
     return data
 
 
-def greet(node, hello, seconds, identity=None):
-    """Return (connection, accepted, reason for a refusal, the node's hello)."""
-    context, greeting = identity and identity.ssl(["lockstep-peer/1"]), frame(HELLO, hello_write(hello))
+def greet(node, handshake, seconds, identity=None):
+    """Return (connection, accepted, reason for a refusal, the node's handshake)."""
+    context, greeting = identity and identity.ssl(["lockstep-peer/1"]), frame(HANDSHAKE, handshake_write(handshake))
     connection = socket.create_connection((node.host, node.peer_port), seconds)  # the node waits only 2 s from here on
     try:
         if context:
@@ -74,15 +74,15 @@ def greet(node, hello, seconds, identity=None):
         connection.close()
         raise
     accepted = struct.unpack_from("<I", reply)[0] == 1
-    reason = reply[HELLO_AT + HELLO_FORM.size:].rstrip(b"\0").decode()
-    return connection, accepted, reason, hello_read(reply[HELLO_AT:HELLO_AT + HELLO_FORM.size])
+    reason = reply[HANDSHAKE_AT + HANDSHAKE_FORM.size:].rstrip(b"\0").decode()
+    return connection, accepted, reason, handshake_read(reply[HANDSHAKE_AT:HANDSHAKE_AT + HANDSHAKE_FORM.size])
 
 
 def overhear(host, port, seconds):
-    """Listen at a stopped node's address, and return the hello of the first member that dials."""
+    """Listen at a stopped node's address, and return the handshake of the first member that dials."""
     with socket.create_server((host, port)) as listener:
         listener.settimeout(seconds)
         while True:  # a member that stalls gives its dial up, and dials again
             with listener.accept()[0] as connection, contextlib.suppress(ConnectionError):
                 connection.settimeout(seconds)
-                return hello_read(receive(connection, HEADER_BYTES + HELLO_FORM.size)[HEADER_BYTES:])
+                return handshake_read(receive(connection, HEADER_BYTES + HANDSHAKE_FORM.size)[HEADER_BYTES:])

@@ -10,8 +10,8 @@ use gRPC, because a late copy of a repeated query could undo a later order. The 
     leader N · stop N · start N · drain N (stops the node after the running calls have ended)
     hint HOST:PORT (followers name this address as the leader) · hint new (they name a new dead address each time)
     sessions N (the limit; -1: OpenSession is unimplemented) · refusals N (OpenSession hangs after N refusals)
-    expiry MS (of sessions) · cluster ID (the id in the status; 0: not founded yet) · hints: counts the new addresses
-    again (the cluster begins another life with a new id and no sessions, and positions start again)
+    expiry MS (of sessions) · cluster ID (the id in the status; 0: not bootstrapped yet) · hints: counts the new addresses
+    again (the cluster begins another incarnation with a new id and no sessions, and positions start again)
     mortal: the port of an extra node that closes each connection at the first call (seen mortal: counts these calls)
     seen X, applied X: how often command X arrived, was applied · totals (of sessions)
 

@@ -127,7 +127,7 @@ START_TEST(an_index_from_before_the_cluster_began_again_is_refused)
     ck_assert_int_eq(read_after(old.index, 0), LOCKSTEP_EINVAL);
     tell("again");
     ck_assert_int_eq(read_after(old.index, old.cluster_id), LOCKSTEP_ENOTFOUND);
-    struct lockstep_result new = propose(client, "echo b", 0); /* in a session of the new life */
+    struct lockstep_result new = propose(client, "echo b", 0); /* in a session of the new incarnation */
     check_reply(new, "b");
     ck_assert_uint_ne(new.cluster_id, old.cluster_id);
     ck_assert_int_eq(read_after(new.index, new.cluster_id), 0);

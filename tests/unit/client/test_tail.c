@@ -40,7 +40,7 @@ static struct {
     uint8_t *entries[ENTRIES_MAX]; /* copies of the appended entries, by index */
     struct entry_header headers[ENTRIES_MAX];
     raft_index compacted, stored; /* the log holds the entries compacted + 1 to stored */
-    int refuses;                  /* an error to answer hellos with */
+    int refuses;                  /* an error to answer handshakes with */
     struct local_reply says;      /* the identity in the node's reply */
     bool answers;                 /* whether the node answers questions */
     unsigned asked;               /* questions so far */
@@ -151,13 +151,13 @@ static void lap(void)
 static void greet(void)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
-    struct local_hello hello;
+    struct local_handshake handshake;
     struct local_reply reply = node.says;
     ssize_t got = fds_receive(node.connection, packet, sizeof packet, NULL, 0);
     if (got == LOCKSTEP_EUNAVAILABLE) return;
-    ck_assert_int_eq(local_hello_read(packet, (size_t)got, &hello), 0);
-    ck_assert_uint_eq(hello.kind, LOCAL_OBSERVER);
-    ck_assert_uint_eq(hello.wanted_id, member_id);
+    ck_assert_int_eq(local_handshake_read(packet, (size_t)got, &handshake), 0);
+    ck_assert_uint_eq(handshake.kind, LOCAL_OBSERVER);
+    ck_assert_uint_eq(handshake.wanted_id, member_id);
     reply.error = node.refuses;
     if (node.refuses != 0) snprintf(reply.why, sizeof reply.why, "no");
     local_reply_write(&reply, packet);
@@ -745,7 +745,7 @@ START_TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_th
 }
 END_TEST
 
-START_TEST(a_damaged_entry_is_never_handed_out)
+START_TEST(a_corrupt_entry_is_never_handed_out)
 {
     tail_from(1);
     append(), append();
@@ -758,7 +758,7 @@ START_TEST(a_damaged_entry_is_never_handed_out)
 }
 END_TEST
 
-START_TEST(a_log_that_tells_damaged_entries_is_not_believed)
+START_TEST(a_log_that_tells_corrupt_entries_is_not_believed)
 {
     lap();
     for (unsigned at = 0; at < node.headers[1].bytes; at += 7) {
@@ -1009,8 +1009,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_port_where_nobody_listens_and_an_address_that_is_none_are_named);
     tcase_add_test(tests, a_position_above_the_first_needs_the_id_of_its_cluster);
     tcase_add_test(tests, descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_the_node);
-    tcase_add_test(tests, a_damaged_entry_is_never_handed_out);
-    tcase_add_test(tests, a_log_that_tells_damaged_entries_is_not_believed);
+    tcase_add_test(tests, a_corrupt_entry_is_never_handed_out);
+    tcase_add_test(tests, a_log_that_tells_corrupt_entries_is_not_believed);
     tcase_add_test(tests, an_entry_that_ends_after_what_was_told_is_not_looked_for_there);
     tcase_add_test(tests, answers_that_fit_no_question_end_it);
     tcase_add_test(tests, an_entry_that_the_node_has_otherwise_than_it_was_begun_ends_it);

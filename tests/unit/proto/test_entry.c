@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_entry.c - tests the entry format: entries are read back as written, and damaged entries are refused. */
+/* test_entry.c - tests the entry format: entries are read back as written, and corrupt entries are refused. */
 #include <string.h>
 
 #include "base/crc32c.h"
@@ -117,7 +117,7 @@ START_TEST(header_that_is_truncated_is_not_looked_at)
 }
 END_TEST
 
-START_TEST(newer_version_is_told_from_damage)
+START_TEST(newer_version_is_told_from_corruption)
 {
     make(1, 8);
     header.version = ENTRY_VERSION + 1;
@@ -248,7 +248,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, empty_entry_is_good_and_has_no_commands);
     tcase_add_test(tests, every_flipped_bit_is_found);
     tcase_add_test(tests, header_that_is_truncated_is_not_looked_at);
-    tcase_add_test(tests, newer_version_is_told_from_damage);
+    tcase_add_test(tests, newer_version_is_told_from_corruption);
     tcase_add_test(tests, hostile_lengths_are_refused);
     tcase_add_test(tests, commands_must_fill_the_body_exactly);
     tcase_add_test(tests, command_longer_than_the_body_is_refused);

@@ -111,17 +111,17 @@ END_TEST
 
 /* --- dial ----------------------------------------------------------------------------------------------------------- */
 
-static struct local_hello hello(void)
+static struct local_handshake handshake(void)
 {
     static uint64_t cluster;
     if (cluster == 0) cluster = unit_cluster_id();
-    return (struct local_hello){.kind = LOCAL_OBSERVER, .cluster_id = cluster, .wanted_id = 9};
+    return (struct local_handshake){.kind = LOCAL_OBSERVER, .cluster_id = cluster, .wanted_id = 9};
 }
 
 static int listen_as_wanted(int backlog)
 {
     struct sockaddr_un address;
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     socklen_t bytes = local_address(h.cluster_id, h.wanted_id, &address);
     int fd = socket(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0);
     ck_assert_int_eq(bind(fd, (const struct sockaddr *)&address, bytes), 0);
@@ -129,17 +129,17 @@ static int listen_as_wanted(int backlog)
     return fd;
 }
 
-START_TEST(a_dial_arrives_as_its_hello)
+START_TEST(a_dial_arrives_as_its_handshake)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
-    struct local_hello heard;
-    const struct local_hello h = hello();
+    struct local_handshake heard;
+    const struct local_handshake h = handshake();
     int fd, listener = listen_as_wanted(1);
     ck_assert_int_eq(local_dial(&h, &fd), 0);
     int accepted = accept(listener, NULL, NULL);
     ssize_t got = fds_receive(accepted, packet, sizeof packet, NULL, 0);
-    ck_assert_int_eq(got, LOCAL_HELLO_BYTES);
-    ck_assert_int_eq(local_hello_read(packet, (size_t)got, &heard), 0);
+    ck_assert_int_eq(got, LOCAL_HANDSHAKE_BYTES);
+    ck_assert_int_eq(local_handshake_read(packet, (size_t)got, &heard), 0);
     ck_assert_uint_eq(heard.kind, LOCAL_OBSERVER);
     ck_assert_uint_eq(heard.wanted_id, h.wanted_id);
     close(accepted);
@@ -150,7 +150,7 @@ END_TEST
 
 START_TEST(where_nobody_listens_or_nobody_accepts_a_dial_waits_for_nothing)
 {
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     int free_before = unit_next_descriptor(), fd = -1, rc = 0, fds[16];
     unsigned count = 0;
     ck_assert_int_eq(local_dial(&h, &fd), LOCKSTEP_EUNREACHABLE);
@@ -166,7 +166,7 @@ END_TEST
 
 START_TEST(where_no_descriptor_is_free_errno_says_why)
 {
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     struct rlimit before, low;
     int fd = -1, listener = listen_as_wanted(1);
     ck_assert_int_eq(getrlimit(RLIMIT_NOFILE, &before), 0);
@@ -190,7 +190,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_reply_with_other_descriptors_than_its_own_is_none);
     tcase_add_test(tests, a_packet_that_is_no_reply_is_refused);
     tcase_add_test(tests, who_hangs_up_without_a_reply_is_told_apart);
-    tcase_add_test(tests, a_dial_arrives_as_its_hello);
+    tcase_add_test(tests, a_dial_arrives_as_its_handshake);
     tcase_add_test(tests, where_nobody_listens_or_nobody_accepts_a_dial_waits_for_nothing);
     tcase_add_test(tests, where_no_descriptor_is_free_errno_says_why);
 }

@@ -220,7 +220,7 @@ END_TEST
 
 START_TEST(a_huge_handshake_is_refused)
 {
-    static const uint8_t record[5 + TLS_RECORD_BYTES] = {0x16, 3, 1, 0x40, 0, /* a hello of 64 KiB */ 1, 1, 0, 0};
+    static const uint8_t record[5 + TLS_RECORD_BYTES] = {0x16, 3, 1, 0x40, 0, /* a handshake of 64 KiB */ 1, 1, 0, 0};
     ck_assert_int_eq(tls_open(node, TLS_CLIENT_PORT, NULL, &port), 0);
     ck_assert_int_eq(port_takes(record, sizeof record), 0);
     ck_assert_int_eq(port_takes(record, sizeof record), LOCKSTEP_EHANDSHAKE);

@@ -105,7 +105,7 @@ static const struct raft_configuration *carried(const struct cores *c, const str
     return carries ? &c->configurations[entry->configuration].configuration : NULL;
 }
 
-static bool is_of_birth(const struct cores *c, raft_member id)
+static bool is_of_bootstrap(const struct cores *c, raft_member id)
 {
     for (uint32_t i = 0; i < c->configuration.count; i++)
         if (c->configuration.members[i].id == id) return true;
@@ -185,7 +185,7 @@ static raft_index start_configuration(const struct cores_core *core, uint32_t nu
 {
     const struct cores *c = core->cluster;
     *ret = (struct raft_configuration){0};
-    if (number != 0 || is_of_birth(c, core->id) || core->disk_base > 0) *ret = *cores_configuration(c, number);
+    if (number != 0 || is_of_bootstrap(c, core->id) || core->disk_base > 0) *ret = *cores_configuration(c, number);
     return number != 0 ? c->configurations[number].index : 0;
 }
 
@@ -281,8 +281,8 @@ static void check_configuration(const struct cores_core *core)
     struct raft_configuration effective;
     raft_configuration_read(core->raft, false, &effective);
     uint32_t number = core->log[core->last].configuration;
-    bool of_birth = number != 0 || is_of_birth(core->cluster, core->id);
-    if (!of_birth && effective.count == 0) return; /* a joining core has not received a configuration yet */
+    bool of_bootstrap = number != 0 || is_of_bootstrap(core->cluster, core->id);
+    if (!of_bootstrap && effective.count == 0) return; /* a joining core has not received a configuration yet */
     lk_assert(raft_configuration_is_same(&effective, cores_configuration(core->cluster, number)));
 }
 

@@ -477,7 +477,7 @@ START_TEST(a_learner_names_no_leader_that_it_does_not_hear)
 }
 END_TEST
 
-START_TEST(a_node_without_a_configuration_never_campaigns) /* before its birth record is complete */
+START_TEST(a_node_without_a_configuration_never_campaigns) /* before its bootstrap record is complete */
 {
     c = cores_open(1, 0, 1);
     c->configuration.count = 0;

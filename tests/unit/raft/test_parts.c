@@ -222,7 +222,7 @@ START_TEST(a_quorum_takes_the_value_that_a_majority_has_reached)
 }
 END_TEST
 
-START_TEST(learners_and_an_empty_configuration_make_no_quorum) /* T17; a node before its birth */
+START_TEST(learners_and_an_empty_configuration_make_no_quorum) /* T17; a node before its bootstrap */
 {
     struct raft_configuration configuration = {.count = 4,
                                                .members = {{.id = 1, .role = RAFT_VOTER},

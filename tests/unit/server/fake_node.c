@@ -25,7 +25,7 @@ void fake_node_init(struct node *node)
     snprintf(node->status.version.text, sizeof node->status.version.text, "1");
     node->options.plugin = &node->plugin;
     node->capacity = UINT32_MAX;
-    node->status.born = true;
+    node->status.operational = true;
     node->status.ready = true;
     node->status.raft.role = RAFT_LEADER;
     node->status.raft.writable = true;
@@ -190,7 +190,7 @@ struct node_watch_view node_watch_view(struct node *node)
 
 uint64_t node_cluster_id(const struct node *node)
 {
-    return node->status.identity.birth.cluster_id;
+    return node->status.identity.bootstrap.cluster_id;
 }
 
 uint32_t node_command_bytes_max(const struct node *node)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fake_node.h - a fake node that records the front's requests. The test decides how and when they are answered.
+/* fake_node.h - a fake node that records the API server's requests. The test decides how and when they are answered.
  * Thread: the test's. */
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_FAKE_NODE_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_FAKE_NODE_H
@@ -40,7 +40,7 @@ struct node {
     uint64_t position;    /* of the last applied command */
     const uint8_t *reply; /* the reply to give; NULL = echo the payload */
     uint32_t reply_bytes;
-    bool draining; /* inside fake_drain: the front must not ask for anything */
+    bool draining; /* inside fake_drain: the API server must not ask for anything */
     bool auto_answer;
 };
 

@@ -21,7 +21,7 @@ static void before_sleep(uv_prepare_t *prepare)
 {
     struct rig *rig = prepare->data;
     fake_drain(&rig->node);
-    front_flush(rig->front);
+    api_flush(rig->api);
 }
 
 static void log_nothing(void *context, enum node_log_level level, const char *part, const char *text)
@@ -49,15 +49,15 @@ void rig_init(struct rig *rig)
     rig->prepare.data = rig;
     rig->port = unit_free_port();
     snprintf(rig->address, sizeof rig->address, "127.0.0.1:%d", rig->port);
-    rig->options = (struct front_options){.loop = &rig->loop,
-                                          .listen = rig->address,
-                                          .connections_max = 2000,
-                                          .grpc_message_bytes_max = 4 << 20,
-                                          .proposals_max = 1024,
-                                          .queries_max = 64,
-                                          .recover_context = rig,
-                                          .recover = recover,
-                                          .log = log_nothing};
+    rig->options = (struct api_options){.loop = &rig->loop,
+                                        .listen = rig->address,
+                                        .connections_max = 2000,
+                                        .grpc_message_bytes_max = 4 << 20,
+                                        .proposals_max = 1024,
+                                        .queries_max = 64,
+                                        .recover_context = rig,
+                                        .recover = recover,
+                                        .log = log_nothing};
     pool_open(&rig->pool, 256 << 20);
     fake_node_init(&rig->node);
 }
@@ -65,9 +65,9 @@ void rig_init(struct rig *rig)
 void rig_open(struct rig *rig)
 {
     char why[256];
-    ck_assert_int_eq(front_open(&rig->options, &rig->front, why, sizeof why), 0);
-    rig->node.owner = front_node_owner(rig->front);
-    front_attach(rig->front, &rig->node);
+    ck_assert_int_eq(api_open(&rig->options, &rig->api, why, sizeof why), 0);
+    rig->node.owner = api_node_owner(rig->api);
+    api_attach(rig->api, &rig->node);
     uv_prepare_start(&rig->prepare, before_sleep);
 }
 
@@ -75,7 +75,7 @@ void rig_close(struct rig *rig)
 {
     for (int i = 0; i < 4; i++) client_close(&rig->clients[i]);
     uv_close((uv_handle_t *)&rig->prepare, NULL);
-    front_close(rig->front);
+    api_close(rig->api);
     uv_run(&rig->loop, UV_RUN_DEFAULT);
     ck_assert_int_eq(uv_loop_close(&rig->loop), 0);
     pool_close(&rig->pool);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* front_rig.h - a client front on a real loop and real sockets, between a fake node and test clients.
- * Everything runs in one thread; rig_settle() runs all pending work. The front runs on the test's clock, which moves
+/* front_rig.h - an API server on a real loop and real sockets, between a fake node and test clients.
+ * Everything runs in one thread; rig_settle() runs all pending work. The API server runs on the test's clock, which moves
  * in rig_wait(), and by 1 us at each reading. */
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_FRONT_RIG_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_FRONT_RIG_H
@@ -40,11 +40,11 @@ struct rig {
     uv_prepare_t prepare;
     char address[32];
     int port;
-    unsigned host;                /* new connections come from 127.0.0.1 + host */
-    bool by_own_socket;           /* new connections use the node's Unix socket */
-    struct tls_context *tls;      /* for new clients; NULL = plain text */
-    struct front_options options; /* change between rig_init and rig_open */
-    struct front *front;
+    unsigned host;              /* new connections come from 127.0.0.1 + host */
+    bool by_own_socket;         /* new connections use the node's Unix socket */
+    struct tls_context *tls;    /* for new clients; NULL = plain text */
+    struct api_options options; /* change between rig_init and rig_open */
+    struct api *api;
     struct node node;
     struct pool pool;
     struct client clients[4];
@@ -62,7 +62,7 @@ void rig_wait(struct rig *rig, unsigned ms);
 /* Settle, after a moment of real time. */
 void rig_idle(struct rig *rig);
 
-/* Wait for one of the front's timers: up to 20 s pass on the test's clock. */
+/* Wait for one of the API server's timers: up to 20 s pass on the test's clock. */
 #define RIG_RUN_UNTIL(rig, condition)                                                                                  \
     for (int waits = 0; !(condition); rig_wait(rig, 10)) ck_assert_msg(waits++ < 2000, "never true: %s", #condition)
 /* Wait for the kernel or for another thread: no timer expires meanwhile. */

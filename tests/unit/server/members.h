@@ -82,29 +82,29 @@ static inline struct ring *stranger_ring(void *context)
     return NULL;
 }
 
-static inline int stranger_check(void *context, unsigned *peer, const struct transport_hello *hello,
+static inline int stranger_check(void *context, unsigned *peer, const struct transport_handshake *handshake,
                                  char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     (void)context;
-    (void)hello;
+    (void)handshake;
     (void)reason;
     if (*peer == RAFT_MEMBERS_MAX) *peer = 0;
     return 0;
 }
 
 static inline struct transport *stranger_attach(struct cluster *cluster, unsigned end,
-                                                const struct transport_hello *hello)
+                                                const struct transport_handshake *handshake)
 {
     static const struct transport_owner owner = {
-        .wake = stranger_wake, .ring = stranger_ring, .hello_check = stranger_check};
-    return sim_net_attach(cluster_net(cluster), end, &owner, hello);
+        .wake = stranger_wake, .ring = stranger_ring, .handshake_check = stranger_check};
+    return sim_net_attach(cluster_net(cluster), end, &owner, handshake);
 }
 
-static inline int greet(struct cluster *cluster, unsigned i, const struct transport_hello *hello, char *reason)
+static inline int greet(struct cluster *cluster, unsigned i, const struct transport_handshake *handshake, char *reason)
 {
     unsigned peer = RAFT_MEMBERS_MAX;
     struct transport_owner owner = node_transport_owner(cluster_node(cluster, i));
-    return owner.hello_check(owner.context, &peer, hello, reason);
+    return owner.handshake_check(owner.context, &peer, handshake, reason);
 }
 
 #endif

@@ -27,8 +27,8 @@ process_env = environment({'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_b
 test('server_process', executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_unit]),
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
 front_rig = static_library('front_rig', 'front_rig.c', 'fake_node.c', '../../../server/node/common/problems.c',
-  dependencies: [dep_front, dep_unit])
+  dependencies: [dep_api, dep_unit])
 foreach name : ['front', 'front_access', 'front_http', 'front_machine', 'front_shares', 'front_watch', 'stream']
   test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', link_with: front_rig,
-    dependencies: [dep_front, dep_certificates, dep_clock, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
+    dependencies: [dep_api, dep_certificates, dep_clock, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 endforeach

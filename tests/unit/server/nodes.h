@@ -11,7 +11,7 @@
 
 #define SECOND (1000 * CLUSTER_MS)
 
-/* Start all nodes, and run through the time in which they listen before founding a cluster (I2). */
+/* Start all nodes, and run through the time in which they listen before bootstrapping a cluster (I2). */
 static inline struct cluster *nodes_start(const struct cluster_options *options)
 {
     struct cluster *cluster = cluster_open(options);
@@ -36,7 +36,7 @@ static inline struct node_status status_of(struct cluster *cluster, unsigned i)
 }
 
 /* Flip one bit in the middle of a snapshot of node i. The node need not be running. */
-static inline void damage_snapshot_of(struct cluster *cluster, unsigned i, raft_index index)
+static inline void corrupt_snapshot_of(struct cluster *cluster, unsigned i, raft_index index)
 {
     char name[32];
     uint64_t bytes;
@@ -46,11 +46,11 @@ static inline void damage_snapshot_of(struct cluster *cluster, unsigned i, raft_
     file[bytes / 2] ^= 0x10;
 }
 
-/* Damage the newest snapshot of node i. Returns the snapshot's index. */
-static inline raft_index damage_snapshot(struct cluster *cluster, unsigned i)
+/* Corrupt the newest snapshot of node i. Returns the snapshot's index. */
+static inline raft_index corrupt_snapshot(struct cluster *cluster, unsigned i)
 {
     raft_index index = status_of(cluster, i).storage.snapshot;
-    damage_snapshot_of(cluster, i, index);
+    corrupt_snapshot_of(cluster, i, index);
     return index;
 }
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_birth.c - I2 on whole nodes, over a simulated network, disk and clock: when a cluster is founded, and what an emptied
- * node does instead. tests/support/cluster.c ends the test when a second cluster is founded. */
+/* test_birth.c - I2 on whole nodes, over a simulated network, disk and clock: when a cluster is bootstrapped, and what an emptied
+ * node does instead. tests/support/cluster.c ends the test when a second cluster is bootstrapped. */
 #include <stdio.h>
 #include <string.h>
 
@@ -36,7 +36,7 @@ static void empty(struct cluster *cluster, unsigned i)
 static void check_says(struct cluster *cluster, unsigned i, const char *words)
 {
     struct node_status status = status_of(cluster, i);
-    ck_assert(!status.born);
+    ck_assert(!status.operational);
     ck_assert_ptr_nonnull(status.not_ready);
     ck_assert_msg(strstr(status.not_ready, words) != NULL, "n%u: %s", i + 1, status.not_ready);
     ck_assert_str_eq(status.warnings[0], status.not_ready); /* `status` shows the whole text */
@@ -52,7 +52,7 @@ static void check_not_admitted(struct cluster *cluster, unsigned i)
 
 static struct machine_constants constants_of(struct cluster *cluster, unsigned i)
 {
-    return status_of(cluster, i).identity.birth.configuration.constants;
+    return status_of(cluster, i).identity.bootstrap.configuration.constants;
 }
 
 START_TEST(all_members_share_a_secret_that_no_other_cluster_has) /* M10 */
@@ -70,16 +70,16 @@ START_TEST(all_members_share_a_secret_that_no_other_cluster_has) /* M10 */
 }
 END_TEST
 
-START_TEST(three_nodes_are_born_once_and_elect_a_leader) /* I2 */
+START_TEST(three_nodes_are_bootstrapped_once_and_elect_a_leader) /* I2 */
 {
     struct cluster *cluster = start(3, 1);
     unsigned leader = leader_of(cluster);
     struct node_status a, b;
     node_status_read(cluster_node(cluster, leader), &a);
     node_status_read(cluster_node(cluster, (leader + 1) % 3), &b);
-    ck_assert_uint_eq(a.identity.birth.cluster_id, b.identity.birth.cluster_id);
-    ck_assert_uint_eq(a.identity.birth.configuration.cluster_id, a.identity.birth.cluster_id);
-    ck_assert_uint_eq(a.identity.birth.configuration.life, 1);
+    ck_assert_uint_eq(a.identity.bootstrap.cluster_id, b.identity.bootstrap.cluster_id);
+    ck_assert_uint_eq(a.identity.bootstrap.configuration.cluster_id, a.identity.bootstrap.cluster_id);
+    ck_assert_uint_eq(a.identity.bootstrap.configuration.incarnation, 1);
     ck_assert_uint_ne(a.identity.member_id, b.identity.member_id);
     ck_assert(a.ready);
     cluster_close(cluster);
@@ -96,7 +96,7 @@ START_TEST(without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_electio
 }
 END_TEST
 
-START_TEST(no_cluster_is_born_while_a_listed_node_is_missing) /* I2: all listed nodes are asked */
+START_TEST(no_cluster_is_bootstrapped_while_a_listed_node_is_missing) /* I2: all listed nodes are asked */
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2)});
     ck_assert(cluster_start(cluster, 0));
@@ -108,13 +108,13 @@ START_TEST(no_cluster_is_born_while_a_listed_node_is_missing) /* I2: all listed 
 }
 END_TEST
 
-START_TEST(birth_survives_a_crash_of_any_node_at_any_moment) /* I2 */
+START_TEST(bootstrap_survives_a_crash_of_any_node_at_any_moment) /* I2 */
 {
     for (uint64_t round = 0; round < unit_rounds(60); round++) {
         struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(100) + round});
         for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
         unsigned victim = (unsigned)(round % 3);
-        cluster_run(cluster, 2000 * CLUSTER_MS + round * 1000 * 20); /* the birth begins about now */
+        cluster_run(cluster, 2000 * CLUSTER_MS + round * 1000 * 20); /* the bootstrap begins about now */
         if (cluster_runs(cluster, victim)) cluster_crash(cluster, victim);
         cluster_run(cluster, 200 * CLUSTER_MS);
         ck_assert_msg(cluster_start(cluster, victim), "%s", cluster_why(cluster));
@@ -137,7 +137,7 @@ START_TEST(a_wiped_node_is_no_voter_and_is_told_so) /* I2, T52 */
     cluster_run(cluster, SECOND);
     struct node_status status;
     node_status_read(cluster_node(cluster, victim), &status);
-    ck_assert(!status.born);
+    ck_assert(!status.operational);
     ck_assert_ptr_nonnull(strstr(status.not_ready, "not admitted"));
     ck_assert_ptr_nonnull(strstr(status.not_ready, "lockstep member replace n"));
     /* An emptied node and one up-to-date member are not a majority. */
@@ -154,13 +154,13 @@ START_TEST(listed_nodes_found_a_cluster_without_the_operators_word_once_they_hav
     for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
     ck_assert_int_eq(cluster_run_until_writable(cluster, 19 * SECOND / 10), -1);
     for (unsigned i = 0; i < 3; i++)
-        check_says(cluster, i, "founded when all 3 nodes of the configuration file have met");
+        check_says(cluster, i, "bootstrapped when all 3 nodes of the configuration file have met");
     ck_assert_int_ge(cluster_run_until_writable(cluster, 2 * SECOND), 0);
     cluster_close(cluster);
 }
 END_TEST
 
-START_TEST(node_that_is_listed_alone_founds_a_cluster_by_the_operators_word_only)
+START_TEST(node_that_is_listed_alone_bootstraps_a_cluster_by_the_operators_word_only)
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 1, .seed = unit_seed(5)});
     cluster_bootstrap(cluster, false);
@@ -176,7 +176,7 @@ START_TEST(node_that_is_listed_alone_founds_a_cluster_by_the_operators_word_only
 }
 END_TEST
 
-/* This holds even if a service file keeps --bootstrap: the members contact the node before it founds a cluster. */
+/* This holds even if a service file keeps --bootstrap: the members contact the node before it bootstraps a cluster. */
 START_TEST(emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted)
 {
     for (int word = 0; word < 2; word++) {
@@ -198,7 +198,7 @@ START_TEST(emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted)
 }
 END_TEST
 
-START_TEST(node_that_has_heard_of_a_living_cluster_never_founds_one)
+START_TEST(node_that_has_heard_of_a_living_cluster_never_bootstraps_one)
 {
     struct cluster *cluster = start_grown(3, 1, 30);
     empty(cluster, 0);
@@ -217,7 +217,7 @@ END_TEST
 
 START_TEST(emptied_nodes_of_the_first_file_found_no_cluster_beside_the_one_that_outgrew_it)
 {
-    /* With 3 of 7 nodes emptied the cluster goes on. With 3 of 5 it stalls, and no new cluster is founded. */
+    /* With 3 of 7 nodes emptied the cluster goes on. With 3 of 5 it stalls, and no new cluster is bootstrapped. */
     for (unsigned nodes = 5; nodes <= 7; nodes += 2) {
         struct cluster *cluster = start_grown(nodes, 3, 7 + nodes);
         for (unsigned i = 0; i < 3; i++) empty(cluster, i);
@@ -251,20 +251,20 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_test(tests, all_members_share_a_secret_that_no_other_cluster_has);
-    tcase_add_test(tests, three_nodes_are_born_once_and_elect_a_leader);
+    tcase_add_test(tests, three_nodes_are_bootstrapped_once_and_elect_a_leader);
     tcase_add_test(tests, without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout);
-    tcase_add_test(tests, no_cluster_is_born_while_a_listed_node_is_missing);
-    tcase_add_test(tests, birth_survives_a_crash_of_any_node_at_any_moment);
+    tcase_add_test(tests, no_cluster_is_bootstrapped_while_a_listed_node_is_missing);
+    tcase_add_test(tests, bootstrap_survives_a_crash_of_any_node_at_any_moment);
     tcase_add_test(tests, a_wiped_node_is_no_voter_and_is_told_so);
     tcase_add_test(tests, listed_nodes_found_a_cluster_without_the_operators_word_once_they_have_listened);
-    tcase_add_test(tests, node_that_is_listed_alone_founds_a_cluster_by_the_operators_word_only);
+    tcase_add_test(tests, node_that_is_listed_alone_bootstraps_a_cluster_by_the_operators_word_only);
     tcase_add_test(tests, emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted);
-    tcase_add_test(tests, node_that_has_heard_of_a_living_cluster_never_founds_one);
+    tcase_add_test(tests, node_that_has_heard_of_a_living_cluster_never_bootstraps_one);
     tcase_add_test(tests, emptied_nodes_of_the_first_file_found_no_cluster_beside_the_one_that_outgrew_it);
     tcase_add_test(tests, one_emptied_node_that_hears_of_the_living_cluster_is_enough);
 }
 
 int main(void)
 {
-    return unit_main("birth", add);
+    return unit_main("bootstrap", add);
 }

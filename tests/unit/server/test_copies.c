@@ -80,16 +80,16 @@ START_TEST(copy_of_the_running_member_that_lacks_what_it_acked_ends)
 }
 END_TEST
 
-START_TEST(member_goes_on_whoever_says_hello_in_its_name)
+START_TEST(member_goes_on_whoever_says_handshake_in_its_name)
 {
     struct cluster *cluster = start(3);
     unsigned member = (leader_of(cluster) + 1) % 3, peer = (leader_of(cluster) + 2) % 3;
     struct transport_owner owner = node_transport_owner(cluster_node(cluster, peer));
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     char reason[TRANSPORT_REASON_BYTES_MAX];
     propose_some(cluster, 5);
-    node_transport_hello(cluster_node(cluster, member), &hello);
-    const uint64_t own = hello.boot, one = UINT64_C(1) << 32;
+    node_transport_handshake(cluster_node(cluster, member), &handshake);
+    const uint64_t own = handshake.boot, one = UINT64_C(1) << 32;
     const struct {
         uint64_t boot;
         int error;
@@ -101,16 +101,16 @@ START_TEST(member_goes_on_whoever_says_hello_in_its_name)
                   {own, 0, ""}};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
         unsigned number = RAFT_MEMBERS_MAX;
-        hello.boot = others[i].boot;
+        handshake.boot = others[i].boot;
         reason[0] = 0;
-        ck_assert_int_eq(owner.hello_check(owner.context, &number, &hello, reason), others[i].error);
+        ck_assert_int_eq(owner.handshake_check(owner.context, &number, &handshake, reason), others[i].error);
         ck_assert_msg(strstr(reason, others[i].reason) != NULL, "%s", reason);
     }
     propose_some(cluster, 5);
     cluster_crash(cluster, member); /* the member must still be accepted after its restart */
-    hello.boot = UINT64_MAX;
+    handshake.boot = UINT64_MAX;
     unsigned number = RAFT_MEMBERS_MAX;
-    ck_assert_int_eq(owner.hello_check(owner.context, &number, &hello, reason), 0); /* the member is down */
+    ck_assert_int_eq(owner.handshake_check(owner.context, &number, &handshake, reason), 0); /* the member is down */
     ck_assert(cluster_start(cluster, member));
     propose_some(cluster, 5);
     ck_assert(cluster_runs(cluster, member));
@@ -124,17 +124,17 @@ START_TEST(member_ends_by_what_it_held_and_not_by_less)
     unsigned leader = leader_of(cluster);
     struct node *node = cluster_node(cluster, leader);
     struct transport_owner owner = node_transport_owner(node);
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     char reason[TRANSPORT_REASON_BYTES_MAX];
     propose_some(cluster, 5);
-    node_transport_hello(node, &hello);
+    node_transport_handshake(node, &handshake);
     raft_term term = raft_term_at(node->raft, 5);
     const raft_member peer = cluster_node(cluster, (leader + 1) % 3)->identity.member_id;
     const unsigned number = node_peer_of(node, peer);
-    const struct transport_known held = {.boot = hello.boot, .index = 5, .term = term, .from = peer};
+    const struct transport_known held = {.boot = handshake.boot, .index = 5, .term = term, .from = peer};
     ck_assert_int_eq(owner.self_known(owner.context, number, &held, reason), 0);
-    const struct transport_known not_held[] = {{.boot = hello.boot, .index = 1000, .term = term, .from = peer},
-                                               {.boot = hello.boot, .index = 5, .term = term + 1, .from = peer}};
+    const struct transport_known not_held[] = {{.boot = handshake.boot, .index = 1000, .term = term, .from = peer},
+                                               {.boot = handshake.boot, .index = 5, .term = term + 1, .from = peer}};
     for (size_t i = 0; i < 2; i++) {
         ck_assert_int_eq(owner.self_known(owner.context, number, &not_held[i], reason), LOCKSTEP_ECORRUPT);
         ck_assert_ptr_nonnull(strstr(reason, "which this member held"));
@@ -166,7 +166,7 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, copy_from_before_the_last_start_ends_at_each_start);
     tcase_add_test(tests, copy_of_the_running_member_that_lacks_what_it_acked_ends);
-    tcase_add_test(tests, member_goes_on_whoever_says_hello_in_its_name);
+    tcase_add_test(tests, member_goes_on_whoever_says_handshake_in_its_name);
     tcase_add_test(tests, member_ends_by_what_it_held_and_not_by_less);
     tcase_add_test(tests, member_ends_at_a_strangers_word_and_is_taken_again);
 }

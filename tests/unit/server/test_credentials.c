@@ -56,9 +56,9 @@ static void look(int times)
     while (times-- > 0) now_ns = credentials_look(credentials, lines, false, now_ns);
 }
 
-static unsigned rights_of_ops(enum holder_kind kind)
+static unsigned permissions_of_ops(enum holder_kind kind)
 {
-    return access_rights(credentials_access(credentials), &(struct holder){kind, "demo", "ops"});
+    return access_permissions(credentials_access(credentials), &(struct holder){kind, "demo", "ops"});
 }
 
 START_TEST(a_wrong_start_is_refused_with_the_reason)
@@ -142,18 +142,18 @@ START_TEST(a_revocation_list_may_appear_but_not_disappear) /* TL6 */
 }
 END_TEST
 
-START_TEST(rights_follow_a_settled_and_whole_file_even_beside_a_bad_key)
+START_TEST(permissions_follow_a_settled_and_whole_file_even_beside_a_bad_key)
 {
     ck_assert(starts(SECURED "[access]\nz = []\ny = []\nops = ['read', 'recover']\n"));
-    ck_assert_uint_eq(rights_of_ops(HOLDER_NODE), 0);
+    ck_assert_uint_eq(permissions_of_ops(HOLDER_NODE), 0);
     configure("");
     look(2);
     ck_assert_int_eq(unlink(options.tls.key), 0);
     configure(SECURED);
     look(1);
-    ck_assert_uint_eq(rights_of_ops(HOLDER_CLIENT), RIGHT_READ | RIGHT_RECOVER);
+    ck_assert_uint_eq(permissions_of_ops(HOLDER_CLIENT), PERMISSION_READ | PERMISSION_RECOVER);
     look(1);
-    ck_assert_uint_eq(rights_of_ops(HOLDER_CLIENT), 0);
+    ck_assert_uint_eq(permissions_of_ops(HOLDER_CLIENT), 0);
 }
 END_TEST
 
@@ -178,10 +178,10 @@ START_TEST(an_open_connection_loses_its_name_with_the_mapping) /* TL7 */
     ck_assert_int_eq(tls_open(node, TLS_CLIENT_PORT, NULL, &port), 0);
     certificates_handshake(dialler, port);
     ck_assert(!reload_is_refused(SECURED OPS_IS("['CN:new', 'CN:ops']"), "keeps"));
-    ck_assert_uint_eq(access_rights(credentials_access(credentials), tls_other(port)), RIGHT_READ);
+    ck_assert_uint_eq(access_permissions(credentials_access(credentials), tls_other(port)), PERMISSION_READ);
     ck_assert(tls_is_valid(port, node, time(NULL), why));
     ck_assert(!reload_is_refused(SECURED OPS_IS("'CN:new'"), "keeps"));
-    ck_assert_uint_eq(access_rights(credentials_access(credentials), tls_other(port)), 0);
+    ck_assert_uint_eq(access_permissions(credentials_access(credentials), tls_other(port)), 0);
     ck_assert(!tls_is_valid(port, node, time(NULL), why));
     tls_close(dialler);
     tls_close(port);
@@ -192,10 +192,10 @@ END_TEST
 START_TEST(a_refused_reload_is_told_until_it_is_mended) /* TL4 */
 {
     ck_assert(starts(SECURED OPS_IS("'CN:ops'")));
-    ck_assert(reload_is_refused(SECURED "[acess]\n", "previous rights"));
+    ck_assert(reload_is_refused(SECURED "[acess]\n", "previous permissions"));
     ck_assert(reload_is_refused(NODE "certificat_name = 'CN:n1'\n" TLS_OF("n1"), "did you mean"));
     ck_assert(reload_is_refused(NODE "certificate_name = 'CN:n2'\n" TLS_OF("n1"), "this node's own certificate"));
-    ck_assert_uint_eq(rights_of_ops(HOLDER_CLIENT), RIGHT_READ);
+    ck_assert_uint_eq(permissions_of_ops(HOLDER_CLIENT), PERMISSION_READ);
     ck_assert(!reload_is_refused(SECURED, "keeps"));
     ck_assert_int_eq(unlink(options.tls.key), 0);
     ck_assert(reload_is_refused(SECURED, "previous certificates"));
@@ -253,10 +253,10 @@ START_TEST(digests_follow_the_meaning_of_the_files) /* O10 */
         {SECURED ROWS_AB "c = ['write:order']\n", 1 << EQUAL_ACCESS},
         {SECURED ROWS_AB "[access.c]\npermissions = []\ncertificate_name = 'CN:c'\n", 1 << EQUAL_ACCESS},
         {NODE "certificate_name = 'CN:n1'\n" TLS_OF("n1") ROWS_AB, 1 << EQUAL_NODE_NAMES},
-        {NODE "[limits]\nclient_share = 25\n", 1 << EQUAL_TLS_PEERS | 1 << EQUAL_TLS_CLIENTS},
+        {NODE "[limits]\nclient_quota = 25\n", 1 << EQUAL_TLS_PEERS | 1 << EQUAL_TLS_CLIENTS},
         {SECURED "clients = 'accept'\n" ROWS_AB, 1 << EQUAL_TLS_CLIENTS},
         {SECURED ROWS_AB "[raft]\nelection_timeout = '1s'\nheartbeat = '1ms'\n[runner]\non_fault = 'stop'\n"
-                         "stuck_after = '1h'\n[limits]\ncommand = '1KiB'\ngrpc_message = '8MiB'\nclient_share = 1\n",
+                         "stuck_after = '1h'\n[limits]\ncommand = '1KiB'\ngrpc_message = '8MiB'\nclient_quota = 1\n",
          (1 << EQUAL_SETTINGS) - (1 << EQUAL_ELECTION_TIMEOUT)},
     };
     ck_assert(starts(SECURED ROWS_AB));
@@ -278,7 +278,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_certificate_from_the_future_is_no_usage_error);
     tcase_add_test(tests, only_a_good_and_different_certificate_replaces_the_context);
     tcase_add_test(tests, a_revocation_list_may_appear_but_not_disappear);
-    tcase_add_test(tests, rights_follow_a_settled_and_whole_file_even_beside_a_bad_key);
+    tcase_add_test(tests, permissions_follow_a_settled_and_whole_file_even_beside_a_bad_key);
     tcase_add_loop_test(tests, an_open_connection_loses_its_name_with_the_mapping, 0, 2);
     tcase_add_test(tests, a_refused_reload_is_told_until_it_is_mended);
     tcase_add_loop_test(tests, a_bad_revocation_list_does_not_block_a_renewal, 0, 2);

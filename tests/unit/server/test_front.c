@@ -56,7 +56,7 @@ START_TEST(a_command_is_proposed_and_its_outcome_answered)
     ck_assert_uint_eq(command->entity, 5);
     ck_assert(rig.node.asked[0].may_forward);
     ck_assert_uint_eq(seen(0)->ends, 0);
-    ck_assert(!front_drained(rig.front));
+    ck_assert(!api_drained(rig.api));
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(seen(0)->ends, 1);
@@ -67,7 +67,7 @@ START_TEST(a_command_is_proposed_and_its_outcome_answered)
     ck_assert_uint_eq(response.reply.index, 101);
     ck_assert_uint_eq(response.durability, 1);
     ck_assert_mem_eq(response.reply.body, "put k v", 7);
-    ck_assert(front_drained(rig.front));
+    ck_assert(api_drained(rig.api));
     rig_close(&rig);
 }
 END_TEST
@@ -304,7 +304,7 @@ START_TEST(queries_are_asked_and_answered)
                                     .min_index = 77,
                                     .max_staleness_ms = 250,
                                     .cluster_id = 0xc1};
-    rig.node.status.identity.birth.cluster_id = 0xc1;
+    rig.node.status.identity.bootstrap.cluster_id = 0xc1;
     size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
     client_call(client, 0, LOCKSTEP "Query", bytes, n, false);
     rig_settle(&rig);
@@ -342,7 +342,7 @@ START_TEST(a_query_about_another_clusters_index_is_told_both_ids)
     struct query_request request = {.min_index = 77, .cluster_id = 0xc1, .consistency = NODE_LOCAL};
     uint8_t bytes[64];
     size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
-    rig.node.status.identity.birth.cluster_id = 0xc2;
+    rig.node.status.identity.bootstrap.cluster_id = 0xc2;
     rig.node.refuse = LOCKSTEP_ENOTFOUND;
     client_call(client, 0, LOCKSTEP "Query", bytes, n, false);
     rig_settle(&rig);
@@ -356,7 +356,7 @@ END_TEST
 START_TEST(a_query_of_little_time_has_half_of_it_to_wait)
 {
     set_up();
-    const uint64_t timeout_ns = 40000000; /* less than the front's own ticks */
+    const uint64_t timeout_ns = 40000000; /* less than the API server's own ticks */
     struct query_request request = {.min_index = 77, .consistency = NODE_LOCAL};
     uint8_t bytes[64];
     size_t n = (size_t)(query_request_put(bytes, &request) - bytes);
@@ -508,7 +508,7 @@ static void recover(const char *cluster, uint64_t cluster_id, uint64_t member_id
 START_TEST(recovery_begins_only_for_the_plan_that_was_confirmed)
 {
     set_up();
-    rig.node.status.identity.birth.cluster_id = 42;
+    rig.node.status.identity.bootstrap.cluster_id = 42;
     rig.node.status.identity.member_id = 7;
     recover("demo", 42, 8);
     ck_assert_int_eq(seen(0)->status, GRPC_FAILED_PRECONDITION);
@@ -670,10 +670,10 @@ START_TEST(a_unary_call_waits_ten_minutes_at_most)
     grpc_client_half_close(call);
     rig_settle(&rig);
     const struct call *found = NULL;
-    for (unsigned i = 0; i < FRONT_TICKS_AHEAD_MAX; i++)
-        if (LIST_FIRST(&rig.front->calls[i]) != NULL) found = LIST_FIRST(&rig.front->calls[i]);
+    for (unsigned i = 0; i < API_TICKS_AHEAD_MAX; i++)
+        if (LIST_FIRST(&rig.api->calls[i]) != NULL) found = LIST_FIRST(&rig.api->calls[i]);
     ck_assert_ptr_nonnull(found);
-    ck_assert_uint_le(found->deadline_ns, front_now_ns(rig.front) + UINT64_C(600000000000));
+    ck_assert_uint_le(found->deadline_ns, api_now_ns(rig.api) + UINT64_C(600000000000));
     rig_close(&rig);
 }
 END_TEST
@@ -687,12 +687,12 @@ START_TEST(a_call_is_looked_at_when_its_deadline_is_due)
     client_call(client, 0, LOCKSTEP "ProposeStream", "", 0, true);
     client_call_with(client, 1, LOCKSTEP "Propose", bytes, n, UINT64_C(60000000000), false);
     rig_settle(&rig);
-    ck_assert_uint_eq(rig.front->call_count, 2);
+    ck_assert_uint_eq(rig.api->call_count, 2);
     unsigned ticks = 0;
-    for (unsigned i = 0; i < FRONT_TICKS_AHEAD_MAX; i++) {
-        const struct call *call = LIST_FIRST(&rig.front->calls[i]);
+    for (unsigned i = 0; i < API_TICKS_AHEAD_MAX; i++) {
+        const struct call *call = LIST_FIRST(&rig.api->calls[i]);
         if (call == NULL) continue;
-        ck_assert_uint_eq(call->deadline_ns / FRONT_TICK_NS % FRONT_TICKS_AHEAD_MAX, i);
+        ck_assert_uint_eq(call->deadline_ns / API_TICK_NS % API_TICKS_AHEAD_MAX, i);
         ck_assert_ptr_null(LIST_NEXT(call, tick_link));
         ticks++;
     }
@@ -708,12 +708,12 @@ START_TEST(a_cancelled_call_and_a_lost_connection_leave_the_command)
     rig_settle(&rig);
     grpc_client_cancel(client->calls[0].call);
     rig_settle(&rig);
-    ck_assert(front_drained(rig.front));
+    ck_assert(api_drained(rig.api));
     propose(1, "y");
     rig_settle(&rig);
     client_close(client);
     rig_settle(&rig);
-    ck_assert(front_drained(rig.front));
+    ck_assert(api_drained(rig.api));
     fake_answer(&rig.node, 2, 0);
     rig_close(&rig);
 }
@@ -736,7 +736,7 @@ START_TEST(a_query_that_waits_is_cancelled_with_its_call)
     client_close(client);
     rig_settle(&rig);
     ck_assert(rig.node.asked[39].cancelled);
-    ck_assert(front_drained(rig.front));
+    ck_assert(api_drained(rig.api));
     rig_close(&rig);
 }
 END_TEST
@@ -777,21 +777,21 @@ START_TEST(proposals_are_bounded)
 }
 END_TEST
 
-START_TEST(a_stopping_front_finishes_what_runs_and_says_goaway)
+START_TEST(a_stopping_api_server_finishes_what_runs_and_says_goaway)
 {
     set_up();
     propose(0, "x");
     rig_settle(&rig);
-    front_stop(rig.front);
+    api_stop(rig.api);
     rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
     rig_settle(&rig);
     ck_assert_uint_eq(client->drains, 1);
-    ck_assert(!front_drained(rig.front));
+    ck_assert(!api_drained(rig.api));
     ck_assert_uint_eq(seen(0)->ends, 0);
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
-    ck_assert(front_drained(rig.front));
+    ck_assert(api_drained(rig.api));
     ck_assert(client->closed);
     rig_close(&rig);
 }
@@ -961,7 +961,7 @@ START_TEST(a_deaf_client_is_closed_and_the_others_go_on)
         for (int k = 0; k < 10; k++) grpc_client_message(call, bytes, n);
         if (i % 50 == 49) rig_settle(&rig);
     }
-    RIG_RUN_UNTIL(&rig, rig.front->counters.closed_deaf > 0);
+    RIG_RUN_UNTIL(&rig, rig.api->counters.closed_deaf > 0);
     ck_assert_int_eq(rig_metric(&rig, "client_deaf_closed_total"), 1);
     propose(0, "x");
     rig_settle(&rig);
@@ -1012,7 +1012,7 @@ START_TEST(a_thousand_idle_connections_cost_little)
         ck_assert_int_eq(send(fds[i], preface, sizeof preface, MSG_NOSIGNAL), sizeof preface);
         if (i % 100 == 99) rig_settle(&rig);
     }
-    UNIT_WAIT_UNTIL(rig.front->connection_count > CONNECTIONS, rig_settle(&rig)); /* libuv may accept one a turn */
+    UNIT_WAIT_UNTIL(rig.api->connection_count > CONNECTIONS, rig_settle(&rig)); /* libuv may accept one a turn */
     ck_assert_int_eq(rig_metric(&rig, "client_connections"), CONNECTIONS + 2);
     ck_assert_int_lt(rig_metric(&rig, "client_memory_bytes"), CONNECTIONS * 65536);
     propose(0, "x");
@@ -1062,7 +1062,7 @@ START_TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
     propose_stream_request_item_put(bytes, &request);
     struct grpc_client_call *stream = client_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);
     rig_settle(&rig);
-    rig.front->options.turn_ns_max = 1; /* each turn has time for one read */
+    rig.api->options.turn_ns_max = 1; /* each turn has time for one read */
     uint8_t one[64];
     size_t one_bytes = propose_bytes(one, "x");
     client_call(other, 0, LOCKSTEP "Propose", one, one_bytes, false);
@@ -1089,14 +1089,14 @@ START_TEST(connections_that_come_or_go_at_once_take_several_turns)
     rig_settle(&rig);
     for (int i = 0; i < CONNECTIONS; i++) fds[i] = rig_connect(&rig);
     rig_turn(&rig);
-    ck_assert_uint_lt(rig.front->strangers.count, CONNECTIONS / 2);
+    ck_assert_uint_lt(rig.api->strangers.count, CONNECTIONS / 2);
     for (int i = 0; i < 100; i++) rig_settle(&rig);
-    ck_assert_uint_eq(rig.front->strangers.count, CONNECTIONS);
+    ck_assert_uint_eq(rig.api->strangers.count, CONNECTIONS);
     for (int i = 0; i < CONNECTIONS; i++) close(fds[i]);
     rig_turn(&rig);
-    ck_assert_uint_gt(rig.front->strangers.count, CONNECTIONS / 2);
+    ck_assert_uint_gt(rig.api->strangers.count, CONNECTIONS / 2);
     for (int i = 0; i < 100; i++) rig_settle(&rig);
-    ck_assert_uint_eq(rig.front->strangers.count, 0);
+    ck_assert_uint_eq(rig.api->strangers.count, 0);
     rig_close(&rig);
 }
 END_TEST
@@ -1111,11 +1111,11 @@ START_TEST(an_http_answer_is_made_when_the_one_before_was_taken)
     int fd = rig_connect(&rig);
     ck_assert_int_eq(send(fd, requests, strlen(requests), MSG_NOSIGNAL), (ssize_t)strlen(requests));
     rig_settle(&rig);
-    ck_assert_uint_lt(rig.front->counters.http_requests, REQUESTS / 2);
-    ck_assert_uint_lt(rig.front->pool.bytes, 1 << 20);
-    UNIT_WAIT_UNTIL(rig.front->counters.http_requests >= REQUESTS,
+    ck_assert_uint_lt(rig.api->counters.http_requests, REQUESTS / 2);
+    ck_assert_uint_lt(rig.api->pool.bytes, 1 << 20);
+    UNIT_WAIT_UNTIL(rig.api->counters.http_requests >= REQUESTS,
                     if (recv(fd, answers, sizeof answers, 0) <= 0) rig_idle(&rig));
-    ck_assert_uint_eq(rig.front->counters.http_requests, REQUESTS);
+    ck_assert_uint_eq(rig.api->counters.http_requests, REQUESTS);
     close(fd);
     rig_close(&rig);
 }
@@ -1125,13 +1125,13 @@ START_TEST(a_taken_port_is_named)
 {
     set_up();
     char why[256];
-    struct front *second;
-    ck_assert_int_eq(front_open(&rig.options, &second, why, sizeof why), LOCKSTEP_EEXIST);
+    struct api *second;
+    ck_assert_int_eq(api_open(&rig.options, &second, why, sizeof why), LOCKSTEP_EEXIST);
     ck_assert_ptr_nonnull(strstr(why, rig.address));
     ck_assert_ptr_nonnull(strstr(why, "in use"));
-    struct front_options options = rig.options;
+    struct api_options options = rig.options;
     options.listen = "nonsense";
-    ck_assert_int_eq(front_open(&options, &second, why, sizeof why), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(api_open(&options, &second, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "HOST:PORT"));
     rig_close(&rig);
 }
@@ -1164,7 +1164,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_query_that_waits_is_cancelled_with_its_call);
     tcase_add_test(tests, a_query_that_runs_counts_until_it_is_answered);
     tcase_add_test(tests, proposals_are_bounded);
-    tcase_add_test(tests, a_stopping_front_finishes_what_runs_and_says_goaway);
+    tcase_add_test(tests, a_stopping_api_server_finishes_what_runs_and_says_goaway);
     tcase_add_test(tests, http_paths_are_served);
     tcase_add_test(tests, no_name_ends_the_label_that_contains_it);
     tcase_add_test(tests, a_client_that_closes_its_side_after_the_request_gets_its_answer);
@@ -1183,5 +1183,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("front", add);
+    return unit_main("api", add);
 }

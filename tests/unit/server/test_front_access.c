@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_front_access.c - handshakes, rights and the audit log of the client port (F1 to F8), with a fake node. */
+/* test_front_access.c - handshakes, permissions and the audit log of the client port (F1 to F8), with a fake node. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -37,7 +37,7 @@ static void set_up(void)
     certificates_open(&certificates, "demo");
     policy =
         (struct tls_policy){.context = certificates_context(&certificates, HOLDER_NODE, "n1"), .clients = TLS_REQUIRE};
-    ann = (struct access_row){.name = "ann", .rights = RIGHTS_ALL};
+    ann = (struct access_row){.name = "ann", .permissions = PERMISSIONS_ALL};
     lines_logged = 0;
     crowd.count = 0;
     rig_init(&rig);
@@ -48,7 +48,7 @@ static void set_up(void)
     rig.options.log = log_count;
     rig.options.handshake_ns_max = rig.options.silence_ns_max = UINT64_MAX;
     topics = topics_open(1 << 20);
-    rig.node.status.identity.birth.cluster_id = 77;
+    rig.node.status.identity.bootstrap.cluster_id = 77;
     rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
     rig_open(&rig);
 }
@@ -83,8 +83,8 @@ static unsigned lines_with(const char *name, const char *words)
 {
     char line[AUDIT_LINE_BYTES_MAX];
     unsigned count = 0;
-    RIG_IDLE_UNTIL(
-        &rig, buffer_count(&rig.front->audit.calls.writing) + buffer_count(&rig.front->audit.refusals.writing) == 0);
+    RIG_IDLE_UNTIL(&rig,
+                   buffer_count(&rig.api->audit.calls.writing) + buffer_count(&rig.api->audit.refusals.writing) == 0);
     FILE *file = fopen(path_of(name), "r");
     if (file == NULL) return 0;
     while (fgets(line, sizeof line, file) != NULL) count += strstr(line, words) != NULL;
@@ -95,7 +95,7 @@ static unsigned lines_with(const char *name, const char *words)
 /* --- handshakes --- */
 
 /* The ways to hold a connection without a certificate. */
-enum stall { STALL_SILENT, STALL_BYTE, STALL_HALF_HELLO, STALL_HELLO, STALL_HTTP, STALL_PREFACE, STALLS };
+enum stall { STALL_SILENT, STALL_BYTE, STALL_HALF_HANDSHAKE, STALL_HANDSHAKE, STALL_HTTP, STALL_PREFACE, STALLS };
 
 /* The same ClientHello at every call, as a stranger would replay it. */
 static struct iovec client_hello(void)
@@ -113,11 +113,11 @@ static struct iovec client_hello(void)
 static int crowd_add(enum stall stall, unsigned host)
 {
     static const char *const texts[] = {"", "\x16", NULL, NULL, "GET /", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"};
-    const struct iovec hello = client_hello();
-    size_t bytes = texts[stall] != NULL ? strlen(texts[stall]) : hello.iov_len / (stall == STALL_HELLO ? 1 : 2);
+    const struct iovec handshake = client_hello();
+    size_t bytes = texts[stall] != NULL ? strlen(texts[stall]) : handshake.iov_len / (stall == STALL_HANDSHAKE ? 1 : 2);
     rig.host = host;
     int fd = crowd.fds[crowd.count++] = rig_connect(&rig);
-    ck_assert_int_eq(send(fd, texts[stall] != NULL ? texts[stall] : hello.iov_base, bytes, 0), (ssize_t)bytes);
+    ck_assert_int_eq(send(fd, texts[stall] != NULL ? texts[stall] : handshake.iov_base, bytes, 0), (ssize_t)bytes);
     rig.host = 0;
     rig_settle(&rig);
     return fd;
@@ -126,8 +126,8 @@ static int crowd_add(enum stall stall, unsigned host)
 static void crowd_leave(void)
 {
     while (crowd.count > 0) close(crowd.fds[--crowd.count]);
-    RIG_RUN_UNTIL(&rig, rig.front->strangers.count == 0);
-    ck_assert_uint_eq(rig.front->strangers.slots_used + rig.front->gate.handshakes, 0);
+    RIG_RUN_UNTIL(&rig, rig.api->strangers.count == 0);
+    ck_assert_uint_eq(rig.api->strangers.slots_used + rig.api->admission.handshakes, 0);
 }
 
 static bool was_closed(int fd)
@@ -148,30 +148,30 @@ static struct client *served_client_open(unsigned index)
 
 START_TEST(strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it) /* F2, F11 */
 {
-    rig.front->options.connections_max = 2;
-    rig.front->shares.limits[SHARE_CONNECTIONS] = 2;
-    rig.front->strangers.slots = 4;
+    rig.api->options.connections_max = 2;
+    rig.api->quotas.limits[QUOTA_CONNECTIONS] = 2;
+    rig.api->strangers.slots = 4;
     const struct client *idle = served_client_open(0);
     for (int i = 0; i < 30; i++) crowd_add((enum stall)_i, 0);
-    ck_assert_uint_eq(rig.front->strangers.count, 1 + FRONT_SPARE(2));
-    ck_assert_uint_eq(rig.front->strangers.slots_used > 0, _i >= STALL_HELLO);
-    ck_assert_uint_le(rig.front->strangers.slots_used, 4);
+    ck_assert_uint_eq(rig.api->strangers.count, 1 + API_SPARE(2));
+    ck_assert_uint_eq(rig.api->strangers.slots_used > 0, _i >= STALL_HANDSHAKE);
+    ck_assert_uint_le(rig.api->strangers.slots_used, 4);
     served_client_open(1);
     ck_assert(!idle->closed);
     crowd_leave();
 }
 END_TEST
 
-START_TEST(a_slot_is_given_for_a_whole_hello_and_taken_from_the_stalest_after_its_grace) /* F2 */
+START_TEST(a_slot_is_given_for_a_whole_handshake_and_taken_from_the_stalest_after_its_grace) /* F2 */
 {
-    const struct iovec hello = client_hello();
-    const size_t half = hello.iov_len / 2;
-    rig.front->strangers.slots = 2;
-    int slow = crowd_add(STALL_HALF_HELLO, 0), stalest = crowd_add(STALL_HELLO, 0);
-    ck_assert_uint_eq(rig.front->gate.handshakes, 1);
-    ck_assert_int_gt(send(slow, (char *)hello.iov_base + half, hello.iov_len - half, 0), 0);
-    RIG_IDLE_UNTIL(&rig, rig.front->gate.handshakes == 2);
-    crowd_add(STALL_HELLO, 0);
+    const struct iovec handshake = client_hello();
+    const size_t half = handshake.iov_len / 2;
+    rig.api->strangers.slots = 2;
+    int slow = crowd_add(STALL_HALF_HANDSHAKE, 0), stalest = crowd_add(STALL_HANDSHAKE, 0);
+    ck_assert_uint_eq(rig.api->admission.handshakes, 1);
+    ck_assert_int_gt(send(slow, (char *)handshake.iov_base + half, handshake.iov_len - half, 0), 0);
+    RIG_IDLE_UNTIL(&rig, rig.api->admission.handshakes == 2);
+    crowd_add(STALL_HANDSHAKE, 0);
     rig_wait(&rig, STRANGER_GRACE_MS / 2);
     ck_assert(!was_closed(stalest));
     ck_assert_int_eq(send(stalest, "\x17", 1, 0), 1); /* buys no time */
@@ -182,22 +182,22 @@ START_TEST(a_slot_is_given_for_a_whole_hello_and_taken_from_the_stalest_after_it
 }
 END_TEST
 
-START_TEST(a_hello_that_is_completed_later_buys_no_time) /* F2 */
+START_TEST(a_handshake_that_is_completed_later_buys_no_time) /* F2 */
 {
-    const struct iovec hello = client_hello();
-    const uint8_t *bytes = hello.iov_base;
-    const size_t rest = hello.iov_len - 6;
-    rig.front->strangers.slots = 2;
+    const struct iovec handshake = client_hello();
+    const uint8_t *bytes = handshake.iov_base;
+    const size_t rest = handshake.iov_len - 6;
+    rig.api->strangers.slots = 2;
     int split = crowd_add(STALL_SILENT, 0);
     ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, 0, 1, bytes[5]}, 6, 0), 6);
-    RIG_IDLE_UNTIL(&rig, rig.front->gate.handshakes == 1);
+    RIG_IDLE_UNTIL(&rig, rig.api->admission.handshakes == 1);
     rig_settle(&rig);
-    int later = crowd_add(STALL_HELLO, 0);
+    int later = crowd_add(STALL_HANDSHAKE, 0);
     RIG_IDLE_UNTIL(&rig, recv(later, &(char){0}, 1, 0) == 1);
     ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, (uint8_t)(rest >> 8), (uint8_t)rest}, 5, 0), 5);
     ck_assert_int_eq(send(split, bytes + 6, rest, 0), (ssize_t)rest);
     RIG_IDLE_UNTIL(&rig, recv(split, &(char){0}, 1, 0) == 1);
-    crowd_add(STALL_HELLO, 0);
+    crowd_add(STALL_HANDSHAKE, 0);
     RIG_RUN_UNTIL(&rig, was_closed(split) || was_closed(later));
     ck_assert(!was_closed(later));
     crowd_leave();
@@ -206,21 +206,21 @@ END_TEST
 
 START_TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another) /* F2, F11 */
 {
-    rig.front->options.connections_max = 10;
-    rig.front->strangers.slots = 1;
+    rig.api->options.connections_max = 10;
+    rig.api->strangers.slots = 1;
     int slow = crowd_add(STALL_SILENT, 2);
-    for (int i = 0; i < 40; i++) crowd_add(STALL_HELLO, 1);
+    for (int i = 0; i < 40; i++) crowd_add(STALL_HANDSHAKE, 1);
     ck_assert(!was_closed(slow));
     served_client_open(0);
-    ck_assert_uint_gt(rig.front->strangers.count, 10); /* most of the crowd came earlier, and still waits */
+    ck_assert_uint_gt(rig.api->strangers.count, 10); /* most of the crowd came earlier, and still waits */
     crowd_leave();
 }
 END_TEST
 
 START_TEST(a_late_handshake_is_ended) /* F2 */
 {
-    rig.front->options.handshake_ns_max = 1;
-    int fd = crowd_add(STALL_HELLO, 0);
+    rig.api->options.handshake_ns_max = 1;
+    int fd = crowd_add(STALL_HANDSHAKE, 0);
     RIG_RUN_UNTIL(&rig, was_closed(fd));
     ck_assert_uint_eq(lines_with("refusals.log", "did not finish the handshake in time"), 1);
     crowd_leave();
@@ -229,23 +229,23 @@ END_TEST
 
 START_TEST(a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory) /* F2 */
 {
-    static uint8_t frames[9 + FRONT_CALLS_MAX * 15] = {0, 0, 0, 4}; /* SETTINGS, then the HEADERS of each call */
-    for (unsigned i = 0, stream = 1; i < FRONT_CALLS_MAX; i++, stream += 2)
+    static uint8_t frames[9 + API_CALLS_MAX * 15] = {0, 0, 0, 4}; /* SETTINGS, then the HEADERS of each call */
+    for (unsigned i = 0, stream = 1; i < API_CALLS_MAX; i++, stream += 2)
         memcpy(frames + 9 + 15 * i,
                (uint8_t[]){0, 0, 6, 1, 4, 0, 0, (uint8_t)(stream >> 8), (uint8_t)stream, 0x83, 0x86, 0x84, 1, 1, 'x'},
                15);
     int fd = crowd_add(STALL_PREFACE, 0);
-    rig.front->options.turn_ns_max = UINT64_MAX; /* no call is answered before all are read */
+    rig.api->options.turn_ns_max = UINT64_MAX; /* no call is answered before all are read */
     ck_assert_int_eq(send(fd, frames, sizeof frames, 0), sizeof frames);
     RIG_RUN_UNTIL(&rig, was_closed(fd));
-    ck_assert_uint_le(rig.front->pool.peak_bytes, 2 * STRANGER_BYTES_MAX);
+    ck_assert_uint_le(rig.api->pool.peak_bytes, 2 * STRANGER_BYTES_MAX);
     crowd_leave();
 }
 END_TEST
 
-/* --- rights --- */
+/* --- permissions --- */
 
-START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
+START_TEST(each_rpc_needs_exactly_its_permission_before_any_message) /* F3 */
 {
     static const char *const needs[] = {[RPC_PROPOSE] = "write",
                                         [RPC_PROPOSE_STREAM] = "write",
@@ -270,18 +270,18 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
                                         [RPC_HEALTH_WATCH] = "monitor",
                                         [RPC_REFLECTION] = "monitor",
                                         [RPC_REFLECTION_ALPHA] = "monitor"};
-    const char *granted = access_right_name(ann.rights = 1u << _i);
+    const char *granted = access_permission_name(ann.permissions = 1u << _i);
     struct client *client = client_open(&rig, 0);
     for (enum rpc rpc = 0; rpc < sizeof needs / sizeof *needs; rpc++) {
         ck_assert_msg(needs[rpc] != NULL, "add %s to this test", rpc_path(rpc));
         char sentence[64];
         struct client_call *call = &client->calls[rpc];
-        uint32_t open = rig.front->call_count;
+        uint32_t open = rig.api->call_count;
         ck_assert_int_eq(grpc_client_start(client->grpc, rpc_path(rpc), 0, NULL, 0, call, &call->call), 0);
-        RIG_RUN_UNTIL(&rig, call->ends > 0 || rig.front->call_count > open);
+        RIG_RUN_UNTIL(&rig, call->ends > 0 || rig.api->call_count > open);
         ck_assert_msg((call->ends == 0) == (strstr(needs[rpc], granted) != NULL), "%s with %s", rpc_path(rpc), granted);
         if (call->ends == 0) continue;
-        snprintf(sentence, sizeof sentence, "client ann lacks the right \"%.*s\"", (int)strcspn(needs[rpc], " "),
+        snprintf(sentence, sizeof sentence, "client ann lacks the permission \"%.*s\"", (int)strcspn(needs[rpc], " "),
                  needs[rpc]);
         ck_assert_int_eq(call->status, GRPC_PERMISSION_DENIED);
         ck_assert_ptr_nonnull(strstr(call->message, sentence));
@@ -304,7 +304,7 @@ START_TEST(the_operators_entity_needs_operate_on_every_way_in) /* F3, F7 */
         {RPC_PROPOSE_STREAM, "\x0a\x03\x0a\x01y\x0a\x0c\x0a\x01x\x21" ENTITY "\x0a\x03\x0a\x01z", 1, 3},
     };
     struct client *client = client_open(&rig, 0);
-    ann.rights = RIGHTS_ALL & ~RIGHT_OPERATE;
+    ann.permissions = PERMISSIONS_ALL & ~PERMISSION_OPERATE;
     client_call(client, 0, rpc_path(ways[_i].rpc), ways[_i].request, strlen(ways[_i].request), false);
     RIG_RUN_UNTIL(&rig, client->calls[0].ends + rig.node.asked_count > 0);
     ck_assert_uint_eq(rig.node.asked_count, ways[_i].allowed);
@@ -315,7 +315,7 @@ START_TEST(the_operators_entity_needs_operate_on_every_way_in) /* F3, F7 */
     ck_assert_str_eq(client->calls[0].outcome, "not-appended");
     ck_assert_uint_eq(lines_with("refusals.log", "operate"), 1);
 
-    ann.rights = RIGHTS_ALL;
+    ann.permissions = PERMISSIONS_ALL;
     client_call(client, 1, rpc_path(ways[_i].rpc), ways[_i].request, strlen(ways[_i].request), false);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count - rig.node.answered_count == ways[_i].all);
     fake_answer(&rig.node, ways[_i].all, 0);
@@ -346,7 +346,7 @@ END_TEST
 static void limit_ann(void)
 {
     ann = (struct access_row){.name = "ann",
-                              .limited_rights = RIGHT_READ | RIGHT_WRITE,
+                              .limited_permissions = PERMISSION_READ | PERMISSION_WRITE,
                               .limited_count = 4,
                               .limited = {"read:order", "read:stock", "work:pay", "write:order"}};
     rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
@@ -422,7 +422,7 @@ static const struct limited_request {
 static void expect_lack(const struct client_call *call, const char *permission)
 {
     char words[64];
-    snprintf(words, sizeof words, "client ann lacks the right \"%s\"", permission);
+    snprintf(words, sizeof words, "client ann lacks the permission \"%s\"", permission);
     ck_assert_msg(call->ends > 0 && call->status == GRPC_PERMISSION_DENIED, "no refusal: %s", words);
     ck_assert_msg(strstr(call->message, words) != NULL, "%s", call->message);
 }
@@ -456,9 +456,9 @@ END_TEST
 START_TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
 {
     struct client *client = client_open(&rig, 0);
-    ann.rights = RIGHTS_ALL & ~RIGHT_TAIL;
+    ann.permissions = PERMISSIONS_ALL & ~PERMISSION_TAIL;
     expect_lack(call_with_text(client, 0, RPC_WATCH, "", WATCH_COMMANDS), "tail");
-    ann.rights = RIGHT_TAIL;
+    ann.permissions = PERMISSION_TAIL;
     expect_lack(call_with_text(client, 1, RPC_WATCH, "", ""), "read");
     ck_assert_uint_eq(call_with_text(client, 2, RPC_WATCH, "", WATCH_COMMANDS)->ends, 0);
 }
@@ -486,7 +486,7 @@ START_TEST(a_narrowed_permission_reaches_open_watches_and_streams) /* F5, F10 */
 }
 END_TEST
 
-START_TEST(plain_text_has_rights_only_while_it_is_accepted) /* F4 */
+START_TEST(plain_text_has_permissions_only_while_it_is_accepted) /* F4 */
 {
     struct client *named = client_open(&rig, 0);
     tls_context_close(rig.tls);
@@ -494,18 +494,18 @@ START_TEST(plain_text_has_rights_only_while_it_is_accepted) /* F4 */
     struct client *plain = client_open(&rig, 1);
     ck_assert_int_eq(ask(plain, RPC_STATUS, NULL)->status, GRPC_UNAUTHENTICATED);
     policy.clients = TLS_ACCEPT;
-    ann.rights = 0;
+    ann.permissions = 0;
     ck_assert_int_eq(ask(plain, RPC_STATUS, NULL)->status, GRPC_OK);
-    ck_assert_ptr_nonnull(memmem(plain->calls[0].last, CLIENT_LAST_BYTES, "have all rights", 15));
+    ck_assert_ptr_nonnull(memmem(plain->calls[0].last, CLIENT_LAST_BYTES, "have all permissions", 15));
     ck_assert_int_eq(ask(named, RPC_STATUS, NULL)->status, GRPC_PERMISSION_DENIED);
     ck_assert_int_eq(rig_metric(&rig, "client_plain_connections"), 1);
-    rig.front->options.silence_ns_max = 1;
-    RIG_RUN_UNTIL(&rig, named->closed); /* a client without rights may not stay */
+    rig.api->options.silence_ns_max = 1;
+    RIG_RUN_UNTIL(&rig, named->closed); /* a client without permissions may not stay */
     ck_assert(!plain->closed);
 }
 END_TEST
 
-START_TEST(a_lost_right_ends_only_the_open_calls_that_need_it) /* F5 */
+START_TEST(a_lost_permission_ends_only_the_open_calls_that_need_it) /* F5 */
 {
     static const uint8_t one_command[] = {0x0a, 3, 0x0a, 1, 'x'};
     struct client *client = client_open(&rig, 0);
@@ -513,7 +513,7 @@ START_TEST(a_lost_right_ends_only_the_open_calls_that_need_it) /* F5 */
     client_call(client, 1, rpc_path(RPC_WATCH), "", 0, false);
     client_call(client, 2, rpc_path(RPC_PROPOSE_STREAM), one_command, sizeof one_command, true);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
-    ann.rights = RIGHT_MONITOR;
+    ann.permissions = PERMISSION_MONITOR;
     table.generation++;
     RIG_RUN_UNTIL(&rig, client->calls[1].ends + client->calls[2].ends == 2);
     ck_assert_uint_eq(client->calls[0].ends, 0);
@@ -535,7 +535,7 @@ START_TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6
     policy.context = certificates_context(&next, HOLDER_NODE, "n1");
     certificates_close(&next);
     client->deaf = true; /* so that the next call crosses the GOAWAY */
-    RIG_RUN_UNTIL(&rig, LIST_FIRST(&rig.front->connections)->pass.invalid_seconds > 0);
+    RIG_RUN_UNTIL(&rig, LIST_FIRST(&rig.api->connections)->pass.invalid_seconds > 0);
     client->deaf = false;
     ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
     ck_assert_uint_eq(client->drains, 1);
@@ -554,8 +554,8 @@ START_TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
     rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
     struct client *client = client_open(&rig, 0);
     ask(client, RPC_STATUS, NULL);
-    ck_assert_int_eq(LIST_FIRST(&rig.front->connections)->pass.renew_s, expires_s - 600);
-    LIST_FIRST(&rig.front->connections)->pass.renew_s -= 3000;
+    ck_assert_int_eq(LIST_FIRST(&rig.api->connections)->pass.renew_s, expires_s - 600);
+    LIST_FIRST(&rig.api->connections)->pass.renew_s -= 3000;
     RIG_RUN_UNTIL(&rig, client->drains == 1);
 }
 END_TEST
@@ -565,7 +565,7 @@ END_TEST
 START_TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F8 */
 {
     struct client *client = client_open(&rig, 0);
-    ann.rights = RIGHT_RECOVER;
+    ann.permissions = PERMISSION_RECOVER;
     for (int i = 0; i < 4 * AUDIT_REFUSALS_BURST; i++)
         ck_assert_int_eq(ask(client, RPC_CHANGE_MACHINE, NULL)->status, GRPC_PERMISSION_DENIED);
     ask(client, RPC_RECOVER, NULL);
@@ -581,7 +581,7 @@ START_TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
     client_call(client_open(&rig, 0), 0, rpc_path(RPC_TRANSFER), "\n\003\xff\"\n", 5, false);
     RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     client_close(&rig.clients[0]);
-    RIG_RUN_UNTIL(&rig, rig.front->call_count == 0);
+    RIG_RUN_UNTIL(&rig, rig.api->call_count == 0);
     ck_assert_uint_eq(lines_with("audit.log", "{\"target\":\"\\u00ff\\\"\\u000a\"},\"outcome\":\"CANCELLED\""), 1);
 }
 END_TEST
@@ -625,12 +625,13 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_loop_test(tests, strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0, STALLS);
-    tcase_add_test(tests, a_slot_is_given_for_a_whole_hello_and_taken_from_the_stalest_after_its_grace);
-    tcase_add_test(tests, a_hello_that_is_completed_later_buys_no_time);
+    tcase_add_test(tests, a_slot_is_given_for_a_whole_handshake_and_taken_from_the_stalest_after_its_grace);
+    tcase_add_test(tests, a_handshake_that_is_completed_later_buys_no_time);
     tcase_add_test(tests, a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another);
     tcase_add_test(tests, a_late_handshake_is_ended);
     tcase_add_test(tests, a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory);
-    tcase_add_loop_test(tests, each_rpc_needs_exactly_its_right_before_any_message, 0, __builtin_popcount(RIGHTS_ALL));
+    tcase_add_loop_test(tests, each_rpc_needs_exactly_its_permission_before_any_message, 0,
+                        __builtin_popcount(PERMISSIONS_ALL));
     tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);
     tcase_add_loop_test(tests, a_limited_permission_allows_only_its_type_or_queue, 0,
                         sizeof limited_requests / sizeof *limited_requests);
@@ -638,8 +639,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_limited_permission_needs_a_machine_of_entities);
     tcase_add_test(tests, watching_commands_and_watching_events_are_two_permissions);
     tcase_add_test(tests, a_narrowed_permission_reaches_open_watches_and_streams);
-    tcase_add_test(tests, plain_text_has_rights_only_while_it_is_accepted);
-    tcase_add_test(tests, a_lost_right_ends_only_the_open_calls_that_need_it);
+    tcase_add_test(tests, plain_text_has_permissions_only_while_it_is_accepted);
+    tcase_add_test(tests, a_lost_permission_ends_only_the_open_calls_that_need_it);
     tcase_add_test(tests, a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed);
     tcase_add_test(tests, a_client_is_asked_to_leave_before_its_certificate_expires);
     tcase_add_test(tests, a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator);
@@ -650,5 +651,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("front access", add);
+    return unit_main("api access", add);
 }

@@ -14,7 +14,7 @@
 static struct rig rig;
 static int client_port, monitor_port;
 
-/* A front with space for a single client. New connections go to its monitor port. */
+/* An API server with space for a single client. New connections go to its monitor port. */
 static void ports_set_up(void)
 {
     static char address[32];
@@ -69,9 +69,9 @@ END_TEST
 START_TEST(an_answer_without_space_is_an_error_and_never_truncated)
 {
     ports_set_up();
-    rig.front->shares.monitor.memory.bytes_max = 4096;
+    rig.api->quotas.monitor.memory.bytes_max = 4096;
     answer_has(GET("/metrics"), "HTTP/1.1 503");
-    rig.front->options.http_body_bytes_max = 1000;
+    rig.api->options.http_body_bytes_max = 1000;
     answer_has(GET("/metrics"), "HTTP/1.1 500");
     answer_has(GET("/livez"), "HTTP/1.1 200");
     rig_close(&rig);
@@ -83,8 +83,8 @@ START_TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
     static const struct overview_row rows[OVERVIEW_ROWS_MAX] = {
         {.commands = 3}, [598] = {.commands = 1}, {.commands = 2}};
     ports_set_up();
-    rig.front->node->overview = (struct overview){.rows = rows, .rows_first = 598, .rows_next = 601};
-    rig.front->history_base = 1000;
+    rig.api->node->overview = (struct overview){.rows = rows, .rows_first = 598, .rows_next = 601};
+    rig.api->history_base = 1000;
     answer_has(GET("/status.json?since=1599"), "\"first\":1599,\"next\":1601,\"commands\":[2,3],");
     answer_has(GET("/status.json?since=1601"), "\"first\":1601,\"next\":1601,\"commands\":[],");
     answer_has(GET("/status.json?since=1597"), "\"first\":1598,\"next\":1601,\"commands\":[1,2,3],");
@@ -116,7 +116,7 @@ START_TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* 
 {
     ports_set_up();
     const struct client *client = only_client_open();
-    rig.front->pool.bytes_max = rig.front->pool.bytes;
+    rig.api->pool.bytes_max = rig.api->pool.bytes;
     answer_has(GET("/metrics"), "\nlockstep_client_connections 1\n");
     ck_assert(!client->closed);
     rig_close(&rig);
@@ -125,16 +125,16 @@ END_TEST
 
 START_TEST(strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out) /* O6 */
 {
-    int fds[2 * FRONT_MONITOR_CONNECTIONS_MAX];
+    int fds[2 * API_MONITOR_CONNECTIONS_MAX];
     ports_set_up();
     for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) {
         fds[i] = rig_connect(&rig);
         ck_assert_int_eq(send(fds[i], "GET /", 5, MSG_NOSIGNAL), 5);
         rig_settle(&rig);
     }
-    ck_assert_uint_eq(rig.front->shares.monitor.used[SHARE_CONNECTIONS], FRONT_MONITOR_CONNECTIONS_MAX);
-    ck_assert_uint_eq(rig.front->pool.bytes, 0);
-    ck_assert(TAILQ_EMPTY(&rig.front->shares.idle));
+    ck_assert_uint_eq(rig.api->quotas.monitor.used[QUOTA_CONNECTIONS], API_MONITOR_CONNECTIONS_MAX);
+    ck_assert_uint_eq(rig.api->pool.bytes, 0);
+    ck_assert(TAILQ_EMPTY(&rig.api->quotas.idle));
     ck_assert(!only_client_open()->closed);
     answer_has(GET("/livez"), "HTTP/1.1 200");
     for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
@@ -144,7 +144,7 @@ END_TEST
 
 START_TEST(a_flood_from_another_host_does_not_disconnect_a_slow_probe) /* O6 */
 {
-    int fds[2 * FRONT_MONITOR_CONNECTIONS_MAX];
+    int fds[2 * API_MONITOR_CONNECTIONS_MAX];
     char answer[16] = "";
     ports_set_up();
     int probe = rig_connect(&rig);
@@ -219,5 +219,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("front_http", add);
+    return unit_main("api_http", add);
 }

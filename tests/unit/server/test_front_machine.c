@@ -159,5 +159,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("front machine", add);
+    return unit_main("api machine", add);
 }

@@ -15,7 +15,7 @@ static void begin(void)
     rig_init(&rig);
     rig_open(&rig);
     topics = topics_open(CAPACITY);
-    rig.node.status.identity.birth.cluster_id = CLUSTER_ID;
+    rig.node.status.identity.bootstrap.cluster_id = CLUSTER_ID;
     rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
 }
 
@@ -94,9 +94,9 @@ START_TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap)
         add_events(1000);
         RIG_IDLE_UNTIL(&rig, call->bytes >= rig.node.view.last * EVENT_BYTES);
     }
-    for (struct connection *c = LIST_FIRST(&rig.front->connections); c != NULL; c = LIST_NEXT(c, link))
-        ck_assert_uint_le(grpc_conn_queued_bytes(c->grpc), FRONT_CALL_SEND_BYTES_MAX);
-    RIG_IDLE_UNTIL(&rig, !watchers_serve(rig.front)); /* the loop may sleep */
+    for (struct connection *c = LIST_FIRST(&rig.api->connections); c != NULL; c = LIST_NEXT(c, link))
+        ck_assert_uint_le(grpc_conn_queued_bytes(c->grpc), API_CALL_SEND_BYTES_MAX);
+    RIG_IDLE_UNTIL(&rig, !watchers_serve(rig.api)); /* the loop may sleep */
     slow->deaf = false;
     RIG_IDLE_UNTIL(&rig, slow_call->ends == 1);
     ck_assert_int_eq(slow_call->status, GRPC_OUT_OF_RANGE);
@@ -109,10 +109,10 @@ START_TEST(watchers_share_the_budget_of_a_turn) /* W5 */
     struct client *client = client_open(&rig, 0);
     for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) watch(client, i, 1, 0, 0);
     add_events(50);
-    watchers_serve(rig.front);
-    ck_assert_uint_lt(grpc_conn_queued_bytes(LIST_FIRST(&rig.front->connections)->grpc), 2 << 20);
+    watchers_serve(rig.api);
+    ck_assert_uint_lt(grpc_conn_queued_bytes(LIST_FIRST(&rig.api->connections)->grpc), 2 << 20);
     for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) RIG_IDLE_UNTIL(&rig, client->calls[i].bytes >= 50 * EVENT_BYTES);
-    front_stop(rig.front);
+    api_stop(rig.api);
     RIG_IDLE_UNTIL(&rig, client->calls[0].ends == 1);
     ck_assert_int_eq(client->calls[0].status, GRPC_UNAVAILABLE);
 }
@@ -159,5 +159,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("front watch", add);
+    return unit_main("api watch", add);
 }

@@ -57,15 +57,15 @@ static void third_hears_only_fourth(bool only)
 }
 
 /* Remove n4, and return its handshake with the claim of a much newer configuration. */
-static struct transport_hello fourth_is_removed(void)
+static struct transport_handshake fourth_is_removed(void)
 {
-    struct transport_hello hello;
-    node_transport_hello(cluster_node(cluster, 3), &hello);
+    struct transport_handshake handshake;
+    node_transport_handshake(cluster_node(cluster, 3), &handshake);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_REMOVE, 3), 0);
     cluster_run(cluster, 3 * SECOND);
     ck_assert(!cluster_runs(cluster, 3));
-    hello.configuration_index = UINT64_C(1) << 40;
-    return hello;
+    handshake.configuration_index = UINT64_C(1) << 40;
+    return handshake;
 }
 
 static bool warns(unsigned i, const char *words)
@@ -79,20 +79,20 @@ static bool warns(unsigned i, const char *words)
 START_TEST(a_removed_name_is_refused_after_compaction_and_restart_although_the_file_has_it)
 {
     begin(4, 4);
-    struct transport_hello hello = fourth_is_removed();
+    struct transport_handshake handshake = fourth_is_removed();
     propose_some(cluster, 400);
     restart(0);
     set_isolated(true);
     ck_assert_uint_gt(status_of(cluster, 0).raft.base_index, status_of(cluster, 0).configuration_index);
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
-    hello.member_id = 0x999;
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EDENIED);
+    handshake.member_id = 0x999;
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EDENIED);
     ck_assert_ptr_nonnull(strstr(reason, "n4 was removed"));
-    hello.member_id = status_of(cluster, 1).identity.member_id;
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EFOREIGN);
-    hello.member_id = 0x999;
-    snprintf(hello.name, sizeof hello.name, "n9");
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
+    handshake.member_id = status_of(cluster, 1).identity.member_id;
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EFOREIGN);
+    handshake.member_id = 0x999;
+    snprintf(handshake.name, sizeof handshake.name, "n9");
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EDENIED);
     cluster_close(cluster);
 }
 END_TEST
@@ -100,76 +100,79 @@ END_TEST
 START_TEST(recover_removes_the_other_names)
 {
     begin(3, 3);
-    struct transport_hello hello;
-    node_transport_hello(cluster_node(cluster, 1), &hello);
+    struct transport_handshake handshake;
+    node_transport_handshake(cluster_node(cluster, 1), &handshake);
     for (unsigned i = 0; i < 3; i++) cluster_kill(cluster, i);
     ck_assert_int_eq(cluster_recover(cluster, 0), 0);
     restart(0);
     ck_assert_uint_eq(leader_of(cluster), 0);
-    hello.cluster_id = node_cluster_id(cluster_node(cluster, 0));
-    hello.configuration_index = UINT64_MAX;
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
+    handshake.cluster_id = node_cluster_id(cluster_node(cluster, 0));
+    handshake.configuration_index = UINT64_MAX;
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EDENIED);
     cluster_close(cluster);
 }
 END_TEST
 
-static unsigned answers_to_guest;
+static unsigned answers_to_provisional;
 
 static void count_answers(void *context, unsigned from, unsigned to, const struct transport_send *send)
 {
     (void)context, (void)from;
-    bool has_record = send->type == MESSAGE_BIRTH && send->more_bytes > 0;
-    answers_to_guest +=
+    bool has_record = send->type == MESSAGE_BOOTSTRAP && send->more_bytes > 0;
+    answers_to_provisional +=
         to == 3 && (has_record || send->type == MESSAGE_FORWARD_REPLY || send->type == MESSAGE_FETCH_REPLY);
 }
 
-static int says_gone(void *context, unsigned *peer, const struct transport_hello *hello,
+static int says_gone(void *context, unsigned *peer, const struct transport_handshake *handshake,
                      char why[TRANSPORT_REASON_BYTES_MAX])
 {
-    (void)context, (void)hello, (void)why;
+    (void)context, (void)handshake, (void)why;
     return *peer == RAFT_MEMBERS_MAX ? LOCKSTEP_EGONE : 0;
 }
 
-START_TEST(a_guest_may_only_lead_and_only_while_no_member_does)
+START_TEST(a_provisional_peer_may_only_lead_and_only_while_no_member_does)
 {
     begin(4, 4);
-    const struct transport_hello hello = fourth_is_removed(); /* the birth record names its id */
+    const struct transport_handshake handshake = fourth_is_removed(); /* the bootstrap record names its id */
     cluster_trust(cluster, 0, "n44, n4");
     restart(0);
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EUNAVAILABLE);
     cluster_run(cluster, 3 * SECOND);
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EUNAVAILABLE);
     set_isolated(true);
-    struct transport *guest = stranger_attach(cluster, 3, &hello);
+    struct transport *provisional = stranger_attach(cluster, 3, &handshake);
     sim_net_watch_set(cluster_net(cluster), &(struct sim_net_watch){.sent = count_answers});
     const uint8_t ask[8] = {1}, forward[56] = {1, [8] = 1};
     const struct fetch_request fetch = {.index = 1};
-    struct raft_message beat = {
-        .type = RAFT_HEARTBEAT, .from = hello.member_id, .to = status_of(cluster, 0).identity.member_id, .term = 50};
+    struct raft_message beat = {.type = RAFT_HEARTBEAT,
+                                .from = handshake.member_id,
+                                .to = status_of(cluster, 0).identity.member_id,
+                                .term = 50};
     const struct transport_send sends[] = {{.type = MESSAGE_RAFT, .raft = &beat},
-                                           {.type = MESSAGE_BIRTH, .body = ask, .body_bytes = sizeof ask},
+                                           {.type = MESSAGE_BOOTSTRAP, .body = ask, .body_bytes = sizeof ask},
                                            {.type = MESSAGE_FORWARD, .body = forward, .body_bytes = sizeof forward},
                                            {.type = MESSAGE_FETCH, .body = &fetch, .body_bytes = sizeof fetch}};
-    for (size_t i = 0; i < 4; i++) ck_assert_int_eq(guest->ops->send(guest, &sends[i]), 0);
+    for (size_t i = 0; i < 4; i++) ck_assert_int_eq(provisional->ops->send(provisional, &sends[i]), 0);
     cluster_run(cluster, SECOND);
     ck_assert_uint_eq(status_of(cluster, 0).raft.term, 50);
-    ck_assert_uint_eq(answers_to_guest, 0);
+    ck_assert_uint_eq(answers_to_provisional, 0);
     ck_assert_uint_eq(status_of(cluster, 0).counters.frames_refused, 0); /* the requests were well-formed */
 
-    static const struct transport_owner liar = {.wake = stranger_wake, .ring = stranger_ring, .hello_check = says_gone};
+    static const struct transport_owner liar = {
+        .wake = stranger_wake, .ring = stranger_ring, .handshake_check = says_gone};
     sim_net_detach(cluster_net(cluster), 3);
-    guest = sim_net_attach(cluster_net(cluster), 3, &liar, &hello);
+    provisional = sim_net_attach(cluster_net(cluster), 3, &liar, &handshake);
     for (unsigned k = 0; k < 30; k++) {
-        (void)guest->ops->send(guest, &sends[1]);
+        (void)provisional->ops->send(provisional, &sends[1]);
         cluster_run(cluster, 100 * CLUSTER_MS);
     }
     ck_assert(cluster_runs(cluster, 0) && !node_removal_is_known(cluster_node(cluster, 0)));
 
     sim_net_detach(cluster_net(cluster), 3);
-    guest = stranger_attach(cluster, 3, &hello);
+    provisional = stranger_attach(cluster, 3, &handshake);
     set_isolated(false);
     beat.term = 100;
-    ck_assert_int_eq(guest->ops->send(guest, &sends[0]), LOCKSTEP_EUNREACHABLE);
+    ck_assert_int_eq(provisional->ops->send(provisional, &sends[0]), LOCKSTEP_EUNREACHABLE);
     sim_net_detach(cluster_net(cluster), 3);
     cluster_close(cluster);
 }
@@ -178,21 +181,21 @@ END_TEST
 START_TEST(only_a_member_confirms_a_name)
 {
     begin(3, 3);
-    struct transport_hello hello;
-    node_transport_hello(cluster_node(cluster, 1), &hello);
+    struct transport_handshake handshake;
+    node_transport_handshake(cluster_node(cluster, 1), &handshake);
     set_isolated(true);
     struct node *node = cluster_node(cluster, 0);
     struct storage_configuration forged = *node_configuration(node);
-    hello.member_id = hello.configuration_index = forged.index = 4711;
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), 0); /* a guest that calls itself n2 */
+    handshake.member_id = handshake.configuration_index = forged.index = 4711;
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), 0); /* a provisional peer that calls itself n2 */
     snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
-    const raft_member senders[] = {hello.member_id++, node_peer_at(node, 2)->id};
-    snprintf(hello.name, sizeof hello.name, "n9");
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
+    const raft_member senders[] = {handshake.member_id++, node_peer_at(node, 2)->id};
+    snprintf(handshake.name, sizeof handshake.name, "n9");
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EDENIED);
     for (unsigned i = 0; i < 2; i++) {
         const struct transport_message message = {.peer = node_peer_of(node, senders[i]), .member_id = senders[i]};
         node_peers_vouch(node, &message, &forged);
-        ck_assert_int_eq(greet(cluster, 0, &hello, reason), i == 0 ? LOCKSTEP_EDENIED : 0);
+        ck_assert_int_eq(greet(cluster, 0, &handshake, reason), i == 0 ? LOCKSTEP_EDENIED : 0);
     }
     cluster_close(cluster);
 }
@@ -264,18 +267,18 @@ START_TEST(a_name_that_came_back_leads_a_node_that_missed_it) /* 0: replaced; el
 }
 END_TEST
 
-/* A member confirms n9, and then n9 says hello. Returns the answer to that hello. */
+/* A member confirms n9, and then n9 sends a handshake. Returns the answer to that handshake. */
 static int greet_after_vouch(unsigned member, const struct storage_configuration *forged)
 {
     struct node *node = cluster_node(cluster, 0);
-    struct transport_hello hello;
-    node_transport_hello(cluster_node(cluster, 1), &hello);
-    snprintf(hello.name, sizeof hello.name, "n9");
-    hello.member_id = hello.configuration_index = 4711;
+    struct transport_handshake handshake;
+    node_transport_handshake(cluster_node(cluster, 1), &handshake);
+    snprintf(handshake.name, sizeof handshake.name, "n9");
+    handshake.member_id = handshake.configuration_index = 4711;
     if (forged != NULL)
         node_peers_vouch(node, &(struct transport_message){.peer = member, .member_id = node_peer_at(node, member)->id},
                          forged);
-    return greet(cluster, 0, &hello, reason);
+    return greet(cluster, 0, &handshake, reason);
 }
 
 START_TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads)
@@ -285,11 +288,11 @@ START_TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads
     forged.index = 4711;
     snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
     set_isolated(true);
-    ck_assert_int_eq(greet_after_vouch(2, &forged), LOCKSTEP_EDENIED); /* this hello opens the claim */
-    struct storage_configuration other_life = forged, other_cluster = forged;
-    other_life.configuration.life = UINT32_MAX;
+    ck_assert_int_eq(greet_after_vouch(2, &forged), LOCKSTEP_EDENIED); /* this handshake opens the claim */
+    struct storage_configuration other_incarnation = forged, other_cluster = forged;
+    other_incarnation.configuration.incarnation = UINT32_MAX;
     other_cluster.configuration.cluster_id++;
-    ck_assert_int_eq(greet_after_vouch(2, &other_life), LOCKSTEP_EDENIED);
+    ck_assert_int_eq(greet_after_vouch(2, &other_incarnation), LOCKSTEP_EDENIED);
     ck_assert_int_eq(greet_after_vouch(2, &other_cluster), LOCKSTEP_EDENIED);
     ck_assert_int_eq(greet_after_vouch(2, &forged), 0);
     set_isolated(false);
@@ -328,7 +331,7 @@ START_TEST(at_level_memory_a_leader_that_the_file_lacks_replaces_a_node) /* 1: t
     restart(0);
     cluster_run(cluster, 10 * SECOND);
     ck_assert_uint_eq(leader_of(cluster), 3);
-    ck_assert(status_of(cluster, 0).born);
+    ck_assert(status_of(cluster, 0).operational);
     cluster_close(cluster);
 }
 END_TEST
@@ -345,15 +348,15 @@ static void first_is_left_alone(void)
 START_TEST(a_removed_name_stays_removed_after_the_host_went_down)
 {
     begin_at(DURABILITY_LEVEL_MEMORY, 4, 4);
-    struct transport_hello hello = fourth_is_removed();
+    struct transport_handshake handshake = fourth_is_removed();
     first_is_left_alone();
     node_peer_names_leader(cluster_node(cluster, 0), 3, "n4");
-    for (unsigned i = 0; i < 2; i++, hello.cluster_id = 0) {
-        ck_assert_int_ne(greet(cluster, 0, &hello, reason), 0);
+    for (unsigned i = 0; i < 2; i++, handshake.cluster_id = 0) {
+        ck_assert_int_ne(greet(cluster, 0, &handshake, reason), 0);
         ck_assert_ptr_nonnull(strstr(reason, "n4 was removed"));
     }
     node_peer_names_leader(cluster_node(cluster, 0), 1, "n4"); /* the name was admitted again */
-    ck_assert_int_eq(greet(cluster, 0, &hello, reason), 0);
+    ck_assert_int_eq(greet(cluster, 0, &handshake, reason), 0);
     cluster_close(cluster);
 }
 END_TEST
@@ -361,17 +364,17 @@ END_TEST
 START_TEST(a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log)
 {
     begin_at(DURABILITY_LEVEL_MEMORY, 4, 3);
-    struct birth_record record = status_of(cluster, 0).identity.birth;
+    struct bootstrap_record record = status_of(cluster, 0).identity.bootstrap;
     first_is_left_alone();
     struct node *node = cluster_node(cluster, 0);
     record.configuration.members[0].id = node->identity.member_id;
     for (unsigned has_secret = 0; has_secret < 2; has_secret++) {
-        uint8_t complete[8 + BIRTH_RECORD_BYTES_MAX] = {5};
+        uint8_t complete[8 + BOOTSTRAP_RECORD_BYTES_MAX] = {5};
         record.configuration.constants.secret[0] ^= 1;
-        const uint32_t bytes = birth_record_write(&record, complete + 8);
+        const uint32_t bytes = bootstrap_record_write(&record, complete + 8);
         memcpy(complete + 4, &bytes, sizeof bytes);
-        node_birth_message(node, &(struct transport_message){.peer = 3, .body = complete, .body_bytes = 8 + bytes});
-        ck_assert(node_birth_is_again(node) == !has_secret);
+        node_bootstrap_message(node, &(struct transport_message){.peer = 3, .body = complete, .body_bytes = 8 + bytes});
+        ck_assert(node_bootstrap_is_again(node) == !has_secret);
     }
     cluster_close(cluster);
 }
@@ -381,7 +384,7 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, a_removed_name_is_refused_after_compaction_and_restart_although_the_file_has_it);
     tcase_add_test(tests, recover_removes_the_other_names);
-    tcase_add_test(tests, a_guest_may_only_lead_and_only_while_no_member_does);
+    tcase_add_test(tests, a_provisional_peer_may_only_lead_and_only_while_no_member_does);
     tcase_add_test(tests, only_a_member_confirms_a_name);
     tcase_add_test(tests, a_node_that_is_being_added_cannot_end_the_leader_by_its_answer);
     tcase_add_loop_test(tests, a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back, 0, 2);
@@ -395,5 +398,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("guests", add);
+    return unit_main("provisional peers", add);
 }

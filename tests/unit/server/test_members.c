@@ -9,12 +9,12 @@
 
 enum { COMPACT_AFTER_BYTES = 20000 };
 
-START_TEST(new_node_waits_and_tries_no_birth) /* I2 */
+START_TEST(new_node_waits_and_tries_no_bootstrap) /* I2 */
 {
     struct cluster *cluster = start(4, 3, 1);
     cluster_run(cluster, 2 * SECOND);
     struct node_status status = status_of(cluster, 3);
-    ck_assert(!status.born);
+    ck_assert(!status.operational);
     ck_assert_ptr_nonnull(strstr(status.not_ready, "lockstep member add n4 --client n4:1 --peer 3:2"));
     ck_assert_str_eq(status.warnings[0], status.not_ready); /* `status` shows the hint */
     ck_assert_uint_eq(role_of(cluster, 3), 0);
@@ -84,10 +84,10 @@ START_TEST(a_learner_that_goes_on_alone_leads_while_members_are_added) /* the le
                                           .learner = true,
                                           .timeout_ns = 60 * SECOND};
     ck_assert_int_ge(cluster_change(cluster, leader_of(cluster), &request), 0);
-    for (unsigned k = 0; k < 10000 && !status_of(cluster, 3).born; k++) cluster_run(cluster, CLUSTER_MS / 10);
+    for (unsigned k = 0; k < 10000 && !status_of(cluster, 3).operational; k++) cluster_run(cluster, CLUSTER_MS / 10);
     const struct node_status learner = status_of(cluster, 3);
     const uint64_t cluster_id = node_cluster_id(cluster_node(cluster, 3));
-    ck_assert(learner.born);
+    ck_assert(learner.operational);
     ck_assert_uint_lt(learner.raft.last_index + 10, learner.identity.joined.index);
     for (unsigned i = 0; i < 4; i++) cluster_crash(cluster, i);
     for (unsigned i = 0; i < 3; i++) cluster_wipe(cluster, i);
@@ -237,7 +237,7 @@ START_TEST(wiped_node_is_replaced_under_its_name) /* I2, T52 */
     cluster_wipe(cluster, victim);
     ck_assert(cluster_start(cluster, victim));
     cluster_run(cluster, SECOND);
-    ck_assert(!status_of(cluster, victim).born);
+    ck_assert(!status_of(cluster, victim).operational);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_REPLACE, victim), 0);
     propose_some(cluster, 20);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
@@ -534,40 +534,40 @@ END_TEST
 
 /* --- a stranger on the network sends arbitrary messages --- */
 
-START_TEST(birth_messages_of_any_bytes_change_nothing) /* I2: outside data is checked, then used */
+START_TEST(bootstrap_messages_of_any_bytes_change_nothing) /* I2: outside data is checked, then used */
 {
     struct cluster *cluster = start(4, 3, 19);
     struct random *random = cluster_random(cluster);
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     propose_some(cluster, 5);
     /* The stranger uses n3's name with a new directory. The members refuse the connection; the waiting n4 accepts. */
     cluster_crash(cluster, 2);
-    node_transport_hello(cluster_node(cluster, 3), &hello);
-    hello.member_id = 0x5717;
-    snprintf(hello.name, sizeof hello.name, "n3");
-    struct transport *stranger = stranger_attach(cluster, 2, &hello);
-    struct birth_record record = {.cluster_id = 9,
-                                  .configuration = {.level = DURABILITY_LEVEL_FSYNC, .member_count = 1}};
+    node_transport_handshake(cluster_node(cluster, 3), &handshake);
+    handshake.member_id = 0x5717;
+    snprintf(handshake.name, sizeof handshake.name, "n3");
+    struct transport *stranger = stranger_attach(cluster, 2, &handshake);
+    struct bootstrap_record record = {.cluster_id = 9,
+                                      .configuration = {.level = DURABILITY_LEVEL_FSYNC, .member_count = 1}};
     struct configuration_member *member = &record.configuration.members[0];
     *member = (struct configuration_member){
         .id = 0x5717, .role = CONFIGURATION_VOTER, .name = "n3", .client = "c", .peer = "p"};
     snprintf(record.cluster, sizeof record.cluster, "test");
     snprintf(record.machine, sizeof record.machine, "witness");
     for (unsigned k = 0; k < 2000; k++) {
-        uint8_t bytes[8 + BIRTH_RECORD_BYTES_MAX + 64] = {(uint8_t)random_between(random, 0, 8)};
-        uint32_t count = birth_record_write(&record, bytes + 8);
+        uint8_t bytes[8 + BOOTSTRAP_RECORD_BYTES_MAX + 64] = {(uint8_t)random_between(random, 0, 8)};
+        uint32_t count = bootstrap_record_write(&record, bytes + 8);
         memcpy(bytes + 4, &count, sizeof count);
         count += 8 + (uint32_t)random_below(random, 64);
         for (uint64_t flips = random_below(random, 4); flips > 0; flips--)
             bytes[random_below(random, count)] ^= (uint8_t)(1 << random_below(random, 8));
         unsigned length = random_chance(random, 1, 3) ? (unsigned)random_below(random, count + 1) : count;
         const struct transport_send send = {
-            .peer = k % 2 == 0 ? 0 : 3, .type = MESSAGE_BIRTH, .body = bytes, .body_bytes = length};
+            .peer = k % 2 == 0 ? 0 : 3, .type = MESSAGE_BOOTSTRAP, .body = bytes, .body_bytes = length};
         (void)stranger->ops->send(stranger, &send);
         if (k % 16 == 0) cluster_run(cluster, CLUSTER_MS);
     }
     cluster_run(cluster, SECOND);
-    ck_assert(!status_of(cluster, 3).born);
+    ck_assert(!status_of(cluster, 3).operational);
     ck_assert_uint_gt(status_of(cluster, 3).counters.frames_refused, 0);
     sim_net_detach(cluster_net(cluster), 2);
     ck_assert(cluster_start(cluster, 2));
@@ -578,7 +578,7 @@ START_TEST(birth_messages_of_any_bytes_change_nothing) /* I2: outside data is ch
 }
 END_TEST
 
-START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
+START_TEST(handshake_of_nobody_and_of_too_many_takes_no_members_place)
 {
     struct cluster *cluster = start(4, 3, 20);
     for (unsigned i = 0; i < 9; i++)
@@ -586,16 +586,16 @@ START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
     cluster_run(cluster, 3 * SECOND);
     for (unsigned i = 0; i < 3; i++) {
         struct transport_owner owner = node_transport_owner(cluster_node(cluster, i));
-        struct transport_hello hello;
-        node_transport_hello(cluster_node(cluster, i), &hello);
-        hello.configuration_index = UINT64_MAX; /* claims a newer configuration than any member has */
+        struct transport_handshake handshake;
+        node_transport_handshake(cluster_node(cluster, i), &handshake);
+        handshake.configuration_index = UINT64_MAX; /* claims a newer configuration than any member has */
         for (unsigned k = 0; k < 40; k++) {
             char reason[TRANSPORT_REASON_BYTES_MAX];
             unsigned peer = RAFT_MEMBERS_MAX;
-            hello.member_id = 0x9000 + k;
-            snprintf(hello.name, sizeof hello.name, "n%u", 5 + k % 4);
-            if (k == 0) hello.name[0] = 0;
-            int rc = owner.hello_check(owner.context, &peer, &hello, reason);
+            handshake.member_id = 0x9000 + k;
+            snprintf(handshake.name, sizeof handshake.name, "n%u", 5 + k % 4);
+            if (k == 0) handshake.name[0] = 0;
+            int rc = owner.handshake_check(owner.context, &peer, &handshake, reason);
             ck_assert_int_eq(rc, k == 0 ? LOCKSTEP_EINVAL : 0); /* each replaces an unreachable stranger */
         }
     }
@@ -616,9 +616,9 @@ END_TEST
 START_TEST(a_stranger_is_told_nothing_and_gets_no_members_connection) /* I1 */
 {
     struct cluster *cluster = start(3, 3, 41);
-    struct transport_hello known, hello;
+    struct transport_handshake known, handshake;
     char reason[TRANSPORT_REASON_BYTES_MAX], id[17];
-    node_transport_hello(cluster_node(cluster, 1), &known);
+    node_transport_handshake(cluster_node(cluster, 1), &known);
     snprintf(id, sizeof id, "%016" PRIx64, known.cluster_id);
     const struct {
         const char *name;
@@ -629,16 +629,16 @@ START_TEST(a_stranger_is_told_nothing_and_gets_no_members_connection) /* I1 */
         {"n2", 0, 77, LOCKSTEP_EEXIST},                               /* knows a member's name */
         {"n9", 0, 77, LOCKSTEP_ENOTFOUND},                            /* waits to be admitted */
         {"n2", known.cluster_id + 1, 77, LOCKSTEP_EFOREIGN},          /* guesses the cluster id */
-        {"n2", 0, known.member_id, LOCKSTEP_EFOREIGN},                /* learned the member's id before the birth */
+        {"n2", 0, known.member_id, LOCKSTEP_EFOREIGN},                /* learned the member's id before the bootstrap */
         {"n\"2", known.cluster_id, known.member_id, LOCKSTEP_EINVAL}, /* tries to inject a quote into the metrics */
     };
     for (int way = 0; way < 2; way++) { /* first with n2 running, then with n2 down */
         for (size_t k = 0; k < sizeof strangers / sizeof strangers[0]; k++) {
-            hello = known;
-            hello.cluster_id = strangers[k].cluster_id;
-            hello.member_id = strangers[k].member_id;
-            snprintf(hello.name, sizeof hello.name, "%s", strangers[k].name);
-            ck_assert_int_eq(greet(cluster, 0, &hello, reason), strangers[k].rc);
+            handshake = known;
+            handshake.cluster_id = strangers[k].cluster_id;
+            handshake.member_id = strangers[k].member_id;
+            snprintf(handshake.name, sizeof handshake.name, "%s", strangers[k].name);
+            ck_assert_int_eq(greet(cluster, 0, &handshake, reason), strangers[k].rc);
             ck_assert_ptr_null(strstr(reason, "n1"));
             ck_assert_ptr_null(strstr(reason, id));
         }
@@ -654,17 +654,17 @@ END_TEST
 START_TEST(who_names_no_cluster_may_ask_for_its_record_and_nothing_else) /* I1 */
 {
     struct cluster *cluster = start(3, 3, 43);
-    struct transport_hello hello;
-    node_transport_hello(cluster_node(cluster, 1), &hello);
-    hello.cluster_id = 0; /* the stranger knows only n2's id; n1 has not met n2 since restarting */
+    struct transport_handshake handshake;
+    node_transport_handshake(cluster_node(cluster, 1), &handshake);
+    handshake.cluster_id = 0; /* the stranger knows only n2's id; n1 has not met n2 since restarting */
     cluster_crash(cluster, 1);
     cluster_crash(cluster, 0);
     ck_assert(cluster_start(cluster, 0));
     cluster_run(cluster, 2 * SECOND);
-    struct transport *stranger = stranger_attach(cluster, 1, &hello);
+    struct transport *stranger = stranger_attach(cluster, 1, &handshake);
     struct node_status before = status_of(cluster, 0);
     const struct raft_message message = {.type = RAFT_APPEND_ENTRIES_RESPONSE,
-                                         .from = hello.member_id,
+                                         .from = handshake.member_id,
                                          .to = before.identity.member_id,
                                          .term = before.raft.term + 5};
     const struct transport_send send = {.peer = 0, .type = MESSAGE_RAFT, .raft = &message};
@@ -694,7 +694,7 @@ START_TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_re
     struct node_status status = status_of(cluster, lonely);
     ck_assert_uint_gt(status.configuration_index, status.raft.commit); /* the addition of n4 is not committed */
     cluster_run(cluster, SECOND);
-    ck_assert(!status_of(cluster, 3).born);
+    ck_assert(!status_of(cluster, 3).operational);
     for (int way = 0; way < 2; way++) sim_net_partition(cluster_net(cluster), way ? lonely : 3, way ? 3 : lonely, true);
     cluster_crash(cluster, lonely);
     ck_assert(cluster_start(cluster, lonely));
@@ -713,7 +713,7 @@ START_TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_re
     status = status_of(cluster, lonely);
     ck_assert_uint_eq(leader_of(cluster), lonely);
     ck_assert_uint_eq(status.raft.peer_count, 2);
-    ck_assert(!status_of(cluster, 3).born);
+    ck_assert(!status_of(cluster, 3).operational);
     cluster_close(cluster);
 }
 END_TEST
@@ -928,7 +928,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, new_node_waits_and_tries_no_birth);
+    tcase_add_test(tests, new_node_waits_and_tries_no_bootstrap);
     tcase_add_test(tests, added_node_learns_catches_up_and_votes);
     tcase_add_test(tests, learner_holds_the_log_and_counts_for_nothing);
     tcase_add_test(tests, a_learner_that_goes_on_alone_leads_while_members_are_added);
@@ -951,8 +951,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, change_in_a_partition_loses_nothing_that_was_acknowledged);
     tcase_add_test(tests, member_that_slept_behind_a_compacted_log_goes_by_the_members_of_the_snapshot);
     tcase_add_test(tests, newcomer_after_a_compacted_log_gets_the_members_with_the_snapshot);
-    tcase_add_test(tests, birth_messages_of_any_bytes_change_nothing);
-    tcase_add_test(tests, hello_of_nobody_and_of_too_many_takes_no_members_place);
+    tcase_add_test(tests, bootstrap_messages_of_any_bytes_change_nothing);
+    tcase_add_test(tests, handshake_of_nobody_and_of_too_many_takes_no_members_place);
     tcase_add_test(tests, a_stranger_is_told_nothing_and_gets_no_members_connection);
     tcase_add_test(tests, who_names_no_cluster_may_ask_for_its_record_and_nothing_else);
     tcase_add_test(tests, uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_restart);

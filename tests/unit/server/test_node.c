@@ -291,7 +291,7 @@ START_TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
 }
 END_TEST
 
-START_TEST(a_leader_that_cannot_read_its_log_names_the_entry_and_goes) /* J7: no leading with a damaged log */
+START_TEST(a_leader_that_cannot_read_its_log_names_the_entry_and_goes) /* J7: no leading with a corrupt log */
 {
     struct cluster *cluster = nodes_start(
         &(struct cluster_options){.nodes = 3, .seed = unit_seed(12), .ring_bytes = 1 << 20, .payload_bytes = 4000});
@@ -300,19 +300,19 @@ START_TEST(a_leader_that_cannot_read_its_log_names_the_entry_and_goes) /* J7: no
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     struct node_status status;
     node_status_read(cluster_node(cluster, lagging), &status);
-    raft_index damaged = status.raft.last_index + 2; /* the second entry that the lagging node will miss */
+    raft_index corrupt = status.raft.last_index + 2; /* the second entry that the lagging node will miss */
     cluster_crash(cluster, lagging);
     for (unsigned k = 0; k < 1500; k++) {
         cluster_propose(cluster, leader, false);
         if (k % 4 == 3) cluster_run(cluster, CLUSTER_MS);
     }
     cluster_run(cluster, SECOND);
-    cluster_damage(cluster, leader, damaged);
+    cluster_corrupt(cluster, leader, corrupt);
     ck_assert(cluster_start(cluster, lagging));
     cluster_run(cluster, 5 * SECOND);
     ck_assert(!cluster_runs(cluster, leader));
     char name[32];
-    snprintf(name, sizeof name, "entry %llu of the log", (unsigned long long)damaged);
+    snprintf(name, sizeof name, "entry %llu of the log", (unsigned long long)corrupt);
     ck_assert_msg(strstr(cluster_why(cluster), name) != NULL, "%s", cluster_why(cluster));
     ck_assert(cluster_run_until_level(cluster, 20 * SECOND)); /* the third node has the entry */
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), 1504);
@@ -753,7 +753,7 @@ START_TEST(a_leader_that_stops_before_its_term_is_established_hands_over_once_it
         for (unsigned i = 0; i < 3; i++) {
             struct node_status status;
             node_status_read(cluster_node(cluster, i), &status);
-            if (status.born && status.raft.role == RAFT_LEADER && !status.raft.writable) leader = i;
+            if (status.operational && status.raft.role == RAFT_LEADER && !status.raft.writable) leader = i;
         }
     }
     ck_assert_uint_lt(leader, 3);

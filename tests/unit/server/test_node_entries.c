@@ -29,12 +29,12 @@ static struct ring *no_ring(void *context)
 }
 
 /* Accept any peer. A peer's number is its endpoint in the simulated network. */
-static int any_hello(void *context, unsigned *peer, const struct transport_hello *hello,
-                     char reason[TRANSPORT_REASON_BYTES_MAX])
+static int any_handshake(void *context, unsigned *peer, const struct transport_handshake *handshake,
+                         char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     (void)context;
     (void)reason;
-    *peer = (unsigned)(hello->name[1] - '1');
+    *peer = (unsigned)(handshake->name[1] - '1');
     return 0;
 }
 
@@ -61,11 +61,11 @@ static struct asker *ask_as_a_member(uint64_t seed, uint64_t snapshot_after_byte
         cluster_run(a->cluster, CLUSTER_MS);
     }
     ck_assert(cluster_run_until_level(a->cluster, 10 * SECOND));
-    struct transport_hello hello;
-    node_transport_hello(cluster_node(a->cluster, ASKER), &hello);
+    struct transport_handshake handshake;
+    node_transport_handshake(cluster_node(a->cluster, ASKER), &handshake);
     cluster_crash(a->cluster, ASKER);
-    static const struct transport_owner owner = {.wake = no_wake, .ring = no_ring, .hello_check = any_hello};
-    a->transport = sim_net_attach(cluster_net(a->cluster), ASKER, &owner, &hello);
+    static const struct transport_owner owner = {.wake = no_wake, .ring = no_ring, .handshake_check = any_handshake};
+    a->transport = sim_net_attach(cluster_net(a->cluster), ASKER, &owner, &handshake);
     return a;
 }
 
@@ -235,7 +235,7 @@ START_TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
 END_TEST
 
 /* A follower skips an entry if index and term match its own entry. Here the next entry would then break the chain. */
-START_TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_damage)
+START_TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_corruption)
 {
     struct asker *a = ask_as_a_member(4, 0);
     struct node_status status;
@@ -438,7 +438,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning);
     tcase_add_test(tests, file_is_given_only_where_files_may_travel);
     tcase_add_test(tests, request_to_a_silent_member_is_repeated_after_growing_pauses);
-    tcase_add_test(tests, leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_damage);
+    tcase_add_test(tests, leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_corruption);
     tcase_add_test(tests, load_begins_as_soon_as_the_core_asks_for_it);
     tcase_add_test(tests, load_that_found_another_one_running_is_asked_for_again);
     tcase_add_test(tests, forwarded_request_that_says_more_than_is_known_here_is_refused);

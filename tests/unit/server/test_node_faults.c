@@ -375,7 +375,7 @@ START_TEST(member_that_is_lost_after_the_command_is_waited_for) /* X5 */
 }
 END_TEST
 
-/* The old life may have skipped or answered the command; the survivor cannot know. */
+/* The old incarnation may have skipped or answered the command; the survivor cannot know. */
 START_TEST(survivor_whose_log_ends_before_the_machine_change_waits_for_the_operator) /* X5 */
 {
     begin();
@@ -532,11 +532,11 @@ START_TEST(operator_may_skip_when_the_other_voters_never_reach_the_command) /* X
 }
 END_TEST
 
-START_TEST(machine_that_starts_again_and_meets_a_damaged_entry_gets_it_back_at_the_next_start) /* J7 */
+START_TEST(machine_that_starts_again_and_meets_a_corrupt_entry_gets_it_back_at_the_next_start) /* J7 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     fill_log();
-    cluster_damage(cluster, follower, 2);
+    cluster_corrupt(cluster, follower, 2);
     cluster_machine_kill(cluster, follower);
     run_until(!cluster_runs(cluster, follower), SECOND);
     expect_words(cluster_why(cluster), "entry 2; start the node again");
@@ -861,7 +861,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_until_the_skip);
     tcase_add_test(tests, leader_whose_machine_does_not_start_gives_way_to_a_voter_that_is_halted_at_the_command);
     tcase_add_test(tests, operator_may_skip_when_the_other_voters_never_reach_the_command);
-    tcase_add_test(tests, machine_that_starts_again_and_meets_a_damaged_entry_gets_it_back_at_the_next_start);
+    tcase_add_test(tests, machine_that_starts_again_and_meets_a_corrupt_entry_gets_it_back_at_the_next_start);
     tcase_add_test(tests, halted_leader_gives_no_read_index);
     tcase_add_loop_test(tests, repaired_version_takes_over_within_the_entry, 0, 2);
     tcase_add_loop_test(tests, bad_release_is_replaced_under_load_without_a_further_skip, 0, 4);

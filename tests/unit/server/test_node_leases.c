@@ -193,7 +193,7 @@ START_TEST(a_lease_holds_though_its_voters_start_with_a_shorter_timeout)
 END_TEST
 
 /* Node 3 refuses node 1, and says so. */
-static void expect_no_birth(struct cluster_options options, const char *why)
+static void expect_no_bootstrap(struct cluster_options options, const char *why)
 {
     options.nodes = 3;
     options.seed = unit_seed(3);
@@ -201,21 +201,22 @@ static void expect_no_birth(struct cluster_options options, const char *why)
     cluster_run(cluster, 2 * SECOND);
     struct node_status status;
     node_status_read(cluster_node(cluster, 0), &status);
-    ck_assert(!status.born);
+    ck_assert(!status.operational);
     ck_assert_msg(strstr(status.members[2].note, why) != NULL, "%s", status.members[2].note);
     cluster_close(cluster);
 }
 
 START_TEST(nodes_that_differ_in_lease_reads_refuse_each_other)
 {
-    expect_no_birth((struct cluster_options){.lease_reads = 3}, "n1 has raft.lease_reads on, the other node has not");
+    expect_no_bootstrap((struct cluster_options){.lease_reads = 3},
+                        "n1 has raft.lease_reads on, the other node has not");
 }
 END_TEST
 
 START_TEST(with_leases_nodes_that_differ_in_their_election_timeout_refuse_each_other)
 {
-    expect_no_birth((struct cluster_options){.lease_reads = ALL, .longer_timeouts = 4},
-                    "n1 has an election timeout of 300 ms, the other node has not");
+    expect_no_bootstrap((struct cluster_options){.lease_reads = ALL, .longer_timeouts = 4},
+                        "n1 has an election timeout of 300 ms, the other node has not");
 }
 END_TEST
 

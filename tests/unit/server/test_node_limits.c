@@ -70,7 +70,7 @@ START_TEST(larger_commands_are_taken_after_the_last_restart_of_a_rolling_one)
 }
 END_TEST
 
-START_TEST(cluster_is_born_with_what_its_smallest_ring_holds)
+START_TEST(cluster_is_bootstrapped_with_what_its_smallest_ring_holds)
 {
     for (unsigned small = 0; small < 3; small++) {
         struct cluster *cluster = start(3, 3, 7 & ~(1u << small), 2);
@@ -95,7 +95,7 @@ END_TEST
 
 START_TEST(node_whose_ring_became_too_small_does_not_start_and_changes_nothing)
 {
-    for (int grown = 0; grown < 2; grown++) { /* the size is agreed at birth, or later and only in the log */
+    for (int grown = 0; grown < 2; grown++) { /* the size is agreed at bootstrap, or later and only in the log */
         struct cluster *cluster = start(3, 3, grown ? 0 : 7, 3);
         for (unsigned i = 0; grown && i < 3; i++) restart(cluster, i, LARGE_RING);
         check_takes(cluster, LARGE);
@@ -146,11 +146,11 @@ START_TEST(member_that_cannot_hold_what_was_agreed_ends_with_words)
     restart(cluster, 1, LARGE_RING);
     if (leader_of(cluster) == small) ck_assert_int_eq(cluster_transfer(cluster, small, "n1"), 0);
     ck_assert_uint_ne(leader_of(cluster), small);
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     struct node *node = cluster_node(cluster, small);
-    node_transport_hello(node, &hello);
-    hello.ring_bytes = LARGE_RING;
-    node->transport->ops->hello_set(node->transport, &hello);
+    node_transport_handshake(node, &handshake);
+    handshake.ring_bytes = LARGE_RING;
+    node->transport->ops->handshake_set(node->transport, &handshake);
     cluster_run(cluster, SECOND);
     ck_assert(!cluster_runs(cluster, small));
     ck_assert_msg(strstr(cluster_why(cluster), "at least 1MiB, and limits.ring is 256KiB") != NULL, "%s",
@@ -165,7 +165,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_test(tests, larger_commands_are_taken_after_the_last_restart_of_a_rolling_one);
-    tcase_add_test(tests, cluster_is_born_with_what_its_smallest_ring_holds);
+    tcase_add_test(tests, cluster_is_bootstrapped_with_what_its_smallest_ring_holds);
     tcase_add_test(tests, node_whose_ring_became_too_small_does_not_start_and_changes_nothing);
     tcase_add_test(tests, node_with_too_small_a_ring_is_not_admitted);
     tcase_add_test(tests, member_that_cannot_hold_what_was_agreed_ends_with_words);

@@ -61,21 +61,21 @@ static void network_slow(bool on)
 }
 
 /* The slow network makes the repair last. */
-static void damaged_at_start(bool on)
+static void corrupt_at_start(bool on)
 {
     if (on) {
         fill_log();
-        damage_snapshot(cluster, follower);
+        corrupt_snapshot(cluster, follower);
         restart(follower);
     }
     network_slow(on);
 }
 
-static void damaged_while_running(bool on)
+static void corrupt_while_running(bool on)
 {
     if (on) {
         fill_log();
-        damage_snapshot(cluster, follower);
+        corrupt_snapshot(cluster, follower);
     } else {
         cluster_run(cluster, 5 * SECOND);
         restart(follower);
@@ -278,14 +278,15 @@ static void crl_old(bool on)
 static void peer_claims(bool on)
 {
     struct transport_owner owner = node_transport_owner(cluster_node(cluster, other));
-    struct transport_hello hello;
+    struct transport_handshake handshake;
     char reason[TRANSPORT_REASON_BYTES_MAX];
     isolate(other, on);
     cluster_run(cluster, 3 * SECOND);
-    node_transport_hello(cluster_node(cluster, follower), &hello);
-    hello.member_id = hello.configuration_index = 4711;
-    snprintf(hello.name, sizeof hello.name, "n9");
-    ck_assert_int_eq(owner.hello_check(owner.context, &(unsigned){RAFT_MEMBERS_MAX}, &hello, reason), LOCKSTEP_EDENIED);
+    node_transport_handshake(cluster_node(cluster, follower), &handshake);
+    handshake.member_id = handshake.configuration_index = 4711;
+    snprintf(handshake.name, sizeof handshake.name, "n9");
+    ck_assert_int_eq(owner.handshake_check(owner.context, &(unsigned){RAFT_MEMBERS_MAX}, &handshake, reason),
+                     LOCKSTEP_EDENIED);
 }
 
 static void backup_silent(bool on)
@@ -347,7 +348,7 @@ static void file_forgotten(bool on)
 static void file_mistyped(bool on)
 {
     struct node_host host = {0};
-    if (on) strcpy(host.refused[1], "this node keeps its previous rights: a.toml:3:1: no such key; leave it out");
+    if (on) strcpy(host.refused[1], "this node keeps its previous permissions: a.toml:3:1: no such key; leave it out");
     set_host(follower, host);
 }
 
@@ -501,14 +502,14 @@ static const struct {
     [PROBLEM_NO_LEADER] = {set_isolated, LEVEL_BAD, 0, "Commands are refused: "},
     [PROBLEM_MEMBER_SILENT] = {stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
     [PROBLEM_NETWORK_PARTITION] = {partition_one_way, LEVEL_WARN, 0, "nF does not hear nO.|"},
-    [PROBLEM_NOT_FOUNDED] = {started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
+    [PROBLEM_NOT_BOOTSTRAPPED] = {started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
     [PROBLEM_NOT_ADMITTED] = {emptied, LEVEL_WARN, 0, "|lockstep member replace nF"},
-    [PROBLEM_REPAIRING] = {damaged_at_start, LEVEL_WARN, 0, "nF neither votes nor leads"},
+    [PROBLEM_REPAIRING] = {corrupt_at_start, LEVEL_WARN, 0, "nF neither votes nor leads"},
     [PROBLEM_DISK_FULL] = {log_full, LEVEL_WARN, 0, "nF: the disk is full"},
     [PROBLEM_DISK_STALLED] = {flush_hangs, LEVEL_WARN, 0, "does not complete a write.|Until it does nF neither"},
     [PROBLEM_DISK_LOW] = {little_space, LEVEL_WARN, 1, "nF has 1.2 GiB of disk left"},
     [PROBLEM_DISK_SLOW] = {flush_slow, LEVEL_WARN, 1, "nF needs 140 ms to flush.|See what else"},
-    [PROBLEM_DISK_DAMAGED] = {damaged_while_running, LEVEL_WARN, 1, "cannot be read from the disk of nF"},
+    [PROBLEM_DISK_CORRUPT] = {corrupt_while_running, LEVEL_WARN, 1, "cannot be read from the disk of nF"},
     [PROBLEM_BEHIND] = {leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
     [PROBLEM_SNAPSHOT_REFUSED] = {cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
     [PROBLEM_MACHINE_SLOW] = {machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
@@ -553,7 +554,7 @@ static const struct {
     [PROBLEM_SETTINGS_CHANGING] = {rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
     [PROBLEM_SETTINGS_DIFFER] = {file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
     [PROBLEM_RELOAD_REFUSED] = {file_mistyped, LEVEL_WARN, 1,
-                                "nF keeps its previous rights: a.toml:3:1: no such key.|Leave"},
+                                "nF keeps its previous permissions: a.toml:3:1: no such key.|Leave"},
     [PROBLEM_BACKUP_STALLED] = {backup_silent, LEVEL_WARN, 1,
                                 "continuous backup has stored nothing for 5 min.|Look at"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
@@ -577,7 +578,7 @@ START_TEST(every_problem_is_shown_and_ends)
     ck_assert_msg(kind->code != NULL && cases[code].set != NULL, "problem %d needs a row and a case", _i);
     ck_assert(strlen(kind->cell) <= 16 && kind->meaning[0] != 0 && kind->by_itself[0] != 0 && kind->to_do[0] != 0);
     begin_with((struct cluster_options){.stops_on_fault = code == PROBLEM_MACHINE_HALTED,
-                                        .snapshot_look_ns = code == PROBLEM_DISK_DAMAGED ? SECOND : 0});
+                                        .snapshot_look_ns = code == PROBLEM_DISK_CORRUPT ? SECOND : 0});
     ck_assert_uint_eq(view(other)->problem_count, 0);
 
     cases[code].set(true);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_repair.c - whole nodes whose journal or log is damaged: entries come back from the others (J7, T53, T54). */
+/* test_node_repair.c - whole nodes whose journal or log is corrupt: entries come back from the others (J7, T53, T54). */
 #include <stdio.h>
 #include <string.h>
 
@@ -23,7 +23,7 @@ static void propose(struct cluster *cluster, unsigned count)
     cluster_run(cluster, 100 * CLUSTER_MS);
 }
 
-START_TEST(damaged_entry_of_the_log_comes_back_from_another_node) /* J7 */
+START_TEST(corrupt_entry_of_the_log_comes_back_from_another_node) /* J7 */
 {
     struct cluster *cluster = start(unit_seed(41));
     propose(cluster, 200);
@@ -31,24 +31,24 @@ START_TEST(damaged_entry_of_the_log_comes_back_from_another_node) /* J7 */
     unsigned hurt = (leader_of(cluster) + 1) % 3;
     raft_index stored = status_of(cluster, hurt).storage.stored;
     cluster_crash(cluster, hurt);
-    for (raft_index index = 3; index < stored; index += 5) cluster_damage(cluster, hurt, index);
-    cluster_damage(cluster, hurt, stored); /* the state record identifies the last entry */
+    for (raft_index index = 3; index < stored; index += 5) cluster_corrupt(cluster, hurt, index);
+    cluster_corrupt(cluster, hurt, stored); /* the state record identifies the last entry */
     propose(cluster, 20);
     ck_assert_msg(cluster_start(cluster, hurt), "%s", cluster_why(cluster));
     ck_assert(!status_of(cluster, hurt).ready);
-    ck_assert_ptr_nonnull(strstr(status_of(cluster, hurt).not_ready, "is damaged"));
+    ck_assert_ptr_nonnull(strstr(status_of(cluster, hurt).not_ready, "is corrupt"));
     ck_assert(cluster_run_until_level(cluster, 60 * SECOND));
     ck_assert_uint_eq(cluster_applied_count(cluster, hurt), 220);
     cluster_check(cluster);
     cluster_crash(cluster, hurt);
     ck_assert(cluster_start(cluster, hurt));
-    ck_assert(status_of(cluster, hurt).born); /* at once: nothing is missing any more */
+    ck_assert(status_of(cluster, hurt).operational); /* at once: nothing is missing any more */
     cluster_close(cluster);
 }
 END_TEST
 
 START_TEST(
-    damaged_entry_comes_back_in_a_later_life_of_the_cluster) /* the cluster id is in the log, which is unreadable */
+    corrupt_entry_comes_back_in_a_later_incarnation_of_the_cluster) /* the cluster id is in the log, which is unreadable */
 {
     struct cluster *cluster = start(unit_seed(43));
     propose(cluster, 50);
@@ -63,9 +63,9 @@ START_TEST(
     propose(cluster, 50);
     cluster_run(cluster, SECOND);
     cluster_crash(cluster, 0);
-    cluster_damage(cluster, 0, 7);
+    cluster_corrupt(cluster, 0, 7);
     ck_assert_msg(cluster_start(cluster, 0), "%s", cluster_why(cluster));
-    ck_assert(!status_of(cluster, 0).born);
+    ck_assert(!status_of(cluster, 0).operational);
     ck_assert(cluster_run_until_level(cluster, 60 * SECOND));
     ck_assert_uint_eq(cluster_applied_count(cluster, 0), cluster_applied_count(cluster, 1));
     cluster_close(cluster);
@@ -78,11 +78,11 @@ START_TEST(who_waits_for_an_entry_neither_votes_nor_leads) /* J7 */
     propose(cluster, 50);
     cluster_run(cluster, SECOND);
     for (unsigned i = 0; i < 3; i++) cluster_crash(cluster, i);
-    for (unsigned i = 0; i < 2; i++) cluster_damage(cluster, i, 7);
+    for (unsigned i = 0; i < 2; i++) cluster_corrupt(cluster, i, 7);
     ck_assert(cluster_start(cluster, 0) && cluster_start(cluster, 1));
     ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND),
                      -1); /* a majority runs, and cannot read its log */
-    for (unsigned i = 0; i < 2; i++) ck_assert(!status_of(cluster, i).born);
+    for (unsigned i = 0; i < 2; i++) ck_assert(!status_of(cluster, i).operational);
     ck_assert(cluster_start(cluster, 2));
     leader_of(cluster);
     ck_assert(cluster_run_until_level(cluster, 60 * SECOND));
@@ -99,27 +99,27 @@ static struct cluster *start_with_snapshots(unsigned nodes, uint64_t seed)
 }
 
 /* Run until node i works as a member again, or time is up. */
-static bool run_until_alive(struct cluster *cluster, unsigned i)
+static bool run_until_operational(struct cluster *cluster, unsigned i)
 {
-    for (unsigned ms = 0; ms < 20000 && cluster_runs(cluster, i) && !status_of(cluster, i).born; ms++)
+    for (unsigned ms = 0; ms < 20000 && cluster_runs(cluster, i) && !status_of(cluster, i).operational; ms++)
         cluster_run(cluster, CLUSTER_MS);
-    return cluster_runs(cluster, i) && status_of(cluster, i).born;
+    return cluster_runs(cluster, i) && status_of(cluster, i).operational;
 }
 
-START_TEST(damaged_snapshot_comes_back_from_another_node) /* J7: the peers have compacted their logs meanwhile */
+START_TEST(corrupt_snapshot_comes_back_from_another_node) /* J7: the peers have compacted their logs meanwhile */
 {
     struct cluster *cluster = start_with_snapshots(3, 43);
     unsigned leader = leader_of(cluster), hurt = (leader + 1) % 3;
     propose_many(cluster, leader, 800, 4);
     cluster_run(cluster, SECOND);
-    damage_snapshot(cluster, hurt);
+    corrupt_snapshot(cluster, hurt);
     cluster_crash(cluster, hurt);
     propose_many(cluster, leader, 800, 4);
     ck_assert_msg(cluster_start(cluster, hurt), "%s", cluster_why(cluster));
     ck_assert(!status_of(cluster, hurt).ready);
     ck_assert_ptr_nonnull(strstr(status_of(cluster, hurt).not_ready, "the snapshot in n"));
     ck_assert_ptr_nonnull(strstr(status_of(cluster, hurt).not_ready, "neither votes nor leads"));
-    ck_assert(run_until_alive(cluster, hurt));
+    ck_assert(run_until_operational(cluster, hurt));
     ck_assert_uint_eq(status_of(cluster, hurt).storage.installs, 0); /* the repair needed no install from the leader */
     propose_many(cluster, leader, 10, 4);
     ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
@@ -127,30 +127,30 @@ START_TEST(damaged_snapshot_comes_back_from_another_node) /* J7: the peers have 
     cluster_check(cluster);
     cluster_crash(cluster, hurt);
     ck_assert(cluster_start(cluster, hurt));
-    ck_assert(status_of(cluster, hurt).born);
+    ck_assert(status_of(cluster, hurt).operational);
     cluster_close(cluster);
 }
 END_TEST
 
-/* The damaged nodes hold the newest entry. Their logs begin after the third node's snapshot, so that node must take
+/* The corrupt nodes hold the newest entry. Their logs begin after the third node's snapshot, so that node must take
  * a new snapshot. */
-START_TEST(a_majority_with_damaged_snapshots_keeps_what_it_acknowledged) /* J7 */
+START_TEST(a_majority_with_corrupt_snapshots_keeps_what_it_acknowledged) /* J7 */
 {
     for (uint64_t round = 0; round < unit_rounds(4); round++) {
         struct cluster *cluster = start_with_snapshots(3, 44 + round);
         unsigned leader = leader_of(cluster), other = (leader + 2) % 3;
-        raft_index damaged[3];
+        raft_index corrupt[3];
         propose_many(cluster, leader, 800, 4);
         cluster_run(cluster, SECOND);
-        for (unsigned i = 0; i < 3; i++) damaged[i] = status_of(cluster, i).storage.snapshot;
+        for (unsigned i = 0; i < 3; i++) corrupt[i] = status_of(cluster, i).storage.snapshot;
         cluster_crash(cluster, other);
         propose_many(cluster, leader, 7, 4); /* no snapshot is due */
         cluster_run(cluster, random_below(cluster_random(cluster), 200 * CLUSTER_MS));
         for (unsigned i = 0; i < 3; i++) {
             if (i == other) continue;
-            damaged[i] = status_of(cluster, i).storage.snapshot;
+            corrupt[i] = status_of(cluster, i).storage.snapshot;
             cluster_crash(cluster, i);
-            damage_snapshot_of(cluster, i, damaged[i]);
+            corrupt_snapshot_of(cluster, i, corrupt[i]);
             ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
         }
         ck_assert_int_eq(cluster_run_until_writable(cluster, 5 * SECOND), -1);
@@ -164,36 +164,36 @@ START_TEST(a_majority_with_damaged_snapshots_keeps_what_it_acknowledged) /* J7 *
 }
 END_TEST
 
-START_TEST(who_has_a_damaged_snapshot_and_is_alone_is_told_what_to_do)
+START_TEST(who_has_a_corrupt_snapshot_and_is_alone_is_told_what_to_do)
 {
     struct cluster *cluster = start_with_snapshots(1, 48);
     propose_many(cluster, leader_of(cluster), 800, 4);
     cluster_run(cluster, SECOND);
-    raft_index damaged = damage_snapshot(cluster, 0);
+    raft_index corrupt = corrupt_snapshot(cluster, 0);
     cluster_crash(cluster, 0);
     ck_assert(!cluster_start(cluster, 0));
     char what[64];
-    snprintf(what, sizeof what, "snapshot-%" PRIu64 " is damaged or missing", damaged);
+    snprintf(what, sizeof what, "snapshot-%" PRIu64 " is corrupt or missing", corrupt);
     ck_assert_msg(strstr(cluster_why(cluster), what) != NULL && strstr(cluster_why(cluster), "backup") != NULL, "%s",
                   cluster_why(cluster));
     cluster_close(cluster);
 }
 END_TEST
 
-START_TEST(a_full_disk_is_named_when_it_keeps_a_damaged_snapshot_from_being_repaired)
+START_TEST(a_full_disk_is_named_when_it_keeps_a_corrupt_snapshot_from_being_repaired)
 {
     struct cluster *cluster = start_with_snapshots(3, 49);
     unsigned leader = leader_of(cluster), hurt = (leader + 1) % 3;
     propose_many(cluster, leader, 800, 4);
     cluster_run(cluster, SECOND);
-    damage_snapshot(cluster, hurt);
+    corrupt_snapshot(cluster, hurt);
     cluster_crash(cluster, hurt);
     cluster_files_full(cluster, hurt, true);
     ck_assert(!cluster_start(cluster, hurt));
     ck_assert_msg(strstr(cluster_why(cluster), "no space left") != NULL, "%s", cluster_why(cluster));
     cluster_files_full(cluster, hurt, false);
     ck_assert_msg(cluster_start(cluster, hurt), "%s", cluster_why(cluster));
-    ck_assert(run_until_alive(cluster, hurt));
+    ck_assert(run_until_operational(cluster, hurt));
     cluster_close(cluster);
 }
 END_TEST
@@ -207,21 +207,21 @@ START_TEST(repair_of_a_snapshot_survives_crashes_on_both_sides) /* J7, T40 */
         unsigned hurt = (leader_of(cluster) + 1) % 3;
         propose_many(cluster, leader_of(cluster), 1500, 4);
         cluster_run(cluster, SECOND);
-        damage_snapshot(cluster, hurt);
+        corrupt_snapshot(cluster, hurt);
         cluster_crash(cluster, hurt);
         if (random_chance(dice, 1, 2)) propose_many(cluster, leader_of(cluster), 300, 4);
-        for (unsigned lives = 0; lives < 20; lives++) {
+        for (unsigned starts = 0; starts < 20; starts++) {
             unsigned i = random_chance(dice, 2, 3) ? hurt : (unsigned)random_below(dice, 3);
             if (cluster_runs(cluster, i))
                 cluster_crash(cluster, i);
             else
                 ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
-            if (cluster_runs(cluster, hurt) && !status_of(cluster, hurt).born) resumed++;
+            if (cluster_runs(cluster, hurt) && !status_of(cluster, hurt).operational) resumed++;
             cluster_run(cluster, random_below(dice, 20 * CLUSTER_MS));
         }
         for (unsigned i = 0; i < 3; i++)
             if (!cluster_runs(cluster, i)) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
-        ck_assert(run_until_alive(cluster, hurt));
+        ck_assert(run_until_operational(cluster, hurt));
         ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
         cluster_check(cluster);
         cluster_close(cluster);
@@ -231,8 +231,8 @@ START_TEST(repair_of_a_snapshot_survives_crashes_on_both_sides) /* J7, T40 */
 }
 END_TEST
 
-/* Damage a random place in the journal's frames, before the first page that was never written. */
-static void damage_journal(struct cluster *cluster, unsigned i, struct random *dice)
+/* Corrupt a random place in the journal's frames, before the first page that was never written. */
+static void corrupt_journal(struct cluster *cluster, unsigned i, struct random *dice)
 {
     uint64_t bytes, end = FRAME_PAGE_BYTES;
     uint8_t *file = cluster_file(cluster, i, "journal", &bytes);
@@ -243,7 +243,7 @@ static void damage_journal(struct cluster *cluster, unsigned i, struct random *d
     for (uint64_t k = 0; k < length; k++) file[at + k] ^= (uint8_t)(1 + random_below(dice, 255));
 }
 
-START_TEST(damage_on_a_minority_is_repaired_or_named) /* J7 */
+START_TEST(corruption_on_a_minority_is_repaired_or_named) /* J7 */
 {
     uint64_t seed = unit_seed(0x3a37), named = 0, waited = 0, rounds = unit_rounds(60);
     for (uint64_t round = 0; round < rounds; round++) {
@@ -257,15 +257,15 @@ START_TEST(damage_on_a_minority_is_repaired_or_named) /* J7 */
         raft_index stored = status_of(cluster, hurt).storage.stored;
         cluster_crash(cluster, hurt);
         if (stored > 0 && random_chance(&dice, 1, 3))
-            cluster_damage(cluster, hurt, 1 + random_below(&dice, stored));
+            cluster_corrupt(cluster, hurt, 1 + random_below(&dice, stored));
         else
-            damage_journal(cluster, hurt, &dice);
+            corrupt_journal(cluster, hurt, &dice);
         propose(cluster, 10);
         if (!cluster_start(cluster, hurt)) {
             ck_assert_msg(strstr(cluster_why(cluster), "member replace") != NULL, "%s", cluster_why(cluster));
             named++;
         } else {
-            waited += !status_of(cluster, hurt).born;
+            waited += !status_of(cluster, hurt).operational;
             ck_assert_msg(cluster_run_until_level(cluster, 60 * SECOND), "round %lu: %s", (unsigned long)round,
                           cluster_runs(cluster, hurt) ? status_of(cluster, hurt).not_ready : cluster_why(cluster));
             ck_assert(cluster_runs(cluster, hurt));
@@ -273,23 +273,23 @@ START_TEST(damage_on_a_minority_is_repaired_or_named) /* J7 */
         cluster_check(cluster);
         cluster_close(cluster);
     }
-    printf("%lu damages: %lu repaired by the others, %lu named\n", (unsigned long)rounds, (unsigned long)waited,
+    printf("%lu corruptions: %lu repaired by the others, %lu named\n", (unsigned long)rounds, (unsigned long)waited,
            (unsigned long)named);
-    if (rounds >= 60) ck_assert_uint_gt(waited, 0); /* in a short run all damage may be harmless */
+    if (rounds >= 60) ck_assert_uint_gt(waited, 0); /* in a short run all corruption may be harmless */
 }
 END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, damaged_entry_of_the_log_comes_back_from_another_node);
-    tcase_add_test(tests, damaged_entry_comes_back_in_a_later_life_of_the_cluster);
+    tcase_add_test(tests, corrupt_entry_of_the_log_comes_back_from_another_node);
+    tcase_add_test(tests, corrupt_entry_comes_back_in_a_later_incarnation_of_the_cluster);
     tcase_add_test(tests, who_waits_for_an_entry_neither_votes_nor_leads);
-    tcase_add_test(tests, damaged_snapshot_comes_back_from_another_node);
-    tcase_add_test(tests, a_majority_with_damaged_snapshots_keeps_what_it_acknowledged);
-    tcase_add_test(tests, who_has_a_damaged_snapshot_and_is_alone_is_told_what_to_do);
-    tcase_add_test(tests, a_full_disk_is_named_when_it_keeps_a_damaged_snapshot_from_being_repaired);
+    tcase_add_test(tests, corrupt_snapshot_comes_back_from_another_node);
+    tcase_add_test(tests, a_majority_with_corrupt_snapshots_keeps_what_it_acknowledged);
+    tcase_add_test(tests, who_has_a_corrupt_snapshot_and_is_alone_is_told_what_to_do);
+    tcase_add_test(tests, a_full_disk_is_named_when_it_keeps_a_corrupt_snapshot_from_being_repaired);
     tcase_add_test(tests, repair_of_a_snapshot_survives_crashes_on_both_sides);
-    tcase_add_test(tests, damage_on_a_minority_is_repaired_or_named);
+    tcase_add_test(tests, corruption_on_a_minority_is_repaired_or_named);
 }
 
 int main(void)

@@ -271,7 +271,7 @@ START_TEST(a_new_leader_gives_every_session_its_whole_time) /* T64 */
 END_TEST
 
 /* Returns whether the session still accepts command `seq`. The command is resent until its outcome is known. */
-static bool session_lives(struct cluster *cluster, uint64_t session, uint64_t seq)
+static bool session_is_open(struct cluster *cluster, uint64_t session, uint64_t seq)
 {
     uint32_t first = cluster_propose_in(cluster, leader_of(cluster), false, session, seq), last = first;
     for (;;) {
@@ -298,11 +298,11 @@ START_TEST(no_session_ends_while_all_nodes_are_paused) /* M8: also where the old
             for (unsigned i = 0; i < nodes; i++) cluster_pause(cluster, i, true);
             cluster_run(cluster, 3600 * SECOND);
             for (unsigned i = 0; i < nodes; i++) cluster_pause(cluster, i, false);
-            ck_assert(session_lives(cluster, session, k + 1));
+            ck_assert(session_is_open(cluster, session, k + 1));
             ck_assert_int_lt(log_time_late_ms(cluster), 1100);
         }
         cluster_run(cluster, 4 * SECOND); /* the cluster works, and the client is silent */
-        ck_assert(!session_lives(cluster, session, 5));
+        ck_assert(!session_is_open(cluster, session, 5));
         cluster_close(cluster);
     }
 }
@@ -330,10 +330,10 @@ START_TEST(no_session_ends_while_the_disk_is_full) /* M8: keep-alives are refuse
     ck_assert_uint_gt(refused, 30);
     cluster_log_full(cluster, 0, false);
     cluster_run(cluster, SECOND);
-    ck_assert(session_lives(cluster, session, 1));
+    ck_assert(session_is_open(cluster, session, 1));
     ck_assert_int_lt(log_time_late_ms(cluster), 1100);
     cluster_run(cluster, 4 * SECOND);
-    ck_assert(!session_lives(cluster, session, 2));
+    ck_assert(!session_is_open(cluster, session, 2));
     cluster_close(cluster);
 }
 END_TEST
@@ -357,7 +357,7 @@ START_TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: keep-
         sim_net_partition(cluster_net(cluster), leader, target, false);
         ck_assert_uint_eq(leader_of(cluster), leader);
     }
-    ck_assert(session_lives(cluster, session, 1));
+    ck_assert(session_is_open(cluster, session, 1));
     cluster_close(cluster);
 }
 END_TEST
@@ -379,7 +379,7 @@ START_TEST(no_session_ends_while_its_leader_is_stopping) /* M8: keep-alives are 
     for (unsigned i = 0; i < 3; i++) cluster_disk_delay(cluster, i, CLUSTER_MS);
     while (!node_drained(cluster_node(cluster, leader))) cluster_run(cluster, CLUSTER_MS);
     cluster_crash(cluster, leader);
-    ck_assert(session_lives(cluster, session, 1));
+    ck_assert(session_is_open(cluster, session, 1));
     cluster_close(cluster);
 }
 END_TEST
@@ -392,14 +392,14 @@ START_TEST(wall_clocks_that_are_years_ahead_end_no_session) /* M8: log time leap
     ck_assert_int_lt(llabs(log_time_late_ms(cluster)), 1100);
     for (unsigned i = 0; i < 3; i++) cluster_wall_clock(cluster, i, 3 * year_ms * (int64_t)CLUSTER_MS);
     cluster_run(cluster, 2 * SECOND);
-    ck_assert(session_lives(cluster, session, 1));
+    ck_assert(session_is_open(cluster, session, 1));
     ck_assert_int_lt(log_time_late_ms(cluster), -2 * year_ms);
     for (unsigned i = 0; i < 3; i++) cluster_wall_clock(cluster, i, 0);
     cluster_crash(cluster, leader_of(cluster));
-    ck_assert(session_lives(cluster, session, 2));
+    ck_assert(session_is_open(cluster, session, 2));
     ck_assert_int_lt(log_time_late_ms(cluster), -2 * year_ms);
     cluster_run(cluster, 12 * SECOND); /* expiry takes a tenth longer while log time is ahead */
-    ck_assert(!session_lives(cluster, session, 3));
+    ck_assert(!session_is_open(cluster, session, 3));
     cluster_close(cluster);
 }
 END_TEST

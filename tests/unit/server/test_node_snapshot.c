@@ -271,7 +271,7 @@ START_TEST(installs_survive_loss_partitions_and_crashes_on_every_side)
 }
 END_TEST
 
-/* Run until a new snapshot has replaced the damaged data of node i, and check that the status reports the repair. */
+/* Run until a new snapshot has replaced the corrupt data of node i, and check that the status reports the repair. */
 static void run_until_healed(struct cluster *cluster, unsigned i, const char *what)
 {
     struct node_status status = status_of(cluster, i);
@@ -282,16 +282,16 @@ static void run_until_healed(struct cluster *cluster, unsigned i, const char *wh
         status = status_of(cluster, i);
     }
     ck_assert_uint_eq(status.storage.snapshots, before + 1);
-    cluster_run(cluster, 10 * CLUSTER_MS); /* damaged entries are deleted in a separate transaction */
+    cluster_run(cluster, 10 * CLUSTER_MS); /* corrupt entries are deleted in a separate transaction */
     status = status_of(cluster, i);
     ck_assert_uint_ge(status.warning_count, 1);
     ck_assert_msg(strstr(status.warnings[0], what) != NULL, "%s", status.warnings[0]);
     ck_assert_ptr_nonnull(strstr(status.warnings[0], "has taken its place"));
-    ck_assert_uint_eq(status.storage.damaged_snapshot, 0);
-    ck_assert_uint_eq(status.storage.damaged_entry, 0);
+    ck_assert_uint_eq(status.storage.corrupt_snapshot, 0);
+    ck_assert_uint_eq(status.storage.corrupt_entry, 0);
 }
 
-START_TEST(a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on) /* J7 */
+START_TEST(a_leader_whose_snapshot_is_corrupt_takes_a_new_one_and_leads_on) /* J7 */
 {
     struct cluster *cluster = start(3, 0x70);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -299,10 +299,10 @@ START_TEST(a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on) /* J
     cluster_crash(cluster, away);
     propose_many(cluster, leader, 1500, 4);
     cluster_run(cluster, SECOND);
-    raft_index damaged = damage_snapshot(cluster, leader);
+    raft_index corrupt = corrupt_snapshot(cluster, leader);
     ck_assert(cluster_start(cluster, away));
     run_until_healed(cluster, leader, "the snapshot of entry");
-    ck_assert_uint_ge(status_of(cluster, leader).storage.snapshot, damaged);
+    ck_assert_uint_ge(status_of(cluster, leader).storage.snapshot, corrupt);
     ck_assert(run_until_installed(cluster, away, 10 * SECOND)); /* the new snapshot */
     ck_assert_uint_eq(leader_of(cluster), leader);
     check_level(cluster);
@@ -313,7 +313,7 @@ START_TEST(a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on) /* J
 }
 END_TEST
 
-START_TEST(a_damaged_snapshot_is_found_before_anybody_needs_it) /* also if the new snapshot has the same index */
+START_TEST(a_corrupt_snapshot_is_found_before_anybody_needs_it) /* also if the new snapshot has the same index */
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 1,
                                                                     .seed = unit_seed(0x71),
@@ -324,7 +324,7 @@ START_TEST(a_damaged_snapshot_is_found_before_anybody_needs_it) /* also if the n
     propose_many(cluster, leader, 1500, 4);
     cluster_run(cluster, 2 * SECOND);
     for (unsigned round = 0; round < 2; round++) {
-        damage_snapshot(cluster, leader);
+        corrupt_snapshot(cluster, leader);
         run_until_healed(cluster, leader, "the snapshot of entry");
         ck_assert_uint_eq(status_of(cluster, leader).storage.snapshot, status_of(cluster, leader).raft.last_index);
     }
@@ -343,27 +343,27 @@ START_TEST(a_node_that_stops_leaves_a_snapshot_that_is_whole) /* J7 */
     cluster_crash(cluster, away);
     propose_many(cluster, leader, 1500, 4);
     cluster_run(cluster, SECOND);
-    damage_snapshot(cluster, leader);
+    corrupt_snapshot(cluster, leader);
     ck_assert(cluster_start(cluster, away));
-    for (unsigned ms = 0; ms < 5000 && status_of(cluster, leader).storage.damaged_snapshot == 0; ms++)
+    for (unsigned ms = 0; ms < 5000 && status_of(cluster, leader).storage.corrupt_snapshot == 0; ms++)
         cluster_run(cluster, CLUSTER_MS / 10);
     node_stop(cluster_node(cluster, leader));
     ck_assert(!node_drained(cluster_node(cluster, leader)));
     for (unsigned ms = 0; ms < 5000 && !node_drained(cluster_node(cluster, leader)); ms++)
         cluster_run(cluster, CLUSTER_MS);
-    ck_assert_uint_eq(status_of(cluster, leader).storage.damaged_snapshot, 0);
+    ck_assert_uint_eq(status_of(cluster, leader).storage.corrupt_snapshot, 0);
     cluster_close(cluster);
 }
 END_TEST
 
-START_TEST(a_damaged_entry_of_the_log_goes_after_a_new_snapshot) /* J7: the leader has its state, and leads on */
+START_TEST(a_corrupt_entry_of_the_log_goes_after_a_new_snapshot) /* J7: the leader has its state, and leads on */
 {
     struct cluster *cluster = start(3, 0x73);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
     propose_many(cluster, leader, 1500, 4);
     check_level(cluster);
     cluster_run(cluster, SECOND);
-    raft_index last = status_of(cluster, away).raft.last_index, damaged = last + 2;
+    raft_index last = status_of(cluster, away).raft.last_index, corrupt = last + 2;
     cluster_crash(cluster, away);
     propose_many(cluster, leader, 20, 1); /* no snapshot is due */
     cluster_run(cluster, SECOND);
@@ -372,13 +372,13 @@ START_TEST(a_damaged_entry_of_the_log_goes_after_a_new_snapshot) /* J7: the lead
     for (unsigned i = 0; i < 3; i++) /* with empty rings */
         if (i != away) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
     leader = leader_of(cluster);
-    ck_assert_uint_lt(status_of(cluster, leader).storage.snapshot, damaged);
-    cluster_damage(cluster, leader, damaged);
+    ck_assert_uint_lt(status_of(cluster, leader).storage.snapshot, corrupt);
+    cluster_corrupt(cluster, leader, corrupt);
     ck_assert(cluster_start(cluster, away));
     char what[64];
-    snprintf(what, sizeof what, "entry %" PRIu64 " of the log", damaged);
+    snprintf(what, sizeof what, "entry %" PRIu64 " of the log", corrupt);
     run_until_healed(cluster, leader, what);
-    ck_assert_uint_ge(status_of(cluster, leader).storage.base, damaged);
+    ck_assert_uint_ge(status_of(cluster, leader).storage.base, corrupt);
     ck_assert_uint_eq(leader_of(cluster), leader);
     check_level(cluster);
     ck_assert_uint_eq(cluster_applied_count(cluster, away), 1520);
@@ -388,10 +388,10 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on);
-    tcase_add_test(tests, a_damaged_snapshot_is_found_before_anybody_needs_it);
+    tcase_add_test(tests, a_leader_whose_snapshot_is_corrupt_takes_a_new_one_and_leads_on);
+    tcase_add_test(tests, a_corrupt_snapshot_is_found_before_anybody_needs_it);
     tcase_add_test(tests, a_node_that_stops_leaves_a_snapshot_that_is_whole);
-    tcase_add_test(tests, a_damaged_entry_of_the_log_goes_after_a_new_snapshot);
+    tcase_add_test(tests, a_corrupt_entry_of_the_log_goes_after_a_new_snapshot);
     tcase_add_test(tests, logs_are_compacted_after_snapshots_and_restarts_start_from_them);
     tcase_add_test(tests, a_follower_behind_a_dropped_log_comes_back_by_an_install_while_commands_go_on);
     tcase_add_test(tests, a_snapshots_writer_rests_as_long_as_it_works);

@@ -321,8 +321,8 @@ START_TEST(files_that_may_not_travel_are_stored_by_the_operator) /* U8 */
 }
 END_TEST
 
-/* _i: which other member's copy is damaged, too */
-START_TEST(damaged_file_is_replaced_by_an_intact_copy) /* U5 */
+/* _i: which other member's copy is corrupt, too */
+START_TEST(corrupt_file_is_replaced_by_an_intact_copy) /* U5 */
 {
     begin();
     expect_done(upgrade(CLUSTER_V2));
@@ -635,7 +635,7 @@ START_TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
     cluster_run(cluster, 3 * SECOND);
     int change = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, follower, 5 * SECOND);
     ck_assert_int_ne(cluster_change_wait(cluster, change, 20 * SECOND), 0);
-    ck_assert(cluster_runs(cluster, follower) && !status_of(cluster, follower).born);
+    ck_assert(cluster_runs(cluster, follower) && !status_of(cluster, follower).operational);
 }
 END_TEST
 
@@ -667,7 +667,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, file_is_deleted_after_an_hour_unless_a_start_needs_it, 0, 2);
     tcase_add_test(tests, snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it);
     tcase_add_test(tests, files_that_may_not_travel_are_stored_by_the_operator);
-    tcase_add_loop_test(tests, damaged_file_is_replaced_by_an_intact_copy, 0, 2);
+    tcase_add_loop_test(tests, corrupt_file_is_replaced_by_an_intact_copy, 0, 2);
     tcase_add_test(tests, configured_file_becomes_active_on_request_when_all_members_have_it);
     tcase_add_test(tests, new_member_needs_only_the_configured_file_after_an_upgrade_to_it);
     tcase_add_test(tests, upgrade_does_not_fail_because_a_disk_was_full_earlier);

@@ -87,14 +87,14 @@ START_TEST(killed_processes_go_on_as_the_members_that_they_were)
     struct cluster *cluster = start(3, 11);
     raft_member before[3];
     propose_some(cluster, 100);
-    uint64_t born = status_of(cluster, 0).identity.birth.cluster_id;
+    uint64_t bootstrapped = status_of(cluster, 0).identity.bootstrap.cluster_id;
     for (unsigned i = 0; i < 3; i++) {
         before[i] = id_of(cluster, i);
         cluster_kill(cluster, i);
     }
     for (unsigned i = 0; i < 3; i++) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
     check_whole(cluster, 3);
-    ck_assert_uint_eq(status_of(cluster, 0).identity.birth.cluster_id, born);
+    ck_assert_uint_eq(status_of(cluster, 0).identity.bootstrap.cluster_id, bootstrapped);
     for (unsigned i = 0; i < 3; i++) {
         ck_assert_uint_eq(id_of(cluster, i), before[i]);
         ck_assert_uint_eq(cluster_applied_count(cluster, i), 100);
@@ -111,7 +111,7 @@ START_TEST(restarted_node_takes_its_own_place_as_a_new_member)
     raft_member before = id_of(cluster, victim);
     restart_host(cluster, victim);
     ck_assert_uint_ne(id_of(cluster, victim), before);
-    ck_assert(!status_of(cluster, victim).born); /* the new member has no vote and no entry */
+    ck_assert(!status_of(cluster, victim).operational); /* the new member has no vote and no entry */
     check_whole(cluster, 3);
     ck_assert_uint_eq(cluster_applied_count(cluster, victim), 100);
     cluster_close(cluster);
@@ -242,20 +242,20 @@ START_TEST(without_a_majority_nothing_goes_on_and_nothing_is_deleted)
     struct cluster *cluster = start(3, 7);
     raft_member before[3];
     propose_some(cluster, 50);
-    unsigned lives = leader_of(cluster);
+    unsigned survivor = leader_of(cluster);
     for (unsigned i = 0; i < 3; i++) before[i] = id_of(cluster, i);
-    restart_host(cluster, (lives + 1) % 3);
-    restart_host(cluster, (lives + 2) % 3);
+    restart_host(cluster, (survivor + 1) % 3);
+    restart_host(cluster, (survivor + 2) % 3);
     cluster_run(cluster, 5 * SECOND);
     ck_assert_int_eq(cluster_run_until_writable(cluster, SECOND), -1);
-    ck_assert(status_of(cluster, lives).born);
-    ck_assert_uint_eq(cluster_applied_count(cluster, lives), 50);
+    ck_assert(status_of(cluster, survivor).operational);
+    ck_assert_uint_eq(cluster_applied_count(cluster, survivor), 50);
     for (unsigned i = 1; i < 3; i++) {
-        struct node_status status = status_of(cluster, (lives + i) % 3);
-        ck_assert(!status.born);
+        struct node_status status = status_of(cluster, (survivor + i) % 3);
+        ck_assert(!status.operational);
         ck_assert_ptr_nonnull(strstr(status.not_ready, "the host went down"));
         ck_assert_ptr_nonnull(strstr(status.warnings[0], "lockstep recover on the node that has the most"));
-        check_kept(cluster, (lives + i) % 3, before[(lives + i) % 3]);
+        check_kept(cluster, (survivor + i) % 3, before[(survivor + i) % 3]);
     }
     cluster_close(cluster);
 }
@@ -285,7 +285,7 @@ START_TEST(a_node_may_go_on_alone_only_while_it_hears_neither_a_leader_nor_a_maj
 }
 END_TEST
 
-START_TEST(when_all_hosts_went_down_no_other_cluster_is_born_and_nothing_is_deleted)
+START_TEST(when_all_hosts_went_down_no_other_cluster_is_bootstrapped_and_nothing_is_deleted)
 {
     struct cluster *cluster = start(3, 8);
     raft_member before[3];
@@ -295,8 +295,8 @@ START_TEST(when_all_hosts_went_down_no_other_cluster_is_born_and_nothing_is_dele
     cluster_wipe(cluster, 1); /* as if the directory was in memory */
     for (unsigned i = 0; i < 3; i++) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
     cluster_run(cluster, 5 * SECOND);
-    for (unsigned i = 0; i < 3; i++) ck_assert(!status_of(cluster, i).born);
-    ck_assert_ptr_nonnull(strstr(status_of(cluster, 1).not_ready, "no other one is founded"));
+    for (unsigned i = 0; i < 3; i++) ck_assert(!status_of(cluster, i).operational);
+    ck_assert_ptr_nonnull(strstr(status_of(cluster, 1).not_ready, "no other one is bootstrapped"));
     check_kept(cluster, 0, before[0]);
     check_kept(cluster, 2, before[2]);
     cluster_close(cluster);
@@ -330,7 +330,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, who_asks_for_the_replacement_that_runs_hears_its_end);
     tcase_add_test(tests, without_a_majority_nothing_goes_on_and_nothing_is_deleted);
     tcase_add_test(tests, a_node_may_go_on_alone_only_while_it_hears_neither_a_leader_nor_a_majority);
-    tcase_add_test(tests, when_all_hosts_went_down_no_other_cluster_is_born_and_nothing_is_deleted);
+    tcase_add_test(tests, when_all_hosts_went_down_no_other_cluster_is_bootstrapped_and_nothing_is_deleted);
     tcase_add_test(tests, at_other_levels_nobody_is_replaced_unasked);
 }
 

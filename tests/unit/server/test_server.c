@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_server.c - a node as a process: start, failed start and stop, checked by exit code and message.
- * Each node is a child process with real files and ports; the client front is left out. */
+ * Each node is a child process with real files and ports; the API server is left out. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -23,14 +23,14 @@
 #include "server/server.h"
 #include "tests/support/unit.h"
 
-/* --- a front without clients --- */
+/* --- an API server without clients --- */
 
-struct front {
+struct api {
     int unused;
 };
-static struct front no_clients;
+static struct api no_clients;
 
-int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_capacity)
+int api_open(const struct api_options *options, struct api **ret, char *why, size_t why_capacity)
 {
     fprintf(stderr, "space for %u clients\n", options->connections_max);
     (void)why;
@@ -72,47 +72,47 @@ static void changed(void *context)
     (void)context;
 }
 
-struct node_owner front_node_owner(struct front *front)
+struct node_owner api_node_owner(struct api *api)
 {
-    return (struct node_owner){front, proposed, queried, transferred, member_changed, changed, NULL, NULL};
+    return (struct node_owner){api, proposed, queried, transferred, member_changed, changed, NULL, NULL};
 }
 
-void front_attach(struct front *front, struct node *node)
+void api_attach(struct api *api, struct node *node)
 {
-    (void)front;
+    (void)api;
     (void)node;
 }
 
-void front_flush(struct front *front)
+void api_flush(struct api *api)
 {
-    (void)front;
+    (void)api;
 }
 
-void front_audit_peer(struct front *front, const char *host, const char *why)
+void api_audit_peer(struct api *api, const char *host, const char *why)
 {
-    (void)front, (void)host, (void)why;
+    (void)api, (void)host, (void)why;
 }
 
-void front_stop(struct front *front)
+void api_stop(struct api *api)
 {
-    (void)front;
+    (void)api;
 }
 
-uint32_t front_connection_count(const struct front *front)
+uint32_t api_connection_count(const struct api *api)
 {
-    (void)front;
+    (void)api;
     return 0;
 }
 
-bool front_drained(const struct front *front)
+bool api_drained(const struct api *api)
 {
-    (void)front;
+    (void)api;
     return true;
 }
 
-void front_close(struct front *front)
+void api_close(struct api *api)
 {
-    (void)front;
+    (void)api;
 }
 
 /* --- one node in a folder of its own --- */
@@ -200,7 +200,7 @@ static void ends_with(pid_t child, const char *name, int code, const char *words
     ck_assert_msg(strstr(said(name), words) != NULL, "\"%s\" not in: %s", words, said(name));
 }
 
-START_TEST(single_node_is_born_leads_and_exits_0_on_sigterm)
+START_TEST(single_node_is_bootstrapped_leads_and_exits_0_on_sigterm)
 {
     pid_t child = start("log");
     wait_until_said("log", "leader=n1");
@@ -322,7 +322,7 @@ START_TEST(directory_of_another_node_exits_1)
 }
 END_TEST
 
-START_TEST(damaged_identity_exits_7) /* both copies are damaged */
+START_TEST(corrupt_identity_exits_7) /* both copies are corrupt */
 {
     char path[128];
     pid_t child = start("log");
@@ -338,7 +338,7 @@ START_TEST(damaged_identity_exits_7) /* both copies are damaged */
         ck_assert_int_eq(pwrite(fd, &byte, 1, at), 1);
     }
     close(fd);
-    ends_with(start("log"), "log", 7, "both copies in its file 'identity' are damaged");
+    ends_with(start("log"), "log", 7, "both copies in its file 'identity' are corrupt");
 }
 END_TEST
 
@@ -376,7 +376,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, single_node_is_born_leads_and_exits_0_on_sigterm);
+    tcase_add_test(tests, single_node_is_bootstrapped_leads_and_exits_0_on_sigterm);
     tcase_add_test(tests, node_outlives_its_machine_but_no_machine_outlives_its_node);
     tcase_add_test(tests, clients_get_the_files_that_the_node_does_not_need);
     tcase_add_test(tests, machine_that_is_nowhere_exits_1_and_creates_nothing);
@@ -385,7 +385,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, peer_port_in_use_exits_1);
     tcase_add_test(tests, second_process_on_a_directory_exits_1_and_the_first_goes_on);
     tcase_add_test(tests, directory_of_another_node_exits_1);
-    tcase_add_test(tests, damaged_identity_exits_7);
+    tcase_add_test(tests, corrupt_identity_exits_7);
     tcase_add_test(tests, wrong_fault_rules_exit_2);
     tcase_add_test(tests, bus_error_exits_7_with_a_sentence);
 }

@@ -473,7 +473,7 @@ START_TEST(a_cancelled_stream_leaves_its_commands)
     ck_assert_uint_eq(rig.node.asked_count, 2); /* the waiting commands are no longer proposed */
     fake_answer(&rig.node, 2, 0);
     rig_settle(&rig);
-    ck_assert(front_drained(rig.front));
+    ck_assert(api_drained(rig.api));
     rig_close(&rig);
 }
 END_TEST

@@ -461,28 +461,28 @@ END_TEST
 /* --- snapshots --- */
 
 /* Check that every truncated snapshot is refused, and that a flipped byte is refused or gives a different hash. */
-static void check_damage(const struct plugin *plugin, const uint8_t *bytes, size_t count, struct lockstep_hash hash)
+static void check_corruption(const struct plugin *plugin, const uint8_t *bytes, size_t count, struct lockstep_hash hash)
 {
-    uint8_t *damaged = malloc(count + 1);
-    ck_assert_ptr_nonnull(damaged);
+    uint8_t *corrupt = malloc(count + 1);
+    ck_assert_ptr_nonnull(corrupt);
     for (size_t length = 0; length < count; length++) {
         direct_open(&other, &plugin->machine);
         ck_assert_int_lt(direct_restore(&other, bytes, length, 7), 0);
         direct_close(&other);
     }
     for (size_t at = 0; at < count; at++) {
-        memcpy(damaged, bytes, count);
-        damaged[at] ^= (uint8_t)(1 + at % 255);
+        memcpy(corrupt, bytes, count);
+        corrupt[at] ^= (uint8_t)(1 + at % 255);
         direct_open(&other, &plugin->machine);
-        if (direct_restore(&other, damaged, count, 4096) == 0) ck_assert(!hashes_equal(direct_hash(&other), hash));
+        if (direct_restore(&other, corrupt, count, 4096) == 0) ck_assert(!hashes_equal(direct_hash(&other), hash));
         direct_close(&other);
     }
-    memcpy(damaged, bytes, count);
-    damaged[count] = 0;
+    memcpy(corrupt, bytes, count);
+    corrupt[count] = 0;
     direct_open(&other, &plugin->machine);
-    ck_assert_int_lt(direct_restore(&other, damaged, count + 1, 4096), 0); /* a trailing byte */
+    ck_assert_int_lt(direct_restore(&other, corrupt, count + 1, 4096), 0); /* a trailing byte */
     direct_close(&other);
-    free(damaged);
+    free(corrupt);
 }
 
 START_TEST(counter_comes_back_from_its_snapshot)
@@ -495,7 +495,7 @@ START_TEST(counter_comes_back_from_its_snapshot)
     ck_assert_int_eq(direct_restore(&other, bytes, count, 3), 0);
     ck_assert(hashes_equal(direct_hash(&other), direct_hash(&machine)));
     direct_close(&other);
-    check_damage(&counter_plugin, bytes, count, direct_hash(&machine));
+    check_corruption(&counter_plugin, bytes, count, direct_hash(&machine));
     free(bytes);
     direct_close(&machine);
 }
@@ -644,7 +644,7 @@ START_TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_ever
 }
 END_TEST
 
-START_TEST(kv_refuses_damaged_snapshots)
+START_TEST(kv_refuses_corrupt_snapshots)
 {
     size_t count = 0;
     direct_open(&machine, &kv_plugin.machine);
@@ -653,7 +653,7 @@ START_TEST(kv_refuses_damaged_snapshots)
     says("put ab \"\"", 0, "");
     says("put b some longer value than that", 0, "");
     uint8_t *bytes = direct_snapshot(&machine, &count);
-    check_damage(&kv_plugin, bytes, count, direct_hash(&machine));
+    check_corruption(&kv_plugin, bytes, count, direct_hash(&machine));
     free(bytes);
     direct_close(&machine);
 }
@@ -682,7 +682,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, kv_snapshots_of_equal_states_are_equal_bytes_whatever_came_before);
     tcase_add_test(tests, kv_snapshot_shows_the_moment_it_began);
     tcase_add_test(tests, kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything_changes);
-    tcase_add_test(tests, kv_refuses_damaged_snapshots);
+    tcase_add_test(tests, kv_refuses_corrupt_snapshots);
 }
 
 int main(int argc, char **argv)

@@ -204,7 +204,7 @@ START_TEST(a_session_has_the_id_that_its_command_names) /* E1 */
 }
 END_TEST
 
-START_TEST(all_sessions_end_where_the_cluster_begins_another_life) /* E7 */
+START_TEST(all_sessions_end_where_the_cluster_begins_another_incarnation) /* E7 */
 {
     rig_open(&rig);
     rig.setup.cluster_id = 7;
@@ -467,7 +467,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, refusals_of_sessions_are_told_and_are_no_ones_end);
     tcase_add_test(tests, a_session_ends_at_the_first_entry_that_is_late_also_an_empty_one);
     tcase_add_test(tests, a_session_has_the_id_that_its_command_names);
-    tcase_add_test(tests, all_sessions_end_where_the_cluster_begins_another_life);
+    tcase_add_test(tests, all_sessions_end_where_the_cluster_begins_another_incarnation);
     tcase_add_test(tests, a_configuration_that_cannot_be_read_stops_the_machine);
     tcase_add_test(tests, what_became_of_a_command_can_be_asked);
     tcase_add_test(tests, a_command_of_an_unknown_kind_is_never_passed_over);

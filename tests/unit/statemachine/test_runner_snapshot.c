@@ -417,7 +417,7 @@ START_TEST(the_newest_configuration_goes_along) /* R6 */
 }
 END_TEST
 
-START_TEST(a_snapshot_says_in_which_life_it_was_taken) /* E7 */
+START_TEST(a_snapshot_says_in_which_incarnation_it_was_taken) /* E7 */
 {
     start(0);
     entry_configuration(&rig, 7);
@@ -433,7 +433,7 @@ START_TEST(a_snapshot_says_in_which_life_it_was_taken) /* E7 */
 }
 END_TEST
 
-START_TEST(damaged_foreign_and_newer_snapshots_are_refused) /* N4 */
+START_TEST(corrupt_foreign_and_newer_snapshots_are_refused) /* N4 */
 {
     start(0);
     fill(2);
@@ -620,8 +620,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_repeated_command_is_known_after_a_restore);
     tcase_add_test(tests, a_skipped_command_is_known_after_a_restore_with_or_without_its_reply);
     tcase_add_test(tests, the_newest_configuration_goes_along);
-    tcase_add_test(tests, a_snapshot_says_in_which_life_it_was_taken);
-    tcase_add_test(tests, damaged_foreign_and_newer_snapshots_are_refused);
+    tcase_add_test(tests, a_snapshot_says_in_which_incarnation_it_was_taken);
+    tcase_add_test(tests, corrupt_foreign_and_newer_snapshots_are_refused);
     tcase_add_test(tests, a_successor_continues_exactly_at_the_end_of_its_predecessor);
     tcase_add_test(tests, a_runner_that_ends_before_an_entry_still_answers_queries);
     tcase_add_test(tests, a_state_within_an_entry_is_not_queried_hashed_or_stored);

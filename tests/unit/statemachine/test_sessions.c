@@ -515,7 +515,7 @@ START_TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
 }
 END_TEST
 
-START_TEST(damaged_bytes_are_refused_or_make_a_table_that_works)
+START_TEST(corrupt_bytes_are_refused_or_make_a_table_that_works)
 {
     struct random random;
     random_seed(&random, unit_seed(0x73657373));
@@ -732,7 +732,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, what_was_frozen_is_what_is_written_whatever_happens_meanwhile);
     tcase_add_test(tests, a_step_of_a_frozen_state_writes_no_more_than_was_asked_for);
     tcase_add_test(tests, a_table_with_other_limits_or_of_a_newer_version_is_not_read);
-    tcase_add_test(tests, damaged_bytes_are_refused_or_make_a_table_that_works);
+    tcase_add_test(tests, corrupt_bytes_are_refused_or_make_a_table_that_works);
     tcase_add_test(tests, whatever_happens_the_table_says_what_a_model_says_that_forgets_nothing);
 }
 

@@ -65,7 +65,7 @@ START_TEST(configuration_comes_back_from_its_bytes)
     c.session_expiry_ms = 60000;
     c.constants = (struct machine_constants){5 << 20, {1, [CONFIGURATION_SECRET_BYTES - 1] = 2}};
     c.cluster_id = 0xfeed;
-    c.life = 3;
+    c.incarnation = 3;
     c.format_level = 7;
     c.member_count = 5;
     member_set(&c, 2, 3, CONFIGURATION_LEAVING);
@@ -83,7 +83,7 @@ START_TEST(configuration_comes_back_from_its_bytes)
     ck_assert_uint_eq(back.session_expiry_ms, 60000);
     ck_assert_mem_eq(&back.constants, &c.constants, sizeof c.constants);
     ck_assert_uint_eq(back.cluster_id, 0xfeed);
-    ck_assert_uint_eq(back.life, 3);
+    ck_assert_uint_eq(back.incarnation, 3);
     ck_assert_uint_eq(back.format_level, 7);
     ck_assert_uint_eq(configuration_find(&back, 40)->role, CONFIGURATION_INCOMING);
     ck_assert_uint_eq(configuration_find(&back, 40)->priority, 3);
@@ -173,10 +173,10 @@ START_TEST(what_no_group_could_work_with_is_refused)
     c.level = 4;
     ck_assert(!configuration_valid(&c));
     c = three(1);
-    c.life = 1; /* a life without a cluster id */
+    c.incarnation = 1; /* an incarnation without a cluster id */
     ck_assert(!configuration_valid(&c));
     c = three(1);
-    c.cluster_id = 1; /* a cluster id without a life */
+    c.cluster_id = 1; /* a cluster id without an incarnation */
     ck_assert(!configuration_valid(&c));
     c = three(1); /* nobody would vote */
     for (uint32_t i = 0; i < 3; i++) c.members[i].role = CONFIGURATION_LEARNER;
@@ -191,7 +191,7 @@ START_TEST(what_no_group_could_work_with_is_refused)
 }
 END_TEST
 
-START_TEST(damaged_bytes_are_refused)
+START_TEST(corrupt_bytes_are_refused)
 {
     struct configuration c = three(1), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
@@ -297,7 +297,7 @@ START_TEST(configurations_of_the_live_tail_are_handed_out) /* R6, T31 */
 {
     struct configuration a = three(10), b = three(20);
     ck_assert_int_eq(store_open(&store), 0);
-    ck_assert_uint_eq(store.recovered.configuration_count, 0); /* only the birth record's configuration exists */
+    ck_assert_uint_eq(store.recovered.configuration_count, 0); /* only the bootstrap record's configuration exists */
     store_append(&store, 1, 100, 1);
     append_configuration(1, &a);
     store_append(&store, 1, 100, 1);
@@ -354,7 +354,7 @@ START_TEST(
 }
 END_TEST
 
-START_TEST(damaged_row_is_found_and_named) /* the map does not detect damage */
+START_TEST(corrupt_row_is_found_and_named) /* the map does not detect corruption */
 {
     struct configuration a = three(10);
     ck_assert_int_eq(store_open(&store), 0);
@@ -378,12 +378,12 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_machines_record_of_the_wrong_length_or_content_is_refused);
     tcase_add_test(tests, sixteen_members_and_the_newest_removed_names_fit);
     tcase_add_test(tests, what_no_group_could_work_with_is_refused);
-    tcase_add_test(tests, damaged_bytes_are_refused);
+    tcase_add_test(tests, corrupt_bytes_are_refused);
     tcase_add_test(tests, right_checksum_over_wrong_fields_is_refused);
     tcase_add_test(tests, configurations_of_the_live_tail_are_handed_out);
     tcase_add_test(tests, truncated_configuration_does_not_come_back);
     tcase_add_test(tests, stored_configuration_stays_below_the_live_ones);
-    tcase_add_test(tests, damaged_row_is_found_and_named);
+    tcase_add_test(tests, corrupt_row_is_found_and_named);
 }
 
 int main(void)

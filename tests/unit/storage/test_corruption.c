@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_corruption.c - disk damage is found, named, never served, and distinguished from a torn tail (J2, T53, T54). */
+/* test_corruption.c - disk corruption is found, named, never served, and distinguished from a torn tail (J2, T53, T54). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -104,7 +104,7 @@ START_TEST(last_frame_that_nobody_saw_flushed_is_a_torn_tail) /* J2 */
 }
 END_TEST
 
-START_TEST(same_frame_is_damage_once_a_marker_says_it_was_flushed) /* J2 */
+START_TEST(same_frame_is_corruption_once_a_marker_says_it_was_flushed) /* J2 */
 {
     struct frame_header header;
     open_store();
@@ -120,7 +120,7 @@ START_TEST(same_frame_is_damage_once_a_marker_says_it_was_flushed) /* J2 */
 }
 END_TEST
 
-START_TEST(same_frame_is_damage_once_the_next_one_was_written) /* J2 */
+START_TEST(same_frame_is_corruption_once_the_next_one_was_written) /* J2 */
 {
     struct frame_header header;
     open_store();
@@ -134,7 +134,7 @@ START_TEST(same_frame_is_damage_once_the_next_one_was_written) /* J2 */
 }
 END_TEST
 
-START_TEST(frames_of_a_start_are_damage_since_the_log_knows_they_were_flushed) /* J2, J3 */
+START_TEST(frames_of_a_start_are_corruption_since_the_log_knows_they_were_flushed) /* J2, J3 */
 {
     open_store();
     append_durable(3, 1, 100);
@@ -160,14 +160,14 @@ START_TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: the next fr
 }
 END_TEST
 
-START_TEST(one_damaged_frame_loses_no_vote) /* J1 */
+START_TEST(one_corrupt_frame_loses_no_vote) /* J1 */
 {
     struct frame_header header;
     open_store();
     append_durable(1, 1, 100);
     storage_commit(store.storage, 1);
     store_run_log(&store, 1000000000);
-    term_durable(5, 77); /* this frame will be damaged */
+    term_durable(5, 77); /* this frame will be corrupt */
     store_run_journal(&store, 5000000);
     store_close(&store);
     flip(frame_at(2, &header) + 100, 3);
@@ -178,7 +178,7 @@ START_TEST(one_damaged_frame_loses_no_vote) /* J1 */
 }
 END_TEST
 
-START_TEST(two_damaged_frames_in_a_row_are_refused) /* J1: I3 */
+START_TEST(two_corrupt_frames_in_a_row_are_refused) /* J1: I3 */
 {
     struct frame_header header;
     open_store();
@@ -194,7 +194,7 @@ START_TEST(two_damaged_frames_in_a_row_are_refused) /* J1: I3 */
 }
 END_TEST
 
-START_TEST(damage_in_an_entry_that_the_log_holds_is_passed) /* J2: except for entries that LMDB holds */
+START_TEST(corruption_in_an_entry_that_the_log_holds_is_passed) /* J2: except for entries that LMDB holds */
 {
     struct frame_header header;
     open_store();
@@ -213,7 +213,7 @@ START_TEST(damage_in_an_entry_that_the_log_holds_is_passed) /* J2: except for en
 }
 END_TEST
 
-START_TEST(damage_in_a_live_entry_beside_stored_ones_is_named)
+START_TEST(corruption_in_a_live_entry_beside_stored_ones_is_named)
 {
     struct frame_header header;
     open_store();
@@ -272,7 +272,7 @@ static void flip_value(uint32_t table, uint64_t key, size_t at)
     value[at] ^= 0x10;
 }
 
-START_TEST(damaged_state_record_is_refused) /* I3: damaged hard state = wiped */
+START_TEST(corrupt_state_record_is_refused) /* I3: corrupt hard state = wiped */
 {
     size_t bytes = 0;
     open_store();
@@ -288,7 +288,7 @@ START_TEST(damaged_state_record_is_refused) /* I3: damaged hard state = wiped */
 }
 END_TEST
 
-START_TEST(damaged_last_entry_of_the_log_is_named)
+START_TEST(corrupt_last_entry_of_the_log_is_named)
 {
     open_store();
     append_durable(3, 1, 100);
@@ -323,7 +323,7 @@ START_TEST(entry_that_the_log_should_not_have_is_refused)
 }
 END_TEST
 
-START_TEST(damaged_term_run_is_refused)
+START_TEST(corrupt_term_run_is_refused)
 {
     open_store();
     append_durable(3, 1, 100);
@@ -361,7 +361,7 @@ START_TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it)
             int rc = archive_open_store(&store, &asked);
             if (rc != 0) {
                 ck_assert_msg(rc == LOCKSTEP_ECORRUPT, "frame %d bit %lu: %d %s", n, (unsigned long)bit, rc, store.why);
-                ck_assert_ptr_nonnull(strstr(store.why, "damaged"));
+                ck_assert_ptr_nonnull(strstr(store.why, "corrupt"));
                 refused++;
             } else {
                 ck_assert_uint_eq(store.recovered.last.crc, last.crc);
@@ -377,7 +377,7 @@ START_TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it)
         setup();
     }
     printf("refused %" PRIu64 ", repaired %" PRIu64 ", harmless %" PRIu64 "\n", refused, repaired, harmless);
-    ck_assert_uint_eq(refused, 0); /* one damaged frame loses no vote, and the lost entries can be named */
+    ck_assert_uint_eq(refused, 0); /* one corrupt frame loses no vote, and the lost entries can be named */
     ck_assert_uint_gt(repaired, 0);
     ck_assert_uint_gt(harmless, 0); /* a marker, and the frame without content */
 }
@@ -435,8 +435,8 @@ static bool random_history(struct random *dice)
     return storage_persisted(store.storage) == store.seq; /* the journal may be full */
 }
 
-/* Damage one place in the journal, or one entry of the log. */
-static void random_damage(struct random *dice, uint64_t journal_end)
+/* Corrupt one place in the journal, or one entry of the log. */
+static void random_corruption(struct random *dice, uint64_t journal_end)
 {
     size_t count = 0;
     raft_index stored = store.recovered.stored;
@@ -453,7 +453,7 @@ static void random_damage(struct random *dice, uint64_t journal_end)
     for (uint64_t k = 0; k < length; k++) file[at + k] ^= (uint8_t)(1 + random_below(dice, 255));
 }
 
-START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
+START_TEST(corruption_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
 {
     uint64_t seed = unit_seed(0xda3a6e), refused = 0, repaired = 0, harmless = 0;
     for (uint64_t round = 0; round < unit_rounds(400); round++) {
@@ -472,7 +472,7 @@ START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
         store.recovered.stored = status.stored;
         uint64_t journal_end = store.storage->journal.last.offset;
         store_close(&store);
-        random_damage(&dice, journal_end);
+        random_corruption(&dice, journal_end);
         uint32_t asked;
         int rc = archive_open_store(&store, &asked);
         if (rc != 0) {
@@ -748,23 +748,23 @@ static void add(TCase *tests)
     tcase_add_test(tests, frame_that_truncates_what_it_holds_may_be_the_first_one_read);
     tcase_add_test(tests, what_a_shorter_log_truncated_does_not_come_back);
     tcase_add_test(tests, last_frame_that_nobody_saw_flushed_is_a_torn_tail);
-    tcase_add_test(tests, same_frame_is_damage_once_a_marker_says_it_was_flushed);
-    tcase_add_test(tests, same_frame_is_damage_once_the_next_one_was_written);
-    tcase_add_test(tests, frames_of_a_start_are_damage_since_the_log_knows_they_were_flushed);
+    tcase_add_test(tests, same_frame_is_corruption_once_a_marker_says_it_was_flushed);
+    tcase_add_test(tests, same_frame_is_corruption_once_the_next_one_was_written);
+    tcase_add_test(tests, frames_of_a_start_are_corruption_since_the_log_knows_they_were_flushed);
     tcase_add_test(tests, frame_with_a_lost_header_is_named_by_the_next_one);
-    tcase_add_test(tests, one_damaged_frame_loses_no_vote);
-    tcase_add_test(tests, two_damaged_frames_in_a_row_are_refused);
-    tcase_add_test(tests, damage_in_an_entry_that_the_log_holds_is_passed);
-    tcase_add_test(tests, damage_in_a_live_entry_beside_stored_ones_is_named);
+    tcase_add_test(tests, one_corrupt_frame_loses_no_vote);
+    tcase_add_test(tests, two_corrupt_frames_in_a_row_are_refused);
+    tcase_add_test(tests, corruption_in_an_entry_that_the_log_holds_is_passed);
+    tcase_add_test(tests, corruption_in_a_live_entry_beside_stored_ones_is_named);
     tcase_add_test(tests, first_page_of_the_journal_is_checked);
     tcase_add_test(tests, journal_of_another_directory_is_refused);
-    tcase_add_test(tests, damaged_state_record_is_refused);
-    tcase_add_test(tests, damaged_last_entry_of_the_log_is_named);
+    tcase_add_test(tests, corrupt_state_record_is_refused);
+    tcase_add_test(tests, corrupt_last_entry_of_the_log_is_named);
     tcase_add_test(tests, entry_that_the_log_should_not_have_is_refused);
-    tcase_add_test(tests, damaged_term_run_is_refused);
+    tcase_add_test(tests, corrupt_term_run_is_refused);
     tcase_add_test(tests, no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it);
     tcase_add_test(tests, a_start_that_misses_entries_names_the_one_before_it);
-    tcase_add_test(tests, damage_anywhere_is_harmless_repaired_or_refused);
+    tcase_add_test(tests, corruption_anywhere_is_harmless_repaired_or_refused);
     tcase_add_test(tests, half_a_pack_takes_nothing_away);
     tcase_add_test(tests, pack_makes_durable_what_was_published_again);
     tcase_add_test(tests, pack_waits_for_the_end_of_a_turn);
@@ -777,5 +777,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("storage damage", add);
+    return unit_main("storage corruption", add);
 }

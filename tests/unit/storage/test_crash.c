@@ -14,8 +14,8 @@ static struct sim_disk *disk;
 static struct sim_kv *kv;
 static struct store store;
 static struct random dice;
-static struct lives_promise promise;
-static struct lives lives = {.store = &store, .dice = &dice, .promise = &promise};
+static struct exerciser_promise promise;
+static struct exerciser exerciser = {.store = &store, .dice = &dice, .promise = &promise};
 static uint64_t crashes, recovery_crashes, bases_moved, laps;
 
 /* Retry the open, which a power cut may interrupt, until success. Then compare the state with the promises. */
@@ -32,7 +32,7 @@ static void open_and_check(void)
         recovery_crashes++;
     }
     sim_disk_power_cut_after(disk, UINT64_MAX - sim_disk_operations(disk));
-    lives_begin(&lives);
+    exerciser_begin(&exerciser);
     if (promise.opened.base > base) bases_moved++;
 }
 
@@ -43,14 +43,14 @@ static void live(void)
     uint64_t turns = random_between(&dice, 5, 300);
     sim_kv_capacity(kv, random_chance(&dice, 1, 8) ? 0 : UINT64_MAX); /* 0 = no space for the log */
     if (power) sim_disk_power_cut_after(disk, random_below(&dice, random_chance(&dice, 1, 2) ? 40 : 400));
-    for (uint64_t i = 0; i < turns && lives_goes_on(&lives); i++) {
-        lives_turn(&lives);
+    for (uint64_t i = 0; i < turns && exerciser_goes_on(&exerciser); i++) {
+        exerciser_turn(&exerciser);
         if (storage_failed(store.storage, NULL) != 0) break;
     }
     ck_assert_msg(storage_failed(store.storage, NULL) == 0 || !sim_disk_powered(disk), "failed with power on");
     if (power && sim_disk_powered(disk)) sim_disk_power_cut(disk);
-    lives_note_acked(&lives);
-    lives_end(&lives);
+    exerciser_note_acked(&exerciser);
+    exerciser_end(&exerciser);
     store_close(&store);
     if (!sim_disk_powered(disk)) sim_disk_power_on(disk);
     crashes++;
@@ -62,7 +62,7 @@ static void world_open(uint64_t seed)
     disk = sim_disk_open(random_u64(&dice));
     kv = sim_kv_open(disk);
     store_options(&store, "d", sim_disk(disk), sim_kv(kv));
-    lives_options(&store);
+    exerciser_options(&store);
     ck_assert_int_eq(sim_disk(disk)->make_directory(sim_disk(disk)->context, "d"), 0);
     ck_assert_int_eq(sim_disk(disk)->flush_directory(sim_disk(disk)->context, "."), 0);
     memset(&promise, 0, sizeof promise);
@@ -81,29 +81,30 @@ START_TEST(every_crash_leaves_a_prefix_with_all_that_was_acknowledged) /* J1 to 
     if (worlds > 1 && worlds < 20) worlds = 20; /* fewer worlds may miss the cases counted below */
     for (uint64_t world = 0; world < worlds; world++) {
         if (worlds > 1) printf("world seed 0x%lx\n", (unsigned long)(seed + world));
-        uint64_t frames_before = lives.counts.frames;
+        uint64_t frames_before = exerciser.counts.frames;
         world_open(seed + world);
         for (int i = 0; i < 25; i++) {
             open_and_check();
-            if (!lives_goes_on(&lives)) break;
+            if (!exerciser_goes_on(&exerciser)) break;
             live();
         }
         open_and_check();
-        laps += (lives.counts.frames - frames_before) * 4096 / store.options.journal_bytes;
+        laps += (exerciser.counts.frames - frames_before) * 4096 / store.options.journal_bytes;
         world_close();
     }
     printf("crashes %lu, in recovery %lu, frames %lu, laps at least %lu, packs %lu, ends with a full journal %lu\n",
-           (unsigned long)crashes, (unsigned long)recovery_crashes, (unsigned long)lives.counts.frames,
-           (unsigned long)laps, (unsigned long)lives.counts.packs, (unsigned long)lives.counts.refusals);
-    printf("snapshots %lu, bases moved %lu, installs %lu, taken up again %lu\n", (unsigned long)lives.counts.snapshots,
-           (unsigned long)bases_moved, (unsigned long)lives.counts.installs, (unsigned long)lives.counts.resumed);
+           (unsigned long)crashes, (unsigned long)recovery_crashes, (unsigned long)exerciser.counts.frames,
+           (unsigned long)laps, (unsigned long)exerciser.counts.packs, (unsigned long)exerciser.counts.refusals);
+    printf("snapshots %lu, bases moved %lu, installs %lu, taken up again %lu\n",
+           (unsigned long)exerciser.counts.snapshots, (unsigned long)bases_moved,
+           (unsigned long)exerciser.counts.installs, (unsigned long)exerciser.counts.resumed);
     ck_assert_uint_gt(recovery_crashes, 0);
     ck_assert_uint_gt(laps, 0);
-    ck_assert_uint_gt(lives.counts.packs, 0);
-    ck_assert_uint_gt(lives.counts.refusals, 0);
+    ck_assert_uint_gt(exerciser.counts.packs, 0);
+    ck_assert_uint_gt(exerciser.counts.refusals, 0);
     ck_assert_uint_gt(bases_moved, 0);
-    ck_assert_uint_gt(lives.counts.installs, 0);
-    ck_assert(lives.counts.resumed > 0 || worlds < 60); /* the same snapshot is seldom offered again */
+    ck_assert_uint_gt(exerciser.counts.installs, 0);
+    ck_assert(exerciser.counts.resumed > 0 || worlds < 60); /* the same snapshot is seldom offered again */
 }
 END_TEST
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_epoch.c - backup, restore and recover on the real disk and LMDB. Committed entries survive, legal steps lead from
- * the old members to a single member, a damaged backup creates nothing, and a directory in use stays unchanged. */
+ * the old members to a single member, a corrupt backup creates nothing, and a directory in use stays unchanged. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,7 +21,7 @@
 enum { SELF = 0x1111, SECOND = 0x2222, THIRD = 0x3333, SNAPSHOT_AT = 5, ENTRIES = 24, CONFIGURATION_AT = 12 };
 
 static char folder[64], path[384], why[1024];
-static struct birth_record birth;
+static struct bootstrap_record bootstrap;
 
 static const char *path_of(const char *name)
 {
@@ -37,7 +37,7 @@ static void setup(void)
     first_file = (struct version_file){version_id_of(code, sizeof code), code, sizeof code};
     snprintf(folder, sizeof folder, "/tmp/lockstep-epoch-XXXXXX");
     ck_assert_ptr_nonnull(mkdtemp(folder));
-    birth = (struct birth_record){
+    bootstrap = (struct bootstrap_record){
         .cluster_id = 42,
         .time_ns = 1000,
         .cluster = "demo",
@@ -46,7 +46,7 @@ static void setup(void)
             .level = DURABILITY_LEVEL_FSYNC,
             .uncommitted_bytes_max = 16384,
             .cluster_id = 42,
-            .life = 1,
+            .incarnation = 1,
             .machine.active = {first_file.id, "1"},
             .member_count = 3,
             .members = {{.id = SELF, .role = CONFIGURATION_VOTER, .name = "n1", .client = "a:1", .peer = "a:2"},
@@ -91,11 +91,11 @@ static void old_directory_at(const char *directory, bool snapshot, const struct 
     struct identity_directory *own;
     struct builder *builder;
     struct storage_options options = sizes(directory);
-    struct entry_base base = {.next_position = 1, .time_ns = birth.time_ns};
+    struct entry_base base = {.next_position = 1, .time_ns = bootstrap.time_ns};
     options.member_id = SELF;
     options.random_id = 77;
     options.level = DURABILITY_LEVEL_FSYNC;
-    options.birth = base;
+    options.bootstrap = base;
     ck_assert_int_eq(identity_claim(disk_posix(), directory, &own, why, sizeof why), 0);
     int rc = builder_open(&options, &builder, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
@@ -134,7 +134,7 @@ static void old_directory_at(const char *directory, bool snapshot, const struct 
     check(builder, builder_finish(builder, &base));
     ck_assert_uint_eq(base.index, ENTRIES);
     builder_close(builder);
-    struct identity identity = {.member_id = SELF, .name = "n1", .state = IDENTITY_COMPLETE, .birth = birth};
+    struct identity identity = {.member_id = SELF, .name = "n1", .state = IDENTITY_COMPLETE, .bootstrap = bootstrap};
     ck_assert_int_eq(identity_store(own, &identity), 0);
     ck_assert_int_eq(version_file_store(disk_posix(), directory, &first_file), 0);
     identity_close(own);
@@ -220,7 +220,7 @@ static void check_alone(const struct configuration *configuration, raft_member i
     ck_assert_str_eq(configuration->members[0].peer, "x:2");
     ck_assert_uint_eq(configuration->uncommitted_bytes_max, 16384); /* the group's constants stay */
     ck_assert_uint_eq(configuration->cluster_id, 4711);
-    ck_assert_uint_eq(configuration->life, 2);
+    ck_assert_uint_eq(configuration->incarnation, 2);
 }
 
 START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_cluster)
@@ -232,7 +232,7 @@ START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_clus
         snprintf(old, sizeof old, "%s/old%d", folder, snapshot);
         snprintf(file, sizeof file, "%s/file%d", folder, snapshot);
         snprintf(again, sizeof again, "%s/again%d", folder, snapshot);
-        old_directory(old, snapshot != 0, &birth.configuration);
+        old_directory(old, snapshot != 0, &bootstrap.configuration);
         backup_make(old, file);
         const struct epoch_options options = epoch_of(again);
         int rc = restore_file(&options, file, &summary, &result);
@@ -243,8 +243,8 @@ START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_clus
         ck_assert_uint_eq(v->table.snapshot.base.index, snapshot != 0 ? SNAPSHOT_AT : 0);
         ck_assert_uint_eq(v->last, ENTRIES + 2);
         ck_assert_uint_eq(v->commit, ENTRIES + 2);
-        ck_assert_uint_eq(v->identity.birth.cluster_id, 42); /* the birth record keeps the old id */
-        ck_assert_str_eq(v->identity.birth.cluster, "again");
+        ck_assert_uint_eq(v->identity.bootstrap.cluster_id, 42); /* the bootstrap record keeps the old id */
+        ck_assert_str_eq(v->identity.bootstrap.cluster, "again");
         ck_assert_uint_eq(v->identity.member_id, 0xabc);
         ck_assert_int_eq(v->identity.state, IDENTITY_COMPLETE);
         ck_assert_uint_eq(v->identity.joined.index, ENTRIES + 2);
@@ -271,7 +271,7 @@ START_TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
     snprintf(again, sizeof again, "%s/journal-again", folder);
     snprintf(disk, sizeof disk, "%s/journal-disk", folder);
     snprintf(journals, sizeof journals, "%s/n1", disk);
-    old_directory(old, false, &birth.configuration);
+    old_directory(old, false, &bootstrap.configuration);
     backup_make(old, file);
     struct epoch_options options = epoch_of(again);
     options.storage.journal_directory = journals;
@@ -291,7 +291,7 @@ START_TEST(the_members_in_a_backups_snapshot_are_those_who_leave) /* R6 */
     char old[128], file[128], again[128];
     struct backup_summary summary;
     struct epoch_result result;
-    struct configuration later = birth.configuration;
+    struct configuration later = bootstrap.configuration;
     struct storage_configuration there;
     later.members[2] = (struct configuration_member){
         .id = 0x4444, .role = CONFIGURATION_VOTER, .name = "n4", .client = "d:1", .peer = "d:2"};
@@ -323,13 +323,13 @@ START_TEST(a_directory_that_holds_a_node_is_not_restored_into)
     struct epoch_result result;
     snprintf(old, sizeof old, "%s/old", folder);
     snprintf(file, sizeof file, "%s/file", folder);
-    old_directory(old, false, &birth.configuration);
+    old_directory(old, false, &bootstrap.configuration);
     backup_make(old, file);
     const struct epoch_options options = epoch_of(old);
     ck_assert_int_eq(restore_file(&options, file, &summary, &result), LOCKSTEP_EEXIST);
     ck_assert_ptr_nonnull(strstr(why, "nothing was changed"));
     struct inspection *inspection = look(old);
-    ck_assert_uint_eq(inspect_view(inspection)->identity.birth.cluster_id, 42);
+    ck_assert_uint_eq(inspect_view(inspection)->identity.bootstrap.cluster_id, 42);
     ck_assert_uint_eq(inspect_view(inspection)->last, ENTRIES);
     inspect_close(inspection);
 }
@@ -357,14 +357,14 @@ START_TEST(a_survivor_goes_on_alone_with_all_that_it_has)
     char old[128];
     struct epoch_result result;
     snprintf(old, sizeof old, "%s/old", folder);
-    old_directory(old, true, &birth.configuration);
+    old_directory(old, true, &bootstrap.configuration);
     const struct epoch_options options = epoch_of(old);
     int rc = epoch_recover(&options, &result, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
     ck_assert_uint_eq(result.last.index, ENTRIES + 2);
     struct inspection *inspection = look(old);
     const struct inspect_view *v = inspect_view(inspection);
-    ck_assert_uint_eq(v->identity.birth.cluster_id, 42); /* the birth record keeps the old id */
+    ck_assert_uint_eq(v->identity.bootstrap.cluster_id, 42); /* the bootstrap record keeps the old id */
     ck_assert_uint_eq(v->configuration.configuration.cluster_id, 4711);
     ck_assert_uint_eq(v->identity.member_id, SELF);
     ck_assert_uint_eq(v->commit, ENTRIES + 2);
@@ -384,11 +384,11 @@ START_TEST(without_flushes_what_restore_and_recover_wrote_still_outlives_the_hos
     struct backup_summary summary;
     struct epoch_result result;
     struct boot boot;
-    birth.configuration.level = levels[_i];
+    bootstrap.configuration.level = levels[_i];
     snprintf(old, sizeof old, "%s/old", folder);
     snprintf(file, sizeof file, "%s/file", folder);
     snprintf(again, sizeof again, "%s/again", folder);
-    old_directory(old, true, &birth.configuration);
+    old_directory(old, true, &bootstrap.configuration);
     backup_make(old, file);
     struct epoch_options options = epoch_of(again);
     ck_assert_int_eq(restore_file(&options, file, &summary, &result), 0);
@@ -405,7 +405,7 @@ START_TEST(a_change_of_members_that_was_under_way_is_ended_first) /* R6 */
 {
     char old[128];
     struct epoch_result result;
-    struct configuration joint = birth.configuration;
+    struct configuration joint = bootstrap.configuration;
     joint.members[1].role = CONFIGURATION_LEAVING;
     joint.members[joint.member_count++] = (struct configuration_member){
         .id = 0x4444, .role = CONFIGURATION_INCOMING, .name = "n4", .client = "d:1", .peer = "d:2"};
@@ -462,7 +462,7 @@ static uint8_t *backup_bytes(size_t *ret_count)
     struct stat status;
     snprintf(old, sizeof old, "%s/old", folder);
     snprintf(file, sizeof file, "%s/file", folder);
-    old_directory(old, true, &birth.configuration);
+    old_directory(old, true, &bootstrap.configuration);
     backup_make(old, file);
     int fd = open(file, O_RDONLY);
     ck_assert_int_eq(fstat(fd, &status), 0);
@@ -506,7 +506,7 @@ START_TEST(a_backup_of_another_format_is_refused_with_both_numbers)
 }
 END_TEST
 
-START_TEST(a_damaged_backup_makes_no_directory)
+START_TEST(a_corrupt_backup_makes_no_directory)
 {
     size_t count;
     char file[128], again[128];
@@ -529,7 +529,7 @@ START_TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next
     const enum sim_disk_full_at full[] = {SIM_DISK_FULL_AT_RENAME, SIM_DISK_FULL_AT_NAMES, SIM_DISK_FULL_NOWHERE};
     struct sim_disk *disk = sim_disk_open(1);
     snprintf(old, sizeof old, "%s/old", folder);
-    old_directory(old, true, &birth.configuration);
+    old_directory(old, true, &bootstrap.configuration);
     for (int i = 0; i < 3; i++) {
         struct inspection *inspection = look(old);
         struct backup_summary summary;
@@ -567,7 +567,7 @@ START_TEST(a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_wr
     struct inspection *inspection;
     struct backup_summary summary;
     snprintf(old, sizeof old, "%s/old", folder);
-    old_directory(old, true, &birth.configuration);
+    old_directory(old, true, &bootstrap.configuration);
     ck_assert_int_eq(inspect_open(&options, &inspection, why, sizeof why), 0);
     disk.pread = no_pread;
     ck_assert_int_eq(backup_create(inspection, &(struct backup_target){disk_posix(), path_of("file"), NULL}, 1,
@@ -578,7 +578,7 @@ START_TEST(a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_wr
 }
 END_TEST
 
-START_TEST(a_damaged_directory_is_not_backed_up)
+START_TEST(a_corrupt_directory_is_not_backed_up)
 {
     char old[128], file[128];
     struct backup_summary summary;
@@ -586,7 +586,7 @@ START_TEST(a_damaged_directory_is_not_backed_up)
     struct stat status;
     snprintf(old, sizeof old, "%s/old", folder);
     snprintf(file, sizeof file, "%s/file", folder);
-    old_directory(old, false, &birth.configuration);
+    old_directory(old, false, &bootstrap.configuration);
     snprintf(why, sizeof why, "%s/boot", old);
     ck_assert_int_eq(truncate(why, 10), 0);
     const struct inspect_options options = {.directory = old, .disk = disk_posix(), .kv = kv_lmdb()};
@@ -602,13 +602,13 @@ END_TEST
 /* --- the machine's versions --------------------------------------------------------------------------------------------- */
 
 /* Make a directory whose log changes the version at entry `at`. The configuration is as large as a
- * new life allows, and the second file needs several parts of a backup. Returns the newest record. */
+ * new incarnation allows, and the second file needs several parts of a backup. Returns the newest record. */
 static struct machine_record upgraded_directory(const char *directory, raft_index at)
 {
     static uint8_t bytes[(1 << 20) + 5];
     state_make(bytes, sizeof bytes);
     const struct version_file second = {version_id_of(bytes, sizeof bytes), bytes, sizeof bytes};
-    struct configuration later = birth.configuration;
+    struct configuration later = bootstrap.configuration;
     for (; later.member_count < RAFT_MEMBERS_MAX - 1; later.member_count++) {
         later.members[later.member_count] = later.members[1];
         later.members[later.member_count].id = later.member_count;
@@ -642,7 +642,7 @@ START_TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
         (void)inspect_issues(inspection, &issues);
         ck_assert_uint_eq(issues, 0);
         ck_assert_uint_eq(inspect_view(inspection)->versions.count, 2);
-        for (raft_index index = ENTRIES + 1; index <= ENTRIES + LIFE_STEPS_MAX; index++) {
+        for (raft_index index = ENTRIES + 1; index <= ENTRIES + INCARNATION_STEPS_MAX; index++) {
             struct configuration step = configuration_in(inspection, index);
             ck_assert_mem_eq(&step.machine, &record, sizeof record);
         }
@@ -653,7 +653,7 @@ END_TEST
 
 START_TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
 {
-    static const char *const reasons[] = {".so is missing", ".so is damaged", "has changed a command"};
+    static const char *const reasons[] = {".so is missing", ".so is corrupt", "has changed a command"};
     for (int i = 0; i < 3; i++) {
         char old[128], plugin[256];
         struct backup_summary summary;
@@ -689,10 +689,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_change_of_members_that_was_under_way_is_ended_first);
     tcase_add_test(tests, a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place);
     tcase_add_test(tests, a_backup_of_another_format_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_damaged_backup_makes_no_directory);
+    tcase_add_test(tests, a_corrupt_backup_makes_no_directory);
     tcase_add_test(tests, a_backup_that_cannot_get_its_name_leaves_nothing);
     tcase_add_test(tests, a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_written);
-    tcase_add_test(tests, a_damaged_directory_is_not_backed_up);
+    tcase_add_test(tests, a_corrupt_directory_is_not_backed_up);
     tcase_add_test(tests, restore_and_recover_keep_the_machines_record_and_files);
     tcase_add_test(tests, a_directory_from_which_no_machine_can_start_is_not_backed_up);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_identity.c - a data directory has one birth and a lock; a foreign directory is refused (I1 to I3). */
+/* test_identity.c - a data directory has one bootstrap and a lock; a foreign directory is refused (I1 to I3). */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -44,9 +44,9 @@ static void reopen(void)
     ck_assert_int_eq(open_as("n1"), 0);
 }
 
-static struct birth_record birth(void)
+static struct bootstrap_record bootstrap(void)
 {
-    struct birth_record record = {
+    struct bootstrap_record record = {
         .cluster_id = 42,
         .time_ns = 1700000000000000000,
         .configuration = {.uncommitted_bytes_max = 16 << 20, .level = DURABILITY_LEVEL_FSYNC, .member_count = 3},
@@ -122,24 +122,24 @@ START_TEST(names_are_flushed_before_anybody_hears_of_them) /* I1, J3; ./dev powe
 }
 END_TEST
 
-START_TEST(birth_is_pending_then_complete_and_survives) /* I2 */
+START_TEST(bootstrap_is_pending_then_complete_and_survives) /* I2 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity.state = IDENTITY_PENDING;
-    identity.birth = birth();
+    identity.bootstrap = bootstrap();
     ck_assert_int_eq(identity_store(directory, &identity), 0);
     reopen();
     ck_assert_int_eq(identity.state, IDENTITY_PENDING);
-    identity.birth.cluster_id = 43; /* a newer pending record replaces the older record */
+    identity.bootstrap.cluster_id = 43; /* a newer pending record replaces the older record */
     ck_assert_int_eq(identity_store(directory, &identity), 0);
     identity.state = IDENTITY_COMPLETE;
     ck_assert_int_eq(identity_store(directory, &identity), 0);
     reopen();
     ck_assert_int_eq(identity.state, IDENTITY_COMPLETE);
-    ck_assert_uint_eq(identity.birth.cluster_id, 43);
-    ck_assert_uint_eq(identity.birth.configuration.member_count, 3);
-    ck_assert_str_eq(identity.birth.configuration.members[2].name, "n3");
-    ck_assert_str_eq(identity.birth.machine, "kv");
+    ck_assert_uint_eq(identity.bootstrap.cluster_id, 43);
+    ck_assert_uint_eq(identity.bootstrap.configuration.member_count, 3);
+    ck_assert_str_eq(identity.bootstrap.configuration.members[2].name, "n3");
+    ck_assert_str_eq(identity.bootstrap.machine, "kv");
 }
 END_TEST
 
@@ -165,11 +165,11 @@ START_TEST(directory_of_another_node_is_refused) /* I3 */
 }
 END_TEST
 
-START_TEST(one_damaged_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
+START_TEST(one_corrupt_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
 {
     ck_assert_int_eq(open_as("n1"), 0);
     identity.state = IDENTITY_PENDING;
-    identity.birth = birth();
+    identity.bootstrap = bootstrap();
     ck_assert_int_eq(identity_store(directory, &identity), 0);
     identity_close(directory);
     directory = NULL;
@@ -188,7 +188,7 @@ START_TEST(one_damaged_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
             ck_assert_uint_eq(read_file(after), bytes);
             ck_assert_mem_eq(after, good, bytes);
         }
-        bad[bit / 8] ^= flipped; /* now both copies are damaged */
+        bad[bit / 8] ^= flipped; /* now both copies are corrupt */
         write_file(bad, bytes);
         ck_assert_int_eq(open_as("n1"), LOCKSTEP_ECORRUPT);
         ck_assert_ptr_null(directory);
@@ -251,20 +251,20 @@ START_TEST(directory_that_cannot_be_made_is_named)
 }
 END_TEST
 
-START_TEST(birth_record_travels_as_bytes)
+START_TEST(bootstrap_record_travels_as_bytes)
 {
-    uint8_t bytes[BIRTH_RECORD_BYTES_MAX];
-    struct birth_record record = birth(), read;
-    uint32_t count = birth_record_write(&record, bytes);
-    ck_assert_int_eq(birth_record_read(bytes, count, &read), 0);
-    uint8_t again[BIRTH_RECORD_BYTES_MAX];
-    ck_assert_uint_eq(birth_record_write(&read, again), count);
+    uint8_t bytes[BOOTSTRAP_RECORD_BYTES_MAX];
+    struct bootstrap_record record = bootstrap(), read;
+    uint32_t count = bootstrap_record_write(&record, bytes);
+    ck_assert_int_eq(bootstrap_record_read(bytes, count, &read), 0);
+    uint8_t again[BOOTSTRAP_RECORD_BYTES_MAX];
+    ck_assert_uint_eq(bootstrap_record_write(&read, again), count);
     ck_assert_mem_eq(bytes, again, count);
     for (uint32_t length = 0; length < count; length++)
-        ck_assert_int_eq(birth_record_read(bytes, length, &read), LOCKSTEP_ECORRUPT);
+        ck_assert_int_eq(bootstrap_record_read(bytes, length, &read), LOCKSTEP_ECORRUPT);
     for (uint32_t bit = 0; bit < count * 8; bit++) {
         bytes[bit / 8] ^= (uint8_t)(1u << bit % 8);
-        ck_assert_int_eq(birth_record_read(bytes, count, &read), LOCKSTEP_ECORRUPT);
+        ck_assert_int_eq(bootstrap_record_read(bytes, count, &read), LOCKSTEP_ECORRUPT);
         bytes[bit / 8] ^= (uint8_t)(1u << bit % 8);
     }
 }
@@ -275,14 +275,14 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, new_directory_is_fresh_and_keeps_its_member_id);
     tcase_add_test(tests, names_are_flushed_before_anybody_hears_of_them);
-    tcase_add_test(tests, birth_is_pending_then_complete_and_survives);
+    tcase_add_test(tests, bootstrap_is_pending_then_complete_and_survives);
     tcase_add_test(tests, directory_in_use_is_refused);
     tcase_add_test(tests, directory_of_another_node_is_refused);
-    tcase_add_test(tests, one_damaged_copy_is_made_good_and_two_are_refused_untouched);
+    tcase_add_test(tests, one_corrupt_copy_is_made_good_and_two_are_refused_untouched);
     tcase_add_test(tests, wiped_identity_beside_a_log_is_refused);
     tcase_add_test(tests, other_formats_are_refused_by_version_with_the_way_over);
     tcase_add_test(tests, directory_that_cannot_be_made_is_named);
-    tcase_add_test(tests, birth_record_travels_as_bytes);
+    tcase_add_test(tests, bootstrap_record_travels_as_bytes);
 }
 
 int main(void)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_incarnation.c - a cluster begins a new life with one member: by legal steps, at a low term, and as a whole or not at all. */
+/* test_incarnation.c - a cluster begins a new incarnation with one member: by legal steps, at a low term, and as a whole or not at all. */
 #include <stdio.h>
 #include <string.h>
 
@@ -15,8 +15,8 @@ static struct sim_disk *disk;
 static struct sim_kv *kv;
 static struct store store;
 static struct random dice;
-static struct lives_promise promise;
-static struct lives lives = {.store = &store, .dice = &dice, .promise = &promise};
+static struct exerciser_promise promise;
+static struct exerciser exerciser = {.store = &store, .dice = &dice, .promise = &promise};
 
 static struct configuration_member member(raft_member id, uint8_t role)
 {
@@ -28,16 +28,17 @@ static struct configuration three(void)
     return (struct configuration){
         .level = DURABILITY_LEVEL_FSYNC,
         .cluster_id = 42,
-        .life = 1,
+        .incarnation = 1,
         .member_count = 3,
         .members = {member(SELF, CONFIGURATION_VOTER), member(SECOND, CONFIGURATION_VOTER),
                     member(THIRD, CONFIGURATION_VOTER)},
     };
 }
 
-static struct life next_life(void)
+static struct incarnation next_incarnation(void)
 {
-    return (struct life){.cluster_id = NEW_CLUSTER, .member = member(SELF, CONFIGURATION_VOTER), .birth = three()};
+    return (struct incarnation){
+        .cluster_id = NEW_CLUSTER, .member = member(SELF, CONFIGURATION_VOTER), .bootstrap = three()};
 }
 
 static void world_open(uint64_t seed, enum durability_level level)
@@ -46,7 +47,7 @@ static void world_open(uint64_t seed, enum durability_level level)
     disk = sim_disk_open(random_u64(&dice));
     kv = sim_kv_open(disk);
     store_options(&store, "d", sim_disk(disk), sim_kv(kv));
-    lives_options(&store);
+    exerciser_options(&store);
     store.options.level = level;
     ck_assert_int_eq(sim_disk(disk)->make_directory(sim_disk(disk)->context, "d"), 0);
     ck_assert_int_eq(sim_disk(disk)->flush_directory(sim_disk(disk)->context, "."), 0);
@@ -66,13 +67,13 @@ static void open_or_fail(void)
     ck_assert_msg(rc == 0, "%s", store.why);
 }
 
-/* --- the configurations of a new life ----------------------------------------------------------------------------- */
+/* --- the configurations of a new incarnation ----------------------------------------------------------------------------- */
 
 START_TEST(voters_leave_through_a_joint_configuration) /* R6 */
 {
-    struct configuration newest = three(), steps[LIFE_STEPS_MAX];
-    const struct life life = next_life();
-    ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
+    struct configuration newest = three(), steps[INCARNATION_STEPS_MAX];
+    const struct incarnation incarnation = next_incarnation();
+    ck_assert_uint_eq(incarnation_steps(&incarnation, &newest, steps), 2);
     ck_assert_int_eq(configuration_find(&steps[0], SELF)->role, CONFIGURATION_VOTER);
     ck_assert_int_eq(configuration_find(&steps[0], SECOND)->role, CONFIGURATION_LEAVING);
     ck_assert_int_eq(configuration_find(&steps[0], THIRD)->role, CONFIGURATION_LEAVING);
@@ -80,52 +81,52 @@ START_TEST(voters_leave_through_a_joint_configuration) /* R6 */
     ck_assert_uint_eq(steps[1].members[0].id, SELF);
     for (int i = 0; i < 2; i++) {
         ck_assert_uint_eq(steps[i].cluster_id, NEW_CLUSTER);
-        ck_assert_uint_eq(steps[i].life, 2);
+        ck_assert_uint_eq(steps[i].incarnation, 2);
     }
 }
 END_TEST
 
 START_TEST(a_learner_becomes_the_voter)
 {
-    struct configuration newest = three(), steps[LIFE_STEPS_MAX];
-    const struct life life = next_life();
+    struct configuration newest = three(), steps[INCARNATION_STEPS_MAX];
+    const struct incarnation incarnation = next_incarnation();
     newest.members[0].role = CONFIGURATION_LEARNER;
-    ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
+    ck_assert_uint_eq(incarnation_steps(&incarnation, &newest, steps), 2);
     ck_assert_int_eq(configuration_find(&steps[0], SELF)->role, CONFIGURATION_INCOMING);
     ck_assert_int_eq(steps[1].members[0].role, CONFIGURATION_VOTER);
 }
 END_TEST
 
-START_TEST(a_life_is_newer_than_all_that_the_member_knows_of)
+START_TEST(an_incarnation_is_newer_than_all_that_the_member_knows_of)
 {
-    struct configuration newest = three(), steps[LIFE_STEPS_MAX];
-    struct life life = next_life();
-    newest.life = 3;
-    ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
-    ck_assert_uint_eq(steps[1].life, 4);
-    life.life_before = 7; /* the member was admitted in life 7, but its log ends earlier */
-    ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
-    ck_assert_uint_eq(steps[1].life, 8);
+    struct configuration newest = three(), steps[INCARNATION_STEPS_MAX];
+    struct incarnation incarnation = next_incarnation();
+    newest.incarnation = 3;
+    ck_assert_uint_eq(incarnation_steps(&incarnation, &newest, steps), 2);
+    ck_assert_uint_eq(steps[1].incarnation, 4);
+    incarnation.number_before = 7; /* the member was admitted in incarnation 7, but its log ends earlier */
+    ck_assert_uint_eq(incarnation_steps(&incarnation, &newest, steps), 2);
+    ck_assert_uint_eq(steps[1].incarnation, 8);
 }
 END_TEST
 
 START_TEST(sixteen_voters_leave_no_space_for_another_one)
 {
-    struct configuration newest = three(), steps[LIFE_STEPS_MAX];
-    struct life life = next_life();
+    struct configuration newest = three(), steps[INCARNATION_STEPS_MAX];
+    struct incarnation incarnation = next_incarnation();
     newest.member_count = RAFT_MEMBERS_MAX;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) newest.members[i] = member(i + 1, CONFIGURATION_VOTER);
-    ck_assert_uint_eq(life_steps(&life, &newest, steps), 0);
-    life.member.id = 1; /* one of the old members */
-    ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
+    ck_assert_uint_eq(incarnation_steps(&incarnation, &newest, steps), 0);
+    incarnation.member.id = 1; /* one of the old members */
+    ck_assert_uint_eq(incarnation_steps(&incarnation, &newest, steps), 2);
 }
 END_TEST
 
-/* --- the start of a new life -------------------------------------------------------------------------------------- */
+/* --- the start of a new incarnation -------------------------------------------------------------------------------------- */
 
-START_TEST(a_high_term_of_the_old_life_does_not_outlive_it)
+START_TEST(a_high_term_of_the_old_incarnation_does_not_outlive_it)
 {
-    const struct life life = next_life();
+    const struct incarnation incarnation = next_incarnation();
     world_open(1, DURABILITY_LEVEL_FSYNC);
     open_or_fail();
     for (int i = 0; i < 10; i++) ck_assert(store_append(&store, 7, 100, 1));
@@ -133,10 +134,10 @@ START_TEST(a_high_term_of_the_old_life_does_not_outlive_it)
     store_persist(&store, 1, true);
     store_run_journal(&store, 0);
     store_close(&store);
-    store.options.new_life = &life;
+    store.options.new_incarnation = &incarnation;
     for (int start = 0; start < 3; start++) {
         open_or_fail();
-        store.options.new_life = NULL;
+        store.options.new_incarnation = NULL;
         ck_assert_uint_eq(store.recovered.hard_state.term, 8);
         ck_assert_uint_eq(store.recovered.hard_state.vote, SELF);
         ck_assert_uint_eq(store.recovered.last.index, 12);
@@ -152,9 +153,9 @@ START_TEST(a_high_term_of_the_old_life_does_not_outlive_it)
 }
 END_TEST
 
-START_TEST(a_new_life_finds_space_after_a_full_ring)
+START_TEST(a_new_incarnation_finds_space_after_a_full_ring)
 {
-    const struct life life = next_life();
+    const struct incarnation incarnation = next_incarnation();
     world_open(1, DURABILITY_LEVEL_FSYNC);
     open_or_fail();
     store.hard_state.term = 1;
@@ -163,25 +164,25 @@ START_TEST(a_new_life_finds_space_after_a_full_ring)
     store_run_journal(&store, 0);
     raft_index last = ring_last(store.ring).index;
     store_close(&store);
-    store.options.new_life = &life;
+    store.options.new_incarnation = &incarnation;
     open_or_fail();
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
     store_close(&store); /* the next start has space for all entries */
-    store.options.new_life = NULL;
+    store.options.new_incarnation = NULL;
     open_or_fail();
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
     world_close();
 }
 END_TEST
 
-/* Run a process of the old life up to a kill or a power cut. */
+/* Run a process of the old incarnation up to a kill or a power cut. */
 static void live(void)
 {
     uint64_t turns = random_between(&dice, 5, 300);
-    for (uint64_t i = 0; i < turns && lives_goes_on(&lives); i++) lives_turn(&lives);
+    for (uint64_t i = 0; i < turns && exerciser_goes_on(&exerciser); i++) exerciser_turn(&exerciser);
     ck_assert_int_eq(storage_failed(store.storage, NULL), 0);
-    lives_note_acked(&lives);
-    lives_end(&lives);
+    exerciser_note_acked(&exerciser);
+    exerciser_end(&exerciser);
 }
 
 static void die(bool power)
@@ -195,50 +196,50 @@ static void die(bool power)
 }
 
 /* Start the storage, then read and check the whole recovered state. */
-static void look(struct lives_view *view)
+static void look(struct exerciser_view *view)
 {
     open_or_fail();
-    lives_read(&lives, view);
+    exerciser_read(&exerciser, view);
 }
 
-static uint32_t newest_life(void)
+static uint32_t newest_incarnation(void)
 {
     const struct storage_recovered *r = &store.recovered;
-    return r->configuration_count == 0 ? 1 : r->configurations[r->configuration_count - 1].configuration.life;
+    return r->configuration_count == 0 ? 1 : r->configurations[r->configuration_count - 1].configuration.incarnation;
 }
 
-static void check_same_log(const struct lives_view *a, const struct lives_view *b, raft_index last)
+static void check_same_log(const struct exerciser_view *a, const struct exerciser_view *b, raft_index last)
 {
     for (raft_index i = a->base > b->base ? a->base : b->base; i <= last; i++)
         ck_assert_uint_eq(a->crcs[i], b->crcs[i]);
 }
 
-START_TEST(the_power_goes_while_a_life_begins_and_it_has_begun_or_not)
+START_TEST(the_power_goes_while_an_incarnation_begins_and_it_has_begun_or_not)
 {
-    static struct lives_view before, after;
-    const struct life life = next_life();
+    static struct exerciser_view before, after;
+    const struct incarnation incarnation = next_incarnation();
     uint64_t seed = unit_seed(0x11fe), worlds = unit_rounds(200), begun = 0, not_begun = 0;
     for (uint64_t world = 0; world < worlds; world++) {
         if (worlds > 1) printf("world seed 0x%lx\n", (unsigned long)(seed + world));
         world_open(seed + world, DURABILITY_LEVEL_FSYNC);
         open_or_fail();
-        lives_begin(&lives);
+        exerciser_begin(&exerciser);
         live();
         die(random_chance(&dice, 1, 2));
         look(&before);
         die(random_chance(&dice, 1, 2));
-        store.options.new_life = &life;
+        store.options.new_incarnation = &incarnation;
         sim_disk_power_cut_after(disk, random_below(&dice, 24));
         int rc = store_open(&store);
         ck_assert_msg(rc == 0 || !sim_disk_powered(disk), "%s", store.why);
         store_close(&store);
         if (!sim_disk_powered(disk)) sim_disk_power_on(disk);
         sim_disk_power_cut_after(disk, UINT64_MAX - sim_disk_operations(disk));
-        store.options.new_life = NULL;
+        store.options.new_incarnation = NULL;
         look(&after);
         check_same_log(&before, &after, before.last);
         if (after.last == before.last) {
-            ck_assert_int_ne(rc, 0); /* a new life that was reported as begun must survive */
+            ck_assert_int_ne(rc, 0); /* a new incarnation that was reported as begun must survive */
             ck_assert_uint_eq(after.hard_state.term, before.hard_state.term);
             ck_assert_uint_eq(after.hard_state.vote, before.hard_state.vote);
             not_begun++;
@@ -248,7 +249,7 @@ START_TEST(the_power_goes_while_a_life_begins_and_it_has_begun_or_not)
             ck_assert_uint_eq(after.hard_state.term, store.recovered.last.term);
             ck_assert_uint_eq(after.hard_state.vote, SELF);
             ck_assert_uint_eq(
-                store.recovered.configurations[store.recovered.configuration_count - 1].configuration.life, 2);
+                store.recovered.configurations[store.recovered.configuration_count - 1].configuration.incarnation, 2);
             begun++;
         }
         world_close();
@@ -259,22 +260,22 @@ START_TEST(the_power_goes_while_a_life_begins_and_it_has_begun_or_not)
 END_TEST
 
 /* Level os: frames were written and not flushed, and the host went down. */
-START_TEST(after_a_power_cut_at_level_os_a_life_begins_with_what_is_left)
+START_TEST(after_a_power_cut_at_level_os_an_incarnation_begins_with_what_is_left)
 {
-    static struct lives_view after;
-    const struct life life = next_life();
+    static struct exerciser_view after;
+    const struct incarnation incarnation = next_incarnation();
     uint64_t seed = unit_seed(0x0511fe), worlds = unit_rounds(300), lost = 0;
     for (uint64_t world = 0; world < worlds; world++) {
         if (worlds > 1) printf("world seed 0x%lx\n", (unsigned long)(seed + world));
         world_open(seed + world, DURABILITY_LEVEL_OS);
         open_or_fail();
-        lives_begin(&lives);
+        exerciser_begin(&exerciser);
         live();
         raft_index stored = storage_stored(store.storage), last = ring_last(store.ring).index;
         die(true);
         ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT); /* a member may have lost promises */
         ck_assert_ptr_nonnull(strstr(store.why, "lockstep recover"));
-        store.options.new_life = &life;
+        store.options.new_incarnation = &incarnation;
         look(&after);
         ck_assert_uint_ge(after.last, stored + 2);                      /* data.mdb is flushed at every level */
         for (raft_index i = after.base + 1; i + 2 <= after.last; i++) { /* each entry was really submitted */
@@ -285,8 +286,8 @@ START_TEST(after_a_power_cut_at_level_os_a_life_begins_with_what_is_left)
         }
         if (after.last < last + 2) lost++;
         die(false);
-        store.options.new_life = NULL;
-        look(&after); /* the whole new life survives a kill */
+        store.options.new_incarnation = NULL;
+        look(&after); /* the whole new incarnation survives a kill */
         ck_assert_uint_eq(after.commit, after.last);
         world_close();
     }
@@ -295,27 +296,27 @@ START_TEST(after_a_power_cut_at_level_os_a_life_begins_with_what_is_left)
 }
 END_TEST
 
-/* The process that begins the new life fails while the host stays up. The remaining files must not open as a member. */
-START_TEST(after_a_power_cut_at_level_os_no_member_comes_of_a_life_that_did_not_begin)
+/* The process that begins the new incarnation fails while the host stays up. The remaining files must not open as a member. */
+START_TEST(after_a_power_cut_at_level_os_no_member_comes_of_an_incarnation_that_did_not_begin)
 {
-    const struct life life = next_life();
+    const struct incarnation incarnation = next_incarnation();
     uint64_t seed = unit_seed(0x1105f), worlds = unit_rounds(200), begun = 0, not_begun = 0;
     for (uint64_t world = 0; world < worlds; world++) {
         if (worlds > 1) printf("world seed 0x%lx\n", (unsigned long)(seed + world));
         world_open(seed + world, DURABILITY_LEVEL_OS);
         open_or_fail();
-        lives_begin(&lives);
+        exerciser_begin(&exerciser);
         live();
         die(true);
-        store.options.new_life = &life;
+        store.options.new_incarnation = &incarnation;
         sim_disk_fail_flush_after(disk, random_below(&dice, 12));
         int rc = store_open(&store);
         die(false);
         sim_disk_fail_flush_after(disk, UINT64_MAX);
-        store.options.new_life = NULL;
+        store.options.new_incarnation = NULL;
         bool opens = store_open(&store) == 0;
         ck_assert(opens || (rc != 0 && strstr(store.why, "counts as wiped") != NULL));
-        if (opens) ck_assert_uint_eq(newest_life(), 2);
+        if (opens) ck_assert_uint_eq(newest_incarnation(), 2);
         if (opens)
             begun++;
         else
@@ -331,16 +332,16 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, voters_leave_through_a_joint_configuration);
     tcase_add_test(tests, a_learner_becomes_the_voter);
-    tcase_add_test(tests, a_life_is_newer_than_all_that_the_member_knows_of);
+    tcase_add_test(tests, an_incarnation_is_newer_than_all_that_the_member_knows_of);
     tcase_add_test(tests, sixteen_voters_leave_no_space_for_another_one);
-    tcase_add_test(tests, a_high_term_of_the_old_life_does_not_outlive_it);
-    tcase_add_test(tests, a_new_life_finds_space_after_a_full_ring);
-    tcase_add_test(tests, the_power_goes_while_a_life_begins_and_it_has_begun_or_not);
-    tcase_add_test(tests, after_a_power_cut_at_level_os_a_life_begins_with_what_is_left);
-    tcase_add_test(tests, after_a_power_cut_at_level_os_no_member_comes_of_a_life_that_did_not_begin);
+    tcase_add_test(tests, a_high_term_of_the_old_incarnation_does_not_outlive_it);
+    tcase_add_test(tests, a_new_incarnation_finds_space_after_a_full_ring);
+    tcase_add_test(tests, the_power_goes_while_an_incarnation_begins_and_it_has_begun_or_not);
+    tcase_add_test(tests, after_a_power_cut_at_level_os_an_incarnation_begins_with_what_is_left);
+    tcase_add_test(tests, after_a_power_cut_at_level_os_no_member_comes_of_an_incarnation_that_did_not_begin);
 }
 
 int main(void)
 {
-    return unit_main("storage life", add);
+    return unit_main("storage incarnation", add);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_inspect.c - inspects a directory on the real disk and LMDB. An inspection shows the valid state, names damage by
+/* test_inspect.c - inspects a directory on the real disk and LMDB. An inspection shows the valid state, names corruption by
  * file, offset and entry, reports a newer format with both version numbers, and never writes. */
 #include <dirent.h>
 #include <fcntl.h>
@@ -37,23 +37,23 @@ static void teardown(void)
     unit_folder_remove(directory);
 }
 
-static void born(void)
+static void bootstrapped(void)
 {
     struct identity_directory *own;
     int rc = identity_open(disk_posix(), directory, "n1", 0xabcdef, &own, &identity, why, sizeof why);
     ck_assert_int_eq(rc, 0);
     identity.state = IDENTITY_COMPLETE;
-    identity.birth = (struct birth_record){.cluster_id = 42,
-                                           .time_ns = 1000,
-                                           .cluster = "demo",
-                                           .machine = "kv",
-                                           .configuration = {.level = DURABILITY_LEVEL_FSYNC,
-                                                             .member_count = 1,
-                                                             .members = {{.id = identity.member_id,
-                                                                          .role = CONFIGURATION_VOTER,
-                                                                          .name = "n1",
-                                                                          .client = "a:1",
-                                                                          .peer = "a:2"}}}};
+    identity.bootstrap = (struct bootstrap_record){.cluster_id = 42,
+                                                   .time_ns = 1000,
+                                                   .cluster = "demo",
+                                                   .machine = "kv",
+                                                   .configuration = {.level = DURABILITY_LEVEL_FSYNC,
+                                                                     .member_count = 1,
+                                                                     .members = {{.id = identity.member_id,
+                                                                                  .role = CONFIGURATION_VOTER,
+                                                                                  .name = "n1",
+                                                                                  .client = "a:1",
+                                                                                  .peer = "a:2"}}}};
     ck_assert_int_eq(identity_store(own, &identity), 0);
     identity_close(own);
 }
@@ -65,7 +65,7 @@ static void setup(void)
     inspection = NULL;
     snprintf(directory, sizeof directory, "/tmp/lockstep-inspect-XXXXXX");
     ck_assert_ptr_nonnull(mkdtemp(directory));
-    born();
+    bootstrapped();
     store_options(&store, directory, disk_posix(), kv_lmdb());
     store.options.member_id = identity.member_id;
     ck_assert_int_eq(store_open(&store), 0);
@@ -73,7 +73,7 @@ static void setup(void)
     for (uint64_t i = 1; i <= ENTRIES; i++) {
         if (i == 20) {
             uint8_t *at, bytes[CONFIGURATION_BYTES_MAX];
-            uint32_t count = configuration_write(&identity.birth.configuration, bytes);
+            uint32_t count = configuration_write(&identity.bootstrap.configuration, bytes);
             struct entry_base base = ring_last(store.ring);
             struct entry_header header = {.type = ENTRY_CONFIGURATION,
                                           .bytes = ENTRY_HEADER_BYTES + count,
@@ -269,7 +269,7 @@ START_TEST(a_folder_that_is_no_data_directory_stays_empty)
 }
 END_TEST
 
-START_TEST(a_damaged_entry_in_the_log_is_named_with_its_place_and_others_are_read) /* T53 */
+START_TEST(a_corrupt_entry_in_the_log_is_named_with_its_place_and_others_are_read) /* T53 */
 {
     const uint8_t *entry;
     struct entry_header header;
@@ -279,7 +279,7 @@ START_TEST(a_damaged_entry_in_the_log_is_named_with_its_place_and_others_are_rea
     inspect_close(inspection);
     flip("data.mdb", offset + ENTRY_HEADER_BYTES + 50);
     look();
-    const struct inspect_issue *issue = found("data.mdb", "entry 7 is damaged");
+    const struct inspect_issue *issue = found("data.mdb", "entry 7 is corrupt");
     ck_assert_uint_eq(issue->index, 7);
     ck_assert_uint_eq(issue->offset, offset);
     ck_assert_int_eq(issue->error, LOCKSTEP_ECORRUPT);
@@ -288,16 +288,16 @@ START_TEST(a_damaged_entry_in_the_log_is_named_with_its_place_and_others_are_rea
 }
 END_TEST
 
-START_TEST(every_damaged_entry_is_named_not_the_first_alone)
+START_TEST(every_corrupt_entry_is_named_not_the_first_alone)
 {
     uint64_t offset[3];
-    static const raft_index damaged[] = {3, 4, STORED};
+    static const raft_index corrupt[] = {3, 4, STORED};
     const uint8_t *entry;
     struct entry_header header;
     size_t count;
     look();
     for (int i = 0; i < 3; i++)
-        ck_assert_int_eq(inspect_entry(inspection, damaged[i], &entry, &header, NULL, &offset[i]), 0);
+        ck_assert_int_eq(inspect_entry(inspection, corrupt[i], &entry, &header, NULL, &offset[i]), 0);
     inspect_close(inspection);
     for (int i = 0; i < 3; i++) flip("data.mdb", offset[i] + 20);
     look();
@@ -305,12 +305,12 @@ START_TEST(every_damaged_entry_is_named_not_the_first_alone)
     uint64_t seen = 0;
     for (size_t i = 0; i < count; i++)
         for (int k = 0; k < 3; k++)
-            if (issues[i].index == damaged[k] && issues[i].offset == offset[k]) seen |= 1u << k;
+            if (issues[i].index == corrupt[k] && issues[i].offset == offset[k]) seen |= 1u << k;
     ck_assert_uint_eq(seen, 7);
 }
 END_TEST
 
-START_TEST(a_damaged_frame_that_was_flushed_is_named_with_its_place) /* J2 */
+START_TEST(a_corrupt_frame_that_was_flushed_is_named_with_its_place) /* J2 */
 {
     const uint8_t *entry;
     struct entry_header header;
@@ -320,7 +320,7 @@ START_TEST(a_damaged_frame_that_was_flushed_is_named_with_its_place) /* J2 */
     inspect_close(inspection);
     flip("journal", offset + 70);
     look();
-    const struct inspect_issue *issue = found("journal", "damaged");
+    const struct inspect_issue *issue = found("journal", "corrupt");
     ck_assert(issue->offset <= offset && offset < issue->offset + 4096);
     ck_assert_ptr_nonnull(strstr(issue->text, "entry 37"));
 }
@@ -348,7 +348,7 @@ START_TEST(files_that_are_missing_are_named)
 }
 END_TEST
 
-START_TEST(damage_to_both_copies_of_small_files_is_named_and_the_log_is_still_read)
+START_TEST(corruption_to_both_copies_of_small_files_is_named_and_the_log_is_still_read)
 {
     static const char *const names[] = {"identity", "boot"};
     for (size_t copy = 0; copy < 2; copy++) {
@@ -358,8 +358,8 @@ START_TEST(damage_to_both_copies_of_small_files_is_named_and_the_log_is_still_re
         for (size_t i = 0; i < 2; i++) flip(names[i], copy * RECORD_FILE_PAGE_BYTES + 40);
     }
     const struct inspect_view *v = look();
-    ck_assert_int_eq(found("identity", "damaged")->error, LOCKSTEP_ECORRUPT);
-    ck_assert_int_eq(found("boot", "damaged")->error, LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(found("identity", "corrupt")->error, LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(found("boot", "corrupt")->error, LOCKSTEP_ECORRUPT);
     ck_assert(v->has_tail);
     ck_assert_uint_eq(v->last, ENTRIES);
 }
@@ -397,7 +397,7 @@ START_TEST(a_newer_identity_is_refused_with_both_numbers)
 }
 END_TEST
 
-START_TEST(a_newer_birth_record_is_refused_with_both_numbers)
+START_TEST(a_newer_bootstrap_record_is_refused_with_both_numbers)
 {
     patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 8, 7, 4);
     patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
@@ -405,7 +405,7 @@ START_TEST(a_newer_birth_record_is_refused_with_both_numbers)
 }
 END_TEST
 
-START_TEST(a_newer_configuration_in_the_birth_record_is_refused_with_both_numbers)
+START_TEST(a_newer_configuration_in_the_bootstrap_record_is_refused_with_both_numbers)
 {
     patch_file("identity", 112 + 160, CONFIGURATION_BYTES_MIN, 8, CONFIGURATION_VERSION + 1, 4);
     patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
@@ -465,7 +465,7 @@ START_TEST(a_newer_state_record_is_refused_with_both_numbers)
 }
 END_TEST
 
-START_TEST(an_older_state_record_is_refused_with_both_numbers) /* another layout, not damage */
+START_TEST(an_older_state_record_is_refused_with_both_numbers) /* another layout, not corruption */
 {
     patch_value(TABLE_STATE, 1, 8, 1, 4, 0);
     check_refused("data.mdb", 1, STORAGE_VERSION);
@@ -493,14 +493,14 @@ static void add(TCase *tests)
     tcase_add_test(tests, frames_are_those_that_the_next_start_replays);
     tcase_add_test(tests, a_directory_in_use_is_refused_by_its_lock);
     tcase_add_test(tests, a_folder_that_is_no_data_directory_stays_empty);
-    tcase_add_test(tests, a_damaged_entry_in_the_log_is_named_with_its_place_and_others_are_read);
-    tcase_add_test(tests, every_damaged_entry_is_named_not_the_first_alone);
-    tcase_add_test(tests, a_damaged_frame_that_was_flushed_is_named_with_its_place);
+    tcase_add_test(tests, a_corrupt_entry_in_the_log_is_named_with_its_place_and_others_are_read);
+    tcase_add_test(tests, every_corrupt_entry_is_named_not_the_first_alone);
+    tcase_add_test(tests, a_corrupt_frame_that_was_flushed_is_named_with_its_place);
     tcase_add_test(tests, files_that_are_missing_are_named);
-    tcase_add_test(tests, damage_to_both_copies_of_small_files_is_named_and_the_log_is_still_read);
+    tcase_add_test(tests, corruption_to_both_copies_of_small_files_is_named_and_the_log_is_still_read);
     tcase_add_test(tests, a_newer_identity_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_birth_record_is_refused_with_both_numbers);
-    tcase_add_test(tests, a_newer_configuration_in_the_birth_record_is_refused_with_both_numbers);
+    tcase_add_test(tests, a_newer_bootstrap_record_is_refused_with_both_numbers);
+    tcase_add_test(tests, a_newer_configuration_in_the_bootstrap_record_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_boot_counter_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_journal_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_frame_is_refused_with_both_numbers);

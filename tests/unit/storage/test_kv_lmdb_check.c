@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_kv_lmdb_check.c - damaged pages of data.mdb are reported before LMDB uses them; an intact file passes. */
+/* test_kv_lmdb_check.c - corrupt pages of data.mdb are reported before LMDB uses them; an intact file passes. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -95,7 +95,7 @@ START_TEST(deep_map_is_taken)
 }
 END_TEST
 
-/* --- damage --- */
+/* --- corruption --- */
 
 static uint8_t whole[FILE_BYTES_MAX];
 static size_t whole_bytes; /* the length of the written part */
@@ -159,8 +159,8 @@ static struct content read_all(struct kv_map *map)
     return content;
 }
 
-/* Open a damaged map. Returns false if the damage is reported; else the map must survive reads and writes. */
-static bool open_damaged(struct content *ret)
+/* Open a corrupt map. Returns false if the corruption is reported; else the map must survive reads and writes. */
+static bool open_corrupt(struct content *ret)
 {
     struct kv_map *map = NULL;
     struct random dice;
@@ -183,7 +183,7 @@ START_TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
 {
     small_map();
     struct content good, now;
-    ck_assert(open_damaged(&good));
+    ck_assert(open_corrupt(&good));
     restore();
     bool full = getenv("LOCKSTEP_FULL") != NULL;
     uint64_t named = 0, harmless = 0, in_content = 0, step = full ? 1 : 331;
@@ -191,7 +191,7 @@ START_TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
     for (uint64_t bit = unit_seed(0) % step; bit < whole_bytes * 8; bit += step) {
         uint8_t byte = (uint8_t)(whole[bit / 8] ^ (1u << bit % 8));
         ck_assert_int_eq(pwrite(fd, &byte, 1, (off_t)(bit / 8)), 1);
-        if (open_damaged(&now)) {
+        if (open_corrupt(&now)) {
             /* Count and order of the keys are intact. The map's user checks the contents of keys and values. */
             ck_assert_msg(now.keys == good.keys, "bit %lu of page %lu", (unsigned long)(bit % (PAGE * 8)),
                           (unsigned long)(bit / (PAGE * 8)));
@@ -212,7 +212,7 @@ START_TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
 }
 END_TEST
 
-START_TEST(no_damage_sends_a_reader_or_a_writer_astray) /* T54 */
+START_TEST(no_corruption_sends_a_reader_or_a_writer_astray) /* T54 */
 {
     small_map();
     uint64_t seed = unit_seed(0xdead), named = 0, rounds = unit_rounds(400);
@@ -241,10 +241,10 @@ START_TEST(no_damage_sends_a_reader_or_a_writer_astray) /* T54 */
                 ck_assert_int_eq(ftruncate(fd, (off_t)(page * PAGE + random_below(&dice, PAGE))), 0);
             }
         }
-        named += !open_damaged(&now);
+        named += !open_corrupt(&now);
         restore();
     }
-    printf("%lu of %lu damages named\n", (unsigned long)named, (unsigned long)rounds);
+    printf("%lu of %lu corruptions named\n", (unsigned long)named, (unsigned long)rounds);
     ck_assert_uint_gt(named, 0);
     close(fd);
 }
@@ -256,7 +256,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, whole_map_is_taken_whatever_was_done_to_it);
     tcase_add_test(tests, deep_map_is_taken);
     tcase_add_test(tests, no_flipped_bit_sends_a_reader_or_a_writer_astray);
-    tcase_add_test(tests, no_damage_sends_a_reader_or_a_writer_astray);
+    tcase_add_test(tests, no_corruption_sends_a_reader_or_a_writer_astray);
 }
 
 int main(void)

@@ -220,7 +220,7 @@ static int remove_old_files(uint64_t operation)
 START_TEST(the_files_of_a_replaced_member_are_removed_though_the_power_goes_at_any_time)
 {
     struct identity next = {.member_id = 0x99, .name = "n1", .state = IDENTITY_COMPLETE, .has_old_files = true};
-    next.birth.configuration = (struct configuration){
+    next.bootstrap.configuration = (struct configuration){
         .level = DURABILITY_LEVEL_MEMORY,
         .member_count = 1,
         .members = {{.id = 0x99, .role = CONFIGURATION_VOTER, .name = "n1", .client = "a:1", .peer = "a:2"}}};

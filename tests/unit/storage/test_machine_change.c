@@ -56,7 +56,7 @@ START_TEST(an_impossible_record_is_refused)
         uint64_t skipped_count;
         bool valid;
     } cases[] = {
-        {"the birth", {MACHINE_CHANGE_NONE, 0, 0, {0, 0}}, 0, true},
+        {"the bootstrap", {MACHINE_CHANGE_NONE, 0, 0, {0, 0}}, 0, true},
         {"an upgrade", {MACHINE_CHANGE_VERSION, 9, 0, {9, 0}}, 0, true},
         {"a return", {MACHINE_CHANGE_ROLLBACK, 9, 8, {8, 0}}, 0, true},
         {"a skip", {MACHINE_CHANGE_SKIP, 9, 0, {7, 3}}, 1, true},

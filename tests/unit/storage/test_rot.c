@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_rot.c - flips bit after bit in the files of a small storage, on the real disk and LMDB. Only written data is
- * served, and no promise is lost. Damage is repaired from other nodes or reported (T54, J7).
+ * served, and no promise is lost. Corruption is repaired from other nodes or reported (T54, J7).
  * LOCKSTEP_FULL=1 flips every bit. */
 #include <fcntl.h>
 #include <stdio.h>

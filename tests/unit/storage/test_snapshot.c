@@ -428,12 +428,12 @@ START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the older entries are gone,
     ck_assert_int_eq(storage_chunk_read(reader, STORAGE_SNAPSHOT_NEWEST, 0, &is, chunk, &count), LOCKSTEP_ECORRUPT);
     close_store();
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
-    ck_assert_msg(strstr(store.why, "snapshot-30 is damaged or missing") != NULL, "%s", store.why);
+    ck_assert_msg(strstr(store.why, "snapshot-30 is corrupt or missing") != NULL, "%s", store.why);
     reader = NULL;
 }
 END_TEST
 
-START_TEST(a_damaged_snapshot_covers_nothing_until_another_one_does) /* J7 */
+START_TEST(a_corrupt_snapshot_covers_nothing_until_another_one_does) /* J7 */
 {
     struct storage_snapshot is;
     struct random random;
@@ -459,18 +459,18 @@ START_TEST(a_damaged_snapshot_covers_nothing_until_another_one_does) /* J7 */
     while ((rc = storage_chunk_read(reader, STORAGE_SNAPSHOT_NEWEST, at, &is, chunk, &count)) == 0) at += count;
     ck_assert_int_eq(rc, LOCKSTEP_ECORRUPT);
     ck_assert_uint_gt(at, 0);
-    ck_assert_uint_eq(status().damaged_snapshot, 30);
+    ck_assert_uint_eq(status().corrupt_snapshot, 30);
     ck_assert_int_eq(storage_chunk_read(reader, STORAGE_SNAPSHOT_NEWEST, 0, &is, chunk, &count), LOCKSTEP_ECORRUPT);
     store.storage->compact_due = true; /* as if the compaction were unfinished */
     store.storage->compact_bytes_due = 100000;
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(status().base, compacted);
     take(&base, 50000); /* of the same entry */
-    ck_assert_uint_eq(status().damaged_snapshot, 0);
+    ck_assert_uint_eq(status().corrupt_snapshot, 0);
     ck_assert_uint_eq(status().snapshot, 30);
     ck_assert_str_eq(files(), "snapshot-30 ");
     check_taken(50000);
-    take(&base, 9000); /* nothing is damaged now, so this duplicate is dropped */
+    take(&base, 9000); /* nothing is corrupt now, so this duplicate is dropped */
     check_taken(50000);
     reopen();
     check_taken(50000);
@@ -827,9 +827,9 @@ START_TEST(no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second f
 }
 END_TEST
 
-/* Make a directory with a damaged snapshot of entry 30, a log from about 25, and durable entries up to 40 that are not
- * known to be committed. Open the directory so that another snapshot can replace the damaged snapshot. */
-static struct builder *open_damaged(struct simulated *on, struct entry_base bases[41])
+/* Make a directory with a corrupt snapshot of entry 30, a log from about 25, and durable entries up to 40 that are not
+ * known to be committed. Open the directory so that another snapshot can replace the corrupt snapshot. */
+static struct builder *open_corrupt(struct simulated *on, struct entry_base bases[41])
 {
     struct storage_status s;
     struct builder *builder;
@@ -858,7 +858,7 @@ static struct builder *open_damaged(struct simulated *on, struct entry_base base
     uint8_t *file = sim_disk_bytes(on->disk, "d/snapshot-30", &bytes);
     file[bytes - 1] ^= 1;
     ck_assert_int_eq(store_open(&on->store), LOCKSTEP_ECORRUPT);
-    ck_assert(on->store.recovered.snapshot_damaged && on->store.recovered.missing_count == 0);
+    ck_assert(on->store.recovered.snapshot_corrupt && on->store.recovered.missing_count == 0);
     ck_assert_uint_eq(on->store.recovered.base.index, s.base);
     struct storage_options options = on->store.options;
     options.without_snapshot = true;
@@ -867,7 +867,7 @@ static struct builder *open_damaged(struct simulated *on, struct entry_base base
     return builder;
 }
 
-START_TEST(another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost) /* J7 */
+START_TEST(another_snapshot_takes_a_corrupt_ones_place_and_no_promise_is_lost) /* J7 */
 {
     static const struct {
         const char *what;
@@ -880,7 +880,7 @@ START_TEST(another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost) /
         {"newer than all that is here", 50, 4, false, 0, 50},
         {"of an entry whose commit was not known here", 35, 1, false, 0, 40},
         {"of another entry: ours can never be committed", 35, 2, true, 0, 35},
-        {"older than the damaged one", 28, 1, false, 0, 40},
+        {"older than the corrupt one", 28, 1, false, 0, 40},
         {"of the same entry", 30, 1, false, 0, 40},
         {"older than the log", 20, 1, false, LOCKSTEP_ECORRUPT, 40},
         {"of another entry than the committed one", 29, 2, true, LOCKSTEP_ECORRUPT, 40},
@@ -889,7 +889,7 @@ START_TEST(another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost) /
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct simulated on;
         struct entry_base bases[41], base = {.index = cases[i].index, .crc = 5, .next_position = 500, .time_ns = 99999};
-        struct builder *builder = open_damaged(&on, bases);
+        struct builder *builder = open_corrupt(&on, bases);
         if (cases[i].index <= 40 && !cases[i].other) base = bases[cases[i].index];
         base.term = cases[i].term;
         struct storage_snapshot is = {.base = base, .bytes = 9000, .checksum = crc32c(content, 9000)};
@@ -922,7 +922,7 @@ static int read_but_no_chunk(struct disk_file *file, void *to, size_t bytes, uin
     return whole_disk->pread(file, to, bytes, offset, ret_bytes);
 }
 
-START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 covers writes, J7 covers reads */
+START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_corrupt) /* R8 covers writes, J7 covers reads */
 {
     struct simulated on;
     struct storage_reader *its;
@@ -943,12 +943,12 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 cover
         ck_assert_int_eq(storage_snapshot_end(on.store.storage, true), 0);
         store_run_log(&on.store, 1000000000);
         storage_status_read(on.store.storage, &s);
-        ck_assert(s.snapshot == 1 && s.damaged_snapshot == 0);
+        ck_assert(s.snapshot == 1 && s.corrupt_snapshot == 0);
         chunks_unreadable = true;
         ck_assert_int_eq(storage_chunk_read(its, STORAGE_SNAPSHOT_NEWEST, 0, &is, chunk, &count), LOCKSTEP_EIO);
         chunks_unreadable = false;
         storage_status_read(on.store.storage, &s);
-        ck_assert_uint_eq(s.damaged_snapshot, 1);
+        ck_assert_uint_eq(s.corrupt_snapshot, 1);
         ck_assert_int_eq(storage_failed(on.store.storage, NULL), 0);
     }
     storage_reader_close(its);
@@ -956,14 +956,14 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 cover
     chunks_unreadable = true;
     ck_assert_int_eq(store_open(&on.store), LOCKSTEP_ECORRUPT);
     chunks_unreadable = false;
-    ck_assert(on.store.recovered.snapshot_damaged);
+    ck_assert(on.store.recovered.snapshot_corrupt);
     ck_assert_msg(strstr(on.store.why, "snapshot-1 cannot be read") != NULL, "%s", on.store.why);
     ck_assert_int_eq(store_open(&on.store), 0);
     simulated_close(&on);
 }
 END_TEST
 
-START_TEST(damaged_entries_go_once_a_snapshot_covers_them) /* J7: even entries that the log would keep */
+START_TEST(corrupt_entries_go_once_a_snapshot_covers_them) /* J7: even entries that the log would keep */
 {
     struct simulated on;
     struct storage_reader *its;
@@ -983,15 +983,15 @@ START_TEST(damaged_entries_go_once_a_snapshot_covers_them) /* J7: even entries t
     static const struct {
         raft_index index;
         size_t offset;
-    } damages[] = {{5, 20}, {6, 20}, {9, 100}, {16, 20}}; /* three headers and a body; entry 16 is read later */
+    } corruptions[] = {{5, 20}, {6, 20}, {9, 100}, {16, 20}}; /* three headers and a body; entry 16 is read later */
     for (unsigned i = 0; i < 4; i++) {
         size_t bytes;
-        uint8_t *at = sim_kv_value(on.kv, TABLE_ENTRIES, damages[i].index, &bytes);
-        at[damages[i].offset] ^= 1;
-        if (i < 3) ck_assert_int_eq(storage_read(its, damages[i].index, &entry, &header), LOCKSTEP_ECORRUPT);
+        uint8_t *at = sim_kv_value(on.kv, TABLE_ENTRIES, corruptions[i].index, &bytes);
+        at[corruptions[i].offset] ^= 1;
+        if (i < 3) ck_assert_int_eq(storage_read(its, corruptions[i].index, &entry, &header), LOCKSTEP_ECORRUPT);
     }
     storage_status_read(on.store.storage, &s);
-    ck_assert_uint_eq(s.damaged_entry, 9);
+    ck_assert_uint_eq(s.corrupt_entry, 9);
     struct entry_base base = ring_last(on.store.ring);
     ck_assert_int_eq(storage_snapshot_begin(on.store.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(on.store.storage, content, 9000), 0);
@@ -1000,7 +1000,7 @@ START_TEST(damaged_entries_go_once_a_snapshot_covers_them) /* J7: even entries t
     ck_assert_int_eq(storage_failed(on.store.storage, NULL), 0);
     storage_status_read(on.store.storage, &s);
     ck_assert_uint_eq(s.base, 9);
-    ck_assert_uint_eq(s.damaged_entry, 0);
+    ck_assert_uint_eq(s.corrupt_entry, 0);
     ck_assert_int_eq(storage_read(its, 9, &entry, &header), LOCKSTEP_EGONE);
     ck_assert_int_eq(storage_read(its, 10, &entry, &header), 0);
     ck_assert_int_eq(storage_read(its, 16, &entry, &header), LOCKSTEP_ECORRUPT);
@@ -1084,7 +1084,7 @@ START_TEST(a_snapshot_that_finds_no_space_for_its_name_is_told) /* J8 */
 }
 END_TEST
 
-START_TEST(chunks_that_are_whole_and_do_not_expand_are_damage) /* T42: a peer's data is checked before use */
+START_TEST(chunks_that_are_whole_and_do_not_expand_are_corruption) /* T42: a peer's data is checked before use */
 {
     struct storage_content *from;
     uint8_t to[4096];
@@ -1102,7 +1102,7 @@ START_TEST(chunks_that_are_whole_and_do_not_expand_are_damage) /* T42: a peer's 
 }
 END_TEST
 
-START_TEST(a_damaged_chunk_is_found_and_never_served) /* J7 */
+START_TEST(a_corrupt_chunk_is_found_and_never_served) /* J7 */
 {
     struct sim_disk *disk = sim_disk_open(1);
     struct sim_kv *kv = sim_kv_open(disk);
@@ -1149,10 +1149,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, what_a_crash_left_goes_at_the_next_start);
     tcase_add_test(tests, a_snapshot_of_another_format_is_refused_with_both_numbers);
     tcase_add_test(tests, a_snapshot_that_is_gone_is_named);
-    tcase_add_test(tests, a_damaged_snapshot_covers_nothing_until_another_one_does);
-    tcase_add_test(tests, another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost);
-    tcase_add_test(tests, a_snapshot_that_the_disk_does_not_give_counts_as_damaged);
-    tcase_add_test(tests, damaged_entries_go_once_a_snapshot_covers_them);
+    tcase_add_test(tests, a_corrupt_snapshot_covers_nothing_until_another_one_does);
+    tcase_add_test(tests, another_snapshot_takes_a_corrupt_ones_place_and_no_promise_is_lost);
+    tcase_add_test(tests, a_snapshot_that_the_disk_does_not_give_counts_as_corrupt);
+    tcase_add_test(tests, corrupt_entries_go_once_a_snapshot_covers_them);
     tcase_add_test(tests, a_snapshot_with_another_checksum_is_thrown_away);
     tcase_add_test(tests, another_snapshot_starts_from_its_beginning);
     tcase_add_test(tests, an_install_leaves_an_empty_log_that_goes_on_after_it);
@@ -1164,8 +1164,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, no_space_at_a_flush_throws_a_leaders_snapshot_away);
     tcase_add_test(tests, an_install_that_finds_no_space_for_a_name_is_tried_again);
     tcase_add_test(tests, a_snapshot_that_finds_no_space_for_its_name_is_told);
-    tcase_add_test(tests, chunks_that_are_whole_and_do_not_expand_are_damage);
-    tcase_add_test(tests, a_damaged_chunk_is_found_and_never_served);
+    tcase_add_test(tests, chunks_that_are_whole_and_do_not_expand_are_corruption);
+    tcase_add_test(tests, a_corrupt_chunk_is_found_and_never_served);
 }
 
 int main(void)

@@ -55,7 +55,7 @@ static void append_durable(int count, raft_term term, uint32_t payload_bytes)
     ck_assert_uint_eq(storage_persisted(store.storage), seq);
 }
 
-START_TEST(new_directory_is_born_empty)
+START_TEST(new_directory_is_bootstrapped_empty)
 {
     open_store();
     ck_assert_uint_eq(boot_counter(store.recovered.boot), 1);
@@ -627,7 +627,7 @@ START_TEST(truncated_map_is_named_not_a_signal)
 }
 END_TEST
 
-START_TEST(damaged_entry_in_the_map_is_found_and_named) /* LMDB finds no damage, so each read checks the entry */
+START_TEST(corrupt_entry_in_the_map_is_found_and_named) /* LMDB finds no corruption, so each read checks the entry */
 {
     open_store();
     append_durable(3, 1, 3000);
@@ -700,7 +700,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, new_directory_is_born_empty);
+    tcase_add_test(tests, new_directory_is_bootstrapped_empty);
     tcase_add_test(tests, nothing_is_durable_before_the_flush);
     tcase_add_test(tests, entries_and_hard_state_come_back);
     tcase_add_test(tests, everything_queued_becomes_one_frame);
@@ -728,7 +728,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, name_of_a_journals_own_folder_is_durable_before_anything_is_promised);
     tcase_add_test(tests, old_copy_of_one_file_beside_newer_ones_is_refused);
     tcase_add_test(tests, truncated_map_is_named_not_a_signal);
-    tcase_add_test(tests, damaged_entry_in_the_map_is_found_and_named);
+    tcase_add_test(tests, corrupt_entry_in_the_map_is_found_and_named);
     tcase_add_test(tests, flipped_bit_in_the_age_of_the_map_takes_nothing_back);
 }
 

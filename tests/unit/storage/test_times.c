@@ -219,7 +219,7 @@ START_TEST(a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused
 }
 END_TEST
 
-START_TEST(one_damaged_frame_is_not_taken_for_an_older_journal) /* the newest frame; data.mdb has the same data */
+START_TEST(one_corrupt_frame_is_not_taken_for_an_older_journal) /* the newest frame; data.mdb has the same data */
 {
     struct moment moment;
     make_identity();
@@ -330,7 +330,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, files_of_different_starts_are_refused_in_every_combination);
     tcase_add_test(tests, a_journal_from_earlier_in_the_same_start_is_refused);
     tcase_add_test(tests, a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused);
-    tcase_add_test(tests, one_damaged_frame_is_not_taken_for_an_older_journal);
+    tcase_add_test(tests, one_corrupt_frame_is_not_taken_for_an_older_journal);
     tcase_add_test(tests, directory_that_is_known_to_be_an_older_copy_refuses_every_start);
     tcase_add_test(tests, the_second_try_of_a_first_start_leaves_the_journal_of_another_node_alone);
     tcase_add_test(tests, a_directory_knows_its_starts_and_no_others);

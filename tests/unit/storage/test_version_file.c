@@ -112,7 +112,7 @@ START_TEST(a_second_try_is_durable_wherever_the_first_found_the_disk_full)
 }
 END_TEST
 
-START_TEST(a_damaged_file_is_noticed_and_replaced)
+START_TEST(a_corrupt_file_is_noticed_and_replaced)
 {
     char path[128];
     uint64_t bytes;
@@ -189,7 +189,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_power_cut_leaves_the_whole_file_or_none_and_a_stored_file_stays);
     tcase_add_test(tests, a_full_disk_refuses_a_new_file_but_not_a_stored_file);
     tcase_add_test(tests, a_second_try_is_durable_wherever_the_first_found_the_disk_full);
-    tcase_add_test(tests, a_damaged_file_is_noticed_and_replaced);
+    tcase_add_test(tests, a_corrupt_file_is_noticed_and_replaced);
     tcase_add_test(tests, a_chunk_ends_with_the_file);
     tcase_add_test(tests, removed_files_are_not_listed);
     tcase_add_test(tests, a_log_needs_the_versions_that_apply_some_of_its_entries);

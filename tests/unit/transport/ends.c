@@ -91,13 +91,13 @@ static struct ring *owner_ring(void *context)
     return end->ring;
 }
 
-static int owner_hello_check(void *context, unsigned *peer, const struct transport_hello *hello,
-                             char reason[TRANSPORT_REASON_BYTES_MAX])
+static int owner_handshake_check(void *context, unsigned *peer, const struct transport_handshake *handshake,
+                                 char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     struct end *end = context;
     for (unsigned i = 0; i < end->ends->count && *peer == RAFT_MEMBERS_MAX; i++)
-        if (strcmp(hello->name, names[i]) == 0) *peer = i;
-    bool known = hello->cluster_id == 7 || (end->takes_fresh && hello->cluster_id == 0);
+        if (strcmp(handshake->name, names[i]) == 0) *peer = i;
+    bool known = handshake->cluster_id == 7 || (end->takes_fresh && handshake->cluster_id == 0);
     if (*peer < end->ends->count && *peer != end->peer && end->refuse == NULL && known) return 0;
     snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "%s", end->refuse != NULL ? end->refuse : "not one of us");
     return LOCKSTEP_EFOREIGN;
@@ -129,17 +129,17 @@ struct tcp_options end_options(struct end *end)
         .owner = {.context = end,
                   .wake = owner_wake,
                   .ring = owner_ring,
-                  .hello_check = owner_hello_check,
+                  .handshake_check = owner_handshake_check,
                   .secret = owner_secret_of_end,
                   .connected = owner_connected},
-        .hello = {.protocol = 1, .cluster_id = 7, .member_id = end_member(end->peer), .boot = 1},
+        .handshake = {.protocol = 1, .cluster_id = 7, .member_id = end_member(end->peer), .boot = 1},
         .self = end->peer,
         .peer_count = end->ends->count,
         .queued_bytes_max = end->ends->queued_bytes_max,
         .tls = end->tls.context != NULL ? &end->tls : NULL,
         .reporter = {.context = end, .log = owner_log},
     };
-    snprintf(options.hello.name, sizeof options.hello.name, "%s", names[end->peer]);
+    snprintf(options.handshake.name, sizeof options.handshake.name, "%s", names[end->peer]);
     for (unsigned i = 0; i < end->ends->count; i++) {
         snprintf(addresses[i], sizeof addresses[i], "127.0.0.1:%d", end->ends->end[i].port);
         options.peers[i].name = names[i];

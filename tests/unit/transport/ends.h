@@ -31,9 +31,9 @@ struct end {
     raft_index last_index;
     uint32_t last_crc;
     log_position next_position;
-    const char *refuse;    /* if set, refuse every hello with this reason */
+    const char *refuse;    /* if set, refuse every handshake with this reason */
     const char *secret;    /* of the cluster; NULL = not known */
-    bool takes_fresh;      /* also accept a hello that names no cluster */
+    bool takes_fresh;      /* also accept a handshake that names no cluster */
     bool deaf;             /* take no messages from the transport */
     struct tls_policy tls; /* used if it has a context, which ends_close() closes */
     char log[8192];

@@ -81,10 +81,10 @@ static int inner_peer_set(struct transport *t, unsigned peer, const char *name, 
     return 0;
 }
 
-static void inner_hello_set(struct transport *t, const struct transport_hello *hello)
+static void inner_handshake_set(struct transport *t, const struct transport_handshake *handshake)
 {
     (void)t;
-    (void)hello;
+    (void)handshake;
 }
 
 static void inner_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
@@ -111,7 +111,7 @@ static const struct transport_ops inner_ops = {
     .consume = inner_consume,
     .flush = inner_flush,
     .peer_set = inner_peer_set,
-    .hello_set = inner_hello_set,
+    .handshake_set = inner_handshake_set,
     .peer_status = inner_peer_status,
     .frames_refused = inner_frames_refused,
     .close = inner_close,
@@ -147,15 +147,15 @@ static int link_listen(struct local_link *link, uint64_t cluster_id, raft_member
     return 0;
 }
 
-static int link_dial(struct local_link *link, const struct local_hello *hello, unsigned *ret_connection)
+static int link_dial(struct local_link *link, const struct local_handshake *handshake, unsigned *ret_connection)
 {
     struct rig_node *node = node_of_link(link);
     node->dials++;
     for (unsigned i = 0; i < RIG_NODES; i++) {
-        if (&rig[i] == node || rig[i].transport == NULL || !rig[i].listening || rig_member(i) != hello->wanted_id)
+        if (&rig[i] == node || rig[i].transport == NULL || !rig[i].listening || rig_member(i) != handshake->wanted_id)
             continue;
         *ret_connection = connection_free(node);
-        node->connections[*ret_connection] = (struct rig_connection){.used = true, .node = i, .hello = *hello};
+        node->connections[*ret_connection] = (struct rig_connection){.used = true, .node = i, .handshake = *handshake};
         return 0;
     }
     return LOCKSTEP_EUNREACHABLE;
@@ -244,7 +244,7 @@ void rig_link_turn(void)
             struct local_reply reply = {0};
             struct local_grant grant;
             unsigned number = connection_free(to);
-            int rc = to->link_owner.judge(to->link_owner.context, number, &dialled->hello, &reply, &grant);
+            int rc = to->link_owner.judge(to->link_owner.context, number, &dialled->handshake, &reply, &grant);
             if (rc != 0) {
                 dialled->used = false;
                 rig[i].link_owner.ended(rig[i].link_owner.context, c, reply.why);
@@ -274,7 +274,7 @@ unsigned rig_dialled(unsigned node, unsigned to)
 {
     for (unsigned c = 0; c < LOCAL_CONNECTIONS_MAX; c++) {
         const struct rig_connection *dialled = &rig[node].connections[c];
-        if (dialled->used && dialled->node == to && dialled->hello.wanted_id != 0) return c;
+        if (dialled->used && dialled->node == to && dialled->handshake.wanted_id != 0) return c;
     }
     return LOCAL_CONNECTIONS_MAX;
 }
@@ -325,7 +325,7 @@ void rig_open(void)
             .owner = {.context = node, .wake = owner_wake, .ring = owner_ring},
             .inner = &node->inner,
             .link = &node->link,
-            .hello = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i},
+            .handshake = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i},
             .self = i,
             .spin_ns = rig_spin_ns,
             .inner_has_tls = rig_has_tls,

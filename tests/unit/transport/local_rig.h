@@ -21,9 +21,9 @@ struct rig_message {
 
 struct rig_connection {
     bool used, granted;
-    unsigned node, connection; /* the other end */
-    struct local_hello hello;  /* awaits a decision while !granted */
-    unsigned bells;            /* bells received at this end */
+    unsigned node, connection;        /* the other end */
+    struct local_handshake handshake; /* awaits a decision while !granted */
+    unsigned bells;                   /* bells received at this end */
 };
 
 struct rig_node {
@@ -32,7 +32,7 @@ struct rig_node {
     unsigned peer;
     struct transport *transport; /* NULL: closed */
     struct ring *ring;
-    struct ring *ring_shown; /* the ring that the owner reports; NULL before birth */
+    struct ring *ring_shown; /* the ring that the owner reports; NULL before bootstrap */
     raft_index last_index;
     uint32_t last_crc;
     log_position next_position;

@@ -77,23 +77,23 @@ END_TEST
 
 START_TEST(another_cluster_member_start_or_group_is_refused)
 {
-    const struct local_hello good = {.kind = LOCAL_FOLLOWER,
-                                     .cluster_id = RIG_CLUSTER,
-                                     .member_id = rig_member(1),
-                                     .boot = 11,
-                                     .wanted_id = rig_member(0),
-                                     .wanted_boot = 10};
+    const struct local_handshake good = {.kind = LOCAL_FOLLOWER,
+                                         .cluster_id = RIG_CLUSTER,
+                                         .member_id = rig_member(1),
+                                         .boot = 11,
+                                         .wanted_id = rig_member(0),
+                                         .wanted_boot = 10};
     rig_settle();
     for (unsigned i = 0; i < 6; i++) {
-        struct local_hello hello = good;
+        struct local_handshake handshake = good;
         struct local_reply reply;
         struct local_grant grant;
-        if (i == 1) hello.cluster_id++;
-        if (i == 2) hello.wanted_id++;
-        if (i == 3) hello.wanted_boot++;
-        if (i == 4) hello.group++;
-        if (i == 5) hello.member_id = 0;
-        int rc = rig[0].link_owner.judge(rig[0].link_owner.context, 40 + i, &hello, &reply, &grant);
+        if (i == 1) handshake.cluster_id++;
+        if (i == 2) handshake.wanted_id++;
+        if (i == 3) handshake.wanted_boot++;
+        if (i == 4) handshake.group++;
+        if (i == 5) handshake.member_id = 0;
+        int rc = rig[0].link_owner.judge(rig[0].link_owner.context, 40 + i, &handshake, &reply, &grant);
         ck_assert_int_eq(rc, i == 0 ? 0 : LOCKSTEP_EFOREIGN);
         ck_assert_uint_eq(reply.member_id, rig_member(0));
         ck_assert(i == 0 || reply.why[0] != 0);
@@ -102,20 +102,21 @@ START_TEST(another_cluster_member_start_or_group_is_refused)
 }
 END_TEST
 
-START_TEST(before_birth_nobody_is_found_and_nothing_is_touched)
+START_TEST(before_bootstrap_nobody_is_found_and_nothing_is_touched)
 {
     for (unsigned i = 0; i < RIG_NODES; i++) {
-        const struct transport_hello unborn = {.member_id = rig_member(i)};
-        rig[i].transport->ops->hello_set(rig[i].transport, &unborn);
+        const struct transport_handshake unbootstrapped = {.member_id = rig_member(i)};
+        rig[i].transport->ops->handshake_set(rig[i].transport, &unbootstrapped);
         rig[i].ring_shown = NULL;
     }
     rig_settle();
     ck_assert_uint_eq(rig[0].listens + rig[0].dials, 0);
     ck_assert_uint_gt(rig[0].inner_flushes, 0);
-    for (unsigned i = 0; i < RIG_NODES; i++) { /* the cluster is founded */
-        const struct transport_hello hello = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i};
+    for (unsigned i = 0; i < RIG_NODES; i++) { /* the cluster is bootstrapped */
+        const struct transport_handshake handshake = {
+            .cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i};
         rig[i].ring_shown = rig[i].ring;
-        rig[i].transport->ops->hello_set(rig[i].transport, &hello);
+        rig[i].transport->ops->handshake_set(rig[i].transport, &handshake);
     }
     rig_settle();
     ck_assert_uint_ne(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX);
@@ -171,8 +172,8 @@ END_TEST
 START_TEST(another_identity_of_this_node_ends_everything)
 {
     rig_follow(3);
-    const struct transport_hello other = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(0), .boot = 11};
-    rig[0].transport->ops->hello_set(rig[0].transport, &other);
+    const struct transport_handshake other = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(0), .boot = 11};
+    rig[0].transport->ops->handshake_set(rig[0].transport, &other);
     rig_turn(0);
     ck_assert_uint_eq(rig[0].listens, 2);
     for (unsigned i = 1; i < RIG_NODES; i++) {
@@ -479,7 +480,7 @@ START_TEST(an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_t
 }
 END_TEST
 
-/* An entry that the node drops silently, for example because of damage, must not count as delivered. */
+/* An entry that the node drops silently, for example because of corruption, must not count as delivered. */
 START_TEST(entries_that_the_node_did_not_take_are_the_transports_beneath_again)
 {
     rig_follow(3);
@@ -818,15 +819,15 @@ END_TEST
 /* Connect a fake follower to node 0. The test may write anything to the page. Returns the connection at node 0. */
 static unsigned stranger(unsigned connection, struct ring_reader_page **ret_page)
 {
-    const struct local_hello hello = {.kind = LOCAL_FOLLOWER,
-                                      .cluster_id = RIG_CLUSTER,
-                                      .member_id = rig_member(1),
-                                      .boot = 11,
-                                      .wanted_id = rig_member(0),
-                                      .wanted_boot = 10};
+    const struct local_handshake handshake = {.kind = LOCAL_FOLLOWER,
+                                              .cluster_id = RIG_CLUSTER,
+                                              .member_id = rig_member(1),
+                                              .boot = 11,
+                                              .wanted_id = rig_member(0),
+                                              .wanted_boot = 10};
     struct local_reply reply;
     struct local_grant grant;
-    ck_assert_int_eq(rig[0].link_owner.judge(rig[0].link_owner.context, connection, &hello, &reply, &grant), 0);
+    ck_assert_int_eq(rig[0].link_owner.judge(rig[0].link_owner.context, connection, &handshake, &reply, &grant), 0);
     ck_assert_int_eq(ring_reader_page_map(grant.page_fd, ret_page), 0);
     return connection;
 }
@@ -924,11 +925,12 @@ END_TEST
 START_TEST(observers_are_bounded_and_take_no_followers_place)
 {
     rig_settle();
-    const struct local_hello hello = {.kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
+    const struct local_handshake handshake = {
+        .kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
     struct local_reply reply;
     struct local_grant grant;
     for (unsigned i = 0; i <= LOCAL_OBSERVERS_MAX; i++) {
-        int rc = rig[0].link_owner.judge(rig[0].link_owner.context, 30 + i, &hello, &reply, &grant);
+        int rc = rig[0].link_owner.judge(rig[0].link_owner.context, 30 + i, &handshake, &reply, &grant);
         ck_assert_int_eq(rc, i < LOCAL_OBSERVERS_MAX ? 0 : LOCKSTEP_EFULL);
     }
     rig_role(0, 1, true);
@@ -942,10 +944,11 @@ END_TEST
 /* Add an accepted observer connection that has no process at its other end. */
 static void observer_come(unsigned connection)
 {
-    const struct local_hello hello = {.kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
+    const struct local_handshake handshake = {
+        .kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
     struct local_reply reply;
     struct local_grant grant;
-    ck_assert_int_eq(rig[0].link_owner.judge(rig[0].link_owner.context, connection, &hello, &reply, &grant), 0);
+    ck_assert_int_eq(rig[0].link_owner.judge(rig[0].link_owner.context, connection, &handshake, &reply, &grant), 0);
     rig[0].connections[connection] = (struct rig_connection){.used = true};
 }
 
@@ -958,7 +961,8 @@ static struct transport_observers observers(void)
 
 START_TEST(observers_are_counted_with_what_they_say_of_themselves)
 {
-    const struct local_hello hello = {.kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
+    const struct local_handshake handshake = {
+        .kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
     struct local_reply reply;
     struct local_grant grant;
     struct ring_reader_page *pages[2];
@@ -968,7 +972,7 @@ START_TEST(observers_are_counted_with_what_they_say_of_themselves)
     for (unsigned i = 0; i < 3; i++) rig_publish(0, 1, 8);
     ck_assert_uint_eq(observers().count, 0);
     for (unsigned i = 0; i < 2; i++) {
-        ck_assert_int_eq(rig[0].link_owner.judge(rig[0].link_owner.context, 30 + i, &hello, &reply, &grant), 0);
+        ck_assert_int_eq(rig[0].link_owner.judge(rig[0].link_owner.context, 30 + i, &handshake, &reply, &grant), 0);
         ck_assert_int_eq(ring_reader_page_map(grant.page_fd, &pages[i]), 0);
     }
     ring_status_read(rig[0].ring, &ring);
@@ -1079,7 +1083,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, with_tls_shared_memory_ends_with_the_connection_beneath);
     tcase_add_test(tests, another_member_id_or_start_than_beneath_is_refused);
     tcase_add_test(tests, another_cluster_member_start_or_group_is_refused);
-    tcase_add_test(tests, before_birth_nobody_is_found_and_nothing_is_touched);
+    tcase_add_test(tests, before_bootstrap_nobody_is_found_and_nothing_is_touched);
     tcase_add_test(tests, a_name_that_is_taken_is_said_once_and_tried_again);
     tcase_add_test(tests, a_number_that_goes_to_another_member_loses_its_connections);
     tcase_add_test(tests, a_member_that_says_another_id_beneath_is_dialled_anew);

@@ -38,13 +38,13 @@ static void on_wake(void *context)
     side->wakes++;
 }
 
-static int on_judge(void *context, unsigned connection, const struct local_hello *hello, struct local_reply *ret_reply,
-                    struct local_grant *ret_grant)
+static int on_judge(void *context, unsigned connection, const struct local_handshake *handshake,
+                    struct local_reply *ret_reply, struct local_grant *ret_grant)
 {
     struct side *side = context;
     side->judged++;
     side->connection = connection;
-    *ret_reply = (struct local_reply){.cluster_id = cluster, .member_id = hello->wanted_id, .boot = 3, .group = 9};
+    *ret_reply = (struct local_reply){.cluster_id = cluster, .member_id = handshake->wanted_id, .boot = 3, .group = 9};
     *ret_grant = (struct local_grant){.ring_fd = memory[0], .page_fd = memory[1]};
     return 0;
 }
@@ -135,15 +135,15 @@ static bool run_until_refused(const struct side *side, uint64_t enough)
     return side->link->ops->refused(side->link) >= enough;
 }
 
-static struct local_hello hello(void)
+static struct local_handshake handshake(void)
 {
-    return (struct local_hello){.kind = LOCAL_FOLLOWER,
-                                .group = 9,
-                                .cluster_id = cluster,
-                                .member_id = 1,
-                                .boot = 5,
-                                .wanted_id = 2,
-                                .wanted_boot = 3};
+    return (struct local_handshake){.kind = LOCAL_FOLLOWER,
+                                    .group = 9,
+                                    .cluster_id = cluster,
+                                    .member_id = 1,
+                                    .boot = 5,
+                                    .wanted_id = 2,
+                                    .wanted_boot = 3};
 }
 
 static void listen_as_2(void)
@@ -165,11 +165,11 @@ static int dial_raw(void)
 static int dial_raw_granted(int fds[LOCAL_FDS])
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     int fd = dial_raw();
     unsigned judged = sides[1].judged;
-    local_hello_write(&h, packet);
-    ck_assert_int_eq(fds_send(fd, packet, LOCAL_HELLO_BYTES, NULL, 0), 0);
+    local_handshake_write(&h, packet);
+    ck_assert_int_eq(fds_send(fd, packet, LOCAL_HANDSHAKE_BYTES, NULL, 0), 0);
     ck_assert(run_until(&sides[1].judged, judged + 1));
     ck_assert_int_eq(fds_receive(fd, packet, sizeof packet, fds, LOCAL_FDS), LOCAL_REPLY_BYTES);
     return fd;
@@ -180,13 +180,13 @@ static void grant_close(const int fds[LOCAL_FDS])
     for (unsigned i = 0; i < LOCAL_FDS; i++) close(fds[i]);
 }
 
-/* Accept a connection on a fake listener with side 1's name, and read the hello. Returns the connection. */
+/* Accept a connection on a fake listener with side 1's name, and read the handshake. Returns the connection. */
 static int answer_raw(int listener)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
     int fd = accept4(listener, NULL, NULL, SOCK_CLOEXEC);
     ck_assert_int_ge(fd, 0);
-    ck_assert_int_eq(recv(fd, packet, sizeof packet, 0), LOCAL_HELLO_BYTES);
+    ck_assert_int_eq(recv(fd, packet, sizeof packet, 0), LOCAL_HANDSHAKE_BYTES);
     return fd;
 }
 
@@ -200,21 +200,21 @@ static int listen_raw(void)
     return fd;
 }
 
-START_TEST(garbage_as_hello_is_turned_away_and_the_owner_never_hears_of_it)
+START_TEST(garbage_as_handshake_is_turned_away_and_the_owner_never_hears_of_it)
 {
-    uint8_t packets[4][LOCAL_HELLO_BYTES];
-    const struct local_hello h = hello();
+    uint8_t packets[4][LOCAL_HANDSHAKE_BYTES];
+    const struct local_handshake h = handshake();
     listen_as_2();
-    for (unsigned i = 0; i < 4; i++) local_hello_write(&h, packets[i]);
-    packets[0][0] ^= 1;                    /* magic */
-    packets[1][4] ^= 0x40;                 /* version */
-    packets[2][8] = 77;                    /* kind */
-    packets[3][LOCAL_HELLO_BYTES - 1] = 1; /* a byte that must be zero */
+    for (unsigned i = 0; i < 4; i++) local_handshake_write(&h, packets[i]);
+    packets[0][0] ^= 1;                        /* magic */
+    packets[1][4] ^= 0x40;                     /* version */
+    packets[2][8] = 77;                        /* kind */
+    packets[3][LOCAL_HANDSHAKE_BYTES - 1] = 1; /* a byte that must be zero */
     for (unsigned i = 0; i < 6; i++) {
         uint8_t reply[LOCAL_REPLY_BYTES];
         struct local_reply answer;
         int fd = dial_raw();
-        if (i < 4) ck_assert_int_eq(send(fd, packets[i], LOCAL_HELLO_BYTES, 0), LOCAL_HELLO_BYTES);
+        if (i < 4) ck_assert_int_eq(send(fd, packets[i], LOCAL_HANDSHAKE_BYTES, 0), LOCAL_HANDSHAKE_BYTES);
         if (i == 4) ck_assert_int_eq(send(fd, packets[0], 3, 0), 3);
         if (i == 5) ck_assert_int_eq(send(fd, "", 0, 0), 0);
         ck_assert(run_until_refused(&sides[1], i + 1));
@@ -230,12 +230,12 @@ START_TEST(garbage_as_hello_is_turned_away_and_the_owner_never_hears_of_it)
 }
 END_TEST
 
-START_TEST(descriptors_in_a_hello_are_refused)
+START_TEST(descriptors_in_a_handshake_are_refused)
 {
-    uint8_t packet[LOCAL_HELLO_BYTES];
-    const struct local_hello h = hello();
+    uint8_t packet[LOCAL_HANDSHAKE_BYTES];
+    const struct local_handshake h = handshake();
     listen_as_2();
-    local_hello_write(&h, packet);
+    local_handshake_write(&h, packet);
     int fd = dial_raw();
     ck_assert_int_eq(fds_send(fd, packet, sizeof packet, memory, 2), 0);
     ck_assert(run_until_refused(&sides[1], 1));
@@ -256,14 +256,14 @@ END_TEST
 /* Both sides run in this process, so the jump of the clock pauses both. */
 START_TEST(a_process_that_was_paused_itself_waits_anew)
 {
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     unsigned connection;
     listen_as_2();
     int fd = dial_raw();
-    run_turns(3); /* side 1 accepts and waits for the hello */
+    run_turns(3); /* side 1 accepts and waits for the handshake */
     ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
-    uint8_t packet[LOCAL_HELLO_BYTES];
-    local_hello_write(&h, packet);
+    uint8_t packet[LOCAL_HANDSHAKE_BYTES];
+    local_handshake_write(&h, packet);
     ck_assert_int_eq(fds_send(fd, packet, sizeof packet, NULL, 0), 0);
     clock_advance_ms(2200);
     ck_assert(run_until(&sides[1].judged, 2));
@@ -277,7 +277,7 @@ START_TEST(many_strangers_crowd_each_other_out_and_a_member_still_gets_in)
     int fds[3 * LOCAL_STRANGERS_MAX];
     listen_as_2();
     for (unsigned i = 0; i < 3 * LOCAL_STRANGERS_MAX; i++) fds[i] = dial_raw();
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     unsigned connection;
     ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
     ck_assert(run_until(&sides[0].granted, 1));
@@ -289,7 +289,7 @@ END_TEST
 START_TEST(a_crowd_that_comes_right_after_a_member_does_not_displace_the_member)
 {
     int fds[3 * LOCAL_STRANGERS_MAX];
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     unsigned connection;
     listen_as_2();
     ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
@@ -301,11 +301,11 @@ END_TEST
 
 START_TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
 {
-    uint8_t packet[LOCAL_HELLO_BYTES];
-    const struct local_hello h = hello();
+    uint8_t packet[LOCAL_HANDSHAKE_BYTES];
+    const struct local_handshake h = handshake();
     struct rlimit before, low;
     listen_as_2();
-    local_hello_write(&h, packet);
+    local_handshake_write(&h, packet);
     int fd = dial_raw();
     ck_assert_int_eq(fds_send(fd, packet, sizeof packet, NULL, 0), 0);
     ck_assert_int_eq(getrlimit(RLIMIT_NOFILE, &before), 0);
@@ -361,7 +361,7 @@ START_TEST(a_peer_that_never_reads_its_bells_makes_nobody_wait)
 }
 END_TEST
 
-START_TEST(descriptors_after_the_hello_end_the_connection)
+START_TEST(descriptors_after_the_handshake_end_the_connection)
 {
     static const uint8_t bell = LOCAL_BELL;
     int grant[LOCAL_FDS];
@@ -378,7 +378,7 @@ END_TEST
 START_TEST(an_answer_that_is_none_ends_the_dialling)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     int listener = listen_raw();
     for (unsigned i = 0; i < 6; i++) {
         unsigned connection, ended = sides[0].ended;
@@ -402,7 +402,7 @@ END_TEST
 START_TEST(a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     const struct local_reply reply = {.cluster_id = cluster, .member_id = 2};
     struct rlimit before, low;
     unsigned connection;
@@ -426,9 +426,9 @@ START_TEST(a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it)
 }
 END_TEST
 
-START_TEST(a_hello_that_nobody_answers_has_an_end)
+START_TEST(a_handshake_that_nobody_answers_has_an_end)
 {
-    const struct local_hello h = hello();
+    const struct local_handshake h = handshake();
     unsigned connection;
     int listener = listen_raw();
     ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
@@ -441,8 +441,8 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, garbage_as_hello_is_turned_away_and_the_owner_never_hears_of_it);
-    tcase_add_test(tests, descriptors_in_a_hello_are_refused);
+    tcase_add_test(tests, garbage_as_handshake_is_turned_away_and_the_owner_never_hears_of_it);
+    tcase_add_test(tests, descriptors_in_a_handshake_are_refused);
     tcase_add_test(tests, who_says_nothing_is_turned_away_after_a_while);
     tcase_add_test(tests, a_process_that_was_paused_itself_waits_anew);
     tcase_add_test(tests, a_crowd_that_comes_right_after_a_member_does_not_displace_the_member);
@@ -450,10 +450,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, where_no_descriptor_is_free_the_listener_rests_and_goes_on);
     tcase_add_test(tests, a_flood_of_bells_ends_the_connection_and_a_few_do_not);
     tcase_add_test(tests, a_peer_that_never_reads_its_bells_makes_nobody_wait);
-    tcase_add_test(tests, descriptors_after_the_hello_end_the_connection);
+    tcase_add_test(tests, descriptors_after_the_handshake_end_the_connection);
     tcase_add_test(tests, an_answer_that_is_none_ends_the_dialling);
     tcase_add_test(tests, a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it);
-    tcase_add_test(tests, a_hello_that_nobody_answers_has_an_end);
+    tcase_add_test(tests, a_handshake_that_nobody_answers_has_an_end);
 }
 
 int main(void)

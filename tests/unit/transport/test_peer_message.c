@@ -113,39 +113,39 @@ START_TEST(message_of_another_length_type_or_unknown_bit_is_refused)
 }
 END_TEST
 
-START_TEST(hello_and_reply_are_read_as_they_were_written)
+START_TEST(handshake_and_reply_are_read_as_they_were_written)
 {
-    struct peer_hello_reply read, written = {
-                                      .accepted = true,
-                                      .hello = {.protocol = 1,
-                                                .format = 2,
-                                                .feature_level = 3,
-                                                .level = 1,
-                                                .promise_ns = 300000000,
-                                                .ring_bytes = 8 << 20,
-                                                .configuration_index = 7,
-                                                .cluster_id = 4,
-                                                .member_id = 5,
-                                                .boot = 6,
-                                                .cluster = "demo",
-                                                .name = "n1",
-                                                .machine = "kv",
-                                                .machine_version = "1.0",
-                                                .address = "[::1]:7501",
-                                                .client = "[::1]:7401"},
-                                      .reason = "because",
-                                  };
-    uint8_t bytes[PEER_HELLO_REPLY_BYTES];
-    peer_hello_reply_write(&written, bytes);
-    ck_assert_int_eq(peer_hello_reply_read(bytes, sizeof bytes, &read), 0);
+    struct peer_handshake_reply read, written = {
+                                          .accepted = true,
+                                          .handshake = {.protocol = 1,
+                                                        .format = 2,
+                                                        .feature_level = 3,
+                                                        .level = 1,
+                                                        .promise_ns = 300000000,
+                                                        .ring_bytes = 8 << 20,
+                                                        .configuration_index = 7,
+                                                        .cluster_id = 4,
+                                                        .member_id = 5,
+                                                        .boot = 6,
+                                                        .cluster = "demo",
+                                                        .name = "n1",
+                                                        .machine = "kv",
+                                                        .machine_version = "1.0",
+                                                        .address = "[::1]:7501",
+                                                        .client = "[::1]:7401"},
+                                          .reason = "because",
+                                      };
+    uint8_t bytes[PEER_HANDSHAKE_REPLY_BYTES];
+    peer_handshake_reply_write(&written, bytes);
+    ck_assert_int_eq(peer_handshake_reply_read(bytes, sizeof bytes, &read), 0);
     ck_assert(read.accepted);
     ck_assert_str_eq(read.reason, "because");
-    ck_assert_mem_eq(&read.hello, &written.hello, sizeof read.hello);
+    ck_assert_mem_eq(&read.handshake, &written.handshake, sizeof read.handshake);
     written.accepted = false;
     written.code = LOCKSTEP_EGONE;
     strcpy(written.known.leader, "n4");
-    peer_hello_reply_write(&written, bytes);
-    ck_assert_int_eq(peer_hello_reply_read(bytes, sizeof bytes, &read), 0);
+    peer_handshake_reply_write(&written, bytes);
+    ck_assert_int_eq(peer_handshake_reply_read(bytes, sizeof bytes, &read), 0);
     ck_assert_int_eq(read.code, LOCKSTEP_EGONE);
     ck_assert_str_eq(read.known.leader, "n4");
 }
@@ -153,32 +153,32 @@ END_TEST
 
 START_TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, refused without one, an error above 0 */
 {
-    static const struct peer_hello_reply cases[] = {
+    static const struct peer_handshake_reply cases[] = {
         {.accepted = true, .code = LOCKSTEP_EGONE}, {.accepted = false, .code = 0}, {.accepted = false, .code = 3}};
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        uint8_t bytes[PEER_HELLO_REPLY_BYTES];
-        struct peer_hello_reply read;
-        peer_hello_reply_write(&cases[i], bytes);
-        ck_assert_int_eq(peer_hello_reply_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
+        uint8_t bytes[PEER_HANDSHAKE_REPLY_BYTES];
+        struct peer_handshake_reply read;
+        peer_handshake_reply_write(&cases[i], bytes);
+        ck_assert_int_eq(peer_handshake_reply_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
     }
 }
 END_TEST
 
 START_TEST(names_that_do_not_end_or_hold_control_characters_are_refused) /* names appear in log lines */
 {
-    struct transport_hello read, hello = {.name = "n1"};
-    uint8_t bytes[PEER_HELLO_BYTES];
-    peer_hello_write(&hello, bytes);
-    ck_assert_int_eq(peer_hello_read(bytes, sizeof bytes, &read), 0);
+    struct transport_handshake read, handshake = {.name = "n1"};
+    uint8_t bytes[PEER_HANDSHAKE_BYTES];
+    peer_handshake_write(&handshake, bytes);
+    ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), 0);
     uint8_t *name = bytes + 48 + TRANSPORT_NAME_BYTES_MAX;
     name[1] = '\n';
-    ck_assert_int_eq(peer_hello_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
     name[1] = 0x1b;
-    ck_assert_int_eq(peer_hello_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
     memset(name, 'n', TRANSPORT_NAME_BYTES_MAX);
-    ck_assert_int_eq(peer_hello_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
     memcpy(name, "n\0x", 4);
-    ck_assert_int_eq(peer_hello_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(peer_handshake_read(bytes, sizeof bytes, &read), LOCKSTEP_EPROTO);
 }
 END_TEST
 
@@ -186,7 +186,7 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, every_message_is_read_as_it_was_written);
     tcase_add_test(tests, message_of_another_length_type_or_unknown_bit_is_refused);
-    tcase_add_test(tests, hello_and_reply_are_read_as_they_were_written);
+    tcase_add_test(tests, handshake_and_reply_are_read_as_they_were_written);
     tcase_add_test(tests, reply_that_contradicts_itself_is_refused);
     tcase_add_test(tests, names_that_do_not_end_or_hold_control_characters_are_refused);
 }

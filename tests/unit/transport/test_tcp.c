@@ -69,7 +69,7 @@ START_TEST(messages_of_all_types_arrive_in_order_with_their_sender)
 {
     ends_connect(&ends);
     struct raft_message message = heartbeat(0, 1, 99);
-    ck_assert_int_eq(end_send_body(&ends.end[0], 1, MESSAGE_BIRTH, "born", 4), 0);
+    ck_assert_int_eq(end_send_body(&ends.end[0], 1, MESSAGE_BOOTSTRAP, "bootstrapped", 4), 0);
     ck_assert_int_eq(end_send(&ends.end[0], 1, &message), 0);
     ck_assert_int_eq(end_send_body(&ends.end[0], 1, MESSAGE_FORWARD, "put a 1", 7), 0);
     const struct transport_send two_parts = {
@@ -77,8 +77,8 @@ START_TEST(messages_of_all_types_arrive_in_order_with_their_sender)
     ck_assert_int_eq(ends.end[0].transport->ops->send(ends.end[0].transport, &two_parts), 0);
     ck_assert(arrive(&ends.end[1], 4));
     const struct ends_message *f = ends.end[1].messages;
-    ck_assert_uint_eq(f[0].type, MESSAGE_BIRTH);
-    ck_assert_mem_eq(f[0].body, "born", 4);
+    ck_assert_uint_eq(f[0].type, MESSAGE_BOOTSTRAP);
+    ck_assert_mem_eq(f[0].body, "bootstrapped", 4);
     ck_assert_uint_eq(f[1].type, MESSAGE_RAFT);
     ck_assert_uint_eq(f[1].message.as.heartbeat.round, 99);
     ck_assert_uint_eq(f[1].message.term, 3);
@@ -285,11 +285,11 @@ START_TEST(peer_that_stops_reading_is_given_up_within_seconds)
         ends_run_ms(&ends, 1);
         fd = accept(listener, NULL, NULL);
     }
-    uint8_t message[PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES];
-    struct peer_hello_reply reply = {.accepted = true, .hello = {.cluster_id = 7, .name = "n2"}};
-    peer_hello_reply_write(&reply, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, MESSAGE_HELLO_REPLY, 0, PEER_HELLO_REPLY_BYTES, 0, 0);
-    for (uint8_t byte; recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) != 1;) ends_run_ms(&ends, 1); /* n1's hello */
+    uint8_t message[PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES];
+    struct peer_handshake_reply reply = {.accepted = true, .handshake = {.cluster_id = 7, .name = "n2"}};
+    peer_handshake_reply_write(&reply, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HANDSHAKE_REPLY, 0, PEER_HANDSHAKE_REPLY_BYTES, 0, 0);
+    for (uint8_t byte; recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) != 1;) ends_run_ms(&ends, 1); /* n1's handshake */
     ck_assert_int_eq(send(fd, message, sizeof message, MSG_NOSIGNAL), (ssize_t)sizeof message);
     ck_assert(ends_run(&ends, is_connected_out, NULL));
 
@@ -365,7 +365,7 @@ static bool has_reason(struct ends *unused, const void *context)
     return strstr(end_status(&ends.end[0], 1).reason, context) != NULL;
 }
 
-START_TEST(refused_hello_is_answered_with_the_reason)
+START_TEST(refused_handshake_is_answered_with_the_reason)
 {
     ends.end[1].refuse = "n1 belongs to cluster \"other\"";
     end_open(&ends.end[0]);
@@ -401,12 +401,12 @@ START_TEST(address_where_another_node_answers_is_named)
 }
 END_TEST
 
-START_TEST(new_hello_is_said_on_new_connections)
+START_TEST(new_handshake_is_said_on_new_connections)
 {
     ends_connect(&ends);
-    struct transport_hello hello = end_options(&ends.end[0]).hello;
-    hello.member_id = 0x77;
-    ends.end[0].transport->ops->hello_set(ends.end[0].transport, &hello);
+    struct transport_handshake handshake = end_options(&ends.end[0]).handshake;
+    handshake.member_id = 0x77;
+    ends.end[0].transport->ops->handshake_set(ends.end[0].transport, &handshake);
     ck_assert(!end_status(&ends.end[0], 1).connected_out);
     ck_assert(ends_run(&ends, ends_connected, NULL));
     ck_assert_uint_eq(end_status(&ends.end[1], 0).member_id, 0x77);
@@ -515,13 +515,13 @@ static void closed_after(const void *bytes, size_t count)
     ck_assert(ends_connected(&ends, NULL)); /* the real peers stay connected */
 }
 
-static size_t hello_message(uint8_t *message, const char *name)
+static size_t handshake_message(uint8_t *message, const char *name)
 {
-    struct transport_hello hello = {.protocol = 1, .cluster_id = 7, .member_id = 42, .boot = 1};
-    snprintf(hello.name, sizeof hello.name, "%s", name);
-    peer_hello_write(&hello, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
-    return PEER_HEADER_BYTES + PEER_HELLO_BYTES;
+    struct transport_handshake handshake = {.protocol = 1, .cluster_id = 7, .member_id = 42, .boot = 1};
+    snprintf(handshake.name, sizeof handshake.name, "%s", name);
+    peer_handshake_write(&handshake, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
+    return PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES;
 }
 
 START_TEST(garbage_is_closed_and_counted)
@@ -545,85 +545,85 @@ START_TEST(silent_stranger_is_closed_at_its_deadline)
 }
 END_TEST
 
-START_TEST(hello_with_hostile_lengths_or_damage_is_closed_at_once)
+START_TEST(handshake_with_hostile_lengths_or_corruption_is_closed_at_once)
 {
     ends_connect(&ends);
     uint8_t message[2048];
-    size_t bytes = hello_message(message, "n1");
+    size_t bytes = handshake_message(message, "n1");
     for (unsigned bit = 32; bit < 8 * PEER_HEADER_BYTES; bit++) { /* after the magic: length, type, version, crc */
         message[bit / 8] ^= (uint8_t)(1u << bit % 8);
         closed_after(message, bytes);
         message[bit / 8] ^= (uint8_t)(1u << bit % 8);
         if (bit >= 64) bit += 6; /* a sample of the rest */
     }
-    peer_header_seal(message, MESSAGE_RAFT, 0, PEER_HELLO_BYTES, 0, 0); /* first message is no hello */
+    peer_header_seal(message, MESSAGE_RAFT, 0, PEER_HANDSHAKE_BYTES, 0, 0); /* first message is no handshake */
     closed_after(message, bytes);
-    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 100, 0); /* a hello has no body */
+    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 100, 0); /* a handshake has no body */
     closed_after(message, bytes);
     memset(message + PEER_HEADER_BYTES + 64, 'a', 64); /* a name that does not end */
-    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
+    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
     closed_after(message, bytes);
 }
 END_TEST
 
-START_TEST(hello_in_small_chunks_is_read)
+START_TEST(handshake_in_small_chunks_is_read)
 {
     ends_connect(&ends);
     uint8_t message[2048];
-    size_t bytes = hello_message(message, "nobody");
+    size_t bytes = handshake_message(message, "nobody");
     struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
     for (size_t i = 0, chunk; i < bytes; i += chunk) {
-        chunk = i < PEER_HEADER_BYTES + 16 ? 1 : 32; /* the hello must arrive within two seconds */
+        chunk = i < PEER_HEADER_BYTES + 16 ? 1 : 32; /* the handshake must arrive within two seconds */
         if (chunk > bytes - i) chunk = bytes - i;
         ck_assert_int_eq(send(s.fd, message + i, chunk, MSG_NOSIGNAL), (ssize_t)chunk);
         ends_run_ms(&ends, 1);
     }
     ck_assert(ends_run(&ends, is_closed, &s));
-    struct peer_hello_reply reply;
-    ck_assert_uint_eq(s.filled, PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES);
-    ck_assert_int_eq(peer_hello_reply_read(s.got + PEER_HEADER_BYTES, PEER_HELLO_REPLY_BYTES, &reply), 0);
+    struct peer_handshake_reply reply;
+    ck_assert_uint_eq(s.filled, PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES);
+    ck_assert_int_eq(peer_handshake_reply_read(s.got + PEER_HEADER_BYTES, PEER_HANDSHAKE_REPLY_BYTES, &reply), 0);
     ck_assert(!reply.accepted);
     ck_assert_str_eq(reply.reason, "not one of us");
     close(s.fd);
 }
 END_TEST
 
-/* Say hello to n2 by hand, and read the answer. */
-static struct peer_hello_reply answer_to(const struct transport_hello *hello)
+/* Say handshake to n2 by hand, and read the answer. */
+static struct peer_handshake_reply answer_to(const struct transport_handshake *handshake)
 {
     uint8_t message[2048];
-    struct peer_hello_reply reply;
+    struct peer_handshake_reply reply;
     struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
-    peer_hello_write(hello, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
-    size_t bytes = PEER_HEADER_BYTES + PEER_HELLO_BYTES;
+    peer_handshake_write(handshake, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
+    size_t bytes = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES;
     ck_assert_int_eq(send(s.fd, message, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
-    while (s.filled < PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES) {
+    while (s.filled < PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES) {
         ends_run_ms(&ends, 1);
         (void)is_closed(&ends, &s);
     }
-    ck_assert_int_eq(peer_hello_reply_read(s.got + PEER_HEADER_BYTES, PEER_HELLO_REPLY_BYTES, &reply), 0);
+    ck_assert_int_eq(peer_handshake_reply_read(s.got + PEER_HEADER_BYTES, PEER_HANDSHAKE_REPLY_BYTES, &reply), 0);
     close(s.fd);
     return reply;
 }
 
 START_TEST(who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id)
 {
-    static const struct transport_hello nothing;
-    struct transport_hello hello = {.protocol = 1, .cluster_id = 8, .member_id = 42, .name = "n1"};
+    static const struct transport_handshake nothing;
+    struct transport_handshake handshake = {.protocol = 1, .cluster_id = 8, .member_id = 42, .name = "n1"};
     end_open(&ends.end[1]);
     ends.end[1].takes_fresh = true;
-    struct peer_hello_reply reply = answer_to(&hello);
+    struct peer_handshake_reply reply = answer_to(&handshake);
     ck_assert(!reply.accepted);
     ck_assert_str_eq(reply.reason, "not one of us");
-    ck_assert_mem_eq(&reply.hello, &nothing, sizeof nothing);
-    hello.cluster_id = 0; /* a node that waits to be admitted */
-    reply = answer_to(&hello);
+    ck_assert_mem_eq(&reply.handshake, &nothing, sizeof nothing);
+    handshake.cluster_id = 0; /* a node that waits to be admitted */
+    reply = answer_to(&handshake);
     ck_assert(reply.accepted);
-    ck_assert_str_eq(reply.hello.name, "n2");
-    ck_assert_uint_eq(reply.hello.cluster_id, 0);
-    hello.cluster_id = 7;
-    ck_assert_uint_eq(answer_to(&hello).hello.cluster_id, 7);
+    ck_assert_str_eq(reply.handshake.name, "n2");
+    ck_assert_uint_eq(reply.handshake.cluster_id, 0);
+    handshake.cluster_id = 7;
+    ck_assert_uint_eq(answer_to(&handshake).handshake.cluster_id, 7);
 }
 END_TEST
 
@@ -646,14 +646,14 @@ START_TEST(crowd_of_strangers_does_not_keep_a_member_out)
 }
 END_TEST
 
-/* Connect a raw socket that says hello as n1, and read the reply. */
+/* Connect a raw socket that sends a handshake as n1, and read the reply. */
 static struct stranger impostor(void)
 {
     uint8_t message[2048];
-    size_t bytes = hello_message(message, "n1");
+    size_t bytes = handshake_message(message, "n1");
     struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
     ck_assert_int_eq(send(s.fd, message, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
-    while (s.filled < PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES) {
+    while (s.filled < PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES) {
         ends_run_ms(&ends, 1);
         ck_assert(!is_closed(&ends, &s));
     }
@@ -683,7 +683,7 @@ END_TEST
 
 START_TEST(message_of_a_newer_version_leaves_the_connection_open)
 {
-    static const uint16_t types[] = {MESSAGE_TYPES, UINT16_MAX, 256 + MESSAGE_RAFT, MESSAGE_BIRTH};
+    static const uint16_t types[] = {MESSAGE_TYPES, UINT16_MAX, 256 + MESSAGE_RAFT, MESSAGE_BOOTSTRAP};
     end_open(&ends.end[1]);
     struct stranger newer = impostor();
     for (unsigned i = 0; i < 4; i++) {
@@ -691,13 +691,13 @@ START_TEST(message_of_a_newer_version_leaves_the_connection_open)
         peer_header_seal(encoded, types[i], 0, 0, 0, 0);
         ck_assert_int_eq(send(newer.fd, encoded, sizeof encoded, MSG_NOSIGNAL), sizeof encoded);
         ck_assert(arrive(&ends.end[1], i + 1));
-        ck_assert_uint_eq(ends.end[1].messages[i].type, i < 3 ? MESSAGE_UNKNOWN : MESSAGE_BIRTH);
+        ck_assert_uint_eq(ends.end[1].messages[i].type, i < 3 ? MESSAGE_UNKNOWN : MESSAGE_BOOTSTRAP);
     }
     close(newer.fd);
 }
 END_TEST
 
-START_TEST(damaged_message_of_a_member_closes_its_connection_and_is_counted)
+START_TEST(corrupt_message_of_a_member_closes_its_connection_and_is_counted)
 {
     end_open(&ends.end[1]);
     uint8_t encoded[128];
@@ -763,7 +763,7 @@ START_TEST(a_hang_up_sent_as_a_message_is_refused) /* only the local transport c
 }
 END_TEST
 
-START_TEST(damaged_body_of_a_forwarded_command_is_refused)
+START_TEST(corrupt_body_of_a_forwarded_command_is_refused)
 {
     end_open(&ends.end[1]);
     struct stranger s = impostor();
@@ -877,26 +877,26 @@ static void add(TCase *tests)
     tcase_add_test(tests, peer_that_stops_reading_is_given_up_within_seconds);
     tcase_add_test(tests, last_words_of_a_peer_that_closes_are_still_read);
     tcase_add_test(tests, hang_up_of_a_peer_is_handed_out_once_after_its_last_message);
-    tcase_add_test(tests, refused_hello_is_answered_with_the_reason);
+    tcase_add_test(tests, refused_handshake_is_answered_with_the_reason);
     tcase_add_test(tests, dialler_judges_who_answers_too);
     tcase_add_test(tests, address_where_another_node_answers_is_named);
-    tcase_add_test(tests, new_hello_is_said_on_new_connections);
+    tcase_add_test(tests, new_handshake_is_said_on_new_connections);
     tcase_add_test(tests, garbage_is_closed_and_counted);
     tcase_add_test(tests, silent_stranger_is_closed_at_its_deadline);
     tcase_add_test(tests, peers_come_and_go_while_it_runs);
     tcase_add_test(tests, peer_in_a_slot_that_was_never_used_is_dialled);
     tcase_add_test(tests, code_of_a_refusal_is_told_and_forgotten_when_accepted);
-    tcase_add_test(tests, hello_with_hostile_lengths_or_damage_is_closed_at_once);
-    tcase_add_test(tests, hello_in_small_chunks_is_read);
+    tcase_add_test(tests, handshake_with_hostile_lengths_or_corruption_is_closed_at_once);
+    tcase_add_test(tests, handshake_in_small_chunks_is_read);
     tcase_add_test(tests, who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id);
     tcase_add_test(tests, crowd_of_strangers_does_not_keep_a_member_out);
     tcase_add_test(tests, second_connection_of_a_member_replaces_the_first);
     tcase_add_test(tests, message_of_a_newer_version_leaves_the_connection_open);
-    tcase_add_test(tests, damaged_message_of_a_member_closes_its_connection_and_is_counted);
+    tcase_add_test(tests, corrupt_message_of_a_member_closes_its_connection_and_is_counted);
     tcase_add_test(tests,
                    hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_with_the_next_connection);
     tcase_add_test(tests, a_hang_up_sent_as_a_message_is_refused);
-    tcase_add_test(tests, damaged_body_of_a_forwarded_command_is_refused);
+    tcase_add_test(tests, corrupt_body_of_a_forwarded_command_is_refused);
     tcase_add_test(tests, addresses_are_split_or_refused);
     tcase_add_test(tests, addresses_that_nobody_can_connect_to_are_known);
     tcase_add_test(tests, addresses_that_only_this_computer_reaches_are_known);

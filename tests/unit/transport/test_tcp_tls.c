@@ -69,12 +69,12 @@ START_TEST(certificate_of_another_member_is_refused_in_both_directions) /* P1, P
     end_open(n1);
     end_open(n2);
     RUN_UNTIL(says(n2, "node n3 of cluster demo, not node n1"));
-    RUN_UNTIL(says(n1, "the hello names n1, but the certificate is of node n3") || n2->connections[0] > 0);
+    RUN_UNTIL(says(n1, "the handshake names n1, but the certificate is of node n3") || n2->connections[0] > 0);
     ck_assert_uint_eq(n1->connections[1] + n2->connections[0], 0);
     RUN_UNTIL(inside(n2)->refused >= 3);
-    const char *line = strstr(n2->log, "from 127.0.0.1 failed: the hello names");
+    const char *line = strstr(n2->log, "from 127.0.0.1 failed: the handshake names");
     ck_assert_ptr_nonnull(line);
-    ck_assert_ptr_null(strstr(strchr(line, '\n'), "the hello names"));
+    ck_assert_ptr_null(strstr(strchr(line, '\n'), "the handshake names"));
 }
 END_TEST
 
@@ -126,8 +126,8 @@ static int dial_from(unsigned host)
     return fd;
 }
 
-/* Send the first message of a handshake, and nothing more. */
-static void handshake_begin(int fd)
+/* Send the first message of a TLS handshake, and nothing more. */
+static void tls_begin(int fd)
 {
     struct tls_socket socket;
     ck_assert_int_eq(tls_socket_dial(&socket, fd, n1->tls.context, TLS_PEER_DIALS, NULL), 0);
@@ -161,11 +161,11 @@ START_TEST(flood_does_not_displace_the_handshake_of_a_member) /* P3 */
     ends_run_ms(&ends, 1); /* n2 dials n1, and so learns the member's host */
     int member = stranger_from(floods[_i].member_host);
     const struct connection *connection = inside(n2)->strangers[0];
-    handshake_begin(member);
+    tls_begin(member);
     RUN_UNTIL(is_answered(member));
     for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) {
         flood[i] = stranger_from(floods[_i].first_host + i % floods[_i].hosts);
-        if (floods[_i].speaks) handshake_begin(flood[i]);
+        if (floods[_i].speaks) tls_begin(flood[i]);
         ck_assert_ptr_eq(inside(n2)->strangers[0], connection);
     }
     for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) close(flood[i]);
@@ -180,7 +180,7 @@ START_TEST(flood_from_a_members_own_address_does_not_keep_the_member_out) /* P3 
     tls_context_use_secret(outsider, "guess", 5);
     n1->secret = n2->secret = "secret";
     end_open(n2);
-    inside(n2)->strangers_rest_until_ms = UINT64_MAX; /* the flood has used up the time for handshakes */
+    inside(n2)->strangers_rest_until_ms = UINT64_MAX; /* the flood has used up the time for TLS handshakes */
     end_open(n1);
     RUN_UNTIL(inside(n2)->stranger_count == 1 && inside(n2)->strangers[0]->stage == STRANGER_HEARD);
     const struct connection *member = inside(n2)->strangers[0];
@@ -217,10 +217,10 @@ START_TEST(handshakes_are_spread_over_turns_and_a_member_comes_first) /* P3 */
     end_open(n2);
     for (unsigned i = 0; i < STRANGERS_MAX; i++) fds[i] = stranger_from(i == MEMBER ? 1 : 2);
     inside(n2)->strangers_rest_until_ms = UINT64_MAX;
-    for (unsigned i = 0; i < STRANGERS_MAX; i++) handshake_begin(fds[i]);
+    for (unsigned i = 0; i < STRANGERS_MAX; i++) tls_begin(fds[i]);
     for (unsigned i = 0; i < STRANGERS_MAX; i++) RUN_UNTIL(inside(n2)->strangers[i]->stage != STRANGER_SILENT);
     inside(n2)->strangers_rest_until_ms = 0;
-    clock_charge_readings(500000); /* the cost of a handshake */
+    clock_charge_readings(500000); /* the cost of a TLS handshake */
     tcp_strangers_tick(inside(n2));
     clock_charge_readings(0);
     ck_assert_int_eq(inside(n2)->strangers[MEMBER]->stage, STRANGER_SERVED);
