@@ -238,7 +238,7 @@ static int dead_letters_run(struct cli *cli)
 const struct command command_dead_letters = {
     .name = "dead-letters",
     .words = "",
-    .text = "dead letters: messages that no entity could handle",
+    .text = "list, resend or drop messages that no entity could handle",
     .details =
         "Prints each dead letter with its reason, oldest first. Equal ones are counted. A dead letter stays until you\n"
         "settle it: remove the cause, for example by an upgrade, and then use --again. --again ID sends one of the\n"

@@ -164,7 +164,7 @@ const struct command command_machine_versions = {
 const struct command command_machine_skipped = {
     .name = "machine skipped",
     .words = "",
-    .text = "the commands that broke the machine and were left out",
+    .text = "the commands that broke the machine and were skipped",
     .details =
         "Shows the last 64, newest first, each with its position and the reason. While the log holds a command,\n"
         "'lockstep tail --from' shows its bytes; on a stopped node, 'lockstep log inspect DIR --commands' does.\n",

@@ -107,7 +107,7 @@ struct dispatcher {
     bool failed; /* out of memory */
 };
 
-/* A list of numbered system cells, and a system cell's place in a list. 0 = no system cell. */
+/* A list of numbered system cells, and a cell's place in a list. 0 = no cell. */
 struct list {
     uint64_t first, last, count;
 };
@@ -398,7 +398,7 @@ verb_function queries_entity, queries_show, queries_list, queries_types;
 #define NUMBER_KEY(number) ((struct word){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
 /* A number above 0 that no system cell of this type has had. */
 uint64_t system_cell_new_number(struct entities *e, uint8_t type);
-/* Copy a system cell; the rest of `bytes` becomes 0. false = there is no such system cell. */
+/* Copy a system cell; the rest of `bytes` becomes 0. false = there is no such cell. */
 bool system_cell_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
 void system_cell_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
 void system_cell_remove(struct entities *e, uint8_t type, struct word key);
@@ -408,12 +408,12 @@ bool system_cell_load(struct entities *e, uint8_t type, uint64_t number, void *h
 void system_cell_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
                        struct word text, uint64_t due_ns);
 
-/* Change a list, and the neighbours of a system cell. The caller stores the list and the system cell itself.
- * links_at  the offset of the links in each system cell of the list */
+/* Change a list, and the neighbours of a system cell. The caller stores the list and the cell itself.
+ * links_at  the offset of the links in each cell of the list */
 struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number);
 void list_remove(struct entities *e, struct list *list, uint8_t type, size_t links_at, struct links links);
-/* Reply with a page of a list whose links are at offset 0: a line for each system cell, then {"next":FROM}. If the system cell `from` is
- * gone, the page begins at the first system cell. list_query() reads {"from":FROM} for that. */
+/* Reply with a page of a list whose links are at offset 0: a line for each system cell, then {"next":FROM}. If the cell `from` is
+ * gone, the page begins at the first cell. list_query() reads {"from":FROM} for that. */
 typedef char *line_function(struct entities *e, char *to, uint64_t number);
 int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
                    line_function *format_line);

@@ -7,7 +7,7 @@
  *        FAILED <── after the last attempt, unless a rule of the entity takes the job's message back
  *
  * A job is a system cell: a struct job_head and the text "ADDRESS NAME {FIELDS}", then a tab and the reason of its last failure.
- * The system cell's timer ends a lease or a pause. A second system cell has the names of the clients that took the job, if any has a name.
+ * The cell's timer ends a lease or a pause. A second system cell has the names of the clients that took the job, if any has a name.
  * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity; Y30 own-jobs. */
 #include <inttypes.h>
 #include <stdio.h>

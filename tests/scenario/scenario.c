@@ -24,7 +24,7 @@
  *   read ID | transfer ID TARGET | crash ID [PERSISTS DONE] | space ID BYTES | ring ID FIRST | fail-disk ID
  *   contact ID LEADER TERM          the header of a large AppendEntries arrives
  *   hangup ID FROM                  the connection from FROM ends
- *   decline-leadership ID on|off            the core cannot apply more entries, or can again (M5)
+ *   decline-leadership ID on|off    the core cannot apply more entries, or can again (M5)
  *   change ID LETTERS [forced]      changes the configuration; a letter for each core: V voter, L learner, - no member
  *   leave at-once|later | leave ID  whether leaders end joint configurations by themselves; ends one now
  *   compact ID INDEX                removes the log up to INDEX; only the snapshot has it

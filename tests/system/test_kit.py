@@ -26,7 +26,7 @@ class KitCase(Case):
         self.file(f"{kind}.c").write_text((settings.SOURCE / "tests" / "system" / f"mistaken_{kind}.c").read_text())
         self.machine(f"build --native {kind}.c --out {name or kind}.so --flags={flags}")
 
-    def exam(self, words, code, mistake="", skip="symbols", seed=None):
+    def run_machine_test(self, words, code, mistake="", skip="symbols", seed=None):
         """The machines call getenv(), so their symbols are skipped. A diagnosis is only probable, so seeds vary only at full length."""
         seed = seed or (self.seed() if settings.FULL else 1)
         return json.loads(self.machine(f"test --length 40 {words} --skip {skip} --seed {seed} -o json",
@@ -34,7 +34,7 @@ class KitCase(Case):
 
     def finds(self, words, mistake, probe, sentence, lines_max):
         with self.subTest(words=words, mistake=mistake):
-            failure = self.exam(f"{words} --rounds 500", 1, mistake)["failure"]
+            failure = self.run_machine_test(f"{words} --rounds 500", 1, mistake)["failure"]
             self.assertEqual(failure["probe"], probe, failure)
             self.assertIn(sentence, failure["text"] + failure["advice"], failure)
             self.assertLessEqual(len(failure["lines"]), lines_max, failure)
@@ -137,31 +137,31 @@ class Commands(KitCase):
 
     def test_correct_machines_pass(self):
         self.build("machine")
-        self.exam("machine.so - --rounds 2", 0)
-        self.exam("machine.so - --rounds 1", 0, "index")
-        self.exam("machine.so - --rounds 1 --length 12", 0, "large")
+        self.run_machine_test("machine.so - --rounds 2", 0)
+        self.run_machine_test("machine.so - --rounds 1", 0, "index")
+        self.run_machine_test("machine.so - --rounds 1 --length 12", 0, "large")
         self.build("entities")
-        report = self.exam("entities.so --from entities.so --rounds 1", 0)
+        report = self.run_machine_test("entities.so --from entities.so --rounds 1", 0)
         self.assertIn({"type": "poll", "phase": "lost"}, report["unreached"])
         self.assertGreater(report["dead_letters"], 0)
 
     def test_tiny_limits_are_met_and_lose_nothing(self):
         self.build("entities")
-        counts = self.exam("entities.so --rounds 4 --length 200", 0, seed=1)["limits"]
+        counts = self.run_machine_test("entities.so --rounds 4 --length 200", 0, seed=1)["limits"]
         self.assertNotIn(0, counts.values(), counts)
         self.assertEqual(counts["caused"], sum(counts[name] for name in ("handled", "jobs", "failed_jobs", "dead_letters")))
 
     def test_invented_answers_give_no_warning(self):
         self.file("order.c").write_text((settings.SOURCE / "examples" / "shop" / "order.c").read_text())
         self.machine("build order.c")
-        report = self.exam("order.so --rounds 2 --length 200", 0, skip="faults", seed=1)
+        report = self.run_machine_test("order.so --rounds 2 --length 200", 0, skip="faults", seed=1)
         self.assertGreater(report["limits"]["dead_letters"], 0)
         self.assertEqual(report["dead_letters"], 0)
 
     def test_a_command_beyond_its_budget_is_no_mistake(self):
         self.build("entities")
         self.file("lines").write_text("poll/1 start\n")
-        self.assertEqual(self.exam("entities.so lines --rounds 1", 0, "crowd")["ticks"], 1)
+        self.assertEqual(self.run_machine_test("entities.so lines --rounds 1", 0, "crowd")["ticks"], 1)
 
     def test_the_lines_of_a_failure_can_be_run(self):
         self.build("machine")
@@ -216,16 +216,16 @@ class Mistakes(KitCase):
         others = "symbols,processes,snapshots,order"
         self.file("lines").write_text("poll/1 start\n" + 9 * "poll/1 vote weight=1\n")
         for name, sentence in [("narrow", "cannot go on"), ("renamed", "cannot go on"), ("changed", "behave differently")]:
-            failure = self.exam(f"{name}.so lines --from entities.so --rounds 8", 1, skip=others)["failure"]
+            failure = self.run_machine_test(f"{name}.so lines --from entities.so --rounds 8", 1, skip=others)["failure"]
             self.assertIn(sentence, failure["advice"], failure)
-        self.exam("changed.so --from entities.so --rounds 1", 0, skip=others + ",answers")
-        self.exam("entities.so --from narrow.so --rounds 1", 0, skip=others)
+        self.run_machine_test("changed.so --from entities.so --rounds 1", 0, skip=others + ",answers")
+        self.run_machine_test("entities.so --from narrow.so --rounds 1", 0, skip=others)
         self.file("lines").write_text("poll/10000 start\npoll/1 start\n+ 2h\n.work results\n")  # Y12: equal times
-        self.exam("entities.so lines --from narrow.so --rounds 2", 0, "timed job", skip=others)
+        self.run_machine_test("entities.so lines --from narrow.so --rounds 2", 0, "timed job", skip=others)
 
     def test_a_seed_repeats_its_test(self):
         self.build("entities")
-        first, again, other = (self.exam("entities.so", 1, "fault", seed=seed) for seed in (1, 1, 2))
+        first, again, other = (self.run_machine_test("entities.so", 1, "fault", seed=seed) for seed in (1, 1, 2))
         self.assertEqual(first, again)
         self.assertNotEqual(first["failure"], other["failure"])
 

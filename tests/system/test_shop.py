@@ -150,7 +150,7 @@ class Shop(EntityCase):
             self.wait(lambda: self.json("jobs")["jobs"] == 0, 60)
             process.end(worker)
         self.assertEqual(self.json("jobs")["failed"], 0)
-        self.assertEqual([letter["kind"] for letter in self.objects("dead-letters")], ["answer"] * 8)
+        self.assertEqual([dead_letter["kind"] for dead_letter in self.objects("dead-letters")], ["answer"] * 8)
 
     def test_each_order_has_one_right_end_and_one_payment(self):  # Y11, Y16, Y17
         self.start(sections={"storage": {"snapshot_after": "4MiB"}})

@@ -218,7 +218,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
             .meaning = "The machine has failed twice at the same place in the log. The node applies nothing after "
                        "that place, but it still stores log entries and votes.",
-            .by_itself = "The node tries again, and takes over the state of a member that has passed the command. If "
+            .by_itself = "The node tries again, and asks for a state transfer from a member that has passed the command. If "
                          "no member can apply the command, the leader skips it, unless the configuration forbids that "
                          "or a client may have seen a result.",
             .to_do = "Run `lockstep machine upgrade` with a repaired machine, or `lockstep machine skip` with the "
@@ -276,7 +276,7 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "skip_in_doubt",
             .level = LEVEL_WARN,
-            .cell = "needs an operator",
+            .cell = "skip in doubt",
             .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
             .advice = "Bring all members back, or skip the command yourself.",
             .meaning = "The leader's machine is halted at a command, and the leader cannot prove that no member "
@@ -496,7 +496,7 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "The machine depends on something outside the log, such as a clock, or the computer's memory is "
                        "faulty. Answers that clients have got may no longer hold.",
             .by_itself =
-                "The node takes the state of a member that still has the first results. If no member has them, "
+                "The node asks for a state transfer from a member that still has the first results. If no member has them, "
                 "the node goes on with the new results. The problem is shown until the node restarts.",
             .to_do =
                 "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a repaired machine. Check "

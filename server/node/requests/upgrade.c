@@ -4,10 +4,10 @@
  *   the operator asks ──> DRY_RUN on every member that is heard (U2, U6)
  *       ──> APPEND the machine-change entry ──> SWITCH: wait until the version runs here, or was rolled back
  *
- * The machine change counts from its own entry on. If the machine is halted, it counts from that place (X5). A machine without
- * snapshots cannot hand its state over, so there the machine change counts from the first entry (U6).
+ * The new version counts from its machine-change entry on. If the machine is halted, it counts from that place (X5). A machine without
+ * snapshots cannot hand its state over, so there the version counts from the first entry (U6).
  * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
- * Until the machine change is in the log nothing has changed, so an upgrade may be given up at any step. */
+ * Until that entry is in the log nothing has changed, so an upgrade may be given up at any step. */
 #include "server/node/requests/upgrade.h"
 
 #include <inttypes.h>
@@ -307,7 +307,7 @@ static void upgrade_status(const struct node *node, struct node_status *ret)
     if (node_format_level(node) < node->options.format_level_max && raft_is_leader(node->raft))
         node_warn(ret, PROBLEM_UPGRADE_WAITS,
                   "the cluster writes format level %u; when all members run this build for good, run `lockstep cluster "
-                  "raise`",
+                  "finalize-upgrade`",
                   node_format_level(node));
     ret->may_upgrade = !upgrade_configured_is_active(node) && upgrade_member_without_file(node) == NULL;
 }

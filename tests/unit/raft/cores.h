@@ -4,8 +4,8 @@
  *
  * An entry is (term, bytes, chain). The chain identifies the entry and all entries before it, so equal chains at an index
  * mean equal logs up to that index. Each entry also names the configuration in force, by its number in a table of all
- * proposed configurations. A disk is the durable log, the hard state and a FIFO of pending persists. A snapshot stands
- * for the log up to an index. A core fetches it in one step from the sender of an InstallSnapshot, whatever that core's term is.
+ * proposed configurations. A disk is the durable log, the hard state and a FIFO of pending persists. A snapshot replaces
+ * the log up to an index. A core fetches it in one step from the sender of an InstallSnapshot, whatever that core's term is.
  * cores_compact() drops the entries that the snapshot covers.
  *
  * Every step of a core checks these rules:

@@ -161,7 +161,7 @@ START_TEST(a_truncation_lowers_the_durable_mark_too) /* R2, T21 */
 }
 END_TEST
 
-START_TEST(two_truncations_leave_the_lower_one_standing) /* R2 */
+START_TEST(of_two_truncations_the_lower_one_counts) /* R2 */
 {
     open_persists(0);
     hand_out(1, 0, 9);
@@ -497,7 +497,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_completion_covers_all_persists_before_it_and_none_after);
     tcase_add_test(tests, a_write_of_a_truncated_entry_that_completes_late_proves_nothing);
     tcase_add_test(tests, a_truncation_lowers_the_durable_mark_too);
-    tcase_add_test(tests, two_truncations_leave_the_lower_one_standing);
+    tcase_add_test(tests, of_two_truncations_the_lower_one_counts);
     tcase_add_test(tests, a_full_queue_keeps_what_is_due_and_hands_it_out_merged_later);
     tcase_add_test(tests, a_quorum_is_more_than_half_for_every_size);
     tcase_add_test(tests, a_quorum_takes_the_value_that_a_majority_has_reached);
