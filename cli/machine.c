@@ -442,7 +442,7 @@ const struct command command_machine_upgrade = {
     .details =
         "First every member that is heard starts the file in a dry run, with the present state. Then all replicas "
         "switch\n"
-        "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To go back,\n"
+        "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To roll back,\n"
         "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
         "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
         "With a FILE, the findings of 'lockstep machine check' are shown as warnings; they do not stop the "

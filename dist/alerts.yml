@@ -73,7 +73,7 @@ groups:
         {{- else if eq $code "memory_low" -}} Raise runner.memory, or make the state smaller.
         {{- else if eq $code "out_of_memory" -}} Give {{ $node }} more memory, or raise runner.memory.
         {{- else if eq $code "quota_too_high" -}} Give {{ $node }} more memory, or lower the quota with `lockstep state quota SIZE`.
-        {{- else if eq $code "bad_release" -}} Go back to the previous version of the machine.
+        {{- else if eq $code "bad_release" -}} Roll back to the previous version of the machine.
         {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.
         {{- else if eq $code "state_differs" -}}
             {{ $node }} refuses requests and takes over a state. Check that the machine is deterministic.

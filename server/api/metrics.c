@@ -147,7 +147,8 @@ static void machine_metrics(const struct api *api, struct buffer *to)
             s->counters.snapshots_restored);
     counter(to, "snapshots_rejected_total", "Own snapshots that the second process could not restore.",
             s->counters.snapshots_rejected);
-    counter(to, "state_transfers_total", "State transfers: times that another member's state replaced this node's state.",
+    counter(to, "state_transfers_total",
+            "State transfers: times that another member's state replaced this node's state.",
             s->counters.state_transfers);
     gauge(to, "format_level", "Level of the formats that the cluster writes.", s->format_level);
 }

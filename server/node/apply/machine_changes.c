@@ -261,7 +261,7 @@ static void machine_changes_status(const struct node *node, struct node_status *
         (node->now_ns - d->skipped_ns < BAD_RELEASE_SHOWN_NS || node_machine_fails(node)))
         node_warn(
             ret, PROBLEM_BAD_RELEASE,
-            "%s %s is a bad release: it has failed at %u commands in a row; go back to version %s on the computer "
+            "%s %s is a bad release: it has failed at %u commands in a row; roll back to version %s on the computer "
             "of this node: lockstep machine upgrade %.12s --to %s",
             node->options.plugin->name, record->active.text, d->skips_in_a_row, record->previous.text,
             version_hex(&record->previous.id).text, node->options.members[node->options.self].client);

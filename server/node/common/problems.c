@@ -218,9 +218,10 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
             .meaning = "The machine has failed twice at the same place in the log. The node applies nothing after "
                        "that place, but it still stores log entries and votes.",
-            .by_itself = "The node tries again, and asks for a state transfer from a member that has passed the command. If "
-                         "no member can apply the command, the leader skips it, unless the configuration forbids that "
-                         "or a client may have seen a result.",
+            .by_itself =
+                "The node tries again, and asks for a state transfer from a member that has passed the command. If "
+                "no member can apply the command, the leader skips it, unless the configuration forbids that "
+                "or a client may have seen a result.",
             .to_do = "Run `lockstep machine upgrade` with a repaired machine, or `lockstep machine skip` with the "
                      "position that `lockstep status` shows.",
         },
@@ -267,7 +268,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "bad release",
             .sentence = "NODE has skipped several commands in a row since the last upgrade.",
-            .advice = "Go back to the previous version of the machine.",
+            .advice = "Roll back to the previous version of the machine.",
             .meaning = "The active version has failed at three or more commands, less than ten minutes apart.",
             .by_itself = "The leader skips each of these commands, and all clients wait meanwhile.",
             .to_do = "Run the `lockstep machine upgrade` that `lockstep status` shows. Clients may go on sending.",
@@ -495,9 +496,9 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Make the machine and its hash() deterministic, then restart NODE.",
             .meaning = "The machine depends on something outside the log, such as a clock, or the computer's memory is "
                        "faulty. Answers that clients have got may no longer hold.",
-            .by_itself =
-                "The node asks for a state transfer from a member that still has the first results. If no member has them, "
-                "the node goes on with the new results. The problem is shown until the node restarts.",
+            .by_itself = "The node asks for a state transfer from a member that still has the first results. If no "
+                         "member has them, "
+                         "the node goes on with the new results. The problem is shown until the node restarts.",
             .to_do =
                 "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a repaired machine. Check "
                 "what clients were told since the last snapshot.",
