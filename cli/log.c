@@ -50,7 +50,7 @@ static void summary_json(struct json *json, struct inspection *inspection, const
         json_number(json, "snapshot", v->table.snapshot.base.index);
         json_number(json, "snapshot_bytes", v->table.snapshot.bytes);
         json_number(json, "journal_bytes", v->journal.bytes);
-        json_number(json, "journal_from", v->table.q.seq);
+        json_number(json, "journal_from", v->table.checkpoint.seq);
         json_number(json, "journal_to", v->journal_end_seq);
     }
     if (v->configuration.configuration.member_count == 0) return;
@@ -117,8 +117,8 @@ static void log_show(const struct inspect_view *v)
     else
         printf("snapshot  none\n");
     printf("journal   %s, ", show_bytes(v->journal.bytes));
-    if (v->journal_end_seq > v->table.q.seq)
-        printf("frames %" PRIu64 "..%" PRIu64 " are replayed at the next start\n", v->table.q.seq + 1,
+    if (v->journal_end_seq > v->table.checkpoint.seq)
+        printf("frames %" PRIu64 "..%" PRIu64 " are replayed at the next start\n", v->table.checkpoint.seq + 1,
                v->journal_end_seq);
     else
         printf("no frame has to be replayed at the next start\n");
@@ -279,11 +279,11 @@ static int entries_show(const struct cli *cli, struct inspection *inspection, ui
 static void frame_show(void *context, const struct inspect_frame *frame)
 {
     static const char *const types[] = {
-        [FRAME_RECORDS] = "records", [FRAME_MARKER] = "marker", [FRAME_PACK] = "pack", [FRAME_INSTALL] = "install"};
+        [FRAME_RECORDS] = "records", [FRAME_MARKER] = "marker", [FRAME_RELOCATION] = "relocation", [FRAME_INSTALL] = "install"};
     const struct cli *cli = context;
     const struct frame_header *h = &frame->header;
     if (!cli->json) {
-        printf("%10" PRIu64 "  %-7s %5" PRIu64 " %10" PRIu64 " %8" PRIu64 " %6" PRIu32 " %5" PRIu64 " %10" PRIu64
+        printf("%10" PRIu64 "  %-10s %5" PRIu64 " %10" PRIu64 " %8" PRIu64 " %6" PRIu32 " %5" PRIu64 " %10" PRIu64
                " %10" PRIu64 "\n",
                h->seq, types[h->type], h->lap, frame->offset, frame->bytes, h->entry_count, h->group.term,
                h->group.last_index, h->group.commit);
@@ -336,7 +336,7 @@ static int inspect_run(struct cli *cli)
     }
     if (cli->values[INSPECT_FRAMES] != NULL) {
         if (!cli->json)
-            printf("\n%10s  %-7s %5s %10s %8s %6s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "ENTRIES",
+            printf("\n%10s  %-10s %5s %10s %8s %6s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "ENTRIES",
                    "TERM", "LAST", "COMMIT");
         int rc = inspect_frames(inspection, frame_show, cli);
         if (rc != 0) code = offline_fail(cli, rc, "the journal cannot be read; look at the disk");

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entry.h - the unit of the log: any number of commands after a 64-byte header. Each Raft entry is an entry.
+/* entry.h - the format of a log entry: a 64-byte header, followed by a batch of any number of commands.
  * An entry has the same bytes in the ring, on the network, in the journal and in LMDB. Little-endian.
  *
  *    0 magic u32         4 header_crc u32 (bytes 8..63)   8 body_crc u32    12 bytes u32 (header included)

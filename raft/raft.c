@@ -20,7 +20,7 @@ struct raft *raft_open(void *memory, const struct raft_options *options, const s
     lk_assert(options->self != 0);
     lk_assert(options->election_timeout_ns_min > options->heartbeat_ns && options->heartbeat_ns > 0);
     lk_assert(options->append_bytes_max > 0 && options->append_inflight_bytes_max > 0);
-    lk_assert(options->entries_pack != NULL);
+    lk_assert(options->entries_batch != NULL);
     lk_assert(start->configuration.count <= RAFT_MEMBERS_MAX);
     lk_assert(start->configuration_index <= start->last_index);
     lk_assert(start->base_index <= start->commit && start->commit <= start->last_index);

@@ -12,12 +12,12 @@ uint64_t raft_lead_bytes_of(const struct raft *r, raft_index first, raft_index l
 {
     uint64_t sum = 0;
     while (first <= last) {
-        raft_index packed_last = 0;
-        uint64_t bytes = r->options.entries_pack(r->options.entries_context, first, last, UINT64_MAX, &packed_last);
+        raft_index batch_last = 0;
+        uint64_t bytes = r->options.entries_batch(r->options.entries_context, first, last, UINT64_MAX, &batch_last);
         if (bytes == 0) break;
-        lk_assert(packed_last >= first && packed_last <= last);
+        lk_assert(batch_last >= first && batch_last <= last);
         sum += bytes;
-        first = packed_last + 1;
+        first = batch_last + 1;
     }
     return sum;
 }
@@ -194,7 +194,7 @@ static void send_entries(struct raft *r, uint32_t i, struct raft_effects *fx)
         if (budget == 0) return;
         raft_index last = 0;
         uint64_t bytes =
-            r->options.entries_pack(r->options.entries_context, p->next_index, r->log.last_index, budget, &last);
+            r->options.entries_batch(r->options.entries_context, p->next_index, r->log.last_index, budget, &last);
         if (bytes == 0) {
             lk_assert(p->next_index <= r->commit_index); /* an entry leaves the ring only when it is in the log store */
             p->load = PROGRESS_LOAD_ASKED;

@@ -83,7 +83,7 @@ int frame_header_read(const uint8_t *at, size_t capacity, struct frame_header *r
     if (fixed.version < FRAME_VERSION_MIN || fixed.groups > 1 || fixed.repeats > 1 || fixed.zero != 0) {
         return LOCKSTEP_ECORRUPT;
     }
-    if (fixed.type != FRAME_RECORDS && fixed.type != FRAME_MARKER && fixed.type != FRAME_PACK &&
+    if (fixed.type != FRAME_RECORDS && fixed.type != FRAME_MARKER && fixed.type != FRAME_RELOCATION &&
         fixed.type != FRAME_INSTALL)
         return LOCKSTEP_ECORRUPT;
     struct frame_header header = {.version = fixed.version,

@@ -67,7 +67,7 @@ int inspect_frames(struct inspection *i, void (*frame)(void *context, const stru
 {
     const struct table_state *table = &i->view.table;
     if (!i->view.has_table || !i->view.has_journal) return 0;
-    struct journal_place at = table->q;
+    struct journal_place at = table->checkpoint;
     for (;;) {
         uint8_t page[FRAME_PAGE_BYTES];
         struct inspect_frame now = {0};

@@ -89,7 +89,7 @@ int inspect_entry(struct inspection *inspection, raft_index index, const uint8_t
  * record's. */
 void inspect_configuration(struct inspection *inspection, raft_index at, struct storage_configuration *ret);
 
-/* Call `frame` for each frame after Q, in order: the frames that the next start replays. Stops at the first frame that
+/* Call `frame` for each frame after the checkpoint, in order: the frames that the next start replays. Stops at the first frame that
  * does not chain. That is the journal's end or corruption; inspect_verify() finds out which. */
 struct inspect_frame {
     struct frame_header header;

@@ -51,7 +51,7 @@ uint64_t journal_span(const struct journal_shape *shape)
     return shape->bytes - FIRST_OFFSET;
 }
 
-uint64_t journal_linear(const struct journal_shape *shape, uint64_t lap, uint64_t offset)
+uint64_t journal_lsn(const struct journal_shape *shape, uint64_t lap, uint64_t offset)
 {
     return lap * journal_span(shape) + offset - FIRST_OFFSET;
 }
@@ -130,7 +130,7 @@ uint64_t journal_end_after(const struct journal *journal, uint64_t bytes)
 {
     uint64_t lap, offset;
     journal_next(&journal->shape, &journal->last, &lap, &offset);
-    return journal_linear(&journal->shape, lap, offset + bytes);
+    return journal_lsn(&journal->shape, lap, offset + bytes);
 }
 
 /* Write zeros up to `end`, so that the file does not have to grow when a frame is written. */

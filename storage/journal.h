@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* journal.h - the write-ahead file: frames in order, in laps over the same file.
+/* journal.h - the write-ahead log (WAL): frames in order, in laps over the same file.
  * Thread: the journal thread (at start: the opener). Owns: the file and its place in it.
  *
  *   page 0   {magic u32, crc u32, version u32, zero u32, journal_id u64, zero}; written once, by rename
@@ -27,7 +27,7 @@ enum {
     JOURNAL_FILL_AHEAD_BYTES = 8 << 20,
 };
 
-/* The place after a frame. Q is such a place. */
+/* The place after a frame. The checkpoint is such a place. */
 struct journal_place {
     uint64_t seq, boot, lap;
     uint64_t offset; /* of the frame's end */
@@ -56,11 +56,11 @@ struct journal {
 
 /* The shape of a journal of this size, with frames that are large enough for an entry of entry_bytes_max. */
 struct journal_shape journal_shape(uint64_t bytes, uint32_t entry_bytes_max);
-/* journal_span: the bytes of a lap that frames may use. journal_linear: lap and offset as a single number that grows
+/* journal_span: the bytes of a lap that frames may use. journal_lsn: lap and offset as one log sequence number (LSN), which grows
  * from frame to frame. The difference of two such numbers is the space between them, including the unused end of a
  * lap. */
 uint64_t journal_span(const struct journal_shape *shape);
-uint64_t journal_linear(const struct journal_shape *shape, uint64_t lap, uint64_t offset);
+uint64_t journal_lsn(const struct journal_shape *shape, uint64_t lap, uint64_t offset);
 /* The place where the frame after `last` begins. */
 void journal_next(const struct journal_shape *shape, const struct journal_place *last, uint64_t *ret_lap,
                   uint64_t *ret_offset);
@@ -88,7 +88,7 @@ int journal_append(struct journal *journal, struct frame_header *header, struct 
 /* Make all written frames durable. EIO. */
 int journal_flush(struct journal *journal);
 
-/* The linear place of the end of a frame of this size, if it were appended now. */
+/* The LSN of the end of a frame of this size, if it were appended now. */
 uint64_t journal_end_after(const struct journal *journal, uint64_t frame_bytes);
 
 /* Whether the file should be filled with more zeros, and a step of filling. EIO: final. ENOSPC: not now. */

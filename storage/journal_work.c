@@ -2,7 +2,7 @@
 /* journal_work.c - the journal thread: all queued requests become one frame, with a single write and a single flush.
  * Thread: journal. Owns: the journal file, the batch, and the summaries of frames[] until it publishes them.
  * J1  Each flush writes a frame. Entries are written straight from the ring, where the loop's pin holds them.
- * J2  1 ms after the last frame, a marker records that the frame was flushed.
+ * J2  1 ms after the last frame, a flush marker records that the frame was flushed.
  * J5  A frame never overwrites a frame that is not reclaimed; requests wait in the queue instead.
  * J8  If there is no space for a frame, the whole frame is written again later, to the same place. It counts once a
  *     flush after all its bytes has succeeded. */
@@ -27,8 +27,8 @@ bool storage_batch_add(struct storage *s, const struct request *request)
 {
     if (s->batch_count != 0) {
         if (s->batch_count == JOURNAL_PARTS_MAX) return false;
-        /* A pack's frames hold only the pack: replay and the log thread treat them differently. */
-        if (s->batch[0].pack != request->pack) return false;
+        /* A relocation's frames hold only the relocation: replay and the log thread treat them differently. */
+        if (s->batch[0].relocation != request->relocation) return false;
         if (s->batch[0].install || request->install) return false;
         if (FRAME_HEADER_BYTES_MAX + s->batch_bytes + request->bytes > s->journal.shape.frame_bytes_max) return false;
     }
@@ -58,20 +58,20 @@ static bool journal_has_space(struct storage *s, uint64_t bytes, uint64_t reserv
     if (reserve > limit) return false;
     limit -= reserve;
     uint64_t end = journal_end_after(&s->journal, bytes);
-    /* acquire: pairs with the release store after a transaction. Summaries of frames up to Q may then be reused. */
+    /* acquire: pairs with the release store after a transaction. Summaries of frames up to the checkpoint may then be reused. */
     if (end - atomic_load_explicit(&s->reclaimed, memory_order_acquire) <= limit) return true;
     /* seq_cst, then load again: the log thread stores `reclaimed`, then loads this flag. */
     atomic_store(&s->journal_waits, true);
     return end - atomic_load(&s->reclaimed) <= limit;
 }
 
-/* How many bytes must stay free after the batch's frame. A pack may use the space that is reserved for packs. Earlier
- * hard states may use only half of theirs; those that are queued before a pack may use all, so that the pack can
+/* How many bytes must stay free after the batch's frame. A relocation may use the space that is reserved for relocations. Earlier
+ * hard states may use only half of theirs; those that are queued before a relocation may use all, so that the relocation can
  * follow. */
 static uint64_t batch_reserve(const struct storage *s)
 {
     uint64_t reserve = s->batch[s->batch_count - 1].reserve_bytes;
-    if (s->batch[0].pack || atomic_load_explicit(&s->pack_queued, memory_order_acquire)) return reserve;
+    if (s->batch[0].relocation || atomic_load_explicit(&s->relocation_queued, memory_order_acquire)) return reserve;
     return s->batch_bytes == 0 ? reserve + storage_hard_state_space_bytes(s) / 2 : reserve;
 }
 
@@ -79,7 +79,7 @@ static uint64_t batch_reserve(const struct storage *s)
 static struct frame_header batch_header(const struct storage *s, struct frame_summary *summary,
                                         struct frame_group *group)
 {
-    struct frame_header header = {.type = s->batch[0].pack ? FRAME_PACK : FRAME_RECORDS, .has_group = true};
+    struct frame_header header = {.type = s->batch[0].relocation ? FRAME_RELOCATION : FRAME_RECORDS, .has_group = true};
     raft_index durable_last = group->last_index;
     *summary = (struct frame_summary){.truncated_from = UINT64_MAX};
     if (s->batch[0].install) {
@@ -101,7 +101,7 @@ static struct frame_header batch_header(const struct storage *s, struct frame_su
         header.entry_count += r->count;
         header.entries_bytes += r->bytes;
         summary->last = r->last;
-        if (r->pack) continue;
+        if (r->relocation) continue;
         if (r->first < summary->truncated_from) summary->truncated_from = r->first;
         group->last_index = r->last;
         group->last_crc = r->last_crc;
@@ -136,11 +136,11 @@ static void frame_publish(struct storage *s, struct frame_summary *summary)
 {
     const struct journal_place *place = &s->journal.last;
     summary->place = *place;
-    summary->linear_end = journal_linear(&s->journal.shape, place->lap, place->offset);
+    summary->end_lsn = journal_lsn(&s->journal.shape, place->lap, place->offset);
     s->frames[place->seq % s->frame_capacity] = *summary;
     /* release: pairs with the acquire load in storage_frames_look(). */
     atomic_store_explicit(&s->frames_flushed, place->seq, memory_order_release);
-    atomic_store_explicit(&s->journal_end, summary->linear_end, memory_order_release);
+    atomic_store_explicit(&s->journal_end, summary->end_lsn, memory_order_release);
     atomic_fetch_add_explicit(&s->flushes, 1, memory_order_relaxed);
     atomic_fetch_add_explicit(&s->frame_count, 1, memory_order_relaxed);
 }
@@ -153,17 +153,17 @@ int storage_frame_write(struct storage *s)
     struct frame_group group = s->group_now;
     struct frame_header header = batch_header(s, &summary, &group);
     const struct request *last = &s->batch[s->batch_count - 1];
-    if (last->pack && s->pack_from_seq == 0) {
-        s->pack_from_seq = s->journal.last.seq + 1;
-        s->pack_first = s->batch[0].first;
+    if (last->relocation && s->relocation_from_seq == 0) {
+        s->relocation_from_seq = s->journal.last.seq + 1;
+        s->relocation_first = s->batch[0].first;
     }
     int rc = journal_append(&s->journal, &header, parts, batch_parts(s, parts));
     if (rc != 0) return rc;
     s->group_now = group;
-    if (last->pack_last) {
-        summary.pack_from_seq = s->pack_from_seq;
-        summary.pack_first = s->pack_first;
-        s->pack_from_seq = 0;
+    if (last->relocation_last) {
+        summary.relocation_from_seq = s->relocation_from_seq;
+        summary.relocation_first = s->relocation_first;
+        s->relocation_from_seq = 0;
     }
     frame_publish(s, &summary);
 
@@ -188,7 +188,7 @@ int storage_frame_write(struct storage *s)
 }
 
 /* Wake the log thread when the journal fills up: at a quarter, at each further sixteenth, and whenever entries or frames
- * wait for space, because any new frame may allow Q to move. */
+ * wait for space, because any new frame may allow the checkpoint to move. */
 static void wake_log_under_pressure(struct storage *s, uint64_t end_before)
 {
     uint64_t span = journal_span(&s->journal.shape), end = atomic_load_explicit(&s->journal_end, memory_order_relaxed);
@@ -197,7 +197,7 @@ static void wake_log_under_pressure(struct storage *s, uint64_t end_before)
     if (fills || atomic_load(&s->space_wanted)) s->wake(s->wake_context, STORAGE_LOG);
 }
 
-/* Write a marker, which records that the previous frame was flushed. A marker has no group record, so the next frame
+/* Write a flush marker, which records that the previous frame was flushed. A marker has no group record, so the next frame
  * repeats nothing. */
 static int marker_write(struct storage *s)
 {
@@ -268,7 +268,7 @@ uint64_t storage_journal_work(struct storage *s, uint64_t now_ns)
         uint64_t bytes = FRAME_HEADER_BYTES_MAX + s->batch_bytes + FRAME_PAGE_BYTES;
         if (!journal_has_space(s, bytes, batch_reserve(s))) {
             s->wake(s->wake_context, STORAGE_LOG);
-            return UINT64_MAX; /* the log thread wakes us when Q has moved */
+            return UINT64_MAX; /* the log thread wakes us when the checkpoint has moved */
         }
         uint64_t wait_ns = frame_result(s, frame_write_timed(s), now_ns);
         if (wait_ns != 0) return wait_ns;

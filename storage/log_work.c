@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* log_work.c - the log thread: moves committed, durable entries from the ring to LMDB; then Q moves, and the journal has
+/* log_work.c - the log thread: moves committed, durable entries from the ring to LMDB; then the checkpoint advances, and the journal has
  * free space.
  * Thread: log. Owns: LMDB's write transactions, and live_last of the summaries in frames[].
- * J4  A transaction stores entries, the newest durable hard state, and Q. In all frames up to Q, every entry is in
+ * J4  A transaction stores entries, the newest durable hard state, and the checkpoint. In all frames up to the checkpoint, every entry is in
  *     data.mdb or dead.
- * J5  If committed entries cannot move Q, this thread asks for a pack: copies of the live entries at the journal's end.
+ * J5  If committed entries cannot move the checkpoint, this thread asks for a relocation: copies of the live entries at the journal's end.
  * J6  Transactions have at most 4 MiB. Small amounts wait a short time for more entries.
  * An entry is moved only after the journal has flushed this very version; its ring position shows that. So data.mdb
  * never holds an entry that the journal does not know, and replay finds no contradiction.
@@ -28,7 +28,7 @@ static struct frame_summary *frame_summary_of(struct storage *s, uint64_t seq)
 /* Mark entries from `truncate_from` on as dead in all frames before `seq`. */
 static void frames_truncate(struct storage *s, uint64_t seq, raft_index truncate_from)
 {
-    for (uint64_t i = seq - 1; i > s->table.q.seq && frame_summary_of(s, i)->live_last >= truncate_from; i--) {
+    for (uint64_t i = seq - 1; i > s->table.checkpoint.seq && frame_summary_of(s, i)->live_last >= truncate_from; i--) {
         frame_summary_of(s, i)->live_last = truncate_from - 1;
     }
 }
@@ -42,8 +42,8 @@ void storage_frames_look(struct storage *s)
         struct frame_summary *summary = frame_summary_of(s, seq);
         lk_assert(summary->place.seq == seq);
         if (summary->truncated_from != UINT64_MAX) frames_truncate(s, seq, summary->truncated_from);
-        if (summary->pack_from_seq != 0) frames_truncate(s, summary->pack_from_seq, summary->pack_first);
-        raft_index before = s->frames_seen > s->table.q.seq ? frame_summary_of(s, s->frames_seen)->live_last : 0;
+        if (summary->relocation_from_seq != 0) frames_truncate(s, summary->relocation_from_seq, summary->relocation_first);
+        raft_index before = s->frames_seen > s->table.checkpoint.seq ? frame_summary_of(s, s->frames_seen)->live_last : 0;
         summary->live_last = summary->last > before ? summary->last : before;
         s->hard_state_durable = summary->hard_state;
         if (summary->install_index != 0 && summary->install_index == s->table.install_index) s->install_seq = seq;
@@ -51,18 +51,18 @@ void storage_frames_look(struct storage *s)
     }
 }
 
-/* The newest frame that Q may name once entries up to `stored` are in data.mdb. */
-static struct journal_place q_after(struct storage *s, raft_index stored)
+/* The newest frame that the checkpoint may name once entries up to `stored` are in data.mdb. */
+static struct journal_place checkpoint_after(struct storage *s, raft_index stored)
 {
-    struct journal_place q = s->table.q;
-    while (q.seq < s->frames_seen && frame_summary_of(s, q.seq + 1)->live_last <= stored)
-        q = frame_summary_of(s, q.seq + 1)->place;
-    return q;
+    struct journal_place checkpoint = s->table.checkpoint;
+    while (checkpoint.seq < s->frames_seen && frame_summary_of(s, checkpoint.seq + 1)->live_last <= stored)
+        checkpoint = frame_summary_of(s, checkpoint.seq + 1)->place;
+    return checkpoint;
 }
 
-static uint64_t place_linear(const struct storage *s, const struct journal_place *place)
+static uint64_t place_lsn(const struct storage *s, const struct journal_place *place)
 {
-    return journal_linear(&s->shape, place->lap, place->offset);
+    return journal_lsn(&s->shape, place->lap, place->offset);
 }
 
 /* Find the entries that can be moved: committed, flushed by the journal (ring position below `durable`), and together at
@@ -124,9 +124,9 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     struct entry_base base = s->stored_base;
     struct kv_txn *txn = NULL;
     next.hard_state = s->hard_state_durable;
-    next.q = q_after(s, last);
+    next.checkpoint = checkpoint_after(s, last);
     next.flushed_seq = s->frames_seen;
-    if (next.install_index != 0 && s->install_seq != 0 && next.q.seq >= s->install_seq) next.install_index = 0;
+    if (next.install_index != 0 && s->install_seq != 0 && next.checkpoint.seq >= s->install_seq) next.install_index = 0;
     int rc = s->kv->begin_write(s->map, &txn);
     if (rc != 0) return rc;
     rc = put_entries(s, txn, last, snapshot != NULL, &next, &base);
@@ -149,7 +149,7 @@ int storage_transaction(struct storage *s, raft_index last, const struct storage
     atomic_store_explicit(&s->entries_bytes, next.entries_bytes, memory_order_relaxed);
     atomic_store_explicit(&s->stored, last, memory_order_release);
     /* seq_cst: pairs with journal_has_space(), which sets its flag and then loads `reclaimed` again. */
-    atomic_store(&s->reclaimed, place_linear(s, &next.q));
+    atomic_store(&s->reclaimed, place_lsn(s, &next.checkpoint));
     return 0;
 }
 
@@ -242,16 +242,16 @@ static uint64_t journal_used(const struct storage *s)
            atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
 }
 
-/* No entries can be moved, but the journal fills up. Move only Q, or ask for a pack. */
+/* No entries can be moved, but the journal fills up. Move only the checkpoint, or ask for a relocation. */
 static bool relieve_journal(struct storage *s, uint64_t now_ns)
 {
     uint64_t span = journal_span(&s->shape), used = journal_used(s);
     bool waits = atomic_load(&s->journal_waits) || atomic_load(&s->space_wanted);
     if (used < span / 4 && !waits) return false;
-    struct journal_place q = q_after(s, s->table.last_index);
-    uint64_t gain = place_linear(s, &q) - atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
+    struct journal_place checkpoint = checkpoint_after(s, s->table.last_index);
+    uint64_t gain = place_lsn(s, &checkpoint) - atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
     if (gain >= span / 16 || (waits && gain > 0)) return log_move_entries(s, s->table.last_index, 0, now_ns);
-    if ((used >= span / 2 || waits) && !atomic_exchange(&s->pack_wanted, true)) s->wake(s->wake_context, STORAGE_LOOP);
+    if ((used >= span / 2 || waits) && !atomic_exchange(&s->relocation_wanted, true)) s->wake(s->wake_context, STORAGE_LOOP);
     return false;
 }
 
@@ -267,7 +267,7 @@ static uint64_t entries_work(struct storage *s, uint64_t now_ns)
     atomic_store(&s->log_idle, true);
     raft_index commit = atomic_load(&s->commit);
     /* acquire, and before the frames are read: then this thread knows the frames that made these bytes durable, and
-     * which older entries those frames truncate. So Q can pass the dead entries. */
+     * which older entries those frames truncate. So the checkpoint can pass the dead entries. */
     ring_pos durable = atomic_load_explicit(&s->durable_pos, memory_order_acquire);
     storage_frames_look(s);
     raft_index last = 0;
@@ -283,8 +283,8 @@ static uint64_t entries_work(struct storage *s, uint64_t now_ns)
     atomic_store(&s->log_idle, false);
     if (!s->pending) s->pending_since_ns = now_ns;
     s->pending = true;
-    struct journal_place q = q_after(s, last);
-    bool filling = journal_used(s) >= journal_span(&s->shape) / 4 && q.seq > s->table.q.seq;
+    struct journal_place checkpoint = checkpoint_after(s, last);
+    bool filling = journal_used(s) >= journal_span(&s->shape) / 4 && checkpoint.seq > s->table.checkpoint.seq;
     uint64_t due_ns = s->pending_since_ns + LINGER_NS;
     if (bytes < storage_enough_bytes(s) && !filling && now_ns < due_ns) return due_ns - now_ns;
     if (!log_move_entries(s, last, bytes, now_ns))

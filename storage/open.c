@@ -3,7 +3,7 @@
  * Thread: the opener's; the storage's threads do not run yet.
  * J3  Data counts as durable only after this process has flushed it. So each file is flushed, its cached pages are
  *     dropped, and then it is read. The start is stored durably. The live tail is written and flushed, in frames of
- *     this boot after the last good frame. Then one transaction stores {boot, Q}. Until then the old tail is valid:
+ *     this boot after the last good frame. Then one transaction stores {boot, checkpoint}. Until then the old tail is valid:
  *     frames of a boot that data.mdb does not name are ignored and overwritten.
  *
  *   boot       this start, and the start that data.mdb named when this start began
@@ -16,7 +16,7 @@
  *                                    boot       data.mdb   newest frame
  *   before                           {4, 4}     4          4
  *   boot_store                       {5, 4}     4          4
- *   pack                             {5, 4}     4          5, ignored until data.mdb names it
+ *   relocate                         {5, 4}     4          5, ignored until data.mdb names it
  *   boot_commit, twice               {5, 4}     5          5
  *   boot_store                       {5, 5}     5          5
  *
@@ -284,7 +284,7 @@ static void table_bootstrap(struct opening *o)
                                              .base = options->bootstrap,
                                              .last_index = options->bootstrap.index,
                                              .last_crc = options->bootstrap.crc,
-                                             .q = journal_bootstrap()};
+                                             .checkpoint = journal_bootstrap()};
 }
 
 static void missing_add(struct opening *o, const struct storage_missing *missing)
@@ -437,7 +437,7 @@ static int opening_replay(struct opening *o)
 {
     struct storage *s = o->storage;
     if (!o->has_table) {
-        o->recovery.end = s->table.q;
+        o->recovery.end = s->table.checkpoint;
         o->recovery.commit = s->table.base.index;
         return 0;
     }
@@ -595,14 +595,14 @@ static int incarnation_begin(struct opening *o, uint32_t *run_count)
 /* --- this boot ---------------------------------------------------------------------------------------------------- */
 
 /* Write the live tail in frames of this boot, with the hard state in each frame. Writes at least a frame. */
-static int opening_pack(struct opening *o)
+static int opening_relocate(struct opening *o)
 {
     struct storage *s = o->storage;
     struct entry_base last = ring_last(s->ring);
     raft_index first = s->stored_base.index + 1;
-    uint64_t limit = journal_linear(&s->shape, s->table.q.lap, s->table.q.offset) + journal_span(&s->shape);
+    uint64_t limit = journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset) + journal_span(&s->shape);
     struct request request = {
-        .has_hard_state = true, .hard_state = o->recovery.hard_state, .commit = o->recovery.commit, .pack = true};
+        .has_hard_state = true, .hard_state = o->recovery.hard_state, .commit = o->recovery.commit, .relocation = true};
     s->group_now = (struct frame_group){.group = s->table.group,
                                         .term = o->recovery.hard_state.term,
                                         .vote = o->recovery.hard_state.vote,
@@ -616,7 +616,7 @@ static int opening_pack(struct opening *o)
             lk_assert(found == 0);
             request.first = first;
             request.pos = slot.pos;
-            request.bytes = (uint32_t)ring_pack(s->ring, first, last.index,
+            request.bytes = (uint32_t)ring_batch(s->ring, first, last.index,
                                                 s->shape.frame_bytes_max - FRAME_HEADER_BYTES_MAX, &request.last);
             request.count = (uint32_t)(request.last - first + 1);
             first = request.last + 1;
@@ -631,11 +631,11 @@ static int opening_pack(struct opening *o)
         if (rc != 0)
             return opening_refuse(o, rc, "its journal cannot be written: %s; %s", lockstep_error_text(rc), ADVICE_DISK);
     } while (first <= last.index);
-    s->pack_from_seq = 0;
+    s->relocation_from_seq = 0;
     return 0;
 }
 
-/* Make this boot count: from now on, recovery reads the frames that opening_pack() wrote. */
+/* Make this boot count: from now on, recovery reads the frames that opening_relocate() wrote. */
 static int boot_commit(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -644,7 +644,7 @@ static int boot_commit(struct opening *o)
     struct table_state next = s->table;
     next.boot = o->boot.boot;
     next.shape = s->shape;
-    next.q = o->recovery.end;
+    next.checkpoint = o->recovery.end;
     next.hard_state = o->recovery.hard_state;
     next.flushed_seq = s->journal.flushed_seq;
     next.install_index = 0; /* it is about frames of the previous boot */
@@ -705,7 +705,7 @@ static int memory_open(struct opening *o, uint32_t entry_bytes_max)
         return opening_refuse(o, rc,
                               "a ring of %" PRIu64 " bytes is no power of two from 64KiB on; change [limits] ring",
                               o->options->ring_bytes);
-    /* The most frames that fit between Q and the newest frame; each takes at least a page. */
+    /* The most frames that fit between the checkpoint and the newest frame; each takes at least a page. */
     s->frame_capacity = journal_span(&s->shape) / FRAME_PAGE_BYTES + 2;
     s->frames = calloc(s->frame_capacity, sizeof *s->frames);
     if (rc != 0 || s->frames == NULL || !spsc_open(&s->requests, STORAGE_REQUESTS_MAX, sizeof(struct request)) ||
@@ -728,7 +728,7 @@ static void counters_start(struct opening *o)
     s->submitted_crc = last.crc;
     s->hard_state = o->recovery.hard_state;
     s->hard_state_durable = o->recovery.hard_state;
-    s->frames_seen = s->table.q.seq;
+    s->frames_seen = s->table.checkpoint.seq;
     storage_frames_look(s);
     atomic_store(&s->durable_pos, ring.tail);
     atomic_store(&s->taken_space_bytes, 0);
@@ -740,7 +740,7 @@ static void counters_start(struct opening *o)
     atomic_store(&s->snapshot_ns, s->table.snapshot.base.time_ns);
     atomic_store(&s->snapshot_index, s->table.snapshot.base.index);
     atomic_store(&s->entries_bytes, s->table.entries_bytes);
-    atomic_store(&s->reclaimed, journal_linear(&s->shape, s->table.q.lap, s->table.q.offset));
+    atomic_store(&s->reclaimed, journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset));
 }
 
 static int recovered_runs(struct opening *o, uint32_t *ret_count)
@@ -809,7 +809,7 @@ static int open_steps(struct opening *o, struct storage_recovered *ret)
     if (rc == 0 && o->boot.boot != o->next.boot) rc = boot_store(o, o->has_table ? s->table.boot : 0);
     if (rc != 0) return rc;
     journal_start(&s->journal, &s->shape, &o->recovery.end, o->boot.boot);
-    rc = opening_pack(o); /* flushed at every durability level, because data.mdb will rely on these frames */
+    rc = opening_relocate(o); /* flushed at every durability level, because data.mdb will rely on these frames */
     s->journal.unflushed = options->level != DURABILITY_LEVEL_FSYNC;
     if (rc == 0) rc = boot_commit(o);
     if (rc == 0) rc = boot_commit(o); /* now both of LMDB's meta pages name this boot (J3) */

@@ -2,7 +2,7 @@
 /* recovery.c - see recovery.h.
  *
  * The replay builds a list of entries, ascending without gaps. At the end, the list's entries above the last entry in
- * data.mdb are the live tail. Meanwhile the list may start lower: frames after Q can hold older versions of entries that
+ * data.mdb are the live tail. Meanwhile the list may start lower: frames after the checkpoint can hold older versions of entries that
  * data.mdb has, and later frames then bring data.mdb's own versions:
  *
  *   data.mdb     1 2 3 4 5 6
@@ -10,13 +10,13 @@
  *
  * Entries at or below the base are no longer in data.mdb, so nothing can be compared there; the log counts as committed.
  * A new entry there truncates the whole list above (T50: the new entry may be below the base, the truncated entries above); a
- * pack's copy does not. The list must still lead to the base's entry.
+ * relocation's copy does not. The list must still lead to the base's entry.
  * Frames before the record of an install hold only dead entries. So until the replay reaches the record of the install
  * that the state record names, only hard states are taken.
  *
  * An entry that the list already holds, with the same checksum, truncates nothing. A truncation always puts a different entry
- * at its index; only a pack writes the same entry again. Such a copy must not remove the entries above, because the
- * pack's next frame may be missing.
+ * at its index; only a relocation writes the same entry again. Such a copy must not remove the entries above, because the
+ * relocation's next frame may be missing.
  * Source: etcd#22442 (T50); TigerBeetle's journal recovery (torn or corrupt is a decision, not a guess). */
 #include "storage/recovery.h"
 
@@ -205,7 +205,7 @@ static void look_at_page(const struct replay *r, const uint8_t *page, size_t cap
 {
     struct frame_header header;
     const struct journal_shape *shape = &r->state->shape;
-    const struct journal_place *q = &r->state->q;
+    const struct journal_place *checkpoint = &r->state->checkpoint;
     int rc = frame_header_read(page, capacity, &header);
     if (rc != 0) {
         evidence->corrupt_header |=
@@ -217,7 +217,7 @@ static void look_at_page(const struct replay *r, const uint8_t *page, size_t cap
     if (header.boot != r->state->boot) return;
     if (header.seq > evidence->newest_seq) evidence->newest_seq = header.seq;
     evidence->overwritten |=
-        journal_linear(shape, header.lap, offset) >= journal_linear(shape, q->lap, q->offset) + journal_span(shape);
+        journal_lsn(shape, header.lap, offset) >= journal_lsn(shape, checkpoint->lap, checkpoint->offset) + journal_span(shape);
     if (header.seq <= bad_seq || header.flushed_seq < bad_seq) return;
     evidence->flushed = true;
     if (header.seq != bad_seq + 1) return;
@@ -264,7 +264,7 @@ static int times_check(struct replay *r, const struct evidence *evidence)
         return replay_refuse(r, LOCKSTEP_ECORRUPT,
                              "journal: has written over what data.mdb still needs of it, frames from %" PRIu64
                              " on: " ADVICE_TIMES,
-                             r->state->q.seq + 1);
+                             r->state->checkpoint.seq + 1);
     return 0;
 }
 
@@ -388,15 +388,15 @@ static int bad_chain(struct replay *r, const struct recovery_entry *entry)
 }
 
 /* Take an entry at or below the base, whose index is lower than any in the list. */
-static int take_compacted(struct replay *r, const struct recovery_entry *entry, bool packed)
+static int take_compacted(struct replay *r, const struct recovery_entry *entry, bool relocated)
 {
-    if (r->list_count != 0 && packed) return 0; /* a pack's copy truncates nothing */
+    if (r->list_count != 0 && relocated) return 0; /* a relocation's copy truncates nothing */
     r->list_count = 0;
     return list_push(r, entry);
 }
 
 /* Truncate the list at the entry's index. *ret_held: the same entry is there already, so nothing was truncated. */
-static int list_truncate(struct replay *r, const struct recovery_entry *entry, bool packed, bool *ret_held)
+static int list_truncate(struct replay *r, const struct recovery_entry *entry, bool relocated, bool *ret_held)
 {
     *ret_held = false;
     if (entry->index < list_first(r)) {
@@ -408,7 +408,7 @@ static int list_truncate(struct replay *r, const struct recovery_entry *entry, b
     } else if (entry->index <= list_last(r)) {
         size_t place = (size_t)(entry->index - list_first(r));
         struct recovery_entry *there = &r->list[place];
-        *ret_held = there->crc_known ? there->crc == entry->crc : packed; /* a pack repeats entries */
+        *ret_held = there->crc_known ? there->crc == entry->crc : relocated; /* a relocation repeats entries */
         if (*ret_held && there->bytes == 0) *there = *entry;
         if (!*ret_held) r->list_count = place;
     }
@@ -432,19 +432,19 @@ static int predecessor_check(struct replay *r, const struct recovery_entry *entr
     return 0;
 }
 
-static int replay_take_entry(struct replay *r, const struct recovery_entry *entry, bool packed)
+static int replay_take_entry(struct replay *r, const struct recovery_entry *entry, bool relocated)
 {
     bool held;
     if (entry->index > list_last(r) + 1) return bad_chain(r, entry); /* a frame is missing */
-    if (entry->index < list_first(r) && entry->index <= r->state->base.index) return take_compacted(r, entry, packed);
-    int rc = list_truncate(r, entry, packed, &held);
+    if (entry->index < list_first(r) && entry->index <= r->state->base.index) return take_compacted(r, entry, relocated);
+    int rc = list_truncate(r, entry, relocated, &held);
     if (rc != 0 || held) return rc;
     rc = predecessor_check(r, entry);
     return rc == 0 ? list_push(r, entry) : rc;
 }
 
 /* Mark entries that a later entry of the same frame truncates. The predecessor of such an entry may be gone: the same truncation made
- * the predecessor dead, so Q may have passed its frame. */
+ * the predecessor dead, so the checkpoint may have passed its frame. */
 static void mark_dead(struct replay *r, uint32_t count)
 {
     raft_index lowest = UINT64_MAX;
@@ -460,7 +460,7 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
     mark_dead(r, h->entry_count);
     for (uint32_t i = 0; i < h->entry_count && !r->skipping; i++) {
         if (r->parsed[i].dead) continue;
-        int rc = replay_take_entry(r, &r->parsed[i], h->type == FRAME_PACK);
+        int rc = replay_take_entry(r, &r->parsed[i], h->type == FRAME_RELOCATION);
         if (rc != 0) return rc;
     }
     if (h->has_group) take_hard_state(r->out, &h->group);
@@ -473,8 +473,8 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
         r->list_count = 0;
         if (h->group.last_index == r->state->install_index) r->skipping = false;
     }
-    /* The frame names its group's last entry; check that the list ends there. Not for a pack: each of its frames names
-     * the last entry of the whole pack. */
+    /* The frame names its group's last entry; check that the list ends there. Not for a relocation: each of its frames names
+     * the last entry of the whole relocation. */
     if (r->skipping) {
         lk_assert(r->list_count == 0);
     } else if (h->type == FRAME_RECORDS && h->has_group && r->list_count != 0) {
@@ -547,11 +547,11 @@ static int leave_hole(struct replay *r, const struct read_frame *bad, const stru
     }
     const struct frame_group *group = group_after(bad, evidence);
     if (group == NULL) return LOCKSTEP_ECORRUPT;
-    bool packed = bad->header_good && bad->header.type == FRAME_PACK;
+    bool relocated = bad->header_good && bad->header.type == FRAME_RELOCATION;
     for (size_t i = 0; i < bad->parsed_count && !r->skipping; i++) {
         if (r->parsed[i].index > list_last(r) + 1)
             break; /* dead: the unreadable part of the frame truncated this entry */
-        int rc = replay_take_entry(r, &r->parsed[i], packed);
+        int rc = replay_take_entry(r, &r->parsed[i], relocated);
         if (rc != 0) return rc;
     }
     take_hard_state(r->out, group);
@@ -700,7 +700,7 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
                        .out = ret,
                        .why = why,
                        .why_capacity = why_capacity,
-                       .at = state->q,
+                       .at = state->checkpoint,
                        .power_lost = power_lost,
                        .skipping = state->install_index != 0,
                        .at_crc_known = true};

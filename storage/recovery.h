@@ -3,7 +3,7 @@
  * index.
  * Thread: the opener's. Reads only; storage_open() then makes the result durable (J3).
  * J2: flushed_seq tells a corrupt frame from a torn tail. J7: patches supply the missing entries.
- * J4: the frames after Q are replayed in order. The higher term wins; within a term, a vote wins over no vote. */
+ * J4: the frames after the checkpoint are replayed in order. The higher term wins; within a term, a vote wins over no vote. */
 #ifndef LOCKSTEP_STORAGE_RECOVERY_H
 #define LOCKSTEP_STORAGE_RECOVERY_H
 
@@ -37,7 +37,7 @@ struct recovery {
     struct storage_missing missing; /* after ECORRUPT: the entries to supply; index 0 = no entry would help */
 };
 
-/* Replay the journal after state->q on top of data.mdb, as txn shows it. stored: the last entry in data.mdb.
+/* Replay the journal after state->checkpoint on top of data.mdb, as txn shows it. stored: the last entry in data.mdb.
  * boot  the directory's starts: a frame of any other start is refused (I3). NULL: the file `boot` cannot be read
  * power_lost  the host went down before frames were flushed: the first unreadable frame ends the journal, even if
  *             frames follow. Where data.mdb contradicts an older frame, data.mdb is right

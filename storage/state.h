@@ -4,7 +4,7 @@
  *
  *   loop --requests--> journal thread --frames[]--> log thread --stored, reclaimed--> loop and journal thread
  *
- * All numbers only grow: tickets count requests, seqs count frames, linear places count the journal's bytes.
+ * All numbers only grow: tickets count requests, seqs count frames, LSNs count the journal's bytes.
  * Threads exchange data only through atomic counters, and through records that such a counter hands over
  * (release/acquire). */
 #ifndef LOCKSTEP_STORAGE_STATE_H
@@ -26,25 +26,25 @@
 
 enum {
     /* Up to 1,024 persists may be outstanding. When half of the queue is full, persists with entries are refused. The
-     * other half stays free for the parts of large persists, for a pack, and for all hard states. */
+     * other half stays free for the parts of large persists, for a relocation, and for all hard states. */
     STORAGE_REQUESTS_MAX = 4096,
     STORAGE_REQUESTS_BUSY = STORAGE_REQUESTS_MAX / 2,
     STORAGE_TRANSACTION_BYTES_MAX = 4 << 20,
     STORAGE_HARD_STATE_SPACE_BYTES = 4 << 20, /* J5: kept free for hard state and installs */
     STORAGE_GROW_SLACK_BYTES = 1 << 20,
     STORAGE_TRANSACTION_BYTES_FULL = 1 << 20, /* if there is no space for a large transaction */
-    /* J8: reserved in data.mdb for transactions that only move Q and hard state, or compact. On a full disk also for a
+    /* J8: reserved in data.mdb for transactions that only move the checkpoint and hard state, or compact. On a full disk also for a
      * transaction that stores entries in free pages, because these may be fragmented. */
     STORAGE_KEPT_BACK_BYTES = 2 * (STORAGE_TRANSACTION_BYTES_FULL + STORAGE_GROW_SLACK_BYTES),
 };
 
 #define STORAGE_STALL_RETRY_NS 1000000000ull /* after ENOSPC, try again this much later */
 
-/* Loop to journal thread. A part of a persist or of a pack: a contiguous range of the ring, small enough for a
+/* Loop to journal thread. A part of a persist or of a relocation: a contiguous range of the ring, small enough for a
  * frame. */
 struct request {
     uint64_t ticket;
-    bool has_hard_state, pack, pack_last;
+    bool has_hard_state, relocation, relocation_last;
     bool install; /* the record of an install, in a frame of its own: the log is empty after entry `last` */
     struct storage_hard_state hard_state;
     raft_index first, last; /* 0, 0 = no entries */
@@ -59,12 +59,12 @@ struct request {
 /* Journal thread to log thread: a flushed frame. Only the log thread uses live_last. */
 struct frame_summary {
     struct journal_place place;
-    uint64_t linear_end;
+    uint64_t end_lsn;
     struct storage_hard_state hard_state; /* after the frame */
     raft_index truncated_from;            /* lowest index that the frame's entries truncate; UINT64_MAX = none */
     raft_index last;                      /* highest entry in the frame, 0 = none */
-    uint64_t pack_from_seq;               /* in the last frame of a pack: seq of the pack's first frame; else 0 */
-    raft_index pack_first;
+    uint64_t relocation_from_seq;               /* in the last frame of a relocation: seq of the relocation's first frame; else 0 */
+    raft_index relocation_first;
     raft_index install_index; /* the frame is the record of this install; 0 = it is not */
     raft_index live_last;     /* highest live entry in this frame and all earlier frames */
 };
@@ -119,8 +119,8 @@ struct storage {
     uint64_t persist_seq;
     ring_pos submitted_pos; /* end of the newest submitted range */
     uint64_t submitted_space_bytes;
-    uint64_t pack_ticket; /* 0 = no pack in progress */
-    ring_pos pack_pos;
+    uint64_t relocation_ticket; /* 0 = no relocation in progress */
+    ring_pos relocation_pos;
     struct storage_hard_state hard_state; /* newest submitted */
     raft_index submitted_last;            /* with its crc, this identifies the whole submitted log */
     uint32_t submitted_crc;
@@ -130,7 +130,7 @@ struct storage {
     /* --- loop to others --- */
     struct spsc requests;
     _Atomic uint64_t commit;
-    _Atomic bool pack_queued;  /* earlier hard states in the queue may then use the space that is reserved for them */
+    _Atomic bool relocation_queued;  /* earlier hard states in the queue may then use the space that is reserved for them */
     _Atomic bool space_wanted; /* entries were refused because the journal is full */
 
     /* The next chunk or command for a leader's snapshot. Owned by the loop while the command is INSTALL_NONE, else by
@@ -167,8 +167,8 @@ struct storage {
     bool has_next; /* `next` is taken from the queue, too, but belongs to the frame after the next */
     struct request next;
     struct frame_group group_now; /* state after the last frame */
-    uint64_t pack_from_seq;
-    raft_index pack_first;
+    uint64_t relocation_from_seq;
+    raft_index relocation_first;
     uint64_t last_frame_ns;
     uint64_t full_until_ns; /* after ENOSPC: when to try again */
     bool marker_due;
@@ -178,7 +178,7 @@ struct storage {
     _Atomic uint64_t durable_ticket;
     _Atomic uint64_t durable_pos;       /* all ring bytes below are in flushed frames, or dead */
     _Atomic uint64_t frames_flushed;    /* seq of the newest summary in frames[] */
-    _Atomic uint64_t journal_end;       /* linear */
+    _Atomic uint64_t journal_end;       /* an LSN */
     _Atomic uint64_t taken_space_bytes; /* part of submitted_space_bytes that journal_end already includes */
     _Atomic bool journal_waits;         /* until `reclaimed` grows */
     _Atomic bool journal_full;          /* the disk had no space for the last frame */
@@ -203,9 +203,9 @@ struct storage {
 
     /* --- log thread to others --- */
     _Atomic uint64_t stored;
-    _Atomic uint64_t reclaimed; /* linear end of Q */
+    _Atomic uint64_t reclaimed; /* the LSN of the checkpoint */
     _Atomic bool log_idle;      /* the log thread sleeps until woken */
-    _Atomic bool pack_wanted;
+    _Atomic bool relocation_wanted;
     _Atomic bool log_stalled;
     _Atomic uint64_t base_index; /* entries at or below are removed, or are being removed */
     _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, entries_bytes;
@@ -218,7 +218,7 @@ struct storage {
     _Atomic uint64_t corrupt_snapshot, corrupt_entry;
     _Atomic int failed;
     _Atomic(const char *) failed_why;
-    _Atomic uint64_t flushes, frame_count, entry_count, entry_bytes, transactions, packs, snapshots, installs;
+    _Atomic uint64_t flushes, frame_count, entry_count, entry_bytes, transactions, relocations, snapshots, installs;
 };
 
 /* J5: bytes of the journal that are reserved for hard state and installs. */
@@ -264,10 +264,10 @@ bool storage_batch_add(struct storage *storage, const struct request *request);
 
 /* Read the summaries of newly flushed frames. Log thread, and the opener. */
 void storage_frames_look(struct storage *storage);
-/* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves Q, or frees
+/* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves the checkpoint, or frees
  * space; only such a transaction may use the reserved space. Log thread. ENOSPC: not now. */
 int storage_grow(struct storage *storage, uint64_t bytes);
-/* In a single transaction, store entries up to `last` (in the ring, pinned), the newest durable hard state, and Q. Log
+/* In a single transaction, store entries up to `last` (in the ring, pinned), the newest durable hard state, and the checkpoint. Log
  * thread.
  * snapshot  of entry `last`: replaces the whole log, and these entries are not stored. NULL: store the entries
  * Every error is final but ENOSPC, which changes nothing. */

@@ -34,8 +34,8 @@ static uint64_t journal_space_bytes(const struct storage *s, uint64_t entries_by
 }
 
 /* J5: journal bytes for a copy of the live entries, with the unused end of a lap. The caller reserves this twice: for a
- * pack, and for the start after a crash, if the crash came before Q could pass the frames that the pack replaced. */
-static uint64_t packed_capacity_bytes(const struct storage *s, uint64_t live_bytes)
+ * relocation, and for the start after a crash, if the crash came before the checkpoint could pass the frames that the relocation replaced. */
+static uint64_t relocation_capacity_bytes(const struct storage *s, uint64_t live_bytes)
 {
     return journal_space_bytes(s, live_bytes) + s->shape.frame_bytes_max;
 }
@@ -56,8 +56,8 @@ bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
     ring_status_read(s->ring, &ring);
     uint64_t unsubmitted = ring.tail - s->submitted_pos; /* published in this turn */
     used += journal_space_bytes(s, unsubmitted) + journal_space_bytes(s, entry_bytes);
-    uint64_t packed = packed_capacity_bytes(s, ring.live_bytes + entry_bytes);
-    if (used + 2 * packed + storage_hard_state_space_bytes(s) <= span) return true;
+    uint64_t needed = relocation_capacity_bytes(s, ring.live_bytes + entry_bytes);
+    if (used + 2 * needed + storage_hard_state_space_bytes(s) <= span) return true;
     /* Wake the log thread. If nothing else is written, nothing else wakes it, and a new leader would wait forever for
      * its first entry. */
     if (!atomic_exchange(&s->space_wanted, true)) s->wake(s->wake_context, STORAGE_LOG);
@@ -70,10 +70,10 @@ static void request_submit(struct storage *s, struct request *request)
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
     request->space_bytes = request->bytes + JOURNAL_OVERHEAD_BYTES;
-    request->reserve_bytes = (request->pack ? 1 : 2) * packed_capacity_bytes(s, ring.live_bytes);
+    request->reserve_bytes = (request->relocation ? 1 : 2) * relocation_capacity_bytes(s, ring.live_bytes);
     s->submitted_space_bytes += request->space_bytes;
     s->tickets[s->ticket % STORAGE_REQUESTS_MAX] = (struct ticket){
-        .persist_seq = s->persist_seq, .pos = request->count == 0 || request->pack ? UINT64_MAX : request->pos};
+        .persist_seq = s->persist_seq, .pos = request->count == 0 || request->relocation ? UINT64_MAX : request->pos};
     bool pushed = spsc_try_push(&s->requests, request);
     lk_assert(pushed); /* the caller has asked storage_persist_fits() */
 }
@@ -87,7 +87,7 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
     while (first <= last) {
         struct ring_slot slot, end;
         raft_index range_last = 0;
-        uint64_t bytes = ring_pack(s->ring, first, last, entries_in_frame_max(s), &range_last);
+        uint64_t bytes = ring_batch(s->ring, first, last, entries_in_frame_max(s), &range_last);
         lk_assert(bytes != 0 && bytes <= entries_in_frame_max(s));
         parts++;
         if (!dry) {
@@ -102,7 +102,7 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
             request->bytes = (uint32_t)bytes;
             request->count = (uint32_t)(range_last - first + 1);
             if (range_last == last) s->persist_seq = last_persist_seq;
-            request->pack_last = request->pack && range_last == last;
+            request->relocation_last = request->relocation && range_last == last;
             request_submit(s, request);
             if (slot.pos + bytes > s->submitted_pos) s->submitted_pos = slot.pos + bytes;
             request->has_hard_state = false;
@@ -116,11 +116,11 @@ static uint32_t submit_ranges(struct storage *s, struct request *request, raft_i
 static void move_pin(struct storage *s)
 {
     uint64_t durable = atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
-    if (s->pack_ticket != 0 && durable >= s->pack_ticket) {
-        s->pack_ticket = 0;
-        atomic_store_explicit(&s->pack_queued, false, memory_order_release);
+    if (s->relocation_ticket != 0 && durable >= s->relocation_ticket) {
+        s->relocation_ticket = 0;
+        atomic_store_explicit(&s->relocation_queued, false, memory_order_release);
     }
-    ring_pos pos = s->pack_ticket != 0 ? s->pack_pos : UINT64_MAX;
+    ring_pos pos = s->relocation_ticket != 0 ? s->relocation_pos : UINT64_MAX;
     for (uint64_t t = durable + 1; t <= s->ticket; t++) {
         ring_pos low = s->tickets[t % STORAGE_REQUESTS_MAX].pos;
         if (low == UINT64_MAX) continue;
@@ -192,32 +192,32 @@ raft_index storage_stored(const struct storage *s)
     return atomic_load_explicit(&s->stored, memory_order_acquire);
 }
 
-/* How many journal bytes a pack would free. */
-static uint64_t pack_frees(const struct storage *s)
+/* How many journal bytes a relocation would free. */
+static uint64_t relocation_frees(const struct storage *s)
 {
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
     uint64_t used = atomic_load_explicit(&s->journal_end, memory_order_acquire) -
                     atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
-    uint64_t packed = packed_capacity_bytes(s, ring.live_bytes);
-    return used > packed ? used - packed : 0;
+    uint64_t needed = relocation_capacity_bytes(s, ring.live_bytes);
+    return used > needed ? used - needed : 0;
 }
 
-/* J5: the log thread cannot move Q. Copy all entries that data.mdb lacks to the journal's end, so that Q can pass the
+/* J5: the log thread cannot move the checkpoint. Copy all entries that data.mdb lacks to the journal's end, so that the checkpoint can pass the
  * old copies. */
-static void storage_pack(struct storage *s)
+static void storage_relocate(struct storage *s)
 {
-    if (s->pack_ticket != 0 || s->install.begun) return;
+    if (s->relocation_ticket != 0 || s->install.begun) return;
     raft_index stored = storage_stored(s);
     struct request request = {.has_hard_state = true,
                               .hard_state = s->hard_state,
                               .commit = atomic_load_explicit(&s->commit, memory_order_relaxed),
-                              .pack = true};
+                              .relocation = true};
     struct entry_base last = ring_last(s->ring);
     if (last.index != s->submitted_last || last.crc != s->submitted_crc)
         return;                 /* the turn has entries that are not submitted yet: try in the next turn */
-    if (stored >= last.index) { /* no live entries: Q can move without a pack */
-        atomic_store_explicit(&s->pack_wanted, false, memory_order_relaxed);
+    if (stored >= last.index) { /* no live entries: the checkpoint can move without a relocation */
+        atomic_store_explicit(&s->relocation_wanted, false, memory_order_relaxed);
         return;
     }
     struct ring_slot slot;
@@ -226,22 +226,22 @@ static void storage_pack(struct storage *s)
     uint64_t outstanding = s->ticket - atomic_load_explicit(&s->durable_ticket, memory_order_acquire);
     uint32_t parts = submit_ranges(s, &request, stored + 1, s->submitted_last, true, s->persist_seq);
     if (outstanding + parts > STORAGE_REQUESTS_BUSY) return; /* try again when requests complete */
-    atomic_store_explicit(&s->pack_wanted, false, memory_order_relaxed);
-    if (!atomic_load(&s->journal_waits) && pack_frees(s) < journal_span(&s->shape) / 16)
+    atomic_store_explicit(&s->relocation_wanted, false, memory_order_relaxed);
+    if (!atomic_load(&s->journal_waits) && relocation_frees(s) < journal_span(&s->shape) / 16)
         return; /* nearly all entries in the journal are live */
-    s->pack_pos = slot.pos;
-    s->pack_ticket = s->ticket + parts;
-    atomic_fetch_add_explicit(&s->packs, 1, memory_order_relaxed);
+    s->relocation_pos = slot.pos;
+    s->relocation_ticket = s->ticket + parts;
+    atomic_fetch_add_explicit(&s->relocations, 1, memory_order_relaxed);
     submit_ranges(s, &request, stored + 1, s->submitted_last, false, s->persist_seq);
-    atomic_store_explicit(&s->pack_queued, true, memory_order_release);
+    atomic_store_explicit(&s->relocation_queued, true, memory_order_release);
     s->wake(s->wake_context, STORAGE_JOURNAL);
 }
 
 void storage_reclaim(struct storage *s)
 {
     move_pin(s);
-    if (atomic_load_explicit(&s->pack_wanted, memory_order_acquire)) {
-        storage_pack(s);
+    if (atomic_load_explicit(&s->relocation_wanted, memory_order_acquire)) {
+        storage_relocate(s);
         move_pin(s);
     }
     /* During an install, data.mdb may be ahead of the ring. */
@@ -264,7 +264,7 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
         .entries = atomic_load_explicit(&s->entry_count, memory_order_relaxed),
         .bytes = atomic_load_explicit(&s->entry_bytes, memory_order_relaxed),
         .transactions = atomic_load_explicit(&s->transactions, memory_order_relaxed),
-        .packs = atomic_load_explicit(&s->packs, memory_order_relaxed),
+        .relocations = atomic_load_explicit(&s->relocations, memory_order_relaxed),
         .base = atomic_load_explicit(&s->base_index, memory_order_relaxed),
         .snapshot = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed),
         .snapshot_bytes = atomic_load_explicit(&s->snapshot_bytes, memory_order_relaxed),

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* storage.h - the node's log. It is stored in three places, and this is their common interface.
  *   ring     (memory)   every live entry, by position
- *   journal  (file)     all promises of this node, in order, a flush for each frame:  storage_journal_work
+ *   journal  (WAL)      all promises of this node, in order, a flush for each frame:  storage_journal_work
  *   log      (LMDB)     committed entries only, in large transactions:                storage_log_work
  * Threads: the loop calls every function that names no other thread. The two work functions run on their own threads
  * (or inline) and never wait for more work. Requests and completions are records, passed by value in bounded queues.
@@ -168,7 +168,7 @@ void storage_reclaim(struct storage *storage);
 int storage_failed(const struct storage *storage, const char **why);
 
 /* The work of the two threads: handle all queued requests, then return the ns after which to call again without a
- * wake-up (for example for the marker frame after 1 ms idle). UINT64_MAX = only after a wake-up. */
+ * wake-up (for example for the flush marker after 1 ms idle). UINT64_MAX = only after a wake-up. */
 uint64_t storage_journal_work(struct storage *storage, uint64_t now_ns);
 uint64_t storage_log_work(struct storage *storage, uint64_t now_ns);
 /* Move the committed entries to data.mdb, as far as there is space. The journal does not tell that its newest entries are
@@ -189,7 +189,7 @@ struct storage_status {
     /* J7: corruption that a reader found on this disk: the newest snapshot, and the highest entry of the log; 0 = none. The
      * next snapshot at or above these indexes replaces both. */
     raft_index corrupt_snapshot, corrupt_entry;
-    uint64_t packs; /* how often live entries were copied to free space in the journal */
+    uint64_t relocations; /* how often live entries were copied to free space in the journal */
     uint64_t journal_bytes, journal_used_bytes;
     bool journal_full; /* no space for the journal's next frame: nothing becomes durable until there is */
     /* data.mdb has no space to grow: entries stay in ring and journal, and appends fail when those are full. */

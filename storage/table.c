@@ -26,7 +26,7 @@ struct state_bytes {
     struct base_bytes base;
     uint32_t last_crc;
     uint64_t last_index;
-    struct place_bytes q;
+    struct place_bytes checkpoint;
     uint32_t zero;
     uint64_t flushed_seq, run_count, configuration_index, entries_bytes, install_index;
     struct snapshot_bytes snapshot;
@@ -80,11 +80,11 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
                                 .base = base_from_bytes(&bytes.base),
                                 .last_index = bytes.last_index,
                                 .last_crc = bytes.last_crc,
-                                .q = {.seq = bytes.q.seq,
-                                      .boot = bytes.q.boot,
-                                      .lap = bytes.q.lap,
-                                      .offset = bytes.q.offset,
-                                      .crc = bytes.q.crc},
+                                .checkpoint = {.seq = bytes.checkpoint.seq,
+                                      .boot = bytes.checkpoint.boot,
+                                      .lap = bytes.checkpoint.lap,
+                                      .offset = bytes.checkpoint.offset,
+                                      .crc = bytes.checkpoint.crc},
                                 .flushed_seq = bytes.flushed_seq,
                                 .run_count = bytes.run_count,
                                 .configuration_index = bytes.configuration_index,
@@ -109,11 +109,11 @@ int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct tabl
                                 .base = base_to_bytes(&state->base),
                                 .last_crc = state->last_crc,
                                 .last_index = state->last_index,
-                                .q = {.seq = state->q.seq,
-                                      .boot = state->q.boot,
-                                      .lap = state->q.lap,
-                                      .offset = state->q.offset,
-                                      .crc = state->q.crc},
+                                .checkpoint = {.seq = state->checkpoint.seq,
+                                      .boot = state->checkpoint.boot,
+                                      .lap = state->checkpoint.lap,
+                                      .offset = state->checkpoint.offset,
+                                      .crc = state->checkpoint.crc},
                                 .flushed_seq = state->flushed_seq,
                                 .run_count = state->run_count,
                                 .configuration_index = state->configuration_index,

@@ -6,7 +6,7 @@
  * state   0 magic u32  4 crc u32 (bytes 8..)  8 format u32  12 group u32  16 member_id  24 journal_id  32 boot
  *        40 journal bytes  48 frame_bytes_max  56 term  64 vote
  *        72 base: index, term, next_position, time_ns, crc (u32)   108 last_crc u32  112 last_index
- *       120 Q: seq, boot, lap, offset, crc (u32)  156 zero u32  160 flushed_seq  168 run_count
+ *       120 checkpoint: seq, boot, lap, offset, crc (u32)  156 zero u32  160 flushed_seq  168 run_count
  *       176 configuration_index  184 entries_bytes  192 install_index  200 snapshot (snapshot_file.h)
  * run     0 term u64  8 crc u32 (first index, term)  12 zero u32
  * configuration: as in its entry; the row stays when the entry is compacted (R6) */
@@ -40,12 +40,12 @@ struct table_state {
     struct entry_base base;
     raft_index last_index; /* newest entry in data.mdb; base.index if there is none */
     uint32_t last_crc;
-    struct journal_place q; /* up to here, all entries are stored or dead, and no hard state is newer than hard_state */
+    struct journal_place checkpoint; /* up to here, all entries are stored or dead, and no hard state is newer than hard_state */
     uint64_t flushed_seq;   /* newest frame known to be flushed: a bad frame up to this seq is corruption */
     uint64_t run_count;     /* the first run may begin at or below the base */
     raft_index configuration_index;   /* of the newest configuration entry; 0 = the bootstrap record's configuration */
     uint64_t entries_bytes;           /* of entries base + 1 .. last_index */
-    raft_index install_index;         /* entries in frames before this install's record are dead; 0 = Q has passed it */
+    raft_index install_index;         /* entries in frames before this install's record are dead; 0 = the checkpoint has passed it */
     struct storage_snapshot snapshot; /* in force; index 0 = none */
 };
 

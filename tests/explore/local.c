@@ -328,7 +328,7 @@ static void read_letters(const char *letters, struct raft_configuration *ret)
 
 /* ---- the world around the core ---- */
 
-static uint64_t member_entries_pack(void *context, raft_index first, raft_index last, uint64_t budget,
+static uint64_t member_entries_batch(void *context, raft_index first, raft_index last, uint64_t budget,
                                     raft_index *ret_last)
 {
     (void)context;
@@ -575,7 +575,7 @@ static void member_start(void)
         .append_bytes_max = LOCAL_ENTRIES_MAX,
         .append_inflight_bytes_max = LOCAL_ENTRIES_MAX,
         .uncommitted_bytes_max = LOCAL_ENTRIES_MAX,
-        .entries_pack = member_entries_pack,
+        .entries_batch = member_entries_batch,
     };
     struct raft_start from = {
         .hard_state = {.term = member.disk_term, .vote = member.disk_vote},

@@ -127,7 +127,7 @@ static void writer_publish(raft_term term)
 
 /* Begins a new epoch with this term and role.
  * truncate_from  not 0: removes the entries from this index on
- * meanwhile  called under the odd epoch; may be NULL */
+ * meanwhile      called under the odd epoch; may be NULL */
 static void writer_change_epoch(raft_term term, bool leads, raft_index truncate_from, void (*meanwhile)(void))
 {
     const struct truth *before = truth_now();

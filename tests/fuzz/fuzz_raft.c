@@ -62,7 +62,7 @@ static void draw_next_configuration(const struct raft *r, struct raft_configurat
     }
 }
 
-static uint64_t pack(void *context, raft_index first, raft_index last, uint64_t budget, raft_index *ret_last)
+static uint64_t entries_batch(void *context, raft_index first, raft_index last, uint64_t budget, raft_index *ret_last)
 {
     (void)context;
     if (first < ring_first) return 0;
@@ -214,7 +214,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         .append_inflight_bytes_max = 9 * ENTRY_BYTES,
         .uncommitted_bytes_max = 20 * ENTRY_BYTES,
         .random_seed = seed,
-        .entries_pack = pack,
+        .entries_batch = entries_batch,
     };
     struct raft_start start = {
         .hard_state = {.term = 3, .vote = vote},

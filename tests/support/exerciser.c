@@ -478,7 +478,7 @@ static void choose_mood(struct exerciser *l)
     } moods[] = {
         {2, 2, 2, 1, 2, 2, 1, 4, 1, 0, 900},   /* a bit of everything */
         {1, 1, 0, 1, 1, 4, 1, 12, 0, 0, 6000}, /* nothing is committed: the ring fills */
-        {8, 1, 0, 1, 2, 8, 1, 2, 0, 1, 6000},  /* terms and votes, no commits: Q cannot move, so the journal packs */
+        {8, 1, 0, 1, 2, 8, 1, 2, 0, 1, 6000},  /* terms and votes, no commits: the checkpoint cannot move, so the journal relocates entries */
         {1, 4, 4, 0, 4, 1, 0, 8, 2, 0,
          300}, /* large frames: a truncation shares a frame with the entries that it removes */
         {1, 1, 6, 0, 6, 6, 1, 12, 2, 0, 9000}, /* heavy load, which causes laps */
@@ -545,6 +545,6 @@ void exerciser_end(struct exerciser *l)
     struct storage_status status;
     storage_status_read(l->store->storage, &status);
     l->counts.frames += status.frames; /* each frame takes at least a page */
-    l->counts.packs += status.packs;
+    l->counts.relocations += status.relocations;
     l->counts.refusals += !storage_persist_fits(l->store->storage, 16384);
 }

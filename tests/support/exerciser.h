@@ -84,7 +84,7 @@ size_t exerciser_note_bytes(const struct exerciser_note *note);
 
 /* Counts of the cases that the exerciser reached, so that a test that reaches none does not pass. */
 struct exerciser_counts {
-    uint64_t snapshots, installs, resumed, frames, packs, refusals;
+    uint64_t snapshots, installs, resumed, frames, relocations, refusals;
 };
 
 struct exerciser {

@@ -87,7 +87,7 @@ class TwoOfFive(Case):
 
 
 class KillLoop:
-    """Kills random sets of nodes at random moments, also during a start. A small journal forces laps and packs."""
+    """Kills random sets of nodes at random moments, also during a start. A small journal forces laps and relocations."""
     nodes = 1
 
     def test_what_was_acknowledged_outlives_a_loop_of_kills(self):

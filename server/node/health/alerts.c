@@ -3,7 +3,7 @@
  * A problem has one of four sources, and the first source that names it wins:
  *   1. The member's own report.
  *   2. This node's warnings about another member.
- *   3. Facts that no member can see alone: silence, truncated links, different builds or settings, the lack of a leader.
+ *   3. Facts that no member can see alone: silence, network partitions, different builds or settings, the lack of a leader.
  *   4. The figures of the application, which are the same on all members. */
 #include <ctype.h>
 #include <inttypes.h>
@@ -209,7 +209,7 @@ static void alerts_silent(struct node *node, unsigned peer)
         alerts_raise(node, peer, PROBLEM_MEMBER_SILENT, 0, "%s does not answer: %s", name, why);
 }
 
-/* Members notice at different times that another member has left or returned, so a truncation link must last. */
+/* Members notice at different times that another member has left or returned, so a partition must last. */
 static void alerts_links(struct node *node, unsigned peer)
 {
     const struct member_view *view = node_view_of(node, peer);

@@ -38,11 +38,11 @@ static uint64_t storage_clock_ns(void *context)
     return node_clock_ns(context);
 }
 
-static uint64_t pack_from_ring(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
+static uint64_t batch_from_ring(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
                                raft_index *ret_last)
 {
     struct node *node = context;
-    return ring_pack(node->ring, first, last, budget_bytes, ret_last);
+    return ring_batch(node->ring, first, last, budget_bytes, ret_last);
 }
 
 static int core_open(struct node *node, const struct storage_recovered *recovered)
@@ -59,7 +59,7 @@ static int core_open(struct node *node, const struct storage_recovered *recovere
          * promise. */
         .lease_ns = o->lease_reads ? o->election_timeout_ns - o->election_timeout_ns / 10 : 0,
         .random_seed = node->env.random(node->env.context),
-        .entries_pack = pack_from_ring,
+        .entries_batch = batch_from_ring,
         .entries_context = node,
     };
     struct raft_start start = {

@@ -289,9 +289,9 @@ void node_messages_send(struct node *node, const struct raft_effects *effects)
             struct ring_slot slot;
             raft_index last;
             int rc = ring_find(node->ring, s->first, &slot);
-            lk_assert(rc == 0); /* the core packed it in this turn, so the ring has it */
+            lk_assert(rc == 0); /* the core batched it in this turn, so the ring has it */
             send.ring_from = slot.pos;
-            send.ring_bytes = ring_pack(node->ring, s->first, s->last, UINT64_MAX, &last);
+            send.ring_bytes = ring_batch(node->ring, s->first, s->last, UINT64_MAX, &last);
             lk_assert(last == s->last);
         }
         /* If the peer is not connected or the transport has no space, the message is lost. Raft repeats what matters. */

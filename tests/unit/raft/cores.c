@@ -25,7 +25,7 @@ static void *allocate(size_t count, size_t bytes)
     return memory;
 }
 
-static uint64_t pack(void *context, raft_index first, raft_index last, uint64_t budget, raft_index *ret_last)
+static uint64_t entries_batch(void *context, raft_index first, raft_index last, uint64_t budget, raft_index *ret_last)
 {
     const struct cores_core *core = context;
     lk_assert(first <= last && last <= core->last);
@@ -55,7 +55,7 @@ struct cores *cores_open(uint32_t count, uint32_t learners, uint64_t seed)
         .append_inflight_bytes_max = 65536,
         .uncommitted_bytes_max = 1 << 20,
         .random_seed = seed,
-        .entries_pack = pack,
+        .entries_batch = entries_batch,
     };
     c->committed = allocate(CORES_LOG_ENTRIES_MAX, sizeof *c->committed);
     c->committed_in = allocate(CORES_LOG_ENTRIES_MAX, sizeof *c->committed_in);

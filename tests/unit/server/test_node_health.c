@@ -157,7 +157,7 @@ START_TEST(restarted_node_is_ready_only_when_it_has_caught_up)
 }
 END_TEST
 
-/* _i: the partition link leads 0 = to the leader, 1 = to the other follower, 2 = from the other follower */
+/* _i: the partitioned link leads 0 = to the leader, 1 = to the other follower, 2 = from the other follower */
 START_TEST(restarted_node_is_ready_only_when_it_is_linked_with_the_others)
 {
     begin();
@@ -192,7 +192,7 @@ START_TEST(harmed_member_does_not_keep_a_restarted_node_from_being_ready)
 }
 END_TEST
 
-START_TEST(partition_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready)
+START_TEST(partition_between_a_voter_and_a_learner_keeps_neither_from_being_ready)
 {
     begin_with_learner();
     unsigned voter = 1 - leader, learner = 2;
@@ -341,7 +341,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_has_caught_up, 0, 2);
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_is_linked_with_the_others, 0, 3);
     tcase_add_loop_test(tests, harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 4);
-    tcase_add_loop_test(tests, partition_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2);
+    tcase_add_loop_test(tests, partition_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2);
     tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
     tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
     tcase_add_test(tests, events_tell_why_the_leader_changed);

@@ -198,7 +198,7 @@ START_TEST(corruption_in_an_entry_that_the_log_holds_is_passed) /* J2: except fo
 {
     struct frame_header header;
     open_store();
-    append_durable(4, 1, 100); /* entries 1 to 4 in one frame; Q passes the frame only when all are stored */
+    append_durable(4, 1, 100); /* entries 1 to 4 in one frame; the checkpoint passes the frame only when all are stored */
     storage_commit(store.storage, 3);
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(storage_stored(store.storage), 3);
@@ -401,7 +401,7 @@ START_TEST(a_start_that_misses_entries_names_the_one_before_it) /* I1: else the 
 }
 END_TEST
 
-/* Append, vote, truncate, commit and pack at random; then flush everything and write a marker. Returns false if the journal
+/* Append, vote, truncate, commit and relocate at random; then flush everything and write a marker. Returns false if the journal
  * is full, or if a truncation found no space for new entries: no node makes such a truncation. */
 static bool random_history(struct random *dice)
 {
@@ -499,8 +499,8 @@ START_TEST(corruption_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 
 }
 END_TEST
 
-/* Write hard states after the live entries until the log thread asks for a pack. */
-static void fill_until_pack_is_wanted(void)
+/* Write hard states after the live entries until the log thread asks for a relocation. */
+static void fill_until_relocation_is_wanted(void)
 {
     struct storage_status status;
     do {
@@ -512,23 +512,23 @@ static void fill_until_pack_is_wanted(void)
     } while (status.journal_used_bytes < status.journal_bytes / 2 + 2 * FRAME_PAGE_BYTES &&
              storage_persisted(store.storage) == store.seq);
     while (storage_log_work(store.storage, store.now_ns) == 0) {
-    } /* Q first advances as far as possible */
+    } /* The checkpoint first advances as far as possible */
 }
 
-START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a copy of a held or stored entry truncates nothing */
+START_TEST(half_a_relocation_takes_nothing_away) /* J5, J4: a copy of a held or stored entry truncates nothing */
 {
-    for (uint64_t operations = 0; operations < 10; operations++) { /* covers the pack and earlier queued frames */
+    for (uint64_t operations = 0; operations < 10; operations++) { /* covers the relocation and earlier queued frames */
         open_store();
         store.hard_state.term = 1;
         append_durable(3, 1, 3000);
         append_durable(6, 1, 3000); /* together more than a frame holds */
-        for (struct storage_status status = {0}; status.packs == 0; storage_status_read(store.storage, &status)) {
-            fill_until_pack_is_wanted();
-            storage_reclaim(store.storage); /* the pack is queued: 1 to 9 */
+        for (struct storage_status status = {0}; status.relocations == 0; storage_status_read(store.storage, &status)) {
+            fill_until_relocation_is_wanted();
+            storage_reclaim(store.storage); /* the relocation is queued: 1 to 9 */
         }
         storage_commit(store.storage, 3);
         store_run_log(&store, 1000000000);
-        ck_assert_uint_eq(storage_stored(store.storage), 3); /* before the pack is written */
+        ck_assert_uint_eq(storage_stored(store.storage), 3); /* before the relocation is written */
         sim_disk_power_cut_after(disk, operations);
         store_run_journal(&store, 0);
         store_close(&store);
@@ -543,7 +543,7 @@ START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a copy of a held or stored
 }
 END_TEST
 
-START_TEST(pack_makes_durable_what_was_published_again) /* R10 and J5 together */
+START_TEST(relocation_makes_durable_what_was_published_again) /* R10 and J5 together */
 {
     open_store();
     store.hard_state.term = 1;
@@ -551,7 +551,7 @@ START_TEST(pack_makes_durable_what_was_published_again) /* R10 and J5 together *
     ring_epoch_begin(store.ring);
     ck_assert_int_eq(ring_republish(store.ring, 1), 0);
     ring_epoch_end(store.ring, 1, false);
-    fill_until_pack_is_wanted();
+    fill_until_relocation_is_wanted();
     storage_reclaim(store.storage);
     store_run_journal(&store, 0);
     storage_commit(store.storage, 4);
@@ -560,13 +560,13 @@ START_TEST(pack_makes_durable_what_was_published_again) /* R10 and J5 together *
 }
 END_TEST
 
-START_TEST(pack_waits_for_the_end_of_a_turn)
+START_TEST(relocation_waits_for_the_end_of_a_turn)
 {
     struct storage_status before, after;
     open_store();
     store.hard_state.term = 1;
     append_durable(4, 1, 1000);
-    fill_until_pack_is_wanted();
+    fill_until_relocation_is_wanted();
     storage_status_read(store.storage, &before);
     store.hard_state.term++;
     store_truncate(&store, 3);
@@ -574,12 +574,12 @@ START_TEST(pack_waits_for_the_end_of_a_turn)
     ck_assert(store_append(&store, store.hard_state.term, 1000, 8));
     storage_reclaim(store.storage);
     storage_status_read(store.storage, &after);
-    ck_assert_uint_eq(after.packs, before.packs);
+    ck_assert_uint_eq(after.relocations, before.relocations);
     store_persist(&store, 3, true);
     (void)storage_log_work(store.storage, store.now_ns);
     storage_reclaim(store.storage);
     storage_status_read(store.storage, &after);
-    ck_assert_uint_eq(after.packs, before.packs + 1);
+    ck_assert_uint_eq(after.relocations, before.relocations + 1);
 }
 END_TEST
 
@@ -716,7 +716,7 @@ START_TEST(frame_that_truncates_what_it_holds_may_be_the_first_one_read) /* J4 *
     store_persist(&store, 4, true);
     store_run_journal(&store, 5000000); /* one frame: 7, then 4 to 6 of another term */
     storage_commit(store.storage, 4);
-    store_run_log(&store, 1000000000); /* Q passes the frame that 7 followed */
+    store_run_log(&store, 1000000000); /* The checkpoint passes the frame that 7 followed */
     struct entry_base last = ring_last(store.ring);
     store_close(&store);
     open_store();
@@ -765,9 +765,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it);
     tcase_add_test(tests, a_start_that_misses_entries_names_the_one_before_it);
     tcase_add_test(tests, corruption_anywhere_is_harmless_repaired_or_refused);
-    tcase_add_test(tests, half_a_pack_takes_nothing_away);
-    tcase_add_test(tests, pack_makes_durable_what_was_published_again);
-    tcase_add_test(tests, pack_waits_for_the_end_of_a_turn);
+    tcase_add_test(tests, half_a_relocation_takes_nothing_away);
+    tcase_add_test(tests, relocation_makes_durable_what_was_published_again);
+    tcase_add_test(tests, relocation_waits_for_the_end_of_a_turn);
     tcase_add_test(tests, failed_flush_is_final);
     tcase_add_test(tests, space_of_the_journal_is_taken_at_the_start);
     tcase_add_test(tests, journal_without_space_waits_and_goes_on);

@@ -106,7 +106,7 @@ START_TEST(promises_go_on_while_the_log_has_no_space) /* J8, T55 */
             store_run_log(&store, 0);
         }
         ck_assert_uint_eq(storage_persisted(store.storage), seq);
-        ck_assert(log_stalled()); /* a transaction that only moves Q does not end the stall */
+        ck_assert(log_stalled()); /* a transaction that only moves the checkpoint does not end the stall */
     }
     raft_index last = ring_last(store.ring).index;
     raft_term term = store.hard_state.term;

@@ -158,17 +158,17 @@ START_TEST(entry_across_the_end_of_memory_is_contiguous)
 }
 END_TEST
 
-START_TEST(range_of_entries_is_packed_within_the_budget)
+START_TEST(range_of_entries_is_batched_within_the_budget)
 {
     append_many(8, 1024);
     raft_index last = 0;
-    ck_assert_uint_eq(ring_pack(ring, 2, 8, 3000, &last), 2048);
+    ck_assert_uint_eq(ring_batch(ring, 2, 8, 3000, &last), 2048);
     ck_assert_uint_eq(last, 3);
-    ck_assert_uint_eq(ring_pack(ring, 2, 8, 1, &last), 1024); /* always at least one entry */
+    ck_assert_uint_eq(ring_batch(ring, 2, 8, 1, &last), 1024); /* always at least one entry */
     ck_assert_uint_eq(last, 2);
-    ck_assert_uint_eq(ring_pack(ring, 2, 100, UINT64_MAX, &last), 7 * 1024);
+    ck_assert_uint_eq(ring_batch(ring, 2, 100, UINT64_MAX, &last), 7 * 1024);
     ck_assert_uint_eq(last, 8);
-    ck_assert_uint_eq(ring_pack(ring, 9, 9, UINT64_MAX, &last), 0);
+    ck_assert_uint_eq(ring_batch(ring, 9, 9, UINT64_MAX, &last), 0);
 }
 END_TEST
 
@@ -178,9 +178,9 @@ START_TEST(range_stops_at_the_gap_that_a_truncation_left)
     truncate_from(4);
     append_many(2, 1024);
     raft_index last = 0;
-    ck_assert_uint_eq(ring_pack(ring, 2, 5, UINT64_MAX, &last), 2 * 1024);
+    ck_assert_uint_eq(ring_batch(ring, 2, 5, UINT64_MAX, &last), 2 * 1024);
     ck_assert_uint_eq(last, 3);
-    ck_assert_uint_eq(ring_pack(ring, 4, 5, UINT64_MAX, &last), 2 * 1024);
+    ck_assert_uint_eq(ring_batch(ring, 4, 5, UINT64_MAX, &last), 2 * 1024);
     ck_assert_uint_eq(last, 5);
 }
 END_TEST
@@ -445,7 +445,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, full_ring_refuses_until_entries_are_released);
     tcase_add_test(tests, released_entries_stay_readable_until_the_space_is_needed);
     tcase_add_test(tests, entry_across_the_end_of_memory_is_contiguous);
-    tcase_add_test(tests, range_of_entries_is_packed_within_the_budget);
+    tcase_add_test(tests, range_of_entries_is_batched_within_the_budget);
     tcase_add_test(tests, range_stops_at_the_gap_that_a_truncation_left);
     tcase_add_test(tests, truncated_entries_are_gone_and_their_place_is_not_used_twice);
     tcase_add_test(tests, everything_uncommitted_may_be_truncated_even_if_older_entries_left_the_ring);

@@ -206,7 +206,7 @@ START_TEST(truncated_entries_do_not_come_back_from_the_frame_that_truncated_them
     store_run_journal(&store, 0);
     storage_commit(store.storage, 5);
     store_run_log(&store, 1000000000);
-    ck_assert_uint_eq(storage_stored(store.storage), 5); /* Q stays before the frame: 6 is live */
+    ck_assert_uint_eq(storage_stored(store.storage), 5); /* The checkpoint stays before the frame: 6 is live */
     reopen();
     ck_assert_uint_eq(store.recovered.stored, 5);
     ck_assert_uint_eq(store.recovered.last.index, 6);
@@ -242,7 +242,7 @@ START_TEST(full_journal_refuses_entries_and_keeps_space_for_what_it_took) /* J5:
     ck_assert_uint_lt(ring.live_bytes, ring.bytes / 4); /* the journal refused, not the ring */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count);
-    append_durable(4, 1, 100); /* the start packed the entries, so there is space again */
+    append_durable(4, 1, 100); /* the start relocated the entries, so there is space again */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count + 4);
 }
@@ -355,7 +355,7 @@ END_TEST
 START_TEST(live_entries_are_written_again_when_they_hold_the_journal) /* J5 */
 {
     open_store();
-    append_durable(2, 1, 3000); /* never committed: Q cannot pass these entries without a pack */
+    append_durable(2, 1, 3000); /* never committed: the checkpoint cannot pass these entries without a relocation */
     for (uint64_t term = 2; term < 500; term++) {
         store.hard_state.term = term;
         store_persist(&store, 0, true);
@@ -399,7 +399,7 @@ START_TEST(refused_entry_wakes_the_log_thread_until_there_is_space) /* J5; found
 }
 END_TEST
 
-START_TEST(live_tail_that_fills_the_journal_is_not_packed_for_ever) /* J5 */
+START_TEST(live_tail_that_fills_the_journal_is_not_relocated_for_ever) /* J5 */
 {
     store.options.wake = note_wake;
     open_store();
@@ -416,7 +416,7 @@ START_TEST(live_tail_that_fills_the_journal_is_not_packed_for_ever) /* J5 */
     ck_assert(!log_woken);
     struct storage_status status;
     storage_status_read(store.storage, &status);
-    ck_assert_uint_le(status.packs, 2);
+    ck_assert_uint_le(status.relocations, 2);
 }
 END_TEST
 
@@ -717,7 +717,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, full_storage_refuses_and_goes_on_when_the_log_moves);
     tcase_add_test(tests, live_entries_are_written_again_when_they_hold_the_journal);
     tcase_add_test(tests, refused_entry_wakes_the_log_thread_until_there_is_space);
-    tcase_add_test(tests, live_tail_that_fills_the_journal_is_not_packed_for_ever);
+    tcase_add_test(tests, live_tail_that_fills_the_journal_is_not_relocated_for_ever);
     tcase_add_test(tests, marker_follows_after_an_idle_moment);
     tcase_add_test(tests, ring_made_smaller_than_the_live_tail_holds_it_all_the_same);
     tcase_add_test(tests, journal_under_four_rings_is_refused);

@@ -274,15 +274,15 @@ int end_publish(struct end *end, uint32_t payload_bytes)
 int end_append(struct end *end, unsigned to, raft_index first, raft_index last)
 {
     struct ring_slot slot;
-    raft_index packed;
+    raft_index batch_last;
     ck_assert_int_eq(ring_find(end->ring, first, &slot), 0);
     struct raft_message message = {
         .type = RAFT_APPEND_ENTRIES, .from = end_member(end->peer), .to = end_member(to), .term = 1};
     message.as.append.prev_log_index = first - 1;
     message.as.append.last_index = last;
     struct transport_send send = {.peer = to, .type = MESSAGE_RAFT, .raft = &message, .ring_from = slot.pos};
-    send.ring_bytes = ring_pack(end->ring, first, last, UINT64_MAX, &packed);
-    ck_assert_uint_eq(packed, last);
+    send.ring_bytes = ring_batch(end->ring, first, last, UINT64_MAX, &batch_last);
+    ck_assert_uint_eq(batch_last, last);
     return end->transport->ops->send(end->transport, &send);
 }
 
