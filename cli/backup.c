@@ -304,7 +304,7 @@ static int backup_verify_run(struct cli *cli)
     if (cli->json) json_object(&json, NULL);
     backup_summary_show(cli, &json, plan.is_folder ? plan.archive.folder.text : path, &plan.summary);
     if (!cli->json)
-        printf("whole     every byte %swas checked\n", until.kind != BACKUP_UNTIL_END ? "that is needed " : "");
+        printf("intact    every byte %swas checked\n", until.kind != BACKUP_UNTIL_END ? "that is needed " : "");
     if (restores)
         backup_replay_show(cli->json ? &json : NULL, &plan.summary.head, &replay);
     else if (!cli->json)

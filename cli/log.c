@@ -367,16 +367,16 @@ static int log_verify_run(struct cli *cli)
         json_signed(&json, "exit", code);
         json_end(&json);
     } else if (code == EXIT_OK && v->has_table && v->last >= v->first) {
-        printf("%s: whole: entries %" PRIu64 "..%" PRIu64 ", %s%s\n", cli->words[0], v->first, v->last,
+        printf("%s: intact: entries %" PRIu64 "..%" PRIu64 ", %s%s\n", cli->words[0], v->first, v->last,
                show_bytes(v->table.entries_bytes + v->tail_bytes),
                v->table.snapshot.base.index != 0 ? ", and its snapshot" : "");
     } else if (code == EXIT_OK) {
-        printf("%s: whole: its log is empty%s\n", cli->words[0],
-               v->table.snapshot.base.index != 0 ? " after its snapshot, which is whole" : "");
+        printf("%s: intact: its log is empty%s\n", cli->words[0],
+               v->table.snapshot.base.index != 0 ? " after its snapshot, which is intact" : "");
     } else {
         size_t count;
         (void)inspect_issues(inspection, &count);
-        printf("%s: not whole: %zu issue%s\n", cli->words[0], count, count == 1 ? "" : "s");
+        printf("%s: not intact: %zu issue%s\n", cli->words[0], count, count == 1 ? "" : "s");
     }
     inspect_close(inspection);
     return code;

@@ -72,7 +72,7 @@ static int snapshots_run(struct cli *cli, bool check)
     } else if (code == EXIT_OK && count == 0) {
         printf("%s: no snapshot: the whole log is kept\n", cli->words[0]);
     } else if (code == EXIT_OK && check) {
-        printf("%s: whole: every byte was checked\n", cli->words[0]);
+        printf("%s: intact: every byte was checked\n", cli->words[0]);
     }
     inspect_close(inspection);
     return code;

@@ -152,7 +152,7 @@ int builder_install(struct builder *b, const struct storage_snapshot *snapshot,
     struct storage_incoming held;
     struct entry_base base;
     if (!storage_incoming(b->storage, &held) || !held.complete || held.snapshot.base.index != snapshot->base.index)
-        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is not whole");
+        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is incomplete or corrupt");
     int rc = 0;
     if (snapshot->base.term > b->hard_state.term) { /* a member's term is at least the term of its log */
         b->hard_state = (struct storage_hard_state){.term = snapshot->base.term};
@@ -213,7 +213,7 @@ int builder_heal(struct builder *b, const struct storage_install_configuration *
     struct storage_incoming held;
     uint32_t crc = 0;
     if (!storage_incoming(b->storage, &held) || !held.complete)
-        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is not whole");
+        return builder_refuse(b, LOCKSTEP_ECORRUPT, "the snapshot is incomplete or corrupt");
     const struct entry_base *base = &held.snapshot.base;
     if (base->index < b->recovered.base.index)
         return builder_refuse(b, LOCKSTEP_ECORRUPT,

@@ -484,16 +484,16 @@ static int no_chunk(void *context, const uint8_t *bytes, size_t count)
 /* Read the file `name`, which must hold the snapshot `is`. */
 static int inspect_snapshot_file(struct inspection *i, const char *name, const struct storage_snapshot *is,
                                  int (*chunk)(void *context, const uint8_t *bytes, size_t count), void *context,
-                                 struct snapshot_file_head *ret_head, uint64_t *ret_offset)
+                                 struct snapshot_file_header *ret_file_header, uint64_t *ret_offset)
 {
     struct snapshot_file *file = NULL;
     uint32_t checksum = 0;
     *ret_offset = 0;
-    int rc = snapshot_file_open(i->options.disk, i->options.directory, name, false, &file, ret_head);
-    if (rc == 0 && !snapshot_same(&ret_head->is, is)) rc = LOCKSTEP_ECORRUPT;
+    int rc = snapshot_file_open(i->options.disk, i->options.directory, name, false, &file, ret_file_header);
+    if (rc == 0 && !snapshot_same(&ret_file_header->is, is)) rc = LOCKSTEP_ECORRUPT;
     while (rc == 0 && *ret_offset < is->bytes) {
         size_t count = 0;
-        rc = snapshot_file_read(file, ret_head, *ret_offset, i->entry, &count);
+        rc = snapshot_file_read(file, ret_file_header, *ret_offset, i->entry, &count);
         if (rc == 0) rc = chunk(context, i->entry, count);
         if (rc != 0) break;
         checksum = crc32c_extend(checksum, i->entry, count);
@@ -501,22 +501,22 @@ static int inspect_snapshot_file(struct inspection *i, const char *name, const s
     }
     snapshot_file_close(file);
     if (rc != 0 || checksum == is->checksum) return rc;
-    *ret_offset = 0; /* every chunk is whole, but they belong to another snapshot */
+    *ret_offset = 0; /* every chunk is intact, but they belong to another snapshot */
     return LOCKSTEP_ECORRUPT;
 }
 
 void inspect_verify_snapshot(struct inspection *i)
 {
     struct storage_snapshot is;
-    struct snapshot_file_head head = {0};
+    struct snapshot_file_header file_header = {0};
     uint64_t held, offset = UINT64_MAX;
     inspect_snapshot(i, STORAGE_SNAPSHOT_NEWEST, &is, &held);
     if (is.base.index == 0) return;
     snapshot_file_name(i->snapshot_name, is.base.index);
-    int rc = inspect_snapshot_file(i, i->snapshot_name, &is, no_chunk, NULL, &head, &offset);
+    int rc = inspect_snapshot_file(i, i->snapshot_name, &is, no_chunk, NULL, &file_header, &offset);
     if (rc == 0) return;
     if (rc == LOCKSTEP_EVERSION) {
-        found_format(i, i->snapshot_name, 0, 0, "is", head.version, SNAPSHOT_FILE_VERSION);
+        found_format(i, i->snapshot_name, 0, 0, "is", file_header.version, SNAPSHOT_FILE_VERSION);
         return;
     }
     if (rc == LOCKSTEP_ENOTFOUND) {
@@ -525,8 +525,8 @@ void inspect_verify_snapshot(struct inspection *i)
         return;
     }
     uint64_t at = 0; /* of the corrupt chunk in the file */
-    if (head.chunk_bytes != 0)
-        at = SNAPSHOT_FILE_HEAD_BYTES + offset / head.chunk_bytes * (SNAPSHOT_CHUNK_HEAD_BYTES + head.chunk_bytes);
+    if (file_header.chunk_bytes != 0)
+        at = SNAPSHOT_FILE_HEADER_BYTES + offset / file_header.chunk_bytes * (SNAPSHOT_CHUNK_HEADER_BYTES + file_header.chunk_bytes);
     found(i, rc, i->snapshot_name, at, is.base.index,
           "the state after entry %" PRIu64 " is corrupt at its byte %" PRIu64 "; %s", is.base.index, offset,
           ADVICE_LOST);
@@ -576,7 +576,7 @@ void inspect_snapshot(struct inspection *i, enum storage_which which, struct sto
                       uint64_t *ret_held_bytes)
 {
     struct snapshot_file *file = NULL;
-    struct snapshot_file_head head;
+    struct snapshot_file_header file_header;
     uint32_t checksum;
     *ret = (struct storage_snapshot){0};
     *ret_held_bytes = 0;
@@ -585,9 +585,9 @@ void inspect_snapshot(struct inspection *i, enum storage_which which, struct sto
         *ret_held_bytes = ret->bytes;
         return;
     }
-    int rc = snapshot_file_open(i->options.disk, i->options.directory, SNAPSHOT_NAME_INCOMING, false, &file, &head);
-    if (rc == 0) rc = snapshot_file_scan(file, &head, i->entry, ret_held_bytes, &checksum);
-    if (rc == 0) *ret = head.is;
+    int rc = snapshot_file_open(i->options.disk, i->options.directory, SNAPSHOT_NAME_INCOMING, false, &file, &file_header);
+    if (rc == 0) rc = snapshot_file_scan(file, &file_header, i->entry, ret_held_bytes, &checksum);
+    if (rc == 0) *ret = file_header.is;
     snapshot_file_close(file);
 }
 
@@ -596,13 +596,13 @@ int inspect_snapshot_read(struct inspection *i, enum storage_which which,
                           uint64_t *ret_offset)
 {
     struct storage_snapshot is;
-    struct snapshot_file_head head;
+    struct snapshot_file_header file_header;
     char name[SNAPSHOT_NAME_BYTES] = SNAPSHOT_NAME_INCOMING;
     uint64_t held;
     *ret_offset = 0;
     inspect_snapshot(i, which, &is, &held);
     if (is.base.index == 0 || held != is.bytes) return LOCKSTEP_ENOTFOUND;
     if (which == STORAGE_SNAPSHOT_NEWEST) snapshot_file_name(name, is.base.index);
-    int rc = inspect_snapshot_file(i, name, &is, chunk, context, &head, ret_offset);
+    int rc = inspect_snapshot_file(i, name, &is, chunk, context, &file_header, ret_offset);
     return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc; /* the file is gone */
 }

@@ -2,13 +2,13 @@
 /* snapshot.c - see snapshot.h.
  * Threads: marked by section. Owns: the snapshot files, the log's base.
  *
- *   taking   snapshot.taken: chunks, flushes, head, flush ── TAKEN_WHOLE ──> log thread: rename, then the record that counts
+ *   taking   snapshot.taken: chunks, flushes, header, flush ── TAKEN_COMPLETE ──> log thread: rename, then the record that counts
  *   loop     one command at a time: a chunk, drop, install ──> log thread ── incoming_shown ──> loop
  *
  * The log thread handles one chunk, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
  * never wait for long.
  * - Only the log thread renames and removes files. First the file gets its name, durably; then a transaction stores the
- *   name; then the older file is removed. After a crash at any point, the state record names a whole file, and the next
+ *   name; then the older file is removed. After a crash at any point, the state record names a complete file, and the next
  *   start removes the others.
  * - A snapshot is in force only once data.mdb holds its entry, so the log always reaches its base. If data.mdb has no
  *   space for this entry, the log begins again after the snapshot (J8).
@@ -126,15 +126,15 @@ int storage_snapshot_write(struct storage *s, const void *bytes, size_t count)
     return s->taking.error;
 }
 
-/* Write the last chunk and the head, and flush the file. */
+/* Write the last chunk and the header, and flush the file. */
 static int taken_finish(struct storage *s)
 {
     const struct storage_snapshot *is = &s->taking.is;
     int rc = taken_compress(s, NULL, 0, true);
     if (rc != 0) return rc;
-    struct snapshot_file_head head = {.version = SNAPSHOT_FILE_VERSION, .group = s->group, .is = *is};
-    head.chunk_bytes = is->bytes < s->chunk_bytes ? (uint32_t)is->bytes : s->chunk_bytes;
-    rc = snapshot_file_write_head(s->taking.file, &head);
+    struct snapshot_file_header header = {.version = SNAPSHOT_FILE_VERSION, .group = s->group, .is = *is};
+    header.chunk_bytes = is->bytes < s->chunk_bytes ? (uint32_t)is->bytes : s->chunk_bytes;
+    rc = snapshot_file_write_header(s->taking.file, &header);
     if (rc == 0) rc = snapshot_file_flush(s->taking.file);
     return file_error(s, rc);
 }
@@ -151,13 +151,13 @@ int storage_snapshot_end(struct storage *s, bool keep)
 {
     struct storage_snapshot is;
     int rc = keep ? storage_snapshot_finish(s, &is) : s->taking.error;
-    bool whole = keep && rc == 0;
+    bool complete = keep && rc == 0;
     taking_free(s);
-    if (!whole) (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
+    if (!complete) (void)file_remove(s, SNAPSHOT_NAME_TAKEN);
     atomic_store_explicit(&s->snapshot_failed, rc != 0, memory_order_relaxed);
     /* release: pairs with the acquire in taken_count(), and in storage_snapshot_begin(). */
-    atomic_store_explicit(&s->taken, whole ? TAKEN_WHOLE : TAKEN_NONE, memory_order_release);
-    s->wake(s->wake_context, whole ? STORAGE_LOG : STORAGE_LOOP);
+    atomic_store_explicit(&s->taken, complete ? TAKEN_COMPLETE : TAKEN_NONE, memory_order_release);
+    s->wake(s->wake_context, complete ? STORAGE_LOG : STORAGE_LOOP);
     return rc;
 }
 
@@ -363,7 +363,7 @@ static int log_replace(struct storage *s, const struct storage_snapshot *is)
     return 0;
 }
 
-/* Make a whole snapshot with the file `name` the newest snapshot. data.mdb holds its entry, or has no space for that
+/* Make a complete snapshot with the file `name` the newest snapshot. data.mdb holds its entry, or has no space for that
  * entry. False: no space, or the disk failed; the snapshot is removed. */
 static bool newest_replace(struct storage *s, const char *name, const struct storage_snapshot *is)
 {
@@ -395,7 +395,7 @@ static bool taken_may_count(struct storage *s, raft_index index)
 static bool taken_count(struct storage *s)
 {
     /* acquire: pairs with the release in storage_snapshot_end(). */
-    if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_WHOLE) return false;
+    if (atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_COMPLETE) return false;
     const struct storage_snapshot *is = &s->taking.is;
     raft_index newest = s->table.snapshot.base.index;
     bool heals = is->base.index == newest && storage_snapshot_is_corrupt(s, newest);
@@ -414,9 +414,9 @@ static bool taken_count(struct storage *s)
 void storage_incoming_show(struct storage *s)
 {
     const struct incoming *in = &s->incoming;
-    s->incoming_shown.snapshot = in->file != NULL ? in->head.is : (struct storage_snapshot){0};
+    s->incoming_shown.snapshot = in->file != NULL ? in->header.is : (struct storage_snapshot){0};
     s->incoming_shown.offset = in->offset;
-    s->incoming_shown.complete = in->file != NULL && in->offset == in->head.is.bytes;
+    s->incoming_shown.complete = in->file != NULL && in->offset == in->header.is.bytes;
 }
 
 static int incoming_drop(struct storage *s)
@@ -430,15 +430,15 @@ static int incoming_drop(struct storage *s)
 static int incoming_begin(struct storage *s)
 {
     struct incoming *in = &s->incoming;
-    struct snapshot_file_head head = {.version = SNAPSHOT_FILE_VERSION,
+    struct snapshot_file_header header = {.version = SNAPSHOT_FILE_VERSION,
                                       .group = s->group,
                                       .chunk_bytes = s->install.chunk_bytes,
                                       .is = s->install.snapshot};
     int rc = incoming_drop(s);
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, &in->file);
-    if (rc == 0) rc = snapshot_file_write_head(in->file, &head);
+    if (rc == 0) rc = snapshot_file_write_header(in->file, &header);
     if (rc == 0) rc = s->disk->flush_directory(s->disk->context, s->directory);
-    if (rc == 0) in->head = head;
+    if (rc == 0) in->header = header;
     return rc;
 }
 
@@ -449,8 +449,8 @@ static int chunk_written(struct storage *s)
     struct incoming *in = &s->incoming;
     uint64_t offset = in->offset + s->install.count;
     uint32_t checksum = crc32c_extend(in->checksum, s->install.bytes, s->install.count);
-    bool whole = offset == in->head.is.bytes;
-    if (whole && checksum != in->head.is.checksum) {
+    bool complete = offset == in->header.is.bytes;
+    if (complete && checksum != in->header.is.checksum) {
         s->incoming_shown.discarded++;
         return incoming_drop(s);
     }
@@ -468,10 +468,10 @@ static int chunk_written(struct storage *s)
 static void command_chunk(struct storage *s)
 {
     struct incoming *in = &s->incoming;
-    bool other = in->file == NULL || !snapshot_same(&in->head.is, &s->install.snapshot);
+    bool other = in->file == NULL || !snapshot_same(&in->header.is, &s->install.snapshot);
     int rc = other ? incoming_begin(s) : 0;
     if (rc == 0)
-        rc = snapshot_file_write(in->file, in->head.chunk_bytes, (uint32_t)(in->offset / in->head.chunk_bytes),
+        rc = snapshot_file_write(in->file, in->header.chunk_bytes, (uint32_t)(in->offset / in->header.chunk_bytes),
                                  s->install.bytes, (uint32_t)s->install.count);
     if (rc == 0)
         rc = chunk_written(s);
@@ -484,7 +484,7 @@ static int fill_install(struct storage *s, struct kv_txn *txn, struct table_stat
 {
     const struct storage_install_configuration *configuration = &s->install.configuration;
     (void)context;
-    next->snapshot = s->incoming.head.is;
+    next->snapshot = s->incoming.header.is;
     next->base = next->snapshot.base;
     next->last_index = next->base.index;
     next->last_crc = next->base.crc;
@@ -503,14 +503,14 @@ static bool command_install(struct storage *s)
     struct incoming *in = &s->incoming;
     struct storage_snapshot before = s->table.snapshot;
     if (!in->published) {
-        int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, in->head.is.base.index);
+        int rc = snapshot_file_publish(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, in->header.is.base.index);
         if (file_error(s, rc) == LOCKSTEP_EIO) return true;
         s->snapshot_stalled = rc != 0;
         if (rc != 0) return false;
         in->published = true;
     }
     raft_index base_before = atomic_load_explicit(&s->base_index, memory_order_relaxed);
-    atomic_store_explicit(&s->base_index, in->head.is.base.index, memory_order_release);
+    atomic_store_explicit(&s->base_index, in->header.is.base.index, memory_order_release);
     int rc = transact(s, 0, fill_install, NULL);
     if (rc != 0) {
         atomic_store_explicit(&s->base_index, base_before, memory_order_release);
@@ -534,7 +534,7 @@ static void command_beside(struct storage *s)
     struct incoming in = s->incoming;
     snapshot_file_close(in.file);
     s->incoming = (struct incoming){0};
-    if (newest_replace(s, SNAPSHOT_NAME_INCOMING, &in.head.is))
+    if (newest_replace(s, SNAPSHOT_NAME_INCOMING, &in.header.is))
         atomic_fetch_add_explicit(&s->installs, 1, memory_order_relaxed);
 }
 
@@ -592,11 +592,11 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
         int rc = s->kv->get(txn, TABLE_ENTRIES, erased + 1, &value, &count);
         if (rc != 0) return rc == LOCKSTEP_EIO ? rc : LOCKSTEP_ECORRUPT;
         bool follows = erased == next->base.index;
-        bool whole = entry_header_read(value, count, &header) == 0 && header.index == erased + 1;
-        if (whole && follows) whole = entry_chain_check(&next->base, &header) == 0;
+        bool intact = entry_header_read(value, count, &header) == 0 && header.index == erased + 1;
+        if (intact && follows) intact = entry_chain_check(&next->base, &header) == 0;
         /* An entry from before a rewind of log time may be later than the snapshot. It counts as old, too. */
-        bool is_old = whole && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
-        if (whole && follows && !is_old && count > going->bytes_due && erased >= going->corrupt) {
+        bool is_old = intact && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
+        if (intact && follows && !is_old && count > going->bytes_due && erased >= going->corrupt) {
             going->due = false;
             break;
         }
@@ -604,7 +604,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
         next->entries_bytes -= count;
         rc = s->kv->erase(txn, TABLE_ENTRIES, ++erased);
         if (rc != 0) return rc;
-        if (whole) next->base = entry_base_after(&header);
+        if (intact) next->base = entry_base_after(&header);
     }
     if (erased == snapshot->index) {
         next->base = *snapshot;
@@ -644,33 +644,33 @@ static bool clean_up(struct storage *s)
 static int newest_read(struct storage *s, const char *name, uint32_t *ret_version)
 {
     struct snapshot_file *file = NULL;
-    struct snapshot_file_head head = {0};
+    struct snapshot_file_header header = {0};
     uint64_t offset = 0;
     uint32_t checksum = 0;
-    int rc = snapshot_file_open(s->disk, s->directory, name, false, &file, &head);
-    if (rc == 0 && (head.group != s->group || !snapshot_same(&head.is, &s->table.snapshot))) rc = LOCKSTEP_ECORRUPT;
-    if (rc == 0) rc = snapshot_file_scan(file, &head, s->install.bytes, &offset, &checksum);
-    if (rc == 0 && (offset != head.is.bytes || checksum != head.is.checksum)) rc = LOCKSTEP_ECORRUPT;
+    int rc = snapshot_file_open(s->disk, s->directory, name, false, &file, &header);
+    if (rc == 0 && (header.group != s->group || !snapshot_same(&header.is, &s->table.snapshot))) rc = LOCKSTEP_ECORRUPT;
+    if (rc == 0) rc = snapshot_file_scan(file, &header, s->install.bytes, &offset, &checksum);
+    if (rc == 0 && (offset != header.is.bytes || checksum != header.is.checksum)) rc = LOCKSTEP_ECORRUPT;
     snapshot_file_close(file);
-    *ret_version = head.version;
+    *ret_version = header.version;
     return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
 }
 
 int storage_snapshot_check(struct storage *s, bool without, char name[SNAPSHOT_NAME_BYTES], uint32_t *ret_version)
 {
     struct snapshot_file *file = NULL;
-    struct snapshot_file_head head = {0};
+    struct snapshot_file_header header = {0};
     raft_index newest = s->table.snapshot.base.index;
     int rc = 0;
     if (without) atomic_store_explicit(&s->corrupt_snapshot, newest, memory_order_relaxed);
     snapshot_file_name(name, newest);
     if (newest != 0 && !without) rc = newest_read(s, name, ret_version);
     if (rc != 0) return rc;
-    rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, false, &file, &head);
+    rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, false, &file, &header);
     snapshot_file_close(file);
     if (rc != LOCKSTEP_EVERSION) return 0; /* the leader can send the snapshot again */
     snprintf(name, SNAPSHOT_NAME_BYTES, "%s", SNAPSHOT_NAME_INCOMING);
-    *ret_version = head.version;
+    *ret_version = header.version;
     return rc;
 }
 
@@ -700,18 +700,18 @@ static int files_clean(struct storage *s)
     return rc;
 }
 
-/* Continue a partly received snapshot after its last whole chunk. */
+/* Continue a partly received snapshot after its last intact chunk. */
 static int incoming_recover(struct storage *s)
 {
     struct incoming *in = &s->incoming;
-    int rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, true, &in->file, &in->head);
+    int rc = snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, true, &in->file, &in->header);
     if (rc == 0) rc = snapshot_file_refresh(in->file);
-    if (rc == 0) rc = snapshot_file_scan(in->file, &in->head, s->install.bytes, &in->offset, &in->checksum);
-    bool usable = rc == 0 && in->offset > 0 && in->head.group == s->group &&
-                  (in->offset < in->head.is.bytes || in->checksum == in->head.is.checksum);
+    if (rc == 0) rc = snapshot_file_scan(in->file, &in->header, s->install.bytes, &in->offset, &in->checksum);
+    bool usable = rc == 0 && in->offset > 0 && in->header.group == s->group &&
+                  (in->offset < in->header.is.bytes || in->checksum == in->header.is.checksum);
     if (rc == LOCKSTEP_ENOTFOUND) return 0;
     if (rc == LOCKSTEP_ECORRUPT || (rc == 0 && !usable)) return incoming_drop(s);
-    s->install.chunk_bytes = in->head.chunk_bytes;
+    s->install.chunk_bytes = in->header.chunk_bytes;
     return rc;
 }
 

@@ -78,7 +78,7 @@ struct storage_content;
 int storage_content_open(struct storage_reader *reader, enum storage_which which, struct storage_content **ret);
 void storage_content_close(struct storage_content *content); /* takes NULL */
 /* Fills `to`, except at the end.
- * Errors as for storage_chunk_read(); ECORRUPT also if whole chunks do not expand; EGONE:
+ * Errors as for storage_chunk_read(); ECORRUPT also if intact chunks do not expand; EGONE:
  * another snapshot has replaced this one. */
 int storage_content_read(struct storage_content *content, void *to, size_t capacity, size_t *ret_count);
 
@@ -94,8 +94,8 @@ int storage_install_chunk(struct storage *storage, const struct storage_snapshot
 struct storage_incoming {
     struct storage_snapshot snapshot; /* base.index 0 = none */
     uint64_t offset;                  /* written up to here; after a crash, a start finds out how much is left */
-    bool complete;                    /* whole, flushed, and with the right checksum */
-    uint32_t discarded;               /* number of snapshots that arrived whole but corrupt, since start */
+    bool complete;                    /* fully received, flushed, and with the right checksum */
+    uint32_t discarded;               /* number of snapshots that arrived completely but were corrupt, since start */
 };
 /* The state of the snapshot from the leader. False: a command is in progress, and *ret is unchanged. */
 bool storage_incoming(const struct storage *storage, struct storage_incoming *ret);

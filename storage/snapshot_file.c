@@ -13,20 +13,20 @@
 #include "lockstep/errors.h"
 #include "storage/record_file.h"
 
-enum { MAGIC = 0x4653534c /* "LSSF" */, HEAD_CRC_FROM = 8, CHUNK_CRC_FROM = 4 };
+enum { MAGIC = 0x4653534c /* "LSSF" */, HEADER_CRC_FROM = 8, CHUNK_CRC_FROM = 4 };
 
-struct head_bytes {
+struct header_bytes {
     uint32_t magic, crc, version, group;
     struct snapshot_bytes is;
     uint32_t chunk_bytes;
-    uint8_t zero[SNAPSHOT_FILE_HEAD_BYTES - 68];
+    uint8_t zero[SNAPSHOT_FILE_HEADER_BYTES - 68];
 } __attribute__((packed));
-static_assert(sizeof(struct head_bytes) == SNAPSHOT_FILE_HEAD_BYTES, "as documented");
+static_assert(sizeof(struct header_bytes) == SNAPSHOT_FILE_HEADER_BYTES, "as documented");
 
-struct chunk_head {
+struct chunk_header {
     uint32_t crc, number, count, zero;
 };
-static_assert(sizeof(struct chunk_head) == SNAPSHOT_CHUNK_HEAD_BYTES, "as documented");
+static_assert(sizeof(struct chunk_header) == SNAPSHOT_CHUNK_HEADER_BYTES, "as documented");
 
 struct snapshot_file {
     const struct disk *disk;
@@ -71,20 +71,20 @@ bool snapshot_same(const struct storage_snapshot *a, const struct storage_snapsh
     return memcmp(&x, &y, sizeof x) == 0;
 }
 
-static uint32_t snapshot_head_crc(const struct head_bytes *head)
+static uint32_t snapshot_header_crc(const struct header_bytes *header)
 {
-    return crc32c((const uint8_t *)head + HEAD_CRC_FROM, sizeof *head - HEAD_CRC_FROM);
+    return crc32c((const uint8_t *)header + HEADER_CRC_FROM, sizeof *header - HEADER_CRC_FROM);
 }
 
-static uint32_t chunk_crc(const struct chunk_head *head, const void *bytes)
+static uint32_t chunk_crc(const struct chunk_header *header, const void *bytes)
 {
-    uint32_t crc = crc32c((const uint8_t *)head + CHUNK_CRC_FROM, sizeof *head - CHUNK_CRC_FROM);
-    return crc32c_extend(crc, bytes, head->count);
+    uint32_t crc = crc32c((const uint8_t *)header + CHUNK_CRC_FROM, sizeof *header - CHUNK_CRC_FROM);
+    return crc32c_extend(crc, bytes, header->count);
 }
 
 static uint64_t chunk_place(uint32_t chunk_bytes, uint64_t number)
 {
-    return SNAPSHOT_FILE_HEAD_BYTES + number * (SNAPSHOT_CHUNK_HEAD_BYTES + (uint64_t)chunk_bytes);
+    return SNAPSHOT_FILE_HEADER_BYTES + number * (SNAPSHOT_CHUNK_HEADER_BYTES + (uint64_t)chunk_bytes);
 }
 
 /* --- names -------------------------------------------------------------------------------------------------------- */
@@ -132,15 +132,15 @@ int snapshot_file_create(const struct disk *disk, const char *directory, const c
     return rc != 0 ? rc : file_open(disk, directory, name, DISK_CREATE | DISK_EXCLUSIVE, ret);
 }
 
-static int head_read(struct snapshot_file *file, struct snapshot_file_head *ret)
+static int snapshot_header_read(struct snapshot_file *file, struct snapshot_file_header *ret)
 {
-    struct head_bytes bytes;
+    struct header_bytes bytes;
     size_t count = 0;
     int rc = file->disk->pread(file->file, &bytes, sizeof bytes, 0, &count);
     if (rc != 0) return rc;
-    if (count != sizeof bytes || bytes.magic != MAGIC || bytes.crc != snapshot_head_crc(&bytes))
+    if (count != sizeof bytes || bytes.magic != MAGIC || bytes.crc != snapshot_header_crc(&bytes))
         return LOCKSTEP_ECORRUPT;
-    *ret = (struct snapshot_file_head){.version = bytes.version};
+    *ret = (struct snapshot_file_header){.version = bytes.version};
     if (!FORMAT_IS_READ(SNAPSHOT_FILE, bytes.version)) return LOCKSTEP_EVERSION;
     ret->group = bytes.group;
     ret->chunk_bytes = bytes.chunk_bytes;
@@ -151,11 +151,11 @@ static int head_read(struct snapshot_file *file, struct snapshot_file_head *ret)
 }
 
 int snapshot_file_open(const struct disk *disk, const char *directory, const char *name, bool writable,
-                       struct snapshot_file **ret, struct snapshot_file_head *ret_head)
+                       struct snapshot_file **ret, struct snapshot_file_header *ret_header)
 {
     struct snapshot_file *file = NULL;
     int rc = file_open(disk, directory, name, writable ? 0 : DISK_READ_ONLY, &file);
-    if (rc == 0) rc = head_read(file, ret_head);
+    if (rc == 0) rc = snapshot_header_read(file, ret_header);
     if (rc != 0) {
         snapshot_file_close(file);
         return rc;
@@ -171,14 +171,14 @@ void snapshot_file_close(struct snapshot_file *file)
     free(file);
 }
 
-int snapshot_file_write_head(struct snapshot_file *file, const struct snapshot_file_head *head)
+int snapshot_file_write_header(struct snapshot_file *file, const struct snapshot_file_header *header)
 {
-    struct head_bytes bytes = {.magic = MAGIC,
-                               .version = head->version,
-                               .group = head->group,
-                               .is = snapshot_to_bytes(&head->is),
-                               .chunk_bytes = head->chunk_bytes};
-    bytes.crc = snapshot_head_crc(&bytes);
+    struct header_bytes bytes = {.magic = MAGIC,
+                               .version = header->version,
+                               .group = header->group,
+                               .is = snapshot_to_bytes(&header->is),
+                               .chunk_bytes = header->chunk_bytes};
+    bytes.crc = snapshot_header_crc(&bytes);
     const struct iovec part = {.iov_base = &bytes, .iov_len = sizeof bytes};
     return file->disk->pwritev(file->file, &part, 1, 0);
 }
@@ -186,9 +186,9 @@ int snapshot_file_write_head(struct snapshot_file *file, const struct snapshot_f
 int snapshot_file_write(struct snapshot_file *file, uint32_t chunk_bytes, uint32_t number, const void *bytes,
                         uint32_t count)
 {
-    struct chunk_head head = {.number = number, .count = count};
-    head.crc = chunk_crc(&head, bytes);
-    const struct iovec parts[] = {{.iov_base = &head, .iov_len = sizeof head},
+    struct chunk_header header = {.number = number, .count = count};
+    header.crc = chunk_crc(&header, bytes);
+    const struct iovec parts[] = {{.iov_base = &header, .iov_len = sizeof header},
                                   {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count}};
     int rc = file->disk->pwritev(file->file, parts, 2, chunk_place(chunk_bytes, number));
     return rc;
@@ -220,14 +220,14 @@ int snapshot_file_remove(const struct disk *disk, const char *directory, const c
     return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;
 }
 
-int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_head *head, uint64_t offset, void *to,
+int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_header *header, uint64_t offset, void *to,
                        size_t *ret_count)
 {
-    if (offset >= head->is.bytes || offset % head->chunk_bytes != 0) return LOCKSTEP_ENOTFOUND;
-    uint64_t left = head->is.bytes - offset, number = offset / head->chunk_bytes;
-    uint64_t place = chunk_place(head->chunk_bytes, number);
-    size_t expected = left < head->chunk_bytes ? (size_t)left : head->chunk_bytes, count = 0;
-    struct chunk_head chunk;
+    if (offset >= header->is.bytes || offset % header->chunk_bytes != 0) return LOCKSTEP_ENOTFOUND;
+    uint64_t left = header->is.bytes - offset, number = offset / header->chunk_bytes;
+    uint64_t place = chunk_place(header->chunk_bytes, number);
+    size_t expected = left < header->chunk_bytes ? (size_t)left : header->chunk_bytes, count = 0;
+    struct chunk_header chunk;
     int rc = file->disk->pread(file->file, &chunk, sizeof chunk, place, &count);
     if (rc != 0) return rc;
     if (count != sizeof chunk || chunk.number != number || chunk.count != expected || chunk.zero != 0)
@@ -239,14 +239,14 @@ int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_he
     return 0;
 }
 
-int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_head *head, void *buffer,
+int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_header *header, void *buffer,
                        uint64_t *ret_offset, uint32_t *ret_checksum)
 {
     *ret_offset = 0;
     *ret_checksum = 0;
-    while (*ret_offset < head->is.bytes) {
+    while (*ret_offset < header->is.bytes) {
         size_t count = 0;
-        int rc = snapshot_file_read(file, head, *ret_offset, buffer, &count);
+        int rc = snapshot_file_read(file, header, *ret_offset, buffer, &count);
         if (rc == LOCKSTEP_ECORRUPT) return 0;
         if (rc != 0) return rc;
         *ret_checksum = crc32c_extend(*ret_checksum, buffer, count);

@@ -73,12 +73,12 @@ struct frame_summary {
 enum install_command { INSTALL_NONE, INSTALL_CHUNK, INSTALL_DROP, INSTALL_ALL, INSTALL_BESIDE };
 
 /* A snapshot that this node takes. The snapshot's thread owns it while WRITING, the log thread once it is WHOLE. */
-enum taken { TAKEN_NONE, TAKEN_WRITING, TAKEN_WHOLE };
+enum taken { TAKEN_NONE, TAKEN_WRITING, TAKEN_COMPLETE };
 
 /* The received part of a leader's snapshot. Log thread. */
 struct incoming {
     struct snapshot_file *file; /* NULL = none */
-    struct snapshot_file_head head;
+    struct snapshot_file_header header;
     uint64_t offset;
     uint32_t checksum; /* of the bytes up to offset */
     bool published;    /* the file has its final name, but no transaction has named the snapshot yet */
@@ -148,7 +148,7 @@ struct storage {
     } install;
     struct storage_incoming incoming_shown; /* handed over together with the command */
 
-    /* --- the thread that takes snapshots; `is` is handed over with TAKEN_WHOLE --- */
+    /* --- the thread that takes snapshots; `is` is handed over with TAKEN_COMPLETE --- */
     struct {
         struct snapshot_file *file;
         struct compress *stream;

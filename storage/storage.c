@@ -390,7 +390,7 @@ static int snapshot_newest(struct storage_reader *reader, struct storage_snapsho
 }
 
 /* Open the newest snapshot's file. If the file is missing, a newer snapshot has just replaced it, or it is lost. */
-static int newest_open(struct storage_reader *reader, struct snapshot_file **ret, struct snapshot_file_head *ret_head)
+static int newest_open(struct storage_reader *reader, struct snapshot_file **ret, struct snapshot_file_header *ret_head)
 {
     const struct storage *s = reader->storage;
     struct storage_snapshot newest, before = {0};
@@ -415,17 +415,17 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
 {
     struct storage *s = reader->storage;
     struct snapshot_file *file = NULL;
-    struct snapshot_file_head head;
+    struct snapshot_file_header header;
     bool newest = which == STORAGE_SNAPSHOT_NEWEST;
     raft_index index = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed); /* or a newer one */
     if (newest && storage_snapshot_is_corrupt(s, index)) return LOCKSTEP_ECORRUPT;
     const char *name = which == STORAGE_SNAPSHOT_WRITTEN ? SNAPSHOT_NAME_TAKEN : SNAPSHOT_NAME_INCOMING;
-    int rc = newest ? newest_open(reader, &file, &head)
-                    : snapshot_file_open(s->disk, s->directory, name, false, &file, &head);
+    int rc = newest ? newest_open(reader, &file, &header)
+                    : snapshot_file_open(s->disk, s->directory, name, false, &file, &header);
     if (rc == 0) {
-        rc = snapshot_file_read(file, &head, offset, to, ret_count);
+        rc = snapshot_file_read(file, &header, offset, to, ret_count);
         snapshot_file_close(file);
-        *ret_snapshot = head.is;
+        *ret_snapshot = header.is;
     }
     if (newest && (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EIO)) corruption_note(s, &s->corrupt_snapshot, index);
     return rc;
@@ -434,8 +434,8 @@ int storage_chunk_read(struct storage_reader *reader, enum storage_which which, 
 void storage_snapshot_uncache(struct storage_reader *reader)
 {
     struct snapshot_file *file = NULL;
-    struct snapshot_file_head head;
-    if (newest_open(reader, &file, &head) != 0) return;
+    struct snapshot_file_header header;
+    if (newest_open(reader, &file, &header) != 0) return;
     (void)snapshot_file_uncache(file);
     snapshot_file_close(file);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_snapshot_file.c - a snapshot file and the stream in its chunks must be refused or read within bounds. Checksums
- * are corrected first, because reading stops at a wrong checksum. Input: chunk_bytes and bytes of the head (8 bytes, of
+ * are corrected first, because reading stops at a wrong checksum. Input: chunk_bytes and bytes of the header (8 bytes, of
  * which few bits count), then the contents of the chunks. */
 #include <stdlib.h>
 #include <string.h>
@@ -65,32 +65,32 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
     static uint8_t chunk[SNAPSHOT_CHUNK_BYTES_MAX];
     struct snapshot_file *file = NULL;
-    struct snapshot_file_head head = {.version = SNAPSHOT_FILE_VERSION, .chunk_bytes = CHUNK_MAX};
+    struct snapshot_file_header header = {.version = SNAPSHOT_FILE_VERSION, .chunk_bytes = CHUNK_MAX};
     if (count < 8) return 0;
     struct sim_disk *sim = sim_disk_open(1);
     const struct disk *disk = sim_disk(sim);
-    head.chunk_bytes = 1 + bytes[0];
-    head.version += bytes[1] == 77;
-    head.group = bytes[2] & 1;
-    head.is.base.index = bytes[3];
-    head.is.bytes = bytes[4] | (uint64_t)(bytes[5] & 63) << 8 | (uint64_t)(bytes[6] & 1) << 40;
+    header.chunk_bytes = 1 + bytes[0];
+    header.version += bytes[1] == 77;
+    header.group = bytes[2] & 1;
+    header.is.base.index = bytes[3];
+    header.is.bytes = bytes[4] | (uint64_t)(bytes[5] & 63) << 8 | (uint64_t)(bytes[6] & 1) << 40;
     const uint8_t *from = bytes + 8;
     size_t left = count - 8;
-    if (snapshot_file_create(disk, "d", "f", &file) != 0 || snapshot_file_write_head(file, &head) != 0) abort();
+    if (snapshot_file_create(disk, "d", "f", &file) != 0 || snapshot_file_write_header(file, &header) != 0) abort();
     for (uint32_t number = 0; left > 0 && number < 64; number++) {
-        uint32_t now = left < head.chunk_bytes ? (uint32_t)left : head.chunk_bytes;
-        if (snapshot_file_write(file, head.chunk_bytes, number + (bytes[7] == number), from, now) != 0) abort();
+        uint32_t now = left < header.chunk_bytes ? (uint32_t)left : header.chunk_bytes;
+        if (snapshot_file_write(file, header.chunk_bytes, number + (bytes[7] == number), from, now) != 0) abort();
         from += now;
         left -= now;
     }
     snapshot_file_close(file);
     file = NULL;
-    if (snapshot_file_open(disk, "d", "f", false, &file, &head) == 0) {
+    if (snapshot_file_open(disk, "d", "f", false, &file, &header) == 0) {
         uint64_t offset;
         uint32_t checksum;
-        int rc = snapshot_file_scan(file, &head, chunk, &offset, &checksum);
+        int rc = snapshot_file_scan(file, &header, chunk, &offset, &checksum);
         lk_assert(rc == 0);
-        lk_assert(offset <= head.is.bytes);
+        lk_assert(offset <= header.is.bytes);
     }
     snapshot_file_close(file);
     sim_disk_close(sim);

@@ -74,7 +74,7 @@ class Log(Offline):
             before = fingerprint(node.data)
             code, out, errors = lockstep("log", "verify", node.data)
             self.assertEqual((code, errors), (0, ""), out)
-            self.assertRegex(out, r": whole: entries 1\.\.\d+, ")
+            self.assertRegex(out, r": intact: entries 1\.\.\d+, ")
             code, objects, _ = as_json("log", "inspect", node.data, "--commands", "--frames")
             self.assertEqual(code, 0)
             summary = objects[0]
@@ -158,7 +158,7 @@ class Epochs(Offline):
         self.assertEqual((code, [s["state"] for s in listed]), (0, ["counts"]))
         code, out, errors = lockstep("snapshot", "verify", data)
         self.assertEqual((code, errors), (0, ""))
-        self.assertIn("whole: every byte was checked", out)
+        self.assertIn("intact: every byte was checked", out)
         path = data / listed[0]["file"]
         bits = [(path.stat().st_size - 3, 4)]
         flip(path, bits)

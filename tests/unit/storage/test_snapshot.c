@@ -333,7 +333,7 @@ START_TEST(half_a_chunk_is_asked_for_again) /* T40, T42: a crash during a write,
     ck_assert_uint_eq(held().offset, 8192);
     close_store();
     snprintf(path, sizeof path, "%s/%s", directory, SNAPSHOT_NAME_INCOMING);
-    ck_assert_int_eq(truncate(path, SNAPSHOT_FILE_HEAD_BYTES + 2 * (SNAPSHOT_CHUNK_HEAD_BYTES + 4096) - 1), 0);
+    ck_assert_int_eq(truncate(path, SNAPSHOT_FILE_HEADER_BYTES + 2 * (SNAPSHOT_CHUNK_HEADER_BYTES + 4096) - 1), 0);
     open_store();
     ck_assert_uint_eq(held().offset, 4096);
     ck_assert_int_eq(offer(&is, 4096, 4096), 0);
@@ -381,7 +381,7 @@ START_TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the fil
     struct entry_base base = ring_last(store.ring);
     take(&base, 10000);
     char path[512], name[32];
-    uint8_t head[SNAPSHOT_FILE_HEAD_BYTES];
+    uint8_t head[SNAPSHOT_FILE_HEADER_BYTES];
     uint32_t version = 77;
     for (int incoming = 0; incoming < 2; incoming++) {
         struct storage_snapshot is = offered(10000, 40);
@@ -684,9 +684,9 @@ START_TEST(no_more_than_a_chunk_is_written_between_two_flushes)
     ck_assert_int_eq(storage_snapshot_begin(small.storage, &base), 0);
     ck_assert_int_eq(storage_snapshot_write(small.storage, noise, sizeof noise), 0);
     ck_assert_int_eq(storage_snapshot_end(small.storage, true), 0);
-    uint64_t chunk_bytes = SNAPSHOT_CHUNK_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES;
+    uint64_t chunk_bytes = SNAPSHOT_CHUNK_HEADER_BYTES + SNAPSHOT_CHUNK_BYTES;
     ck_assert_uint_ge(between.most, chunk_bytes);
-    ck_assert_uint_le(between.most, chunk_bytes + SNAPSHOT_FILE_HEAD_BYTES); /* the last chunk, and the head */
+    ck_assert_uint_le(between.most, chunk_bytes + SNAPSHOT_FILE_HEADER_BYTES); /* the last chunk, and the header */
     between.most = 0;
     /* The same limit holds for a leader's snapshot. */
     struct storage_snapshot is = {.base = {.index = 9, .term = 1, .crc = 5, .next_position = 9, .time_ns = 99999},
@@ -697,7 +697,7 @@ START_TEST(no_more_than_a_chunk_is_written_between_two_flushes)
         store_run_log(&small, 0);
     }
     ck_assert_uint_ge(between.most, chunk_bytes);
-    ck_assert_uint_le(between.most, chunk_bytes + SNAPSHOT_FILE_HEAD_BYTES);
+    ck_assert_uint_le(between.most, chunk_bytes + SNAPSHOT_FILE_HEADER_BYTES);
     sim_disk_watch_set(disk, &(struct sim_disk_watch){.context = NULL});
     store_close(&small);
     sim_kv_close(kv);
@@ -918,7 +918,7 @@ static bool chunks_unreadable;
 
 static int read_but_no_chunk(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_bytes)
 {
-    if (chunks_unreadable && bytes == SNAPSHOT_CHUNK_HEAD_BYTES) return LOCKSTEP_EIO;
+    if (chunks_unreadable && bytes == SNAPSHOT_CHUNK_HEADER_BYTES) return LOCKSTEP_EIO;
     return whole_disk->pread(file, to, bytes, offset, ret_bytes);
 }
 
@@ -1119,7 +1119,7 @@ START_TEST(a_corrupt_chunk_is_found_and_never_served) /* J7 */
     ck_assert_int_eq(storage_reader_open(small.storage, &its), 0);
     uint8_t *bytes = sim_disk_bytes(disk, "d/" SNAPSHOT_NAME_INCOMING, &size);
     ck_assert_ptr_nonnull(bytes);
-    ck_assert_uint_eq(size, SNAPSHOT_FILE_HEAD_BYTES + SNAPSHOT_CHUNK_HEAD_BYTES + 5000);
+    ck_assert_uint_eq(size, SNAPSHOT_FILE_HEADER_BYTES + SNAPSHOT_CHUNK_HEADER_BYTES + 5000);
     for (size_t at = 0; at < size; at += 1) {
         for (unsigned bit = at < 200 || (at > 4090 && at < 4200) ? 0 : 7; bit < 8; bit++) {
             bytes[at] ^= (uint8_t)(1u << bit);
