@@ -278,8 +278,10 @@ static int entries_show(const struct cli *cli, struct inspection *inspection, ui
 
 static void frame_show(void *context, const struct inspect_frame *frame)
 {
-    static const char *const types[] = {
-        [FRAME_RECORDS] = "records", [FRAME_MARKER] = "marker", [FRAME_RELOCATION] = "relocation", [FRAME_INSTALL] = "install"};
+    static const char *const types[] = {[FRAME_RECORDS] = "records",
+                                        [FRAME_MARKER] = "marker",
+                                        [FRAME_RELOCATION] = "relocation",
+                                        [FRAME_INSTALL] = "install"};
     const struct cli *cli = context;
     const struct frame_header *h = &frame->header;
     if (!cli->json) {

@@ -10,9 +10,9 @@
  *   GREETING, FOLLOWING, ASKING -> PAUSING [tail_lost: the node closed the connection, or refused for now]
  *   any -> FAILED [tail_fail: trying again would not help]
  *
- * S6  The node does only two things for a tail: it wakes a sleeping tail with a packet (the bell), and it answers one
- *     question at a time. To limit the bells to one per millisecond, a tail that was woken does not ask for the next
- *     bell before a millisecond has passed.
+ * S6  The node does only two things for a tail: it wakes a sleeping tail with a packet (the doorbell), and it answers one
+ *     question at a time. To limit the doorbells to one per millisecond, a tail that was woken does not ask for the next
+ *     doorbell before a millisecond has passed.
  * tail_reader.h describes how entries are read and checked. */
 #include "client/tail.h"
 
@@ -46,8 +46,8 @@ enum {
     /* how long the local socket may be missing while the client port answers: the node may have just started */
     ATTACH_TIMEOUT_FIRST_MS = 2000,
     ATTACH_TIMEOUT_AGAIN_MS = 30000, /* the same after a restart, which takes longer than a first start */
-    BELL_MS = 1,
-    BELLS_AT_ONCE_MAX = 64, /* more bells in a row are an error of the node */
+    DOORBELL_MS = 1,
+    DOORBELLS_AT_ONCE_MAX = 64, /* more doorbells in a row are an error of the node */
     /* Limits a call after its timeout: a node may have any number of entries without commands. */
     MOVES_MAX = 256,
 };
@@ -312,17 +312,17 @@ static bool greeted(struct lockstep_tail *tail)
 
 /* --- questions and answers of the reader -------------------------------------------------------------------------- */
 
-/* Receive a packet and skip bells. Returns the packet's size; 0 = there is none, or the connection is lost. */
+/* Receive a packet and skip doorbells. Returns the packet's size; 0 = there is none, or the connection is lost. */
 static size_t receive(struct lockstep_tail *tail)
 {
-    for (int bells = 0; bells < BELLS_AT_ONCE_MAX; bells++) {
+    for (int doorbells = 0; doorbells < DOORBELLS_AT_ONCE_MAX; doorbells++) {
         ssize_t got = fds_receive(tail->socket, tail->packet, LOCAL_ANSWER_BYTES_MAX, NULL, 0);
         if (got == LOCKSTEP_EUNAVAILABLE) return 0;
         if (got < 0) {
             tail_lost(tail, got == LOCKSTEP_EPROTO ? "the node broke the local protocol" : "the node hung up");
             return 0;
         }
-        if (got > 1 || tail->packet[0] != LOCAL_BELL) return (size_t)got;
+        if (got > 1 || tail->packet[0] != LOCAL_DOORBELL) return (size_t)got;
         tail->rung_ns = client_now_ns();
     }
     tail_lost(tail, "the node sends wake-ups without end");
@@ -428,7 +428,7 @@ int lockstep_tail_timeout_ms(struct lockstep_tail *tail)
     case TAIL_GREETING:
     case TAIL_ASKING: return found_ms;
     case TAIL_FOLLOWING:
-        if (client_now_ns() - tail->rung_ns < BELL_MS * CLIENT_MS_NS) return BELL_MS;
+        if (client_now_ns() - tail->rung_ns < DOORBELL_MS * CLIENT_MS_NS) return DOORBELL_MS;
         return tail_reader_sleep(&tail->reader) ? -1 : 0;
     default: return 0;
     }

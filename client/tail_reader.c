@@ -184,7 +184,7 @@ enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *re
         reader->lapped = false;
         tell_position(reader, entries.end);
         return TAIL_MOVED;
-    /* the ring is being changed (new epoch); the node rings the bell afterwards */
+    /* the ring is being changed (new epoch); the node rings the doorbell afterwards */
     case LOCKSTEP_EUNAVAILABLE: return TAIL_NOTHING;
     case LOCKSTEP_ELAPPED:
         if (!reader->lapped) {

@@ -5,7 +5,7 @@
  *   dialler                                     node
  *   handshake {sender, receiver, group} ----------->
  *            <------------ reply {node} + two descriptors: the node's ring, and a page for the dialler; or a refusal
- *   bell  <------------------------------------> bell         a single byte: look at the shared memory
+ *   doorbell <---------------------------------> doorbell     a single byte: look at the shared memory
  *   ask {entries that have left the ring} ----->              only observers, with a single open question
  *                        <------------ answer {entries of the log, or a part of an entry}
  *
@@ -28,7 +28,7 @@ enum {
     LOCAL_WHY_BYTES_MAX = 128,
     LOCAL_REPLY_BYTES = 48 + LOCAL_WHY_BYTES_MAX,
     LOCAL_FDS = 2, /* descriptors of an accepting reply: the ring and the page */
-    LOCAL_BELL = 1,
+    LOCAL_DOORBELL = 1,
     LOCAL_ASK_BYTES = 40,
     LOCAL_ANSWER_BYTES = 48, /* followed by entries */
     LOCAL_ANSWER_BYTES_MAX = 64 << 10,

@@ -124,7 +124,7 @@ struct ring_segment {
     ring_word commit, last_index;
     ring_word beat;   /* increases with each round of heartbeats; stored after `round` */
     ring_word round;  /* round of the newest heartbeats; 0 = none in this term and role */
-    ring_word sleeps; /* odd while the node sleeps; ring its bell once for each value */
+    ring_word sleeps; /* odd while the node sleeps; ring its doorbell once for each value */
 };
 static_assert(offsetof(struct ring_segment, epoch) == 56, "the layout of version 2");
 static_assert(sizeof(struct ring_segment) == 136 && sizeof(struct ring_segment) <= RING_SEGMENT_PAGE_BYTES,
@@ -264,7 +264,7 @@ static inline void ring_sleeps_store(ring_word *sleeps, bool asleep)
     if ((value % 2 == 1) != asleep) ring_word_store(sleeps, value + 1);
 }
 
-/* Called after publishing something. True: the owner sleeps and was not rung yet, so ring its bell now. *rung
+/* Called after publishing something. True: the owner sleeps and was not rung yet, so ring its doorbell now. *rung
  * belongs to the caller, one for each sleeper, and starts at 0. */
 static inline bool ring_sleeps_look(const ring_word *sleeps, uint64_t *rung)
 {

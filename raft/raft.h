@@ -89,7 +89,7 @@ struct raft_options {
      * Returns the size of these entries in bytes, or 0 if entry `first` has left the ring and must be loaded from the
      * log. Changes nothing. */
     uint64_t (*entries_batch)(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
-                             raft_index *ret_last);
+                              raft_index *ret_last);
     void *entries_context;
 };
 

@@ -25,7 +25,7 @@ struct loop {
     uv_prepare_t prepare;
     uv_check_t check;
     uv_timer_t timer;
-    uv_async_t bell;
+    uv_async_t doorbell;
     uv_signal_t terminate, interrupt;
     struct loop_owner owner;
     struct node_env env;
@@ -70,7 +70,7 @@ static void env_wake(void *context, enum node_thread part)
         return;
     }
     bool was_woken = atomic_exchange(&loop->woken, true);
-    if (!was_woken && loop != own && atomic_load(&loop->asleep)) (void)uv_async_send(&loop->bell);
+    if (!was_woken && loop != own && atomic_load(&loop->asleep)) (void)uv_async_send(&loop->doorbell);
 }
 
 static bool env_pause(void *context, uint64_t ns)
@@ -138,7 +138,7 @@ int loop_open(struct diagnostics *log, struct loop **ret)
         free(loop);
         return LOCKSTEP_EIO;
     }
-    if (uv_async_init(&loop->uv, &loop->bell, NULL) != 0) {
+    if (uv_async_init(&loop->uv, &loop->doorbell, NULL) != 0) {
         (void)uv_loop_close(&loop->uv);
         free(loop);
         return LOCKSTEP_EIO;
@@ -216,7 +216,7 @@ void loop_close(struct loop *loop)
     uv_close((uv_handle_t *)&loop->prepare, NULL);
     uv_close((uv_handle_t *)&loop->check, NULL);
     uv_close((uv_handle_t *)&loop->timer, NULL);
-    uv_close((uv_handle_t *)&loop->bell, NULL);
+    uv_close((uv_handle_t *)&loop->doorbell, NULL);
     uv_close((uv_handle_t *)&loop->terminate, NULL);
     uv_close((uv_handle_t *)&loop->interrupt, NULL);
     (void)uv_run(&loop->uv, UV_RUN_DEFAULT);

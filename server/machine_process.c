@@ -27,7 +27,7 @@ static struct machine_page *page;
 static void page_wake_node(void *context)
 {
     (void)context;
-    if (!atomic_exchange(&page->loop_woken, true) && page->loop_asleep) (void)eventfd_write(MACHINE_FD_BELL, 1);
+    if (!atomic_exchange(&page->loop_woken, true) && page->loop_asleep) (void)eventfd_write(MACHINE_FD_DOORBELL, 1);
 }
 
 static void page_wake(void *context, enum runner_thread thread)

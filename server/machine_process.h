@@ -12,13 +12,13 @@
 #define MACHINE_PROCESS_FLAG "--machine-process"
 
 enum {
-    MACHINE_FD_MEMORY = 3, /* a struct machine_page, and from MACHINE_PAGE_BYTES on the channel */
-    MACHINE_FD_BELL = 4,   /* an eventfd that wakes the node's loop */
+    MACHINE_FD_MEMORY = 3,   /* a struct machine_page, and from MACHINE_PAGE_BYTES on the channel */
+    MACHINE_FD_DOORBELL = 4, /* an eventfd that wakes the node's loop */
     MACHINE_FDS = 5,
     MACHINE_PAGE_BYTES = 64 << 10,
 };
 
-/* The words for wake-ups. The bell is rung only while the loop sleeps, in the way that loop.c describes. */
+/* The words for wake-ups. The doorbell is rung only while the loop sleeps, in the way that loop.c describes. */
 struct machine_page {
     struct park parks[RUNNER_THREADS];
     uint8_t gap[56];

@@ -29,7 +29,7 @@ struct process {
 
 struct processes {
     uv_poll_t poll;
-    int bell;
+    int doorbell;
     struct process *first;
     struct version_id crashed; /* the version of the newest crash */
 };
@@ -127,7 +127,7 @@ static bool process_spawn(struct processes *all, struct process *process, int me
         [STDOUT_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = STDERR_FILENO},
         [STDERR_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = STDERR_FILENO},
         [MACHINE_FD_MEMORY] = {.flags = UV_INHERIT_FD, .data.fd = memory},
-        [MACHINE_FD_BELL] = {.flags = UV_INHERIT_FD, .data.fd = all->bell},
+        [MACHINE_FD_DOORBELL] = {.flags = UV_INHERIT_FD, .data.fd = all->doorbell},
     };
     const uv_process_options_t options = {.exit_cb = process_exited,
                                           .file = "/proc/self/exe",
@@ -205,16 +205,16 @@ static void processes_rung(uv_poll_t *poll, int status, int events)
     eventfd_t count;
     (void)status;
     (void)events;
-    (void)eventfd_read(((struct processes *)poll->data)->bell, &count);
+    (void)eventfd_read(((struct processes *)poll->data)->doorbell, &count);
 }
 
 int processes_open(uv_loop_t *loop, struct processes **ret)
 {
     struct processes *all = calloc(1, sizeof *all);
     if (all == NULL) return LOCKSTEP_ENOMEM;
-    all->bell = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    if (all->bell < 0 || uv_poll_init(loop, &all->poll, all->bell) != 0) {
-        if (all->bell >= 0) (void)close(all->bell);
+    all->doorbell = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    if (all->doorbell < 0 || uv_poll_init(loop, &all->poll, all->doorbell) != 0) {
+        if (all->doorbell >= 0) (void)close(all->doorbell);
         free(all);
         return LOCKSTEP_EIO;
     }
@@ -227,7 +227,7 @@ int processes_open(uv_loop_t *loop, struct processes **ret)
 static void processes_closed(uv_handle_t *handle)
 {
     struct processes *all = handle->data;
-    (void)close(all->bell);
+    (void)close(all->doorbell);
     free(all);
 }
 

@@ -98,7 +98,8 @@ static int builder_work(struct builder *b)
     b->now_ns += LATER_NS;
     while (storage_journal_work(b->storage, b->now_ns) == 0) continue;
     storage_reclaim(b->storage);
-    for (int idle = 0; idle < 2;) { /* twice: a transaction that moves the checkpoint can make space for another transaction */
+    for (int idle = 0;
+         idle < 2;) { /* twice: a transaction that moves the checkpoint can make space for another transaction */
         idle = storage_log_work(b->storage, b->now_ns) == 0 ? 0 : idle + 1;
         b->now_ns += LATER_NS;
     }

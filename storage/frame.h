@@ -33,10 +33,10 @@ enum {
 };
 
 enum frame_type {
-    FRAME_RECORDS = 1, /* new entries and hard state; each entry truncates the tail at its index */
-    FRAME_MARKER = 2,  /* a flush marker: no entries; stores flushed_seq when the journal is idle, and the repeats */
-    FRAME_RELOCATION = 3,    /* copies of live entries: at a start, or to free the journal's old frames */
-    FRAME_INSTALL = 4, /* a durable snapshot replaced the log, which is now empty after the group's last_index */
+    FRAME_RECORDS = 1,    /* new entries and hard state; each entry truncates the tail at its index */
+    FRAME_MARKER = 2,     /* a flush marker: no entries; stores flushed_seq when the journal is idle, and the repeats */
+    FRAME_RELOCATION = 3, /* copies of live entries: at a start, or to free the journal's old frames */
+    FRAME_INSTALL = 4,    /* a durable snapshot replaced the log, which is now empty after the group's last_index */
 };
 
 /* A group's state after a frame. */

@@ -526,7 +526,8 @@ void inspect_verify_snapshot(struct inspection *i)
     }
     uint64_t at = 0; /* of the corrupt chunk in the file */
     if (file_header.chunk_bytes != 0)
-        at = SNAPSHOT_FILE_HEADER_BYTES + offset / file_header.chunk_bytes * (SNAPSHOT_CHUNK_HEADER_BYTES + file_header.chunk_bytes);
+        at = SNAPSHOT_FILE_HEADER_BYTES +
+             offset / file_header.chunk_bytes * (SNAPSHOT_CHUNK_HEADER_BYTES + file_header.chunk_bytes);
     found(i, rc, i->snapshot_name, at, is.base.index,
           "the state after entry %" PRIu64 " is corrupt at its byte %" PRIu64 "; %s", is.base.index, offset,
           ADVICE_LOST);
@@ -585,7 +586,8 @@ void inspect_snapshot(struct inspection *i, enum storage_which which, struct sto
         *ret_held_bytes = ret->bytes;
         return;
     }
-    int rc = snapshot_file_open(i->options.disk, i->options.directory, SNAPSHOT_NAME_INCOMING, false, &file, &file_header);
+    int rc =
+        snapshot_file_open(i->options.disk, i->options.directory, SNAPSHOT_NAME_INCOMING, false, &file, &file_header);
     if (rc == 0) rc = snapshot_file_scan(file, &file_header, i->entry, ret_held_bytes, &checksum);
     if (rc == 0) *ret = file_header.is;
     snapshot_file_close(file);

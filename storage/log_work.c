@@ -42,8 +42,10 @@ void storage_frames_look(struct storage *s)
         struct frame_summary *summary = frame_summary_of(s, seq);
         lk_assert(summary->place.seq == seq);
         if (summary->truncated_from != UINT64_MAX) frames_truncate(s, seq, summary->truncated_from);
-        if (summary->relocation_from_seq != 0) frames_truncate(s, summary->relocation_from_seq, summary->relocation_first);
-        raft_index before = s->frames_seen > s->table.checkpoint.seq ? frame_summary_of(s, s->frames_seen)->live_last : 0;
+        if (summary->relocation_from_seq != 0)
+            frames_truncate(s, summary->relocation_from_seq, summary->relocation_first);
+        raft_index before =
+            s->frames_seen > s->table.checkpoint.seq ? frame_summary_of(s, s->frames_seen)->live_last : 0;
         summary->live_last = summary->last > before ? summary->last : before;
         s->hard_state_durable = summary->hard_state;
         if (summary->install_index != 0 && summary->install_index == s->table.install_index) s->install_seq = seq;
@@ -251,7 +253,8 @@ static bool relieve_journal(struct storage *s, uint64_t now_ns)
     struct journal_place checkpoint = checkpoint_after(s, s->table.last_index);
     uint64_t gain = place_lsn(s, &checkpoint) - atomic_load_explicit(&s->reclaimed, memory_order_relaxed);
     if (gain >= span / 16 || (waits && gain > 0)) return log_move_entries(s, s->table.last_index, 0, now_ns);
-    if ((used >= span / 2 || waits) && !atomic_exchange(&s->relocation_wanted, true)) s->wake(s->wake_context, STORAGE_LOOP);
+    if ((used >= span / 2 || waits) && !atomic_exchange(&s->relocation_wanted, true))
+        s->wake(s->wake_context, STORAGE_LOOP);
     return false;
 }
 

@@ -600,7 +600,8 @@ static int opening_relocate(struct opening *o)
     struct storage *s = o->storage;
     struct entry_base last = ring_last(s->ring);
     raft_index first = s->stored_base.index + 1;
-    uint64_t limit = journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset) + journal_span(&s->shape);
+    uint64_t limit =
+        journal_lsn(&s->shape, s->table.checkpoint.lap, s->table.checkpoint.offset) + journal_span(&s->shape);
     struct request request = {
         .has_hard_state = true, .hard_state = o->recovery.hard_state, .commit = o->recovery.commit, .relocation = true};
     s->group_now = (struct frame_group){.group = s->table.group,
@@ -617,7 +618,7 @@ static int opening_relocate(struct opening *o)
             request.first = first;
             request.pos = slot.pos;
             request.bytes = (uint32_t)ring_batch(s->ring, first, last.index,
-                                                s->shape.frame_bytes_max - FRAME_HEADER_BYTES_MAX, &request.last);
+                                                 s->shape.frame_bytes_max - FRAME_HEADER_BYTES_MAX, &request.last);
             request.count = (uint32_t)(request.last - first + 1);
             first = request.last + 1;
         }

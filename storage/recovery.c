@@ -216,8 +216,8 @@ static void look_at_page(const struct replay *r, const uint8_t *page, size_t cap
     if (r->boot != NULL && !boot_knows(r->boot, header.boot)) evidence->unknown_boot = header.boot;
     if (header.boot != r->state->boot) return;
     if (header.seq > evidence->newest_seq) evidence->newest_seq = header.seq;
-    evidence->overwritten |=
-        journal_lsn(shape, header.lap, offset) >= journal_lsn(shape, checkpoint->lap, checkpoint->offset) + journal_span(shape);
+    evidence->overwritten |= journal_lsn(shape, header.lap, offset) >=
+                             journal_lsn(shape, checkpoint->lap, checkpoint->offset) + journal_span(shape);
     if (header.seq <= bad_seq || header.flushed_seq < bad_seq) return;
     evidence->flushed = true;
     if (header.seq != bad_seq + 1) return;
@@ -436,7 +436,8 @@ static int replay_take_entry(struct replay *r, const struct recovery_entry *entr
 {
     bool held;
     if (entry->index > list_last(r) + 1) return bad_chain(r, entry); /* a frame is missing */
-    if (entry->index < list_first(r) && entry->index <= r->state->base.index) return take_compacted(r, entry, relocated);
+    if (entry->index < list_first(r) && entry->index <= r->state->base.index)
+        return take_compacted(r, entry, relocated);
     int rc = list_truncate(r, entry, relocated, &held);
     if (rc != 0 || held) return rc;
     rc = predecessor_check(r, entry);

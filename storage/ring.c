@@ -430,7 +430,7 @@ raft_index ring_first_index(const struct ring *ring)
 }
 
 uint64_t ring_batch(const struct ring *ring, raft_index first, raft_index last, uint64_t budget_bytes,
-                   raft_index *ret_last)
+                    raft_index *ret_last)
 {
     if (first < ring->first || first > ring->last.index || last < first) return 0;
     if (last > ring->last.index) last = ring->last.index;

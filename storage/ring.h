@@ -107,7 +107,7 @@ raft_index ring_first_index(const struct ring *ring); /* oldest entry held; last
 /* The size of entries first..*ret_last: as many as fit budget_bytes, but at least `first`. 0: `first` is not in the
  * ring. Loop. These entries are contiguous in memory: *ret_last stops before a gap. */
 uint64_t ring_batch(const struct ring *ring, raft_index first, raft_index last, uint64_t budget_bytes,
-                   raft_index *ret_last);
+                    raft_index *ret_last);
 
 /* The bytes at a position. Contiguous for a whole entry, and for a whole range from ring_batch(). */
 const uint8_t *ring_at(const struct ring *ring, ring_pos pos);

@@ -431,9 +431,9 @@ static int incoming_begin(struct storage *s)
 {
     struct incoming *in = &s->incoming;
     struct snapshot_file_header header = {.version = SNAPSHOT_FILE_VERSION,
-                                      .group = s->group,
-                                      .chunk_bytes = s->install.chunk_bytes,
-                                      .is = s->install.snapshot};
+                                          .group = s->group,
+                                          .chunk_bytes = s->install.chunk_bytes,
+                                          .is = s->install.snapshot};
     int rc = incoming_drop(s);
     if (rc == 0) rc = snapshot_file_create(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, &in->file);
     if (rc == 0) rc = snapshot_file_write_header(in->file, &header);

@@ -174,10 +174,10 @@ void snapshot_file_close(struct snapshot_file *file)
 int snapshot_file_write_header(struct snapshot_file *file, const struct snapshot_file_header *header)
 {
     struct header_bytes bytes = {.magic = MAGIC,
-                               .version = header->version,
-                               .group = header->group,
-                               .is = snapshot_to_bytes(&header->is),
-                               .chunk_bytes = header->chunk_bytes};
+                                 .version = header->version,
+                                 .group = header->group,
+                                 .is = snapshot_to_bytes(&header->is),
+                                 .chunk_bytes = header->chunk_bytes};
     bytes.crc = snapshot_header_crc(&bytes);
     const struct iovec part = {.iov_base = &bytes, .iov_len = sizeof bytes};
     return file->disk->pwritev(file->file, &part, 1, 0);

@@ -63,7 +63,7 @@ struct frame_summary {
     struct storage_hard_state hard_state; /* after the frame */
     raft_index truncated_from;            /* lowest index that the frame's entries truncate; UINT64_MAX = none */
     raft_index last;                      /* highest entry in the frame, 0 = none */
-    uint64_t relocation_from_seq;               /* in the last frame of a relocation: seq of the relocation's first frame; else 0 */
+    uint64_t relocation_from_seq; /* in the last frame of a relocation: seq of the relocation's first frame; else 0 */
     raft_index relocation_first;
     raft_index install_index; /* the frame is the record of this install; 0 = it is not */
     raft_index live_last;     /* highest live entry in this frame and all earlier frames */
@@ -130,7 +130,8 @@ struct storage {
     /* --- loop to others --- */
     struct spsc requests;
     _Atomic uint64_t commit;
-    _Atomic bool relocation_queued;  /* earlier hard states in the queue may then use the space that is reserved for them */
+    _Atomic bool
+        relocation_queued;     /* earlier hard states in the queue may then use the space that is reserved for them */
     _Atomic bool space_wanted; /* entries were refused because the journal is full */
 
     /* The next chunk or command for a leader's snapshot. Owned by the loop while the command is INSTALL_NONE, else by

@@ -18,7 +18,7 @@
  * S5  The content of a reader's page is treated like an ack from the network: the core refuses impossible values.
  * S6  To leave a message out, the leader loads a single word of the follower. The leader never copies data for a
  *     follower and never waits.
- * S7  The ring changes first, then sleepers are rung (bells_ring_all). A node that goes to sleep says so first and
+ * S7  The ring changes first, then sleepers are rung (doorbells_ring_all). A node that goes to sleep says so first and
  *     then checks for news (sleep_begin).
  *
  * Why a filter: bootstrapping, votes, forwards, snapshots and old entries need a network transport in any case, which can
@@ -58,7 +58,7 @@ struct reader {
 
 /* Added to the inner transport's status. Not reset when the number goes to another peer. */
 struct counters {
-    uint64_t lapped, bells, bells_spared;
+    uint64_t lapped, doorbells, doorbells_spared;
 };
 
 enum party_kind { PARTY_NONE, PARTY_SOURCE, PARTY_READER, PARTY_ENDED /* ended by us; the link must be told */ };
@@ -279,7 +279,7 @@ static int link_granted(void *context, unsigned connection, const struct local_r
     return rc;
 }
 
-/* An observer's question. An observer may have a single open question; members send only bells. */
+/* An observer's question. An observer may have a single open question; members send only doorbells. */
 static int link_packet(void *context, unsigned connection, const uint8_t *bytes, size_t count)
 {
     struct local *local = context;
@@ -501,7 +501,7 @@ static bool anything_moved(struct local *local)
     return false;
 }
 
-/* Whether any process would ring our bell. */
+/* Whether any process would ring our doorbell. */
 static bool has_company(const struct local *local)
 {
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
@@ -535,19 +535,20 @@ static void sleep_begin(struct local *local, struct ring *ring)
     if (anything_moved(local)) local->owner.wake(local->owner.context);
 }
 
-static void bell_ring_if_asleep(struct local *local, unsigned connection, const ring_word *sleeps, uint64_t *rung,
-                                struct counters *counters)
+static void doorbell_ring_if_asleep(struct local *local, unsigned connection, const ring_word *sleeps, uint64_t *rung,
+                                    struct counters *counters)
 {
     if (ring_sleeps_look(sleeps, rung)) {
-        if (!local->link->ops->bell(local->link, connection)) *rung = 0; /* the next change rings again */
-        counters->bells++;
+        if (!local->link->ops->doorbell(local->link, connection)) *rung = 0; /* the next change rings again */
+        counters->doorbells++;
     } else {
-        counters->bells_spared++;
+        counters->doorbells_spared++;
     }
 }
 
 /* Whether a reader should be woken because our ring has changed since `before`. */
-static bool reader_needs_bell(const struct reader *reader, const struct ring_view *before, const struct ring_view *now)
+static bool reader_needs_doorbell(const struct reader *reader, const struct ring_view *before,
+                                  const struct ring_view *now)
 {
     bool is_observer = reader->member == 0;
     if (now->epoch != before->epoch)
@@ -558,7 +559,7 @@ static bool reader_needs_bell(const struct reader *reader, const struct ring_vie
 }
 
 /* S7: our changes are visible now. Ring every process that needs them and sleeps. */
-static void bells_ring_all(struct local *local)
+static void doorbells_ring_all(struct local *local)
 {
     struct ring_view view;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
@@ -566,15 +567,15 @@ static void bells_ring_all(struct local *local)
         source->settled = source->last;
         if (!source->spoke) continue;
         source->spoke = false;
-        bell_ring_if_asleep(local, source->connection, ring_reader_writer_sleeps(source->reader), &source->rung,
-                            &local->counters[i]);
+        doorbell_ring_if_asleep(local, source->connection, ring_reader_writer_sleeps(source->reader), &source->rung,
+                                &local->counters[i]);
     }
     if (local->own == NULL || ring_reader_look(local->own, &view) != 0) return;
     for (unsigned i = 0; i < READERS_MAX; i++) {
         struct reader *reader = &local->readers[i];
-        if (reader->connection == NO_CONNECTION || !reader_needs_bell(reader, &local->seen, &view)) continue;
-        bell_ring_if_asleep(local, reader->connection, &reader->page->sleeps, &reader->rung,
-                            i < RAFT_MEMBERS_MAX ? &local->counters[i] : &local->of_observers);
+        if (reader->connection == NO_CONNECTION || !reader_needs_doorbell(reader, &local->seen, &view)) continue;
+        doorbell_ring_if_asleep(local, reader->connection, &reader->page->sleeps, &reader->rung,
+                                i < RAFT_MEMBERS_MAX ? &local->counters[i] : &local->of_observers);
     }
     local->seen = view;
 }
@@ -652,7 +653,7 @@ static void local_flush(struct transport *t)
     local_connect(local, ring);
     if (local->beat_due && ring_epoch(ring) == local->beat_epoch) ring_beat(ring, local->beat_round);
     local->beat_due = false;
-    bells_ring_all(local);
+    doorbells_ring_all(local);
     connections_end_marked(local);
     /* If the node has left messages unread, it starts another turn by itself and sleeps after that. */
     if (local->exhausted) sleep_begin(local, ring);
@@ -696,8 +697,8 @@ static void local_peer_status(struct transport *t, unsigned peer, struct transpo
     struct ring_view view;
     local->inner->ops->peer_status(local->inner, peer, ret);
     ret->lapped = local->counters[peer].lapped;
-    ret->bells = local->counters[peer].bells;
-    ret->bells_spared = local->counters[peer].bells_spared;
+    ret->doorbells = local->counters[peer].doorbells;
+    ret->doorbells_spared = local->counters[peer].doorbells_spared;
     if (reader->connection != NO_CONNECTION) ret->read_to = ring_word_load(&reader->page->position);
     ring_pos position = 0;
     if (source->epoch != 0 && ring_reader_look(source->reader, &view) == 0) {
@@ -725,8 +726,8 @@ static void local_observers(struct transport *t, struct transport_observers *ret
     struct ring_view view;
     bool seen = local->own != NULL && ring_reader_look(local->own, &view) == 0;
     *ret = (struct transport_observers){.lapped = local->of_observers.lapped,
-                                        .bells = local->of_observers.bells,
-                                        .bells_spared = local->of_observers.bells_spared};
+                                        .doorbells = local->of_observers.doorbells,
+                                        .doorbells_spared = local->of_observers.doorbells_spared};
     for (unsigned i = RAFT_MEMBERS_MAX; i < READERS_MAX; i++) {
         const struct reader *reader = &local->readers[i];
         if (reader->connection == NO_CONNECTION) continue;

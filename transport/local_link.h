@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_link.h - connects processes of the same host, hands over shared memory and rings bells. Thread: loop.
+/* local_link.h - connects processes of the same host, hands over shared memory and rings doorbells. Thread: loop.
  * The shared memory itself is read and written by local.c. Behind this interface are Unix sockets (local_unix.h) or
  * the simulator.
  *
  * A connection is a number below LOCAL_CONNECTIONS_MAX. The dialler is granted two descriptors: the ring of the node
  * that it dialled, to read, and a page for its own answers, to write. Both sides use the connection to ring each
- * other's bell. Members dial each other, so there are two connections between two nodes. Observers only dial.
+ * other's doorbell. Members dial each other, so there are two connections between two nodes. Observers only dial.
  *
  *   dial --> granted | ended            listen --> judge --> (0) ... packets of observers ... --> ended
  *
@@ -35,7 +35,7 @@ struct local_grant {
 
 struct local_link_owner {
     void *context;
-    /* A bell was rung or a connection has changed: the node must run a turn. */
+    /* A doorbell was rung or a connection has changed: the node must run a turn. */
     void (*wake)(void *context);
     /* Judge the handshake of a process of the same user. The function always fills *ret_reply, except `error`, which is
      * the return value. 0: accepted, and the dialler gets *ret_grant. Otherwise the dialler gets the reason in
@@ -46,7 +46,7 @@ struct local_link_owner {
      * without calling `ended`. */
     int (*granted)(void *context, unsigned connection, const struct local_reply *reply,
                    const struct local_grant *grant);
-    /* A packet other than a bell has arrived. Nonzero: the packet is invalid; the link ends the connection and calls
+    /* A packet other than a doorbell has arrived. Nonzero: the packet is invalid; the link ends the connection and calls
      * `ended`. */
     int (*packet)(void *context, unsigned connection, const uint8_t *bytes, size_t count);
     /* The connection has ended: the other side closed it, refused us, was too slow or broke the protocol. `why` is
@@ -65,9 +65,9 @@ struct local_link_ops {
     /* Connect to the member that the handshake names. 0: `granted` or `ended` follows within some seconds. EUNREACHABLE:
      * no process of this host and user has that name. EFULL: no connection is free. */
     int (*dial)(struct local_link *link, const struct local_handshake *handshake, unsigned *ret_connection);
-    /* Ring the other side's bell. Never blocks. A bell that was not read yet is enough, so no second bell is sent.
+    /* Ring the other side's doorbell. Never blocks. A doorbell that was not read yet is enough, so no second doorbell is sent.
      * False: the system has no memory for the packet; ring again later. */
-    bool (*bell)(struct local_link *link, unsigned connection);
+    bool (*doorbell)(struct local_link *link, unsigned connection);
     /* Send a packet of at most LOCAL_ANSWER_BYTES_MAX to an observer. EFULL: the observer has not read the previous
      * packets; ECLOSED, EIO. */
     int (*send)(struct local_link *link, unsigned connection, const void *bytes, size_t count);

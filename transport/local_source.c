@@ -74,7 +74,7 @@ bool source_has_news(const struct source *source)
     struct ring_view view;
     if (source->epoch == 0) return false;
     int rc = ring_reader_look(source->reader, &view);
-    /* EUNAVAILABLE: the ring is being changed. Its node rings our bell after the change. */
+    /* EUNAVAILABLE: the ring is being changed. Its node rings our doorbell after the change. */
     if (rc != 0) return rc != LOCKSTEP_EUNAVAILABLE;
     /* A new commit index alone needs no turn. It is read in the next turn. */
     return view.epoch != source->epoch || view.last_index > source->last || view.beat != source->beat;

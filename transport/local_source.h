@@ -20,7 +20,7 @@ struct source {
     unsigned connection;
     uint64_t retry_ns; /* do not dial before this time */
     bool told;         /* the reason for not following was reported */
-    uint64_t rung;     /* value of the ring's sleep word when we last rang the peer's bell */
+    uint64_t rung;     /* value of the ring's sleep word when we last rang the peer's doorbell */
 
     raft_member member; /* the member that owns the ring */
     struct ring_reader *reader;

@@ -10,11 +10,11 @@
  * A place in the table is free again only after its handle is closed. The owner may reuse a connection's number
  * earlier, so `numbers` maps the numbers to places.
  *
- * Why a bell is a packet and not an eventfd: both processes would share the eventfd's open file. The other process
+ * Why a doorbell is a packet and not an eventfd: both processes would share the eventfd's open file. The other process
  * could clear O_NONBLOCK and fill or empty the counter, and then our write or read would block for ever.
  * MSG_DONTWAIT belongs to our call alone, so no process can make us wait (S6). A process that does not read its
- * bells gets no more of them: a single unread bell is enough.
- * Bounded: LOCAL_STRANGERS_MAX strangers for HANDSHAKE_MS each, BELLS_MAX bells at a time, a single other packet in a
+ * doorbells gets no more of them: a single unread doorbell is enough.
+ * Bounded: LOCAL_STRANGERS_MAX strangers for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a single other packet in a
  * turn.
  * Source: unix(7): abstract names, SO_PEERCRED, SCM_RIGHTS. */
 #include "transport/local_unix.h"
@@ -37,9 +37,9 @@ enum {
     LATE_MS = 100,         /* a timer that is later than this means that this process was stopped */
     LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
     ACCEPTS_A_TURN_MAX = 16,
-    BELLS_MAX = 64,                         /* most unread bells; an honest process needs only one */
-    BELLS_QUICK = 16,                       /* bells in a millisecond, after which all unread bells are counted */
-    BACKLOG = 4096,                         /* any user can connect, and is refused only after accept() */
+    DOORBELLS_MAX = 64,   /* most unread doorbells; an honest process needs only one */
+    DOORBELLS_QUICK = 16, /* doorbells in a millisecond, after which all unread doorbells are counted */
+    BACKLOG = 4096,       /* any user can connect, and is refused only after accept() */
     PLACES_MAX = 2 * LOCAL_CONNECTIONS_MAX, /* as many again for connections that close in this turn */
 };
 
@@ -54,8 +54,8 @@ struct place {
     int fd;
     unsigned number;      /* the connection's number in local_link.h */
     uint64_t deadline_ms; /* for GREETING, STRANGER */
-    uint64_t bell_ms;     /* time of the newest bell, and the number of bells in that millisecond */
-    unsigned bells;
+    uint64_t doorbell_ms; /* time of the newest doorbell, and the number of doorbells in that millisecond */
+    unsigned doorbells;
 };
 
 struct unix_link {
@@ -109,7 +109,7 @@ static struct place *place_open(struct unix_link *link, int fd, enum place_state
         place->state = state;
         place->fd = fd;
         place->number = number;
-        place->bells = 0;
+        place->doorbells = 0;
         place->deadline_ms = uv_now(link->loop) + HANDSHAKE_MS;
         link->numbers[number] = place;
         link->handles++;
@@ -279,13 +279,13 @@ static void place_handshake(struct place *place)
 
 /* --- open --- */
 
-/* Read a packet. 1: a bell; 0: there is no packet; -1: another packet, or the connection was closed. */
+/* Read a packet. 1: a doorbell; 0: there is no packet; -1: another packet, or the connection was closed. */
 static int place_packet(struct place *place)
 {
     struct unix_link *link = place->link;
     ssize_t got = fds_receive(place->fd, link->packet, sizeof link->packet, NULL, 0);
     if (got == LOCKSTEP_EUNAVAILABLE) return 0;
-    if (got == 1 && link->packet[0] == LOCAL_BELL) return 1;
+    if (got == 1 && link->packet[0] == LOCAL_DOORBELL) return 1;
     if (got == LOCKSTEP_ECLOSED) {
         place_lost(place, "it closed the connection");
     } else if (got < 0) {
@@ -306,15 +306,15 @@ static void place_packets(struct place *place)
     link->owner.wake(link->owner.context);
     if (got < 0) return;
     uint64_t now = uv_now(link->loop);
-    if (place->bell_ms != now) {
-        place->bell_ms = now;
-        place->bells = 0;
+    if (place->doorbell_ms != now) {
+        place->doorbell_ms = now;
+        place->doorbells = 0;
     }
-    if (++place->bells < BELLS_QUICK) return;
-    for (unsigned bells = 0; bells < BELLS_MAX; bells++)
+    if (++place->doorbells < DOORBELLS_QUICK) return;
+    for (unsigned doorbells = 0; doorbells < DOORBELLS_MAX; doorbells++)
         if (place_packet(place) != 1) return;
     link->refused++;
-    place_lost(place, "it sent too many bells");
+    place_lost(place, "it sent too many doorbells");
 }
 
 static void place_event(uv_poll_t *poll, int status, int events)
@@ -433,11 +433,11 @@ static struct place *unix_place(struct local_link *base, unsigned connection)
     return place;
 }
 
-static bool unix_bell(struct local_link *base, unsigned connection)
+static bool unix_doorbell(struct local_link *base, unsigned connection)
 {
-    static const uint8_t bell = LOCAL_BELL;
-    /* A full socket holds an unread bell, which is enough. A lost connection is reported by the poll. */
-    return fds_send(unix_place(base, connection)->fd, &bell, 1, NULL, 0) != LOCKSTEP_EIO;
+    static const uint8_t doorbell = LOCAL_DOORBELL;
+    /* A full socket holds an unread doorbell, which is enough. A lost connection is reported by the poll. */
+    return fds_send(unix_place(base, connection)->fd, &doorbell, 1, NULL, 0) != LOCKSTEP_EIO;
 }
 
 static int unix_send(struct local_link *base, unsigned connection, const void *bytes, size_t count)
@@ -484,7 +484,7 @@ static const struct local_link_ops unix_ops = {
     .attach = unix_attach,
     .listen = unix_listen,
     .dial = unix_dial,
-    .bell = unix_bell,
+    .doorbell = unix_doorbell,
     .send = unix_send,
     .end = unix_end,
     .now_ns = unix_now_ns,

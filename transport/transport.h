@@ -123,17 +123,17 @@ struct transport_peer_status {
     uint64_t lag_bytes; /* bytes of the ring that the reader has not read yet; 0 without shared memory */
     uint64_t read_to; /* the peer's position in our ring; it changes before the peer's node gets an entry from there */
     uint64_t lapped;  /* how often the reader was too slow for the ring and continued over TCP */
-    /* Bells that were rung, and bells that were not needed because the peer was awake or already rung. */
-    uint64_t bells, bells_spared;
+    /* Doorbells that were rung, and doorbells that were not needed because the peer was awake or already rung. */
+    uint64_t doorbells, doorbells_spared;
 };
 
 /* Processes of this host that follow the committed log without being members. lag_bytes and lapped come from the
- * observers themselves, the bells are counted since this node's start. */
+ * observers themselves, the doorbells are counted since this node's start. */
 struct transport_observers {
     uint32_t count;
     uint64_t lag_bytes; /* bytes of the ring that the slowest observer has not read yet */
     uint64_t lapped;    /* how often an observer was too slow for the ring and asked for the log */
-    uint64_t bells, bells_spared;
+    uint64_t doorbells, doorbells_spared;
 };
 
 /* An observer's request for entries that are no longer in the ring. */

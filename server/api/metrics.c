@@ -270,22 +270,22 @@ static void ring_metrics(struct api *api, struct buffer *to)
 static void link_metrics(struct api *api, struct buffer *to)
 {
     uint64_t connected[RAFT_MEMBERS_MAX], shared[RAFT_MEMBERS_MAX], lag[RAFT_MEMBERS_MAX];
-    uint64_t lapped[RAFT_MEMBERS_MAX], bells[RAFT_MEMBERS_MAX], spared[RAFT_MEMBERS_MAX];
+    uint64_t lapped[RAFT_MEMBERS_MAX], doorbells[RAFT_MEMBERS_MAX], spared[RAFT_MEMBERS_MAX];
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         connected[peer] = api->status.members[peer].connected;
         shared[peer] = api->status.members[peer].shared_memory;
         lag[peer] = api->status.members[peer].lag_bytes;
         lapped[peer] = api->status.members[peer].lapped;
-        bells[peer] = api->status.members[peer].bells;
-        spared[peer] = api->status.members[peer].bells_spared;
+        doorbells[peer] = api->status.members[peer].doorbells;
+        spared[peer] = api->status.members[peer].doorbells_spared;
     }
     peer_metric(api, to, "gauge", "peer_connected", "1 while the peer is connected.", connected);
     peer_metric(api, to, "gauge", "peer_shared_memory", "1 while one of the two reads the other's ring.", shared);
     peer_metric(api, to, "gauge", "peer_lag_bytes", "Bytes of the ring that its reader has not read.", lag);
     peer_metric(api, to, "counter", "peer_lapped_total", "Times that the reader came too late for the ring.", lapped);
-    peer_metric(api, to, "counter", "peer_bells_total", "Bells rung, to wake the peer.", bells);
-    peer_metric(api, to, "counter", "peer_bells_spared_total",
-                "Bells not rung: the peer was awake, or was rung already.", spared);
+    peer_metric(api, to, "counter", "peer_doorbells_total", "Doorbells rung, to wake the peer.", doorbells);
+    peer_metric(api, to, "counter", "peer_doorbells_spared_total",
+                "Doorbells not rung: the peer was awake, or was rung already.", spared);
 }
 
 static void observer_metrics(const struct api *api, struct buffer *to)
@@ -296,9 +296,9 @@ static void observer_metrics(const struct api *api, struct buffer *to)
     counter(to, "observer_lapped_total", "Times that observers came too late for the ring.", o->lapped);
     counter(to, "observer_entries_total", "Entries told to observers out of the log.",
             api->status.counters.observer_entries);
-    counter(to, "observer_bells_total", "Bells rung, to wake observers.", o->bells);
-    counter(to, "observer_bells_spared_total", "Bells not rung: the observer was awake, or was rung already.",
-            o->bells_spared);
+    counter(to, "observer_doorbells_total", "Doorbells rung, to wake observers.", o->doorbells);
+    counter(to, "observer_doorbells_spared_total", "Doorbells not rung: the observer was awake, or was rung already.",
+            o->doorbells_spared);
 }
 
 static void client_metrics(struct api *api, struct buffer *to)

@@ -444,8 +444,8 @@ struct node_status {
         bool voter, connected;
         bool joining; /* the node is being asked whether it can be admitted */
         raft_index match;
-        bool shared_memory; /* this field to bells_spared: see struct transport_peer_status */
-        uint64_t lag_bytes, lapped, bells, bells_spared;
+        bool shared_memory; /* this field to doorbells_spared: see struct transport_peer_status */
+        uint64_t lag_bytes, lapped, doorbells, doorbells_spared;
         char note[TRANSPORT_REASON_BYTES_MAX];
     } members[RAFT_MEMBERS_MAX]; /* by peer number */
     struct transport_observers observers;

@@ -2,7 +2,7 @@
 /* ring.c - measures a hop between two processes of one host through the ring, a Unix socket and TCP on loopback. Each
  * path runs once with spinning and once with sleeping in poll().
  * Latency: an entry with one command of 64 bytes is sent and acknowledged, one at a time; a hop is half a round trip.
- * The ring's reader acknowledges in its page; a socket's ack has 64 bytes. The ring's bell is one byte on a socket,
+ * The ring's reader acknowledges in its page; a socket's ack has 64 bytes. The ring's doorbell is one byte on a socket,
  * sent only to a sleeping process.
  * Throughput: entries of 1 and of 64 commands are made in place, sealed, sent and received, and their headers checked.
  * The ring's writer is held back like a TCP sender, so that the reader is never lapped.
@@ -70,7 +70,7 @@ static struct shared *shared;
 static struct ring *ring;
 static const struct ring_reader_page *slot_seen;
 static struct ring_reader_page *slot;
-static int ends[2], bells[2]; /* [0] the sender's, [1] the receiver's */
+static int ends[2], doorbells[2]; /* [0] the sender's, [1] the receiver's */
 static struct entry_base last;
 static uint8_t body[ENTRY_BYTES_MOST];
 static uint64_t rung;
@@ -89,7 +89,7 @@ static void relax(void)
 #endif
 }
 
-/* --- bells and sockets -------------------------------------------------------------------------------------------- */
+/* --- doorbells and sockets ---------------------------------------------------------------------------------------- */
 
 static void until_readable(int fd)
 {
@@ -97,12 +97,12 @@ static void until_readable(int fd)
     while (poll(&pollfd, 1, -1) < 0 && errno == EINTR) continue;
 }
 
-static void bell_ring(int fd)
+static void doorbell_ring(int fd)
 {
     (void)send(fd, "", 1, MSG_DONTWAIT);
 }
 
-static void bell_wait(int fd)
+static void doorbell_wait(int fd)
 {
     char byte;
     until_readable(fd);
@@ -211,7 +211,7 @@ static void entry_send(uint32_t commands)
     ring_publish(ring, &header);
     ring_commit(ring, header.index);
     ring_release(ring, header.index);
-    if (path->sleeps && ring_sleeps_look(&slot_seen->sleeps, &rung)) bell_ring(bells[0]);
+    if (path->sleeps && ring_sleeps_look(&slot_seen->sleeps, &rung)) doorbell_ring(doorbells[0]);
 }
 
 /* --- the receiver: a process of its own --------------------------------------------------------------------------- */
@@ -232,7 +232,7 @@ static void receive_from_ring(struct ring_reader *reader)
                 continue;
             }
             ring_sleeps_store(&slot->sleeps, true);
-            if (!ring_reader_moved(reader, &view)) bell_wait(bells[1]);
+            if (!ring_reader_moved(reader, &view)) doorbell_wait(doorbells[1]);
             ring_sleeps_store(&slot->sleeps, false);
             continue;
         }
@@ -244,7 +244,8 @@ static void receive_from_ring(struct ring_reader *reader)
         ring_word_store(&slot->position, entries.end);
         const struct ring_ack ack = {.epoch = view.epoch, .durable = entries.last, .validated = entries.last};
         ring_ack_store(slot, &ack);
-        if (path->sleeps && ring_sleeps_look(ring_reader_writer_sleeps(reader), &rung_by_us)) bell_ring(bells[1]);
+        if (path->sleeps && ring_sleeps_look(ring_reader_writer_sleeps(reader), &rung_by_us))
+            doorbell_ring(doorbells[1]);
         atomic_store_explicit(&shared->received, commands, memory_order_release);
     }
 }
@@ -280,7 +281,7 @@ static pid_t receiver_start(bool acks)
     *shared = (struct shared){0};
     last = (struct entry_base){.next_position = 1};
     rung = 0;
-    lk_assert(socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, bells) == 0);
+    lk_assert(socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, doorbells) == 0);
     if (path->medium == RING) {
         const struct ring_options options = {.bytes = RING_BYTES, .entry_bytes_max = ENTRY_BYTES_MOST};
         int fd, rc = ring_open(&options, &ring);
@@ -315,11 +316,11 @@ static void receiver_end(pid_t pid)
 {
     int status;
     atomic_store(&shared->stop, true);
-    bell_ring(bells[0]);
+    doorbell_ring(doorbells[0]);
     if (path->medium != RING) send_all(ends[0], body, 1);
     lk_assert(waitpid(pid, &status, 0) == pid && WIFEXITED(status) && WEXITSTATUS(status) == 0);
     for (int i = 0; i < 2; i++) {
-        close(bells[i]);
+        close(doorbells[i]);
         if (path->medium != RING) close(ends[i]);
     }
     if (path->medium != RING) return;
@@ -349,7 +350,7 @@ static void ack_wait(void)
             continue;
         }
         ring_sleeps(ring, true);
-        if (!ring_acked()) bell_wait(bells[0]);
+        if (!ring_acked()) doorbell_wait(doorbells[0]);
         ring_sleeps(ring, false);
     }
 }

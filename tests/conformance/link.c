@@ -201,7 +201,7 @@ START_TEST(who_dials_is_granted_memory_that_both_see)
 }
 END_TEST
 
-START_TEST(bells_go_both_ways_and_wake)
+START_TEST(doorbells_go_both_ways_and_wake)
 {
     connect_sides();
     turns(3);
@@ -210,7 +210,7 @@ START_TEST(bells_go_both_ways_and_wake)
         for (unsigned again = 0; again < 3; again++) {
             unsigned before = to->wakes;
             from->in_call = true;
-            from->link->ops->bell(from->link, from->connection);
+            from->link->ops->doorbell(from->link, from->connection);
             from->in_call = false;
             ck_assert(turn_until(&to->wakes, before + 1));
         }
@@ -219,12 +219,12 @@ START_TEST(bells_go_both_ways_and_wake)
 }
 END_TEST
 
-START_TEST(many_bells_at_once_are_as_good_as_one)
+START_TEST(many_doorbells_at_once_are_as_good_as_one)
 {
     connect_sides();
     turns(3);
     unsigned before = sides[1].wakes;
-    for (unsigned i = 0; i < 50; i++) sides[0].link->ops->bell(sides[0].link, sides[0].connection);
+    for (unsigned i = 0; i < 50; i++) sides[0].link->ops->doorbell(sides[0].link, sides[0].connection);
     ck_assert(turn_until(&sides[1].wakes, before + 1));
     turns(3);
     ck_assert_uint_eq(sides[1].ended, 0);
@@ -393,8 +393,8 @@ void conformance_link_add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, who_dials_is_granted_memory_that_both_see);
-    tcase_add_test(tests, bells_go_both_ways_and_wake);
-    tcase_add_test(tests, many_bells_at_once_are_as_good_as_one);
+    tcase_add_test(tests, doorbells_go_both_ways_and_wake);
+    tcase_add_test(tests, many_doorbells_at_once_are_as_good_as_one);
     tcase_add_test(tests, a_refusal_is_told_with_its_reason_and_is_no_connection);
     tcase_add_test(tests, nobody_there_is_known_at_once);
     tcase_add_test(tests, a_name_that_somebody_has_is_an_answer_and_free_when_he_is_gone);

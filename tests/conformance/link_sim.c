@@ -170,7 +170,7 @@ START_TEST(however_a_handshake_breaks_no_side_is_left_with_half_of_it)
 }
 END_TEST
 
-START_TEST(a_bell_waits_for_a_paused_process)
+START_TEST(a_doorbell_waits_for_a_paused_process)
 {
     unsigned connection;
     faults_begin(1, &(struct sim_link_faults){.delay_ns_max = TURN_NS});
@@ -178,13 +178,13 @@ START_TEST(a_bell_waits_for_a_paused_process)
     turns(10);
     ck_assert_uint_eq(seen[0].granted, 1);
     unsigned before = seen[1].wakes;
-    for (unsigned i = 0; i < 5; i++) two[0]->ops->bell(two[0], connection);
+    for (unsigned i = 0; i < 5; i++) two[0]->ops->doorbell(two[0], connection);
     now_ns += 1000 * (uint64_t)TURN_NS;
     sim_link_work(links_now, 0);
     ck_assert_uint_eq(seen[1].wakes, before);
     ck_assert_uint_le(sim_link_first_ns(links_now, 1), now_ns);
     sim_link_work(links_now, 1);
-    ck_assert_uint_eq(seen[1].wakes, before + 1); /* five bells cause one wake-up */
+    ck_assert_uint_eq(seen[1].wakes, before + 1); /* five doorbells cause one wake-up */
     ck_assert_uint_eq(sim_link_first_ns(links_now, 1), UINT64_MAX);
     faults_end();
 }
@@ -226,7 +226,7 @@ END_TEST
 static void add_faults(TCase *tests)
 {
     tcase_add_test(tests, however_a_handshake_breaks_no_side_is_left_with_half_of_it);
-    tcase_add_test(tests, a_bell_waits_for_a_paused_process);
+    tcase_add_test(tests, a_doorbell_waits_for_a_paused_process);
     tcase_add_test(tests, memory_that_is_taken_away_ends_connections_and_can_be_given_back);
     tcase_add_test(tests, who_lives_on_another_host_is_not_found);
 }

@@ -329,7 +329,7 @@ static void read_letters(const char *letters, struct raft_configuration *ret)
 /* ---- the world around the core ---- */
 
 static uint64_t member_entries_batch(void *context, raft_index first, raft_index last, uint64_t budget,
-                                    raft_index *ret_last)
+                                     raft_index *ret_last)
 {
     (void)context;
     lk_assert(first <= last && last <= member.last);

@@ -13,7 +13,7 @@ ring_exe = executable('ring', 'ring.c', 'steps.c', files('../../storage/ring.c',
   c_args: '-DRING_STEPPED', dependencies: [dep_proto, dep_entries, dep_one_thread])
 test('ring_short', ring_exe, args: '--short', suite: 'explore', timeout: 120)
 # The search must find planted bugs: sleeping without a second look, and checking for sleepers too early.
-foreach plant : ['bell-before-publish', 'flag-after-look']
+foreach plant : ['doorbell-before-publish', 'flag-after-look']
   test('ring_finds_' + plant, ring_exe, args: ['--short', '--run', 'sleep', '--plant', plant], suite: 'explore', should_fail: true, timeout: 60)
 endforeach
 

@@ -47,8 +47,8 @@ enum size { SHORT, NORMAL, FULL, SIZES };
 /* Shared words of this test that are no part of the protocol. */
 static struct ghost {
     ring_word acked[READERS]
-                   [EPOCHS_MAX]; /* the highest index that a reader has acked, or is going to ack, under an epoch */
-    ring_word bell[1 + READERS]; /* the node's and the readers' sockets; not 0: a wake-up has arrived */
+                   [EPOCHS_MAX];     /* the highest index that a reader has acked, or is going to ack, under an epoch */
+    ring_word doorbell[1 + READERS]; /* the node's and the readers' sockets; not 0: a wake-up has arrived */
 } ghost;
 
 /* The log under one epoch. */
@@ -424,9 +424,9 @@ static void count_two(void)
 /* S7, as in node and follower: each process sleeps when it has nothing to do, and wakes up when the other publishes. */
 static uint64_t rung_by_node, rung_by_reader;
 
-static void node_bell(unsigned i)
+static void node_doorbell(unsigned i)
 {
-    if (ring_sleeps_look(&slots_seen[i]->sleeps, &rung_by_node)) ring_word_store(&ghost.bell[1 + i], 1);
+    if (ring_sleeps_look(&slots_seen[i]->sleeps, &rung_by_node)) ring_word_store(&ghost.doorbell[1 + i], 1);
 }
 
 static const struct ring_segment *node_segment(void)
@@ -438,19 +438,19 @@ static void publish_and_wait_for_acks(void)
 {
     raft_index wanted = now->looks[size];
     for (raft_index i = 1; i <= wanted; i++) {
-        if (is_planted("bell-before-publish")) node_bell(0);
+        if (is_planted("doorbell-before-publish")) node_doorbell(0);
         writer_publish(1);
-        if (!is_planted("bell-before-publish")) node_bell(0);
+        if (!is_planted("doorbell-before-publish")) node_doorbell(0);
         for (;;) {
             steps_merge(i | ring_word_own(&node_segment()->sleeps) << 8 | rung_by_node << 16);
             if (count_ack(0) >= i || rehearses) break;
             if (is_planted("flag-after-look")) {
                 bool moved = count_ack(0) >= i;
                 ring_sleeps(ring, true);
-                if (!moved) steps_wait(&ghost.bell[0]);
+                if (!moved) steps_wait(&ghost.doorbell[0]);
             } else {
                 ring_sleeps(ring, true);
-                if (count_ack(0) < i) steps_wait(&ghost.bell[0]);
+                if (count_ack(0) < i) steps_wait(&ghost.doorbell[0]);
             }
             ring_sleeps(ring, false);
         }
@@ -471,11 +471,11 @@ static void follow_and_sleep(void)
         if (view.last_index >= next) {
             (void)copy_some(&view, &next, true);
             if (ring_sleeps_look(ring_reader_writer_sleeps(reader), &rung_by_reader))
-                ring_word_store(&ghost.bell[0], 1);
+                ring_word_store(&ghost.doorbell[0], 1);
             continue;
         }
         ring_sleeps_store(&slots[self]->sleeps, true);
-        if (!ring_reader_moved(reader, &view)) steps_wait(&ghost.bell[1 + self]);
+        if (!ring_reader_moved(reader, &view)) steps_wait(&ghost.doorbell[1 + self]);
         ring_sleeps_store(&slots[self]->sleeps, false);
     }
 }
@@ -563,8 +563,9 @@ static void word_name(uint32_t word, char *to, size_t capacity)
                  in_slot < 7 ? of_slot[in_slot] : "nothing");
     } else {
         uint32_t in_ghost = word - WORDS_GHOST;
-        bool bell = in_ghost >= READERS * EPOCHS_MAX;
-        snprintf(to, capacity, "(%s %u)", bell ? "bell" : "acked", bell ? in_ghost - READERS * EPOCHS_MAX : in_ghost);
+        bool doorbell = in_ghost >= READERS * EPOCHS_MAX;
+        snprintf(to, capacity, "(%s %u)", doorbell ? "doorbell" : "acked",
+                 doorbell ? in_ghost - READERS * EPOCHS_MAX : in_ghost);
     }
 }
 
@@ -674,7 +675,7 @@ int main(int argc, char **argv)
             plant = argv[++i];
         } else {
             fprintf(stderr,
-                    "usage: ring [--short|--full] [--run CASE] [--plant bell-before-publish|flag-after-look]\n");
+                    "usage: ring [--short|--full] [--run CASE] [--plant doorbell-before-publish|flag-after-look]\n");
             return 2;
         }
     }

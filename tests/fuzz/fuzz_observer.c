@@ -147,7 +147,7 @@ static int door_dial(struct local_link *link, const struct local_handshake *hand
     lk_unreachable(); /* the node has no peers */
 }
 
-static bool door_bell(struct local_link *link, unsigned connection)
+static bool door_doorbell(struct local_link *link, unsigned connection)
 {
     (void)link;
     lk_assert(connection < LOCAL_CONNECTIONS_MAX && visitors[connection].there);
@@ -182,7 +182,7 @@ static const struct local_link_ops door_ops = {
     .attach = door_attach,
     .listen = door_listen,
     .dial = door_dial,
-    .bell = door_bell,
+    .doorbell = door_doorbell,
     .send = door_send,
     .end = door_end,
     .now_ns = door_now_ns,

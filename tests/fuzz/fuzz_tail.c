@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_tail.c - plays a possibly hostile node against the real tail (client/tail.c), over a real socket and ring. The
- * node sends replies with and without memory, answers from a log, bells, hang-ups and garbage. The input drives the
+ * node sends replies with and without memory, answers from a log, doorbells, hang-ups and garbage. The input drives the
  * tail's clock, so runs are repeatable.
  * The tail must always return commands at consecutive positions. Unless an entry was forged with valid checksums, these
  * must be committed commands of the log. */
@@ -343,7 +343,7 @@ static void step(struct input *input)
     case 4:
     case 5: commit(input_byte(input)); break;
     case 6: store(); break;
-    case 7: say(&(uint8_t){LOCAL_BELL}, 1, NULL, 0); break;
+    case 7: say(&(uint8_t){LOCAL_DOORBELL}, 1, NULL, 0); break;
     case 8: say(input->at, input->left < 100 ? input->left : 100, NULL, 0); break;
     case 9: hang_up(); break;
     case 10: now_ns += 50 * MS * input_byte(input); break;

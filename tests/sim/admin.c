@@ -157,16 +157,16 @@ static void admin_help_member(struct member *m)
     struct world *world = m->world;
     struct node *node = m->host.node;
     const struct child *child = node_machine_child(node);
-    unsigned files = 0, givers = 0;
+    unsigned files = 0, donors = 0;
     for (const struct member *other = world->members; other < world->members + world->plan.nodes; other++) {
         if (other->given_up || checks_role(world, other->i) == 0) continue;
-        givers += !world_serves(other) || !node_machine_refuses(other->host.node);
+        donors += !world_serves(other) || !node_machine_refuses(other->host.node);
         for (unsigned v = 0; v < SIM_VERSIONS; v++) files |= (unsigned)defects_file_is_intact(other, v) << v;
     }
     for (unsigned v = 0; v < SIM_VERSIONS; v++)
         if ((files >> v & 1) == 0 && !node_version_is_stored(node, &world->files[v].file.id)) admin_store(m, v);
     if (child != NULL ? node_child_fails_snapshots(node, child) || node_child_writes_slowly(node, child)
-                      : node_state_differs(node) && (givers == 0 || !node_divergence_wants_state(node))) {
+                      : node_state_differs(node) && (donors == 0 || !node_divergence_wants_state(node))) {
         admin_restart(m);
         admin_restart_diverged(world);
     }

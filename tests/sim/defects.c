@@ -149,7 +149,7 @@ bool defects_stop_everybody(const struct world *world, log_position position)
 }
 
 /* D3: whether a member without this defect can give a state that contains the command. */
-static bool defect_has_giver(const struct world *world, const struct defect *d)
+static bool defect_has_donor(const struct world *world, const struct defect *d)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if ((d->nodes >> m->i & 1) == 0 && world_serves(m) && world->plan.snapshot_after_bytes != 0 &&
@@ -163,7 +163,7 @@ void defects_end(struct world *world)
 {
     for (struct defect *d = world->defects; d < world->defects + SIM_DEFECTS_MAX; d++) {
         bool lasts =
-            d->until_ns == SIM_NEVER && !d->awaits_command && (d->nodes == EVERY || defect_has_giver(world, d));
+            d->until_ns == SIM_NEVER && !d->awaits_command && (d->nodes == EVERY || defect_has_donor(world, d));
         if (!lasts) d->until_ns = 0;
     }
 }

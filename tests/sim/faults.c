@@ -51,8 +51,8 @@ void faults_begin(struct world *world)
                                                             .delay_ns_max = plan->delay_ns_max,
                                                             .loss_per_1000 = plan->loss_per_1000,
                                                             .duplicate_per_1000 = plan->duplicate_per_1000});
-    sim_links_faults_set(world->links, &(struct sim_link_faults){.delay_ns_min = plan->bell_ns_min,
-                                                                 .delay_ns_max = plan->bell_ns_max,
+    sim_links_faults_set(world->links, &(struct sim_link_faults){.delay_ns_min = plan->doorbell_ns_min,
+                                                                 .delay_ns_max = plan->doorbell_ns_max,
                                                                  .refused_per_1000 = plan->refused_per_1000,
                                                                  .late_per_1000 = plan->late_per_1000,
                                                                  .hang_up_per_1000 = plan->broken_per_1000});
@@ -376,8 +376,8 @@ void faults_end(struct world *world)
     for (unsigned kind = 0; kind < FAULTS; kind++) world->fault_due_ns[kind] = SIM_NEVER;
     sim_net_faults_set(
         world->net, &(struct sim_net_faults){.delay_ns_min = plan->delay_ns_min, .delay_ns_max = plan->delay_ns_max});
-    sim_links_faults_set(
-        world->links, &(struct sim_link_faults){.delay_ns_min = plan->bell_ns_min, .delay_ns_max = plan->bell_ns_max});
+    sim_links_faults_set(world->links, &(struct sim_link_faults){.delay_ns_min = plan->doorbell_ns_min,
+                                                                 .delay_ns_max = plan->doorbell_ns_max});
     bool all_bootstrapped = true;
     rot_end(world);
     if (world->survivor.m != NULL) mend(world, world->survivor.m); /* `recover` needs space */

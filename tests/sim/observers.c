@@ -278,7 +278,7 @@ static void follow(struct observer *o)
         move = tail_reader_told(&o->reader, o->packet, o->packet_bytes, &question);
         o->packet_bytes = 0;
         world->memory.observers_told++;
-    } else { /* a bell came before the answer */
+    } else { /* a doorbell came before the answer */
         o->due_ns = SIM_NEVER;
         return;
     }
@@ -295,7 +295,7 @@ static void follow(struct observer *o)
         (void)o->link->ops->send(o->link, o->connection, bytes, sizeof bytes); /* on failure, a hang-up follows */
         o->due_ns = SIM_NEVER;
     }
-    if (move == TAIL_NOTHING && tail_reader_sleep(&o->reader)) o->due_ns = SIM_NEVER; /* S7: sleep until a bell */
+    if (move == TAIL_NOTHING && tail_reader_sleep(&o->reader)) o->due_ns = SIM_NEVER; /* S7: sleep until a doorbell */
 }
 
 static void step(struct observer *o)

@@ -158,8 +158,8 @@ static void plan_hosts(struct sim_plan *plan, struct random *r)
     uint64_t pick = random_below(r, 100);
     plan->shares_memory = pick >= 33 && plan->nodes > 1;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++) plan->host[i] = pick < 75 ? 0 : (uint8_t)random_below(r, 2);
-    plan->bell_ns_min = spread(r, 1 * SIM_US, 100 * SIM_US);
-    plan->bell_ns_max = plan->bell_ns_min + spread(r, 10 * SIM_US, plan->election_timeout_ns / 8);
+    plan->doorbell_ns_min = spread(r, 1 * SIM_US, 100 * SIM_US);
+    plan->doorbell_ns_max = plan->doorbell_ns_min + spread(r, 10 * SIM_US, plan->election_timeout_ns / 8);
     plan->refused_per_1000 = random_chance(r, 1, 2) ? (uint32_t)spread(r, 10, 500) : 0;
     plan->late_per_1000 = random_chance(r, 1, 2) ? (uint32_t)spread(r, 10, 500) : 0;
     plan->broken_per_1000 = random_chance(r, 1, 2) ? (uint32_t)spread(r, 10, 300) : 0;
@@ -301,8 +301,8 @@ void plan_print(const struct sim_plan *plan, FILE *to)
     if (plan->shares_memory) {
         fprintf(to, " hosts=");
         for (unsigned i = 0; i < plan->nodes; i++) fputc('a' + plan->host[i], to);
-        fprintf(to, " bell<=%" PRIu64 "us refused=%u/1000 late=%u/1000 broken=%u/1000", plan->bell_ns_max / SIM_US,
-                plan->refused_per_1000, plan->late_per_1000, plan->broken_per_1000);
+        fprintf(to, " doorbell<=%" PRIu64 "us refused=%u/1000 late=%u/1000 broken=%u/1000",
+                plan->doorbell_ns_max / SIM_US, plan->refused_per_1000, plan->late_per_1000, plan->broken_per_1000);
         if (plan->observers > 0)
             fprintf(to, " observers=%u look<=%" PRIu64 "us", plan->observers, plan->observer_ns_max / SIM_US);
     }

@@ -97,7 +97,7 @@ struct sim_plan {
     uint8_t host[SIM_NODES_MAX];
     unsigned observers;                                        /* processes that follow committed commands */
     uint64_t observer_ns_max;                                  /* between two looks of an observer */
-    uint64_t bell_ns_min, bell_ns_max;                         /* until a bell wakes a sleeping process */
+    uint64_t doorbell_ns_min, doorbell_ns_max;                 /* until a doorbell wakes a sleeping process */
     uint32_t refused_per_1000, late_per_1000, broken_per_1000; /* of dials and handshakes on a host */
     /* The life of the machine. */
     bool troubles_machine; /* false: the faults from FAULT_CALL on, and the fields below, are zero */

@@ -117,8 +117,8 @@ static void run_bootstrap(struct world *world)
     const struct sim_plan *plan = &world->plan;
     sim_net_faults_set(
         world->net, &(struct sim_net_faults){.delay_ns_min = plan->delay_ns_min, .delay_ns_max = plan->delay_ns_max});
-    sim_links_faults_set(
-        world->links, &(struct sim_link_faults){.delay_ns_min = plan->bell_ns_min, .delay_ns_max = plan->bell_ns_max});
+    sim_links_faults_set(world->links, &(struct sim_link_faults){.delay_ns_min = plan->doorbell_ns_min,
+                                                                 .delay_ns_max = plan->doorbell_ns_max});
     if (plan->faults_from_bootstrap) return;
     while (!bootstrapped(world) && world_step(world, end_ns)) {
     }

@@ -478,7 +478,8 @@ static void choose_mood(struct exerciser *l)
     } moods[] = {
         {2, 2, 2, 1, 2, 2, 1, 4, 1, 0, 900},   /* a bit of everything */
         {1, 1, 0, 1, 1, 4, 1, 12, 0, 0, 6000}, /* nothing is committed: the ring fills */
-        {8, 1, 0, 1, 2, 8, 1, 2, 0, 1, 6000},  /* terms and votes, no commits: the checkpoint cannot move, so the journal relocates entries */
+        {8, 1, 0, 1, 2, 8, 1, 2, 0, 1,
+         6000}, /* terms and votes, no commits: the checkpoint cannot move, so the journal relocates entries */
         {1, 4, 4, 0, 4, 1, 0, 8, 2, 0,
          300}, /* large frames: a truncation shares a frame with the entries that it removes */
         {1, 1, 6, 0, 6, 6, 1, 12, 2, 0, 9000}, /* heavy load, which causes laps */

@@ -12,7 +12,7 @@
 
 enum { PACKETS_WAITING_MAX = 8, MS = 1000000, LATE_MS_MAX = 3000 };
 
-enum news_kind { NEWS_HANDSHAKE, NEWS_GRANTED, NEWS_REFUSED, NEWS_NO_ANSWER, NEWS_BELL, NEWS_PACKET, NEWS_ENDED };
+enum news_kind { NEWS_HANDSHAKE, NEWS_GRANTED, NEWS_REFUSED, NEWS_NO_ANSWER, NEWS_DOORBELL, NEWS_PACKET, NEWS_ENDED };
 
 /* One side of a connection: DIALLED, LISTENED. */
 struct side {
@@ -20,7 +20,7 @@ struct side {
     unsigned number;
     bool there;         /* the owner holds this side, or will be told that the connection ended */
     bool granted;       /* the handshake was accepted, and this side knows that */
-    bool bell;          /* a bell is in flight */
+    bool doorbell;      /* a doorbell is in flight */
     bool end_announced; /* NEWS_ENDED is in flight */
     uint64_t last_ns;   /* the next event is due no earlier than this */
     uint32_t packets;   /* the number of packets in flight */
@@ -306,8 +306,8 @@ static void news_came(struct news *news)
         side_end(wire, LISTENED, "it closed the connection");
         ended(side, "it does not answer");
         break;
-    case NEWS_BELL:
-        side->bell = false;
+    case NEWS_DOORBELL:
+        side->doorbell = false;
         end->owner.wake(end->owner.context);
         break;
     case NEWS_PACKET:
@@ -418,15 +418,16 @@ static int op_dial(struct local_link *link, const struct local_handshake *handsh
     return 0;
 }
 
-static bool op_bell(struct local_link *link, unsigned connection)
+static bool op_doorbell(struct local_link *link, unsigned connection)
 {
     unsigned which;
     struct side *side = side_of(end_of(link), connection);
     struct wire *wire = wire_of(side, &which);
     struct side *to = &wire->sides[1 - which];
-    if (side->end->mute || !to->there || to->end_announced || to->bell) return true; /* one bell in flight is enough */
-    to->bell = true;
-    news_send(news_new(wire, 1 - which, NEWS_BELL, NULL, 0));
+    if (side->end->mute || !to->there || to->end_announced || to->doorbell)
+        return true; /* one doorbell in flight is enough */
+    to->doorbell = true;
+    news_send(news_new(wire, 1 - which, NEWS_DOORBELL, NULL, 0));
     return true;
 }
 
@@ -487,7 +488,7 @@ static const struct local_link_ops ops = {
     .attach = op_attach,
     .listen = op_listen,
     .dial = op_dial,
-    .bell = op_bell,
+    .doorbell = op_doorbell,
     .send = op_send,
     .end = op_end,
     .now_ns = op_now_ns,

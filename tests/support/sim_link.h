@@ -3,7 +3,7 @@
  * refusals and hang-ups. One thread.
  * The shared memory is real: all simulated processes live in one process and see each other's writes at once. The
  * caller decides which process works when. Every other event waits in its receiver's queue until the event is due and
- * the receiver works. A bell (a wake-up) is delayed, but never lost while its connection lives. No address or
+ * the receiver works. A doorbell (a wake-up) is delayed, but never lost while its connection lives. No address or
  * descriptor number decides anything. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_SIM_LINK_H
 #define LOCKSTEP_TESTS_SUPPORT_SIM_LINK_H
@@ -19,7 +19,7 @@ enum { SIM_LINK_HANDSHAKE_MS = 2000 /* how long a dialler waits for an answer */
 struct sim_links;
 
 struct sim_link_faults {
-    uint64_t delay_ns_min, delay_ns_max; /* of a bell, a packet, a step of a handshake, the news of a hang-up */
+    uint64_t delay_ns_min, delay_ns_max; /* of a doorbell, a packet, a step of a handshake, the news of a hang-up */
     uint32_t refused_per_1000;           /* a dial finds no listener, or the name seems to be taken */
     uint32_t late_per_1000;              /* a step of a handshake takes up to three seconds */
     uint32_t hang_up_per_1000;           /* a connection ends between two steps of its handshake */

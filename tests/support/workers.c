@@ -11,7 +11,7 @@ enum { SLEEP_NS_MAX = 50000000 };
 struct worker {
     pthread_t thread;
     pthread_mutex_t lock;
-    pthread_cond_t bell;
+    pthread_cond_t doorbell;
     bool woken;
     uint64_t (*work)(struct storage *storage, uint64_t now_ns);
 };
@@ -33,7 +33,7 @@ void workers_wake(void *context, enum storage_part part)
     struct worker *worker = &workers[part];
     pthread_mutex_lock(&worker->lock);
     worker->woken = true;
-    pthread_cond_signal(&worker->bell);
+    pthread_cond_signal(&worker->doorbell);
     pthread_mutex_unlock(&worker->lock);
 }
 
@@ -46,7 +46,7 @@ static void sleep_for(struct worker *worker, uint64_t ns)
     until.tv_sec += (time_t)(nsec / 1000000000u);
     until.tv_nsec = (long)(nsec % 1000000000u);
     pthread_mutex_lock(&worker->lock);
-    while (!worker->woken && pthread_cond_timedwait(&worker->bell, &worker->lock, &until) == 0) {
+    while (!worker->woken && pthread_cond_timedwait(&worker->doorbell, &worker->lock, &until) == 0) {
     }
     worker->woken = false;
     pthread_mutex_unlock(&worker->lock);
@@ -71,7 +71,7 @@ void workers_prepare(void)
 {
     for (int i = 0; i < 3; i++) {
         pthread_mutex_init(&workers[i].lock, NULL);
-        pthread_cond_init(&workers[i].bell, NULL);
+        pthread_cond_init(&workers[i].doorbell, NULL);
     }
     workers[STORAGE_JOURNAL].work = storage_journal_work;
     workers[STORAGE_LOG].work = storage_log_work;

@@ -132,7 +132,7 @@ class WhereNot(SharedMemory):
         values = dict(line.rsplit(" ", 1) for line in metrics.splitlines() if not line.startswith("#"))
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n1"}'], "1")
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n3"}'], "0")
-        self.assertGreater(int(values['lockstep_peer_bells_total{peer="n1"}']), 0)
+        self.assertGreater(int(values['lockstep_peer_doorbells_total{peer="n1"}']), 0)
         self.assertEqual(int(values["lockstep_ring_size_bytes"]), cluster.ring)
         for holder in ("journal", "log", "peers"):
             self.assertIn(f'lockstep_ring_held_bytes{{by="{holder}"}}', values)

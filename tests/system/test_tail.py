@@ -146,8 +146,8 @@ class Following(TailCase):
         self.assertGreater(metrics["lockstep_observer_entries_total"], 0)
         self.assertGreater(metrics["lockstep_observer_lapped_total"], 0)
         self.assertIn("lockstep_observer_lag_bytes", metrics)
-        self.assertIn("lockstep_observer_bells_spared_total", metrics)
-        until(lambda: node.write(b"put bell 1") and self.metrics(node)["lockstep_observer_bells_total"] > 0, settings.timeout(20),
+        self.assertIn("lockstep_observer_doorbells_spared_total", metrics)
+        until(lambda: node.write(b"put doorbell 1") and self.metrics(node)["lockstep_observer_doorbells_total"] > 0, settings.timeout(20),
               "it was rung")
         tail.reaches(node.status_now().applied_position)
         tail.end()
@@ -302,7 +302,7 @@ class NoEffect(TailCase):
             self.assertLess(time.monotonic(), end, "a flood ends the connection")
 
     def deaf(self, status):
-        """An observer keeps claiming to sleep and sends questions, but reads neither bells nor answers. At worst the
+        """An observer keeps claiming to sleep and sends questions, but reads neither doorbells nor answers. At worst the
         observer may lose its own connection."""
         s, ring, slot = self.greet(status)
         with self.assertRaises((PermissionError, OSError, ValueError)):

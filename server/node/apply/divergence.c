@@ -17,13 +17,13 @@
 #include "server/node/apply/snapshots.h"
 
 #define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* D4 */
-#define DIVERGENCE_GIVER_NS (5000 * NODE_MS)        /* D5 */
+#define DIVERGENCE_DONOR_NS (5000 * NODE_MS)        /* D5 */
 enum { EVIDENCE_FOLDERS_MAX = 3 };
 
 struct node_divergence {
     raft_index index;
     uint64_t repaired_ns; /* when the last divergence ended; 0 = there was none */
-    uint64_t giver_ns;    /* when a member may last have had the state that this replica needs */
+    uint64_t donor_ns;    /* when a member may last have had the state that this replica needs */
     bool stays;           /* D4 */
     _Atomic bool kept;    /* the thread "snapshots" has finished with the evidence */
     /* For the thread "snapshots". These two change once an hour at most. */
@@ -46,7 +46,7 @@ void node_divergence_begin(struct node *node, raft_index index, const char *name
 {
     struct node_divergence *d = node->divergence;
     d->index = index;
-    d->giver_ns = node->now_ns;
+    d->donor_ns = node->now_ns;
     d->stays = d->repaired_ns != 0 && node->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
     if (!d->stays) {
         d->kept = false;
@@ -148,9 +148,9 @@ static void divergence_turn(struct node *node)
     if (child != NULL) node_machine_end(node);
     if (node_replay_differs(node) == 0 || node->leader == 0 ||
         node_member_past(node, (struct log_point){d->index, 0}, false) != 0)
-        d->giver_ns = node->now_ns;
+        d->donor_ns = node->now_ns;
     bool is_lost =
-        node->now_ns - d->giver_ns > DIVERGENCE_GIVER_NS; /* D5: waiting would not bring the old state back */
+        node->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS; /* D5: waiting would not bring the old state back */
     if (is_lost) d->stays = false;
     /* Without snapshots there is no state to take over, so the machine applies the whole log again. */
     if (is_lost || !node_machine_can_snapshot(node) || node->options.snapshot_after_bytes == 0)

@@ -7,9 +7,9 @@
  * - A follower that lags behind the leader's log fetches from the leader. If the core agrees, one transaction replaces
  *   the log, and ring, core and machine continue after the snapshot. This reason comes first.
  * - D3: a replica that is halted or differs fetches from a healthy member. Its log stays.
- * - Until PLACE the node works as if no snapshot had come. A snapshot is placed only after its giver has confirmed the
+ * - Until PLACE the node works as if no snapshot had come. A snapshot is placed only after its donor has confirmed the
  *   stored checksum, and a machine has read it completely with the right hash.
- * - The node goes on asking during RESTORE, so that the giver keeps the log after the snapshot (T63). */
+ * - The node goes on asking during RESTORE, so that the donor keeps the log after the snapshot (T63). */
 #include "server/node/apply/install.h"
 
 #include <inttypes.h>
@@ -35,7 +35,7 @@ struct node_install {
     struct raft_message announced; /* the newest InstallSnapshot */
     enum install_step step;
     bool for_log; /* the snapshot is the leader's, and is to replace the log */
-    raft_member giver;
+    raft_member donor;
     raft_index needed;                /* the snapshot must contain this entry */
     struct storage_snapshot snapshot; /* that the newest chunk belongs to */
     uint64_t chunk_ns;                /* when that chunk came; for D3 also when FETCH began */
@@ -191,7 +191,7 @@ static void install_placed(struct node *node, const struct storage_status *statu
         return;
     } else {
         node_log(node, NODE_LOG_INFO, "the state of another member is taken over: member=%016" PRIx64 " index=%" PRIu64,
-                 in->giver, in->snapshot.base.index);
+                 in->donor, in->snapshot.base.index);
         node->counters.state_transfers++;
     }
     node_machine_adopt(node, &in->child);
@@ -203,8 +203,8 @@ static void install_begin(struct node *node, bool for_log, raft_index needed)
 {
     struct node_install *in = node->install;
     if (in->pause_ns != 0 && node->now_ns - in->failed_ns < (for_log ? INSTALL_PAUSE_NS : in->pause_ns)) return;
-    in->giver = for_log ? in->announced.from : node_member_past(node, (struct log_point){needed, 0}, false);
-    if (in->giver == 0) return;
+    in->donor = for_log ? in->announced.from : node_member_past(node, (struct log_point){needed, 0}, false);
+    if (in->donor == 0) return;
     in->step = INSTALL_FETCH;
     in->chunk_ns = for_log ? 0 : node->now_ns;
     in->for_log = for_log;
@@ -217,7 +217,7 @@ static bool install_is_useful(const struct node *node, bool for_log, raft_index 
     const struct node_install *in = node->install;
     if (needed == 0 || for_log != in->for_log) return false;
     if (in->step == INSTALL_RESTORE) return needed <= (for_log ? in->snapshot.base.index : in->needed);
-    if (for_log) return needed == in->needed && in->giver == in->announced.from;
+    if (for_log) return needed == in->needed && in->donor == in->announced.from;
     return needed <= in->needed && node->now_ns - in->chunk_ns <= INSTALL_SILENCE_NS;
 }
 
@@ -240,7 +240,7 @@ static void install_turn(struct node *node)
         install_cancel(node, needed == 0 && !install_log_lags(node));
     if (in->step == INSTALL_IDLE && needed != 0) install_begin(node, for_log, needed);
     if (in->step != INSTALL_IDLE)
-        node_fetch_snapshot(node, &held, in->needed, for_log ? in->announced.from : in->giver);
+        node_fetch_snapshot(node, &held, in->needed, for_log ? in->announced.from : in->donor);
     if (in->step == INSTALL_RESTORE) install_restore(node, &status);
 }
 

@@ -39,7 +39,7 @@ static uint64_t storage_clock_ns(void *context)
 }
 
 static uint64_t batch_from_ring(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
-                               raft_index *ret_last)
+                                raft_index *ret_last)
 {
     struct node *node = context;
     return ring_batch(node->ring, first, last, budget_bytes, ret_last);

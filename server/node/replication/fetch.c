@@ -2,11 +2,11 @@
 /* fetch.c - see fetch.h.
  * Thread: loop, except the functions that read. Owns: this node's open requests, and those of the other members.
  *
- *   asker  node_fetch() ── FETCH ──> giver  queue ──> find ──> read [control] ── FETCH_REPLY ──> asker  take
+ *   requester  node_fetch() ── FETCH ──> donor  queue ──> find ──> read [control] ── FETCH_REPLY ──> requester  take
  *
- * - Any member that holds the bytes gives them; no leader is needed. The asker checks them by their checksum.
- * - The asker has one open request of each kind, and repeats it. The giver needs no memory of earlier requests.
- * - The giver reads one chunk at a time, and a member's newer request replaces its older request of that kind. So
+ * - Any member that holds the bytes gives them; no leader is needed. The requester checks them by their checksum.
+ * - The requester has one open request of each kind, and repeats it. The donor needs no memory of earlier requests.
+ * - The donor reads one chunk at a time, and a member's newer request replaces its older request of that kind. So
  *   members that ask often delay only each other. */
 #include "server/node/replication/fetch.h"
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fetch.h - the one way to get bytes from another member: by their checksum, in chunks. Thread: loop. */
+/* fetch.h - the one way to get bytes from another member, the donor: by their checksum, in chunks. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_FETCH_H
 #define LOCKSTEP_SERVER_NODE_FETCH_H
 
@@ -11,8 +11,8 @@
 /* These numbers are sent to peers. Each kind is a row of the table in fetch.c. */
 enum fetch_kind {
     FETCH_ENTRY,    /* J7: by index and header_crc, in one chunk */
-    FETCH_SNAPSHOT, /* the giver's newest snapshot, if it reaches entry `needed`. index and crc name the part that is
-                     * held; if the giver has another snapshot, it sends the first chunk of that snapshot */
+    FETCH_SNAPSHOT, /* the donor's newest snapshot, if it reaches entry `needed`. index and crc name the part that is
+                     * held; if the donor has another snapshot, it sends the first chunk of that snapshot */
     FETCH_FILE,     /* U5: a version's file, by sha256 */
     FETCH_KINDS,
 };
@@ -21,7 +21,7 @@ enum fetch_kind {
 struct fetch_request {
     uint32_t kind, crc;
     raft_index index, needed;
-    uint64_t offset; /* the asker holds so many bytes */
+    uint64_t offset; /* the requester holds so many bytes */
     struct version_id sha256;
 };
 
@@ -29,7 +29,7 @@ struct fetch_request {
 struct fetch_reply {
     struct fetch_request request;
     uint64_t offset, total_bytes;   /* of the chunk; of the whole file */
-    struct snapshot_bytes snapshot; /* the giver's snapshot; base.index 0 = it has none to give */
+    struct snapshot_bytes snapshot; /* the donor's snapshot; base.index 0 = it has none to give */
 };
 static_assert(sizeof(struct fetch_reply) == 64 + 16 + 48, "no padding on the wire");
 
@@ -37,7 +37,7 @@ struct fetch_chunk {
     unsigned peer;
     struct fetch_reply head;
     const uint8_t *bytes;
-    size_t count; /* 0 = the giver lacks the bytes, or the asker holds the giver's whole snapshot */
+    size_t count; /* 0 = the donor lacks the bytes, or the requester holds the donor's whole snapshot */
 };
 
 /* Check and copy the reply to the newest request of a kind. Returns 0; EINVAL: the reply is malformed, and is counted;

@@ -851,8 +851,8 @@ static void peers_status(const struct node *node, struct node_status *ret)
         ret->members[number].shared_memory = peer.shared_memory;
         ret->members[number].lag_bytes = peer.lag_bytes;
         ret->members[number].lapped = peer.lapped;
-        ret->members[number].bells = peer.bells;
-        ret->members[number].bells_spared = peer.bells_spared;
+        ret->members[number].doorbells = peer.doorbells;
+        ret->members[number].doorbells_spared = peer.doorbells_spared;
         if (node->peers->table[number].far_term > ret->raft.term) /* R12 */
             snprintf(ret->members[number].note, sizeof ret->members[number].note,
                      "a message in its name was refused: its term %llu is too far above this node's",

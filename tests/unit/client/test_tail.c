@@ -399,10 +399,10 @@ START_TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
     ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 0); /* there is more in the entry */
     while (lockstep_tail_next(tail, &record, 0) == 0) {
     }
-    const uint8_t bell = LOCAL_BELL;
-    ck_assert_int_eq(fds_send(node.connection, &bell, 1, NULL, 0), 0);
+    const uint8_t doorbell = LOCAL_DOORBELL;
+    ck_assert_int_eq(fds_send(node.connection, &doorbell, 1, NULL, 0), 0);
     ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
-    ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 1); /* a bell starts a 1 ms pause */
+    ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 1); /* a doorbell starts a 1 ms pause */
     ck_assert_uint_eq(ring_word_load(&node.page->sleeps) % 2, 0);
 }
 END_TEST
@@ -879,13 +879,13 @@ START_TEST(a_signal_ends_the_waiting_so_that_its_owner_may_end)
 }
 END_TEST
 
-START_TEST(packets_that_nobody_asked_for_end_it_and_bells_without_end_the_connection)
+START_TEST(packets_that_nobody_asked_for_end_it_and_doorbells_without_end_the_connection)
 {
     struct lockstep_tail_record record;
     tail_from(1);
     settle();
-    const uint8_t bell = LOCAL_BELL;
-    for (int i = 0; i < 200; i++) (void)fds_send(node.connection, &bell, 1, NULL, 0);
+    const uint8_t doorbell = LOCAL_DOORBELL;
+    for (int i = 0; i < 200; i++) (void)fds_send(node.connection, &doorbell, 1, NULL, 0);
     settle();
     ck_assert(!status().attached || status().restarts > 0);
     hang_up();
@@ -1015,7 +1015,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, answers_that_fit_no_question_end_it);
     tcase_add_test(tests, an_entry_that_the_node_has_otherwise_than_it_was_begun_ends_it);
     tcase_add_test(tests, a_signal_ends_the_waiting_so_that_its_owner_may_end);
-    tcase_add_test(tests, packets_that_nobody_asked_for_end_it_and_bells_without_end_the_connection);
+    tcase_add_test(tests, packets_that_nobody_asked_for_end_it_and_doorbells_without_end_the_connection);
     tcase_add_test(tests, the_first_entry_has_to_be_the_one_that_was_looked_for);
     tcase_add_test(tests, a_ring_of_garbage_leads_nowhere);
 }

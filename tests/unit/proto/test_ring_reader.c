@@ -570,7 +570,7 @@ START_TEST(readers_page_is_sealed)
 }
 END_TEST
 
-START_TEST(bell_is_rung_once_for_each_sleep) /* S7 */
+START_TEST(doorbell_is_rung_once_for_each_sleep) /* S7 */
 {
     const ring_word *sleeps = ring_reader_writer_sleeps(reader);
     uint64_t rung = 0;
@@ -608,7 +608,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, longest_copy_stays_within_the_ring_and_the_buffer);
     tcase_add_test(tests, ack_counts_under_its_epoch_alone);
     tcase_add_test(tests, readers_page_is_sealed);
-    tcase_add_test(tests, bell_is_rung_once_for_each_sleep);
+    tcase_add_test(tests, doorbell_is_rung_once_for_each_sleep);
 }
 
 int main(void)

@@ -45,7 +45,7 @@ static struct ring *ring;
 static struct shared *shared;
 static const struct page *pages_seen[READERS];
 static struct page *pages[READERS];
-static int bells[1 + READERS][2]; /* the node's sockets, then the readers'; [0] is the sleeper's end */
+static int doorbells[1 + READERS][2]; /* the node's sockets, then the readers'; [0] is the sleeper's end */
 
 static bool broken(const char *what)
 {
@@ -54,17 +54,17 @@ static bool broken(const char *what)
     return false;
 }
 
-static void bell_ring(unsigned of)
+static void doorbell_ring(unsigned of)
 {
-    (void)send(bells[of][1], "", 1, MSG_DONTWAIT | MSG_NOSIGNAL); /* EAGAIN: a wake-up is already pending */
+    (void)send(doorbells[of][1], "", 1, MSG_DONTWAIT | MSG_NOSIGNAL); /* EAGAIN: a wake-up is already pending */
 }
 
-static void bell_wait(unsigned of)
+static void doorbell_wait(unsigned of)
 {
-    struct pollfd pollfd = {.fd = bells[of][0], .events = POLLIN};
+    struct pollfd pollfd = {.fd = doorbells[of][0], .events = POLLIN};
     char byte;
     while (poll(&pollfd, 1, -1) < 0 && errno == EINTR) continue;
-    while (recv(bells[of][0], &byte, 1, MSG_DONTWAIT) > 0) continue;
+    while (recv(doorbells[of][0], &byte, 1, MSG_DONTWAIT) > 0) continue;
 }
 
 /* --- a reader ----------------------------------------------------------------------------------------------------- */
@@ -113,7 +113,7 @@ static bool follower_ack(struct follower *f, const struct ring_view *view, raft_
     if (!view->leads) return true;
     const struct ring_ack ack = {.epoch = view->epoch, .durable = last, .validated = last, .round = view->round};
     ring_ack_store(&pages[f->self]->slot, &ack);
-    if (f->sleeps && ring_sleeps_look(ring_reader_writer_sleeps(f->reader), &f->rung)) bell_ring(0);
+    if (f->sleeps && ring_sleeps_look(ring_reader_writer_sleeps(f->reader), &f->rung)) doorbell_ring(0);
     return true;
 }
 
@@ -168,10 +168,10 @@ static void *follower_run(void *argument)
             continue;
         }
         ring_sleeps_store(&pages[f->self]->slot.sleeps, true);
-        if (!ring_reader_moved(f->reader, &view) && !atomic_load(&shared->stop)) bell_wait(1 + f->self);
+        if (!ring_reader_moved(f->reader, &view) && !atomic_load(&shared->stop)) doorbell_wait(1 + f->self);
         ring_sleeps_store(&pages[f->self]->slot.sleeps, false);
     }
-    if (atomic_load(&shared->broken) != 0) bell_ring(0);
+    if (atomic_load(&shared->broken) != 0) doorbell_ring(0);
     return NULL;
 }
 
@@ -185,10 +185,10 @@ struct node {
     uint64_t rung[READERS];
 };
 
-static void node_bells(struct node *n)
+static void node_doorbells(struct node *n)
 {
     for (unsigned i = 0; n->sleeps && i < READERS; i++) {
-        if (ring_sleeps_look(&pages_seen[i]->slot.sleeps, &n->rung[i])) bell_ring(1 + i);
+        if (ring_sleeps_look(&pages_seen[i]->slot.sleeps, &n->rung[i])) doorbell_ring(1 + i);
     }
 }
 
@@ -275,10 +275,10 @@ static void node_wait(struct node *n)
 {
     node_change(n, true, 0);
     node_publish(n, 96);
-    node_bells(n);
+    node_doorbells(n);
     while (!node_all_have_it()) {
         ring_sleeps(ring, true);
-        if (!node_all_have_it()) bell_wait(0);
+        if (!node_all_have_it()) doorbell_wait(0);
         ring_sleeps(ring, false);
     }
 }
@@ -301,7 +301,7 @@ static void open_all(void)
         close(fd);
     }
     for (unsigned i = 0; i < 1 + READERS; i++)
-        ck_assert_int_eq(socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, bells[i]), 0);
+        ck_assert_int_eq(socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, doorbells[i]), 0);
     void *at = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     ck_assert_ptr_ne(at, MAP_FAILED);
     shared = at;
@@ -315,8 +315,8 @@ static void close_all(void)
         ring_reader_page_unmap(&pages[i]->slot);
     }
     for (unsigned i = 0; i < 1 + READERS; i++) {
-        close(bells[i][0]);
-        close(bells[i][1]);
+        close(doorbells[i][0]);
+        close(doorbells[i][1]);
     }
     munmap(shared, sizeof *shared);
 }
@@ -339,7 +339,7 @@ static void follower_close(struct follower *f)
     free(f);
 }
 
-START_TEST(readers_that_sleep_and_wake_see_one_log_and_miss_no_bell) /* S1, S2, S3, S7 */
+START_TEST(readers_that_sleep_and_wake_see_one_log_and_miss_no_doorbell) /* S1, S2, S3, S7 */
 {
     struct node node = {.sleeps = true, .term = 1};
     struct follower *followers[READERS];
@@ -354,12 +354,12 @@ START_TEST(readers_that_sleep_and_wake_see_one_log_and_miss_no_bell) /* S1, S2, 
     for (uint64_t round = 0; round < rounds && !atomic_load(&shared->stop); round++) {
         for (uint64_t steps = random_below(&node.random, 80); steps > 0; steps--) {
             node_step(&node);
-            if (random_chance(&node.random, 1, 4)) node_bells(&node);
+            if (random_chance(&node.random, 1, 4)) node_doorbells(&node);
         }
         node_wait(&node);
     }
     atomic_store(&shared->stop, true);
-    for (unsigned i = 0; i < READERS; i++) bell_ring(1 + i);
+    for (unsigned i = 0; i < READERS; i++) doorbell_ring(1 + i);
     for (unsigned i = 0; i < READERS; i++) {
         pthread_join(threads[i], NULL);
         follower_close(followers[i]);
@@ -534,7 +534,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, readers_that_sleep_and_wake_see_one_log_and_miss_no_bell);
+    tcase_add_test(tests, readers_that_sleep_and_wake_see_one_log_and_miss_no_doorbell);
     tcase_add_test(tests, numbers_that_change_under_the_check_lead_nowhere);
 #ifndef ONE_PROCESS
     tcase_add_test(tests, processes_that_are_killed_at_any_instruction_hold_nobody);

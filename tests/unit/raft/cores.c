@@ -227,7 +227,7 @@ void cores_start(struct cores *c, raft_member id)
     core->up = true;
     core->leads = false;
     memset(core->loads, 0, sizeof core->loads);
-    core->giver = 0;
+    core->donor = 0;
     core->reads_ready = core->reads_failed = 0;
     cores_take(core);
 }
@@ -481,7 +481,7 @@ static void fetch_begin(struct cores_core *core, const struct raft_message *m)
     lk_assert(in->index > core->commit); /* T38: committed entries are never replaced */
     lk_assert(in->index > core->last || core->log[in->index].term != in->term);
     if (core->incoming >= in->index) return;
-    core->giver = m->from;
+    core->donor = m->from;
     core->needed = in->index;
 }
 
@@ -655,12 +655,12 @@ void cores_compact(struct cores_core *core, raft_index index)
 
 bool cores_fetch_done(struct cores_core *core)
 {
-    if (core->giver == 0) return false;
-    const struct cores_core *giver = cores_core(core->cluster, core->giver);
-    core->giver = 0;
-    if (!giver->up || giver->base < core->needed || core->installing) return true;
-    core->incoming = giver->base;
-    core->incoming_entry = giver->log[giver->base];
+    if (core->donor == 0) return false;
+    const struct cores_core *donor = cores_core(core->cluster, core->donor);
+    core->donor = 0;
+    if (!donor->up || donor->base < core->needed || core->installing) return true;
+    core->incoming = donor->base;
+    core->incoming_entry = donor->log[donor->base];
     return true;
 }
 

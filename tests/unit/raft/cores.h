@@ -86,7 +86,7 @@ struct cores_core {
     uint64_t persists; /* the total number of persists */
 
     raft_index base, disk_base;  /* the newest snapshot's index; the log is compacted up to here */
-    raft_member giver;           /* has sent an InstallSnapshot, and its snapshot is to be fetched; 0 = none */
+    raft_member donor;           /* has sent an InstallSnapshot, and its snapshot is to be fetched; 0 = none */
     raft_index needed, incoming; /* the entry of that InstallSnapshot; of a snapshot that is durable here, 0 = none */
     struct cores_entry incoming_entry;
     bool installing;

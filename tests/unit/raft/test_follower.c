@@ -320,7 +320,7 @@ static void announce_snapshot(raft_term term, raft_index commit)
     ck_assert_int_eq(cores_step(core, &event, false), 0);
 }
 
-/* The giver may have gone on to a later term. The leader of our term must not get an ack for entries that it lacks. */
+/* The donor may have gone on to a later term. The leader of our term must not get an ack for entries that it lacks. */
 START_TEST(a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_entry) /* R2 */
 {
     open_with((raft_term[]){1}, 1, 1, 1);

@@ -110,7 +110,7 @@ static void schedule(struct world *w)
             core->pending[k - 1].done_at_ns = c->now_ns + 1 + draw(w, w->profile.disk_ns_max);
         bool asked = false;
         for (uint32_t k = 0; k < c->count; k++) asked |= core->loads[k].peer != 0;
-        asked |= core->giver != 0 || core->incoming != 0;
+        asked |= core->donor != 0 || core->incoming != 0;
         if (!asked)
             w->load_at_ns[i] = 0;
         else if (w->load_at_ns[i] == 0)

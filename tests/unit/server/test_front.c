@@ -824,13 +824,13 @@ START_TEST(http_paths_are_served)
     ck_assert(closed);
     ck_assert_int_eq(rig_metric(&rig, "applied_position"), 41);
     rig.node.status.observers =
-        (struct transport_observers){.count = 2, .lag_bytes = 640, .lapped = 3, .bells = 4, .bells_spared = 5};
+        (struct transport_observers){.count = 2, .lag_bytes = 640, .lapped = 3, .doorbells = 4, .doorbells_spared = 5};
     rig.node.status.counters.observer_entries = 6;
     ck_assert_int_eq(rig_metric(&rig, "observers"), 2);
     ck_assert_int_eq(rig_metric(&rig, "observer_lag_bytes"), 640);
     ck_assert_int_eq(rig_metric(&rig, "observer_lapped_total"), 3);
-    ck_assert_int_eq(rig_metric(&rig, "observer_bells_total"), 4);
-    ck_assert_int_eq(rig_metric(&rig, "observer_bells_spared_total"), 5);
+    ck_assert_int_eq(rig_metric(&rig, "observer_doorbells_total"), 4);
+    ck_assert_int_eq(rig_metric(&rig, "observer_doorbells_spared_total"), 5);
     ck_assert_int_eq(rig_metric(&rig, "observer_entries_total"), 6);
     ck_assert_int_ge(rig_metric(&rig, "client_http_requests_total"), 8);
     rig_close(&rig);

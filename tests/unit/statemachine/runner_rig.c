@@ -168,14 +168,14 @@ static void rig_wake_node(void *context)
 {
     struct runner_rig *rig = context;
     rig->node_wakes++;
-    sem_post(&rig->node_bell);
+    sem_post(&rig->node_doorbell);
 }
 
 void rig_wake(void *context, enum runner_thread thread)
 {
     struct runner_rig *rig = context;
     rig->wakes[thread]++;
-    sem_post(&rig->bells[thread]);
+    sem_post(&rig->doorbells[thread]);
 }
 
 static void rig_wait(void *context, enum runner_thread thread)
@@ -183,7 +183,7 @@ static void rig_wait(void *context, enum runner_thread thread)
     struct runner_rig *rig = context;
     lk_assert(rig->has_threads);
     rig->waits[thread]++;
-    sem_wait(&rig->bells[thread]);
+    sem_wait(&rig->doorbells[thread]);
 }
 
 void rig_open(struct runner_rig *rig)
@@ -192,8 +192,8 @@ void rig_open(struct runner_rig *rig)
     rig->last = (struct entry_base){.next_position = 1};
     sem_init(&probe_hangs, 0, 0);
     sem_init(&probe_goes_on, 0, 0);
-    sem_init(&rig->node_bell, 0, 0);
-    for (unsigned i = 0; i < RUNNER_THREADS; i++) sem_init(&rig->bells[i], 0, 0);
+    sem_init(&rig->node_doorbell, 0, 0);
+    for (unsigned i = 0; i < RUNNER_THREADS; i++) sem_init(&rig->doorbells[i], 0, 0);
     rig->machine = (struct lockstep_machine){
         .size = sizeof rig->machine,
         .abi = LOCKSTEP_MACHINE_ABI,
@@ -253,8 +253,8 @@ void rig_close(struct runner_rig *rig)
 {
     rig_stop(rig);
     for (raft_index i = 1; i <= rig->last.index; i++) free(rig->entries[i]);
-    sem_destroy(&rig->node_bell);
-    for (unsigned i = 0; i < RUNNER_THREADS; i++) sem_destroy(&rig->bells[i]);
+    sem_destroy(&rig->node_doorbell);
+    for (unsigned i = 0; i < RUNNER_THREADS; i++) sem_destroy(&rig->doorbells[i]);
 }
 
 /* --- the log --- */

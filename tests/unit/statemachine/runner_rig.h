@@ -57,7 +57,7 @@ struct runner_rig {
     uint64_t look_ns, now_ns; /* look_ns passes at each look at the clock; 0 = the runner has no clock */
     bool has_threads;         /* otherwise the runner must never wait */
     _Atomic unsigned node_wakes, wakes[RUNNER_THREADS], waits[RUNNER_THREADS];
-    sem_t node_bell, bells[RUNNER_THREADS]; /* posted at each wake */
+    sem_t node_doorbell, doorbells[RUNNER_THREADS]; /* posted at each wake */
 };
 
 /* Set everything up but the runner; change rig->setup and rig->machine before the start. */

@@ -17,19 +17,19 @@
 static struct runner_rig rig, successor;
 static _Atomic bool ending;
 
-/* The machine's thread as the server runs it: sleeps unless there is more to do or the bell rang. */
+/* The machine's thread as the server runs it: sleeps unless there is more to do or the doorbell rang. */
 static void *run_machine(void *argument)
 {
     struct runner_rig *own = argument;
     while (!atomic_load(&ending))
-        if (!runner_work(own->runner)) sem_wait(&own->bells[RUNNER_MACHINE]);
+        if (!runner_work(own->runner)) sem_wait(&own->doorbells[RUNNER_MACHINE]);
     return NULL;
 }
 
 static void *run_writer(void *argument)
 {
     struct runner_rig *own = argument;
-    for (; !atomic_load(&ending); sem_wait(&own->bells[RUNNER_WRITER])) runner_write(own->runner);
+    for (; !atomic_load(&ending); sem_wait(&own->doorbells[RUNNER_WRITER])) runner_write(own->runner);
     return NULL;
 }
 
@@ -52,7 +52,7 @@ static void end_machine(struct threads threads)
 {
     atomic_store(&ending, true);
     for (unsigned i = 0; i < RUNNER_THREADS; i++) {
-        sem_post(&threads.rig->bells[i]);
+        sem_post(&threads.rig->doorbells[i]);
         pthread_join(threads.of[i], NULL);
     }
 }
@@ -149,7 +149,7 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
             if (random_below(&way, 10) != 0) continue;
         } else {
             (void)rig_give(&rig, rig.last.index);
-            sem_wait(&rig.node_bell);
+            sem_wait(&rig.node_doorbell);
         }
         struct runner_answer answer;
         while (rig_answer(&rig, &answer)) {
@@ -165,7 +165,7 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
             }
         }
     }
-    while (!rig_give(&rig, rig.last.index)) sem_wait(&rig.node_bell);
+    while (!rig_give(&rig, rig.last.index)) sem_wait(&rig.node_doorbell);
     while (rig_status(&rig).hash_index < entries_of_history) sched_yield(); /* the hashes follow the answers */
     end_machine(machine);
     pthread_join(observer, NULL);
@@ -210,7 +210,7 @@ START_TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_i
     ck_assert_uint_eq(status.applied_position, 1);
 
     probe_release();
-    while (!rig_give(&rig, rig.last.index)) sem_wait(&rig.node_bell);
+    while (!rig_give(&rig, rig.last.index)) sem_wait(&rig.node_doorbell);
     while (rig_status(&rig).applied_index < rig.last.index) sched_yield();
     end_machine(machine);
     ck_assert_uint_eq(rig_probe()->applied, rig.last.next_position - 1);
@@ -228,7 +228,7 @@ static void forward_state(const struct mailbox_record *record)
     while (!mailbox_put(&successor.channel.inbox, record->type, record->bytes, record->count)) {
         successor.channel.board->state_ready = true;
         rig_wake(&successor, RUNNER_MACHINE);
-        sem_wait(&successor.node_bell);
+        sem_wait(&successor.node_doorbell);
     }
     rig_wake(&successor, RUNNER_MACHINE);
 }
@@ -257,7 +257,7 @@ START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_ano
 
     struct mailbox_record record;
     for (;;) {
-        while (!mailbox_peek(&rig.channel.state, &record)) sem_wait(&rig.node_bell);
+        while (!mailbox_peek(&rig.channel.state, &record)) sem_wait(&rig.node_doorbell);
         if (record.type == RECORD_STATE_END) break;
         if (record.type != RECORD_STATE_BEGIN) forward_state(&record);
         mailbox_pass(&rig.channel.state);
@@ -266,7 +266,7 @@ START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_ano
     while (successor.waits[RUNNER_MACHINE] == 0) sched_yield();
     ck_assert(!rig_status(&successor).started);
     forward_state(&record);
-    while (successor.channel.board->flags == 0) sem_wait(&successor.node_bell);
+    while (successor.channel.board->flags == 0) sem_wait(&successor.node_doorbell);
     end_machine(old);
     end_machine(new);
 

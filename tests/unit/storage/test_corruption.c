@@ -198,7 +198,8 @@ START_TEST(corruption_in_an_entry_that_the_log_holds_is_passed) /* J2: except fo
 {
     struct frame_header header;
     open_store();
-    append_durable(4, 1, 100); /* entries 1 to 4 in one frame; the checkpoint passes the frame only when all are stored */
+    append_durable(4, 1,
+                   100); /* entries 1 to 4 in one frame; the checkpoint passes the frame only when all are stored */
     storage_commit(store.storage, 3);
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(storage_stored(store.storage), 3);

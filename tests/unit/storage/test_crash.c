@@ -92,9 +92,10 @@ START_TEST(every_crash_leaves_a_prefix_with_all_that_was_acknowledged) /* J1 to 
         laps += (exerciser.counts.frames - frames_before) * 4096 / store.options.journal_bytes;
         world_close();
     }
-    printf("crashes %lu, in recovery %lu, frames %lu, laps at least %lu, relocations %lu, ends with a full journal %lu\n",
-           (unsigned long)crashes, (unsigned long)recovery_crashes, (unsigned long)exerciser.counts.frames,
-           (unsigned long)laps, (unsigned long)exerciser.counts.relocations, (unsigned long)exerciser.counts.refusals);
+    printf(
+        "crashes %lu, in recovery %lu, frames %lu, laps at least %lu, relocations %lu, ends with a full journal %lu\n",
+        (unsigned long)crashes, (unsigned long)recovery_crashes, (unsigned long)exerciser.counts.frames,
+        (unsigned long)laps, (unsigned long)exerciser.counts.relocations, (unsigned long)exerciser.counts.refusals);
     printf("snapshots %lu, bases moved %lu, installs %lu, taken up again %lu\n",
            (unsigned long)exerciser.counts.snapshots, (unsigned long)bases_moved,
            (unsigned long)exerciser.counts.installs, (unsigned long)exerciser.counts.resumed);

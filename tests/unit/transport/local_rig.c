@@ -166,12 +166,12 @@ static struct rig_connection *other_end(const struct rig_connection *c)
     return &rig[c->node].connections[c->connection];
 }
 
-static bool link_bell(struct local_link *link, unsigned connection)
+static bool link_doorbell(struct local_link *link, unsigned connection)
 {
     struct rig_connection *c = &node_of_link(link)->connections[connection];
     ck_assert(c->used && c->granted);
-    if (node_of_link(link)->bells_refused) return false;
-    other_end(c)->bells++;
+    if (node_of_link(link)->doorbells_refused) return false;
+    other_end(c)->doorbells++;
     rig[c->node].link_owner.wake(rig[c->node].link_owner.context);
     return true;
 }
@@ -226,7 +226,7 @@ static const struct local_link_ops link_ops = {
     .attach = link_attach,
     .listen = link_listen,
     .dial = link_dial,
-    .bell = link_bell,
+    .doorbell = link_doorbell,
     .send = link_send,
     .end = link_end,
     .now_ns = link_now_ns,
@@ -361,7 +361,7 @@ void rig_forget(void)
     for (unsigned i = 0; i < RIG_NODES; i++) {
         messages_free(rig[i].sent, &rig[i].sent_count);
         messages_free(rig[i].got, &rig[i].got_count);
-        for (unsigned c = 0; c < LOCAL_CONNECTIONS_MAX; c++) rig[i].connections[c].bells = 0;
+        for (unsigned c = 0; c < LOCAL_CONNECTIONS_MAX; c++) rig[i].connections[c].doorbells = 0;
         rig[i].wakes = rig[i].ends = 0;
     }
 }

@@ -23,7 +23,7 @@ struct rig_connection {
     bool used, granted;
     unsigned node, connection;        /* the other end */
     struct local_handshake handshake; /* awaits a decision while !granted */
-    unsigned bells;                   /* bells received at this end */
+    unsigned doorbells;               /* doorbells received at this end */
 };
 
 struct rig_node {
@@ -49,8 +49,8 @@ struct rig_node {
     struct local_link_owner link_owner;
     struct rig_connection connections[LOCAL_CONNECTIONS_MAX];
     bool listening, listen_refused;
-    bool send_refused;  /* packets find no space */
-    bool bells_refused; /* bells fail for lack of system memory */
+    bool send_refused;      /* packets find no space */
+    bool doorbells_refused; /* doorbells fail for lack of system memory */
     unsigned packets;
     unsigned listens, dials, ends, wakes, reports;
     char report[512];
@@ -90,7 +90,7 @@ int rig_append(unsigned node, unsigned to, raft_term term, raft_index first);
 int rig_heartbeat(unsigned node, unsigned to, raft_term term, uint64_t round);
 
 struct transport_peer_status rig_status(unsigned node, unsigned peer);
-void rig_forget(void); /* forget all messages and bells so far */
+void rig_forget(void); /* forget all messages and doorbells so far */
 unsigned rig_count(const struct rig_message *messages, unsigned count, uint8_t raft_type);
 const struct rig_message *rig_last(const struct rig_message *messages, unsigned count, uint8_t raft_type); /* or NULL */
 

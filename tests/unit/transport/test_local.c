@@ -627,13 +627,13 @@ START_TEST(messages_of_the_transport_beneath_are_handed_on_and_consumed_there)
 }
 END_TEST
 
-/* --- bells -------------------------------------------------------------------------------------------------------------- */
+/* --- doorbells ---------------------------------------------------------------------------------------------------------- */
 
-static unsigned bells_at(unsigned node)
+static unsigned doorbells_at(unsigned node)
 {
-    unsigned bells = 0;
-    for (unsigned c = 0; c < LOCAL_CONNECTIONS_MAX; c++) bells += rig[node].connections[c].bells;
-    return bells;
+    unsigned doorbells = 0;
+    for (unsigned c = 0; c < LOCAL_CONNECTIONS_MAX; c++) doorbells += rig[node].connections[c].doorbells;
+    return doorbells;
 }
 
 START_TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
@@ -643,19 +643,19 @@ START_TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
         rig_publish(0, 1, 8);
         rig_turn(0);
     }
-    ck_assert_uint_eq(bells_at(1), 1);
+    ck_assert_uint_eq(doorbells_at(1), 1);
     struct transport_message message;
     ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* awake, in the middle of a turn */
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1), 1);
-    ck_assert_uint_gt(rig_status(0, 1).bells_spared, 0);
+    ck_assert_uint_eq(doorbells_at(1), 1);
+    ck_assert_uint_gt(rig_status(0, 1).doorbells_spared, 0);
     rig_turn(1);
     rig_publish(0, 1, 8);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1), 2); /* node 1 was asleep again */
-    ck_assert_uint_eq(bells_at(0), 0);
+    ck_assert_uint_eq(doorbells_at(1), 2); /* node 1 was asleep again */
+    ck_assert_uint_eq(doorbells_at(0), 0);
 }
 END_TEST
 
@@ -664,21 +664,21 @@ START_TEST(a_beat_wakes_who_sleeps) /* else the follower would assume that there
     rig_follow(3);
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 5), 0);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1), 1);
+    ck_assert_uint_eq(doorbells_at(1), 1);
 }
 END_TEST
 
-START_TEST(a_bell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next) /* S7 */
+START_TEST(a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next) /* S7 */
 {
     rig_follow(3);
-    rig[0].bells_refused = true;
+    rig[0].doorbells_refused = true;
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 5), 0);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1), 0);
-    rig[0].bells_refused = false;
+    ck_assert_uint_eq(doorbells_at(1), 0);
+    rig[0].doorbells_refused = false;
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 6), 0);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1), 1);
+    ck_assert_uint_eq(doorbells_at(1), 1);
 }
 END_TEST
 
@@ -687,7 +687,7 @@ START_TEST(a_commit_alone_wakes_nobody)
     rig_follow(3);
     ring_commit(rig[0].ring, 2);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1) + bells_at(2), 0);
+    ck_assert_uint_eq(doorbells_at(1) + doorbells_at(2), 0);
 }
 END_TEST
 
@@ -697,16 +697,16 @@ START_TEST(an_ack_rings_the_leader_if_it_sleeps)
     rig_turn(0);
     rig_ack(1, 0, 1, 3, 1, 0);
     rig_turn(1);
-    ck_assert_uint_eq(bells_at(0), 1);
+    ck_assert_uint_eq(doorbells_at(0), 1);
     rig_ack(1, 0, 1, 3, 2, 0);
     rig_turn(1);
-    ck_assert_uint_eq(bells_at(0), 1); /* the first bell is still pending */
+    ck_assert_uint_eq(doorbells_at(0), 1); /* the first doorbell is still pending */
     rig_turn(0);
     rig_turn(1);
-    ck_assert_uint_eq(bells_at(0), 1); /* there is nothing new */
+    ck_assert_uint_eq(doorbells_at(0), 1); /* there is nothing new */
     rig_ack(1, 0, 1, 3, 3, 0);
     rig_turn(1);
-    ck_assert_uint_eq(bells_at(0), 2);
+    ck_assert_uint_eq(doorbells_at(0), 2);
 }
 END_TEST
 
@@ -715,13 +715,13 @@ START_TEST(a_change_of_epoch_rings_those_who_followed_and_nobody_else)
     rig_follow(3);
     rig_role(0, 2, false);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1) + bells_at(2), 2);
+    ck_assert_uint_eq(doorbells_at(1) + doorbells_at(2), 2);
     rig_turn(1);
     rig_turn(2);
     rig_forget();
     rig_role(0, 3, false);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1) + bells_at(2), 0);
+    ck_assert_uint_eq(doorbells_at(1) + doorbells_at(2), 0);
 }
 END_TEST
 
@@ -730,7 +730,7 @@ START_TEST(a_follower_rings_nobody_when_its_own_ring_moves)
     rig_follow(3);
     rig_publish(2, 1, 8);
     rig_turn(2);
-    ck_assert_uint_eq(bells_at(0) + bells_at(1), 0);
+    ck_assert_uint_eq(doorbells_at(0) + doorbells_at(1), 0);
 }
 END_TEST
 
@@ -742,7 +742,7 @@ START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
     ck_assert(!rig[1].transport->ops->next(rig[1].transport, &message)); /* node 1 has checked */
     rig_publish(0, 1, 8);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1), 0); /* node 1 is awake and will check again */
+    ck_assert_uint_eq(doorbells_at(1), 0); /* node 1 is awake and will check again */
     ck_assert_uint_eq(rig[1].wakes, 0);
     rig[1].transport->ops->flush(rig[1].transport);
     ck_assert_uint_eq(rig[1].wakes, 1);
@@ -752,7 +752,7 @@ START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
     ck_assert(!rig[0].transport->ops->next(rig[0].transport, &message)); /* the same holds for the leader */
     rig_ack(1, 0, 1, 4, 4, 0);
     rig_turn(1);
-    ck_assert_uint_eq(bells_at(0), 0);
+    ck_assert_uint_eq(doorbells_at(0), 0);
     rig[0].transport->ops->flush(rig[0].transport);
     ck_assert_uint_eq(rig[0].wakes, 1);
 }
@@ -788,7 +788,7 @@ static void clock_ticks(void)
     }
 }
 
-START_TEST(who_spins_sees_what_comes_without_a_bell_and_sleeps_when_nothing_does)
+START_TEST(who_spins_sees_what_comes_without_a_doorbell_and_sleeps_when_nothing_does)
 {
     rig_close();
     rig_spin_ns = 20000;
@@ -801,7 +801,7 @@ START_TEST(who_spins_sees_what_comes_without_a_bell_and_sleeps_when_nothing_does
     uint64_t begin = rig_now_ns;
     rig_turn(1);
     ck_assert_uint_eq(rig[1].wakes, 1);
-    ck_assert_uint_eq(bells_at(1), 0);
+    ck_assert_uint_eq(doorbells_at(1), 0);
     rig_turn(1); /* takes the entry, then spins in vain */
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert_uint_eq(rig[1].wakes, 1);
@@ -810,7 +810,7 @@ START_TEST(who_spins_sees_what_comes_without_a_bell_and_sleeps_when_nothing_does
     rig_clock_looked = NULL;
     rig_publish(0, 1, 8);
     rig[0].transport->ops->flush(rig[0].transport);
-    ck_assert_uint_eq(bells_at(1), 1);
+    ck_assert_uint_eq(doorbells_at(1), 1);
 }
 END_TEST
 
@@ -844,7 +844,7 @@ START_TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_
     rig_turn(0);
     rig_forget();
     unsigned connection = stranger(50, &page);
-    rig[0].connections[connection].used = true; /* the fake follower is no rig node; nobody reads its bells */
+    rig[0].connections[connection].used = true; /* the fake follower is no rig node; nobody reads its doorbells */
     rig[0].connections[connection].granted = true;
     rig[0].connections[connection].node = 2;
     uint64_t rounds = unit_rounds(20000);
@@ -1112,14 +1112,14 @@ static void add(TCase *tests)
     tcase_add_test(tests, messages_of_the_transport_beneath_are_handed_on_and_consumed_there);
     tcase_add_test(tests, who_sleeps_is_rung_once_and_who_is_awake_is_not);
     tcase_add_test(tests, a_beat_wakes_who_sleeps);
-    tcase_add_test(tests, a_bell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next);
+    tcase_add_test(tests, a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next);
     tcase_add_test(tests, a_commit_alone_wakes_nobody);
     tcase_add_test(tests, an_ack_rings_the_leader_if_it_sleeps);
     tcase_add_test(tests, a_change_of_epoch_rings_those_who_followed_and_nobody_else);
     tcase_add_test(tests, a_follower_rings_nobody_when_its_own_ring_moves);
     tcase_add_test(tests, what_comes_between_the_look_and_the_sleep_wakes);
     tcase_add_test(tests, a_node_that_leaves_messages_lying_is_not_woken_for_them);
-    tcase_add_test(tests, who_spins_sees_what_comes_without_a_bell_and_sleeps_when_nothing_does);
+    tcase_add_test(tests, who_spins_sees_what_comes_without_a_doorbell_and_sleeps_when_nothing_does);
     tcase_add_test(tests, a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_else);
     tcase_add_test(tests, a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptors_are_closed);
     tcase_add_test(tests, whoever_is_handed_a_ring_cannot_write_it);

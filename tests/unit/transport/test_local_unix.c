@@ -325,26 +325,26 @@ START_TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
 }
 END_TEST
 
-START_TEST(a_flood_of_bells_ends_the_connection_and_a_few_do_not)
+START_TEST(a_flood_of_doorbells_ends_the_connection_and_a_few_do_not)
 {
-    static const uint8_t bell = LOCAL_BELL;
+    static const uint8_t doorbell = LOCAL_DOORBELL;
     int grant[LOCAL_FDS];
     listen_as_2();
     int fd = dial_raw_granted(grant);
-    for (unsigned i = 0; i < 20; i++) ck_assert_int_eq(fds_send(fd, &bell, 1, NULL, 0), 0);
+    for (unsigned i = 0; i < 20; i++) ck_assert_int_eq(fds_send(fd, &doorbell, 1, NULL, 0), 0);
     run_turns(3);
     ck_assert_uint_eq(sides[1].ended, 0);
-    while (fds_send(fd, &bell, 1, NULL, 0) == 0) continue;
+    while (fds_send(fd, &doorbell, 1, NULL, 0) == 0) continue;
     for (unsigned i = 0; i < 100; i++) uv_run(&loop, UV_RUN_NOWAIT); /* no time passes */
     ck_assert_uint_eq(sides[1].ended, 1);
-    ck_assert_str_eq(sides[1].why, "it sent too many bells");
+    ck_assert_str_eq(sides[1].why, "it sent too many doorbells");
     close(fd);
     grant_close(grant);
 }
 END_TEST
 
-/* S6: a peer cannot make our calls block by changing its own end. This is why a bell is not an eventfd. */
-START_TEST(a_peer_that_never_reads_its_bells_makes_nobody_wait)
+/* S6: a peer cannot make our calls block by changing its own end. This is why a doorbell is not an eventfd. */
+START_TEST(a_peer_that_never_reads_its_doorbells_makes_nobody_wait)
 {
     int grant[LOCAL_FDS];
     listen_as_2();
@@ -352,7 +352,7 @@ START_TEST(a_peer_that_never_reads_its_bells_makes_nobody_wait)
     const int small = 1;
     ck_assert_int_eq(setsockopt(fd, SOL_SOCKET, SO_RCVBUF, &small, sizeof small), 0);
     ck_assert_int_eq(fcntl(fd, F_SETFL, 0), 0);
-    for (unsigned i = 0; i < 100000; i++) sides[1].link->ops->bell(sides[1].link, sides[1].connection);
+    for (unsigned i = 0; i < 100000; i++) sides[1].link->ops->doorbell(sides[1].link, sides[1].connection);
     run_turns(3);
     ck_assert_uint_eq(sides[1].ended, 0);
     close(fd);
@@ -363,11 +363,11 @@ END_TEST
 
 START_TEST(descriptors_after_the_handshake_end_the_connection)
 {
-    static const uint8_t bell = LOCAL_BELL;
+    static const uint8_t doorbell = LOCAL_DOORBELL;
     int grant[LOCAL_FDS];
     listen_as_2();
     int fd = dial_raw_granted(grant);
-    ck_assert_int_eq(fds_send(fd, &bell, 1, memory, 2), 0);
+    ck_assert_int_eq(fds_send(fd, &doorbell, 1, memory, 2), 0);
     ck_assert(run_until(&sides[1].ended, 1));
     ck_assert_str_eq(sides[1].why, "it broke the local protocol");
     close(fd);
@@ -448,8 +448,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_crowd_that_comes_right_after_a_member_does_not_displace_the_member);
     tcase_add_test(tests, many_strangers_crowd_each_other_out_and_a_member_still_gets_in);
     tcase_add_test(tests, where_no_descriptor_is_free_the_listener_rests_and_goes_on);
-    tcase_add_test(tests, a_flood_of_bells_ends_the_connection_and_a_few_do_not);
-    tcase_add_test(tests, a_peer_that_never_reads_its_bells_makes_nobody_wait);
+    tcase_add_test(tests, a_flood_of_doorbells_ends_the_connection_and_a_few_do_not);
+    tcase_add_test(tests, a_peer_that_never_reads_its_doorbells_makes_nobody_wait);
     tcase_add_test(tests, descriptors_after_the_handshake_end_the_connection);
     tcase_add_test(tests, an_answer_that_is_none_ends_the_dialling);
     tcase_add_test(tests, a_grant_that_no_descriptor_is_free_for_is_no_fault_of_who_gave_it);
