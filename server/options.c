@@ -57,181 +57,138 @@ static const struct {
                        .words = {[TLS_ACCEPT] = "accept", [TLS_PREFER] = "prefer", [TLS_REQUIRE] = "require"}},
 };
 
-/* A setting: TABLE.KEY, or KEY before the first table. */
+/* A row of the table below. The row is all that a setting needs besides its field in struct server_options: the key in
+ * the file, the flag, the variable, the check, `config show`, completion and the manual come from the row. */
 struct setting {
-    const char *key;
+    const char *key; /* TABLE.KEY, or KEY before the first table */
     enum kind kind;
-    size_t offset;   /* the value's place in struct server_options */
-    size_t capacity; /* size of the text, or of the number: 4 or 8 */
-    uint64_t min, max;
-    const char *default_value; /* NULL = none, or not a constant */
-    const char *text;          /* for the manual */
+    size_t offset, field_bytes; /* FIELD(): where the value is stored. A text, a bool, or a number of 4 or 8 bytes */
+    uint64_t min, max;          /* of a number */
+    const char *default_value;  /* as written in the file; NULL = none, or not a constant */
+    const char *text;           /* for the manual */
+    bool is_required, is_power_of_two;
+    bool is_of_node; /* the key is in [node.NAME], and its value is a string */
 };
 
-#define PLACE(member) offsetof(struct server_options, member), sizeof(((struct server_options *)NULL)->member)
+#define FIELD(member) .offset = offsetof(struct server_options, member), sizeof(((struct server_options *)NULL)->member)
 
 #define KIB ((uint64_t)1 << 10)
 #define MIB ((uint64_t)1 << 20)
 #define TIB ((uint64_t)1 << 40)
 #define MS  UINT64_C(1000000)
 
-enum {
-    CLUSTER,
-    MACHINE,
-    DURABILITY,
-    INSECURE,
-    CHECK_FILE_MODES,
-    ELECTION_TIMEOUT,
-    HEARTBEAT,
-    LEASE_READS,
-    BOOTSTRAP_WAIT,
-    TRUSTED_PEERS,
-    COMMAND,
-    ENTRY,
-    GRPC_MESSAGE,
-    RING,
-    APPEND_INFLIGHT,
-    CONNECTIONS,
-    CLIENT_QUOTA,
-    SESSIONS,
-    SESSION_EXPIRY,
-    EVENTS,
-    MAP,
-    JOURNAL,
-    JOURNAL_DIR,
-    SNAPSHOT_AFTER,
-    SNAPSHOT_AGE,
-    SNAPSHOT_WORK,
-    SHARED_MEMORY,
-    SPIN,
-    CALL_TIMEOUT,
-    MEMORY,
-    CONFINEMENT,
-    ON_FAULT,
-    STUCK_AFTER,
-    TLS_CA,
-    TLS_CERTIFICATE,
-    TLS_KEY,
-    TLS_CRL,
-    TLS_PEERS,
-    TLS_CLIENTS,
-    DATA,
-    LISTEN_CLIENT,
-    LISTEN_PEER,
-    LISTEN_MONITOR,
-    SETTINGS,
-    SETTINGS_IN_FILE = DATA, /* the last three are in the node's own table of the file */
+/* The rows of one table of the file follow each other, in the order of the manual. */
+static const struct setting settings[] = {
+    {"cluster", KIND_NAME, FIELD(node.cluster), 0, 0, NULL, "The cluster's name.", .is_required = true},
+    {"machine", KIND_TEXT, FIELD(machine), 0, 0, NULL,
+     "The state machine: a name such as kv, or the path of a .so file.", .is_required = true},
+    {"durability", KIND_LEVEL, FIELD(node.level), 0, 0, "fsync",
+     "When a member counts a command as stored. fsync: flushed to its disk. os: written, but not "
+     "flushed, so a node whose computer crashes must be replaced. memory: as os, and the leader "
+     "replaces that node by itself. Fixed when the cluster is bootstrapped."},
+    {"insecure", KIND_SWITCH, FIELD(insecure), 0, 1, "false",
+     "Allow addresses other than loopback without [tls]. Anybody who reaches them controls the cluster."},
+    {"check_file_modes", KIND_SWITCH, FIELD(checks_file_modes), 0, 1, "true",
+     "Refuse data and machines that other users may write, and a key that they may read. Turn "
+     "this off only for volumes that no other user can reach."},
+    {"raft.election_timeout", KIND_DURATION, FIELD(node.election_timeout_ns), 10 * MS, 60000 * MS, "300ms",
+     "A follower that hears no leader for at least this long begins an election."},
+    {"raft.heartbeat", KIND_DURATION, FIELD(node.heartbeat_ns), MS, 30000 * MS, "60ms",
+     "How often an idle leader sends to its followers. A fifth of the election timeout is typical."},
+    {"raft.lease_reads", KIND_SWITCH, FIELD(node.lease_reads), 0, 1, "false",
+     "Let the leader answer queries without asking a majority, which relies on the speed of clocks. "
+     "Must be the same on all nodes; change it while no node runs."},
+    {"raft.bootstrap_wait", KIND_DURATION, FIELD(node.bootstrap_wait_ns), 0, 3600000 * MS, "2s",
+     "How long an empty node listens for an existing cluster before it bootstraps a new one. 0s "
+     "also skips the first election timeout. Lower this only for throwaway clusters, as in tests."},
+    {"raft.trusted_peers", KIND_TEXT, FIELD(node.trusted_peers), 0, 0, "",
+     "Names, with commas, that may lead this node although its file lacks them or its log shows "
+     "their removal. Give this for one start, when status asks for it."},
+    {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX, "1MiB",
+     "The largest command. Must fit into a log entry."},
+    {"limits.entry", KIND_BYTES, FIELD(node.entry_bytes_max), 4 * KIB, ENTRY_BYTES_MAX, "2MiB",
+     "The largest log entry, a batch of commands. Must be below grpc_message, and at most a quarter of the ring."},
+    {"limits.grpc_message", KIND_BYTES, FIELD(grpc_message_bytes_max), 8 * KIB, 64 * MIB, "4MiB",
+     "The largest message that a client may send."},
+    {"limits.ring", KIND_BYTES, FIELD(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
+     "Memory for the newest log entries; a power of two. The smallest ring in the cluster counts.",
+     .is_power_of_two = true},
+    {"limits.append_inflight", KIND_BYTES, FIELD(node.append_inflight_bytes_max), 64 * KIB, TIB, "16MiB",
+     "How much the leader sends to a follower ahead of the follower's answers."},
+    {"limits.connections", KIND_COUNT, FIELD(connections_max), 1, 1000000, "10000",
+     "Connections of clients at a time; fewer if the process may not open so many files."},
+    {"limits.client_quota", KIND_COUNT, FIELD(client_quota_percent), 1, 100, "25",
+     "The percentage of the node that one client may use. Without [tls] and insecure, the default is 100."},
+    {"limits.sessions", KIND_COUNT, FIELD(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536",
+     "Open sessions at a time. Fixed when the cluster is bootstrapped."},
+    {"limits.session_expiry", KIND_DURATION, FIELD(node.sessions.expiry_ns), 100 * MS, 86400000 * MS, "60s",
+     "A session ends after this long without use. Fixed when the cluster is bootstrapped."},
+    {"limits.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, "64MiB",
+     "Memory for the newest events and commands, which watchers read; a power of two.", .is_power_of_two = true},
+    {"storage.map", KIND_BYTES, FIELD(node.map_bytes), TIB / 64, 64 * TIB, "1TiB",
+     "Address space for the log. This reserves neither memory nor disk space."},
+    {"storage.journal", KIND_BYTES, FIELD(node.journal_bytes), 32 * MIB, TIB, "256MiB",
+     "The size of the journal's file; at least four times limits.ring."},
+    {"storage.journal_dir", KIND_TEXT, FIELD(node.journal_directory), 0, 0, "",
+     "Keep the journal here instead of in the data directory. Each node makes a folder with its own name."},
+    {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "64MiB",
+     "Take a snapshot after so many bytes of log entries, or after four times the last snapshot's size "
+     "if that is more."},
+    {"storage.snapshot_age", KIND_DURATION, FIELD(node.snapshot_age_ns), 1000 * MS, UINT64_C(365) * 86400000 * MS,
+     "24h", "When the last snapshot is this old, the next log entry causes a new snapshot."},
+    {"storage.snapshot_work", KIND_DURATION, FIELD(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "5s",
+     "Take a snapshot after so much time of applying, or after four times the last snapshot's duration "
+     "if that is more. A restart of the machine repeats about so much work."},
+    {"transport.shared_memory", KIND_AUTO, FIELD(shared_memory), 0, 1, "auto",
+     "Let members of the same computer and user replicate through shared memory instead of TCP."},
+    {"transport.spin", KIND_DURATION, FIELD(spin_ns), 0, MS, "0us",
+     "How long a node polls the shared memory before it sleeps. Polling costs a processor."},
+    {"runner.call_timeout", KIND_DURATION, FIELD(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
+     "End the machine's process after this long in one call. Choose more than the slowest command needs."},
+    {"runner.memory", KIND_BYTES, FIELD(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB",
+     "Beyond this much memory, malloc() fails in the machine."},
+    {"runner.confinement", KIND_AUTO, FIELD(confines), 0, 1, "auto",
+     "Keep the machine's process from files, the network and other processes, as far as the kernel can."},
+    {"runner.on_fault", KIND_ON_FAULT, FIELD(node.stops_on_fault), 0, 1, "skip",
+     "Whether this node, as the leader, skips a command that breaks the machine, or leaves that to the operator."},
+    {"runner.stuck_after", KIND_DURATION, FIELD(node.stuck_after_ns), 1000 * MS, 365 * (86400000 * MS), "5m",
+     "An open job or a waiting message of this age is a problem. Choose more than the longest job needs."},
+    {"tls.ca", KIND_TEXT, FIELD(tls.ca), 0, 0, "tls/ca.pem",
+     "The file with the trusted CAs. The table [tls] turns TLS on, even if the table is empty."},
+    {"tls.certificate", KIND_TEXT, FIELD(tls.certificate), 0, 0, "tls/{node}.pem",
+     "The file with this node's certificate. {node} stands for the node's name."},
+    {"tls.key", KIND_TEXT, FIELD(tls.key), 0, 0, "tls/{node}.key", "The file with the certificate's private key."},
+    {"tls.crl", KIND_TEXT, FIELD(tls.crl), 0, 0, "tls/ca.crl",
+     "The file of revoked certificates. Without this key it is ca.crl beside tls.ca, and may be missing."},
+    {"tls.peers", KIND_TLS_MODE, FIELD(tls.peers), 0, 0, "require",
+     "TLS between members. accept and prefer also allow plain text, while TLS is being turned on."},
+    {"tls.clients", KIND_TLS_MODE, FIELD(tls.clients), 0, 0, "require",
+     "TLS for clients. accept and prefer also allow plain text, while TLS is being turned on."},
+    {"data", KIND_TEXT, FIELD(node.data_directory), 0, 0, NULL,
+     "The node's data directory. The default is $STATE_DIRECTORY, which the systemd unit sets.", .is_of_node = true},
+    {"listen_client", KIND_ADDRESS, FIELD(listen_client), 0, 0, NULL,
+     "The address to bind for clients, such as 0.0.0.0:7401. The default is the value of client.", .is_of_node = true},
+    {"listen_peer", KIND_ADDRESS, FIELD(listen_peer), 0, 0, NULL,
+     "The address to bind for members. The default is the value of peer.", .is_of_node = true},
+    {"listen_monitor", KIND_ADDRESS, FIELD(listen_monitor), 0, 0, NULL,
+     "A further port, without TLS, that serves only the page, the metrics and the probes.", .is_of_node = true},
 };
-
-static const struct setting settings[SETTINGS] = {
-    [CLUSTER] = {"cluster", KIND_NAME, PLACE(node.cluster), 0, 0, NULL, "The cluster's name."},
-    [MACHINE] = {"machine", KIND_TEXT, PLACE(machine), 0, 0, NULL,
-                 "The state machine: a name such as kv, or the path of a .so file."},
-    [DURABILITY] = {"durability", KIND_LEVEL, PLACE(node.level), 0, 0, "fsync",
-                    "When a member counts a command as stored. fsync: flushed to its disk. os: written, but not "
-                    "flushed, so a node whose computer crashes must be replaced. memory: as os, and the leader "
-                    "replaces that node by itself. Fixed when the cluster is bootstrapped."},
-    [INSECURE] = {"insecure", KIND_SWITCH, PLACE(insecure), 0, 1, "false",
-                  "Allow addresses other than loopback without [tls]. Anybody who reaches them controls the cluster."},
-    [CHECK_FILE_MODES] = {"check_file_modes", KIND_SWITCH, PLACE(checks_file_modes), 0, 1, "true",
-                          "Refuse data and machines that other users may write, and a key that they may read. Turn "
-                          "this off only for volumes that no other user can reach."},
-    [ELECTION_TIMEOUT] = {"raft.election_timeout", KIND_DURATION, PLACE(node.election_timeout_ns), 10 * MS, 60000 * MS,
-                          "300ms", "A follower that hears no leader for at least this long begins an election."},
-    [HEARTBEAT] = {"raft.heartbeat", KIND_DURATION, PLACE(node.heartbeat_ns), MS, 30000 * MS, "60ms",
-                   "How often an idle leader sends to its followers. A fifth of the election timeout is typical."},
-    [LEASE_READS] = {"raft.lease_reads", KIND_SWITCH, PLACE(node.lease_reads), 0, 1, "false",
-                     "Let the leader answer queries without asking a majority, which relies on the speed of clocks. "
-                     "Must be the same on all nodes; change it while no node runs."},
-    [BOOTSTRAP_WAIT] = {"raft.bootstrap_wait", KIND_DURATION, PLACE(node.bootstrap_wait_ns), 0, 3600000 * MS, "2s",
-                        "How long an empty node listens for an existing cluster before it bootstraps a new one. 0s "
-                        "also skips the first election timeout. Lower this only for throwaway clusters, as in tests."},
-    [TRUSTED_PEERS] = {"raft.trusted_peers", KIND_TEXT, PLACE(node.trusted_peers), 0, 0, "",
-                       "Names, with commas, that may lead this node although its file lacks them or its log shows "
-                       "their removal. Give this for one start, when status asks for it."},
-    [COMMAND] = {"limits.command", KIND_BYTES, PLACE(node.command_bytes_max), KIB, ENTRY_BYTES_MAX, "1MiB",
-                 "The largest command. Must fit into a log entry."},
-    [ENTRY] =
-        {"limits.entry", KIND_BYTES, PLACE(node.entry_bytes_max), 4 * KIB, ENTRY_BYTES_MAX, "2MiB",
-         "The largest log entry, a batch of commands. Must be below grpc_message, and at most a quarter of the ring."},
-    [GRPC_MESSAGE] = {"limits.grpc_message", KIND_BYTES, PLACE(grpc_message_bytes_max), 8 * KIB, 64 * MIB, "4MiB",
-                      "The largest message that a client may send."},
-    [RING] = {"limits.ring", KIND_BYTES, PLACE(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
-              "Memory for the newest log entries; a power of two. The smallest ring in the cluster counts."},
-    [APPEND_INFLIGHT] = {"limits.append_inflight", KIND_BYTES, PLACE(node.append_inflight_bytes_max), 64 * KIB, TIB,
-                         "16MiB", "How much the leader sends to a follower ahead of the follower's answers."},
-    [CONNECTIONS] = {"limits.connections", KIND_COUNT, PLACE(connections_max), 1, 1000000, "10000",
-                     "Connections of clients at a time; fewer if the process may not open so many files."},
-    [CLIENT_QUOTA] =
-        {"limits.client_quota", KIND_COUNT, PLACE(client_quota_percent), 1, 100, "25",
-         "The percentage of the node that one client may use. Without [tls] and insecure, the default is 100."},
-    [SESSIONS] = {"limits.sessions", KIND_COUNT, PLACE(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536",
-                  "Open sessions at a time. Fixed when the cluster is bootstrapped."},
-    [SESSION_EXPIRY] = {"limits.session_expiry", KIND_DURATION, PLACE(node.sessions.expiry_ns), 100 * MS, 86400000 * MS,
-                        "60s", "A session ends after this long without use. Fixed when the cluster is bootstrapped."},
-    [EVENTS] = {"limits.events", KIND_BYTES, PLACE(node.events_bytes), 64 * KIB, TIB, "64MiB",
-                "Memory for the newest events and commands, which watchers read; a power of two."},
-    [MAP] = {"storage.map", KIND_BYTES, PLACE(node.map_bytes), TIB / 64, 64 * TIB, "1TiB",
-             "Address space for the log. This reserves neither memory nor disk space."},
-    [JOURNAL] = {"storage.journal", KIND_BYTES, PLACE(node.journal_bytes), 32 * MIB, TIB, "256MiB",
-                 "The size of the journal's file; at least four times limits.ring."},
-    [JOURNAL_DIR] =
-        {"storage.journal_dir", KIND_TEXT, PLACE(node.journal_directory), 0, 0, "",
-         "Keep the journal here instead of in the data directory. Each node makes a folder with its own name."},
-    [SNAPSHOT_AFTER] =
-        {"storage.snapshot_after", KIND_BYTES, PLACE(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "64MiB",
-         "Take a snapshot after so many bytes of log entries, or after four times the last snapshot's size "
-         "if that is more."},
-    [SNAPSHOT_AGE] = {"storage.snapshot_age", KIND_DURATION, PLACE(node.snapshot_age_ns), 1000 * MS,
-                      UINT64_C(365) * 86400000 * MS, "24h",
-                      "When the last snapshot is this old, the next log entry causes a new snapshot."},
-    [SNAPSHOT_WORK] =
-        {"storage.snapshot_work", KIND_DURATION, PLACE(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "5s",
-         "Take a snapshot after so much time of applying, or after four times the last snapshot's duration "
-         "if that is more. A restart of the machine repeats about so much work."},
-    [SHARED_MEMORY] = {"transport.shared_memory", KIND_AUTO, PLACE(shared_memory), 0, 1, "auto",
-                       "Let members of the same computer and user replicate through shared memory instead of TCP."},
-    [SPIN] = {"transport.spin", KIND_DURATION, PLACE(spin_ns), 0, MS, "0us",
-              "How long a node polls the shared memory before it sleeps. Polling costs a processor."},
-    [CALL_TIMEOUT] =
-        {"runner.call_timeout", KIND_DURATION, PLACE(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
-         "End the machine's process after this long in one call. Choose more than the slowest command needs."},
-    [MEMORY] = {"runner.memory", KIND_BYTES, PLACE(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB",
-                "Beyond this much memory, malloc() fails in the machine."},
-    [CONFINEMENT] =
-        {"runner.confinement", KIND_AUTO, PLACE(confines), 0, 1, "auto",
-         "Keep the machine's process from files, the network and other processes, as far as the kernel can."},
-    [ON_FAULT] =
-        {"runner.on_fault", KIND_ON_FAULT, PLACE(node.stops_on_fault), 0, 1, "skip",
-         "Whether this node, as the leader, skips a command that breaks the machine, or leaves that to the operator."},
-    [STUCK_AFTER] =
-        {"runner.stuck_after", KIND_DURATION, PLACE(node.stuck_after_ns), 1000 * MS, 365 * (86400000 * MS), "5m",
-         "An open job or a waiting message of this age is a problem. Choose more than the longest job needs."},
-    [TLS_CA] = {"tls.ca", KIND_TEXT, PLACE(tls.ca), 0, 0, "tls/ca.pem",
-                "The file with the trusted CAs. The table [tls] turns TLS on, even if the table is empty."},
-    [TLS_CERTIFICATE] = {"tls.certificate", KIND_TEXT, PLACE(tls.certificate), 0, 0, "tls/{node}.pem",
-                         "The file with this node's certificate. {node} stands for the node's name."},
-    [TLS_KEY] = {"tls.key", KIND_TEXT, PLACE(tls.key), 0, 0, "tls/{node}.key",
-                 "The file with the certificate's private key."},
-    [TLS_CRL] = {"tls.crl", KIND_TEXT, PLACE(tls.crl), 0, 0, "tls/ca.crl",
-                 "The file of revoked certificates. Without this key it is ca.crl beside tls.ca, and may be missing."},
-    [TLS_PEERS] = {"tls.peers", KIND_TLS_MODE, PLACE(tls.peers), 0, 0, "require",
-                   "TLS between members. accept and prefer also allow plain text, while TLS is being turned on."},
-    [TLS_CLIENTS] = {"tls.clients", KIND_TLS_MODE, PLACE(tls.clients), 0, 0, "require",
-                     "TLS for clients. accept and prefer also allow plain text, while TLS is being turned on."},
-    [DATA] = {"data", KIND_TEXT, PLACE(node.data_directory), 0, 0, NULL,
-              "The node's data directory. The default is $STATE_DIRECTORY, which the systemd unit sets."},
-    [LISTEN_CLIENT] = {"listen_client", KIND_ADDRESS, PLACE(listen_client), 0, 0, NULL,
-                       "The address to bind for clients, such as 0.0.0.0:7401. The default is the value of client."},
-    [LISTEN_PEER] = {"listen_peer", KIND_ADDRESS, PLACE(listen_peer), 0, 0, NULL,
-                     "The address to bind for members. The default is the value of peer."},
-    [LISTEN_MONITOR] = {"listen_monitor", KIND_ADDRESS, PLACE(listen_monitor), 0, 0, NULL,
-                        "A further port, without TLS, that serves only the page, the metrics and the probes."},
-};
+enum { SETTINGS = sizeof settings / sizeof settings[0] };
 static_assert(RAFT_MEMBERS_MAX == 16, "said so in a message");
 static_assert((int)SETTINGS <= SERVER_SETTINGS_MAX, "each setting has an origin");
 
-enum { PROPOSALS_MAX = 65536, QUERIES_MAX = 16384 };
+/* The number of the row that fills this member of struct server_options. */
+#define SETTING(member) setting_number(offsetof(struct server_options, member))
+
+static unsigned setting_number(size_t offset)
+{
+    for (unsigned i = 0; i < SETTINGS; i++)
+        if (settings[i].offset == offset) return i;
+    lk_unreachable();
+}
+
+/* Limits that no setting changes. */
+enum { PROPOSALS_MAX = 65536, QUERIES_MAX = 16384, SESSION_REPLIES_BYTES = 64 << 20 };
 
 enum origin { ORIGIN_DEFAULT, ORIGIN_FILE, ORIGIN_ENVIRONMENT, ORIGIN_FLAG };
 
@@ -344,12 +301,19 @@ static int text_store(struct reader *reader, const struct source *source, const 
     return 0;
 }
 
-/* The opposite of setting_value(), for numbers and choices. */
+/* Load and store a number, or the number of a choice. */
+static uint64_t setting_load(const struct setting *setting, const struct server_options *options)
+{
+    const void *at = (const uint8_t *)options + setting->offset;
+    if (setting->field_bytes == sizeof(bool)) return *(const bool *)at;
+    return setting->field_bytes == sizeof(uint32_t) ? *(const uint32_t *)at : *(const uint64_t *)at;
+}
+
 static int setting_store(const struct setting *setting, uint64_t number, void *to)
 {
-    if (setting->capacity == sizeof(bool))
+    if (setting->field_bytes == sizeof(bool))
         *(bool *)to = number != 0;
-    else if (setting->capacity == sizeof(uint32_t))
+    else if (setting->field_bytes == sizeof(uint32_t))
         *(uint32_t *)to = (uint32_t)number;
     else
         *(uint64_t *)to = number;
@@ -390,7 +354,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
     if (setting->kind == KIND_TEXT && *text == 0 && source.origin != ORIGIN_DEFAULT)
         return complain(reader, &source, "%s is empty; leave it out or give it a value", setting->key);
     int rc = setting->kind == KIND_ADDRESS ? address_check(reader, &source, setting->key, text) : 0;
-    return rc != 0 ? rc : text_store(reader, &source, setting->key, text, to, setting->capacity);
+    return rc != 0 ? rc : text_store(reader, &source, setting->key, text, to, setting->field_bytes);
 }
 
 /* --- the file --- */
@@ -422,16 +386,21 @@ static struct hint hint_of(const char *word, const char *const *words, size_t co
     return ret;
 }
 
-/* The keys of a table: the settings that begin with "TABLE.", or those without a dot for "". */
+/* The setting's key within this table of the file; NULL = the setting is in another table.
+ * table  "" = before the first table; "node" = each [node.NAME] */
+static const char *setting_key_in(const struct setting *setting, const char *table)
+{
+    const char *dot = strchr(setting->key, '.');
+    if (dot == NULL) return strcmp(table, setting->is_of_node ? "node" : "") == 0 ? setting->key : NULL;
+    size_t bytes = (size_t)(dot - setting->key);
+    return strlen(table) == bytes && memcmp(table, setting->key, bytes) == 0 ? dot + 1 : NULL;
+}
+
 static size_t keys_of(const char *table, const char *ret[SETTINGS])
 {
-    size_t count = 0, length = strlen(table);
-    for (unsigned i = 0; i < SETTINGS_IN_FILE; i++) {
-        const char *key = settings[i].key;
-        const char *dot = strchr(key, '.');
-        if (length == 0 && dot == NULL) ret[count++] = key;
-        if (length > 0 && dot == key + length && strncmp(key, table, length) == 0) ret[count++] = dot + 1;
-    }
+    size_t count = 0;
+    for (unsigned i = 0; i < SETTINGS; i++)
+        if (setting_key_in(&settings[i], table) != NULL) ret[count++] = setting_key_in(&settings[i], table);
     return count;
 }
 
@@ -461,8 +430,8 @@ static int key_read(struct reader *reader, const char *table, const struct confi
 {
     char key[128];
     (void)snprintf(key, sizeof key, "%s%s%s", table, table[0] != 0 ? "." : "", value->key);
-    for (unsigned i = 0; i < SETTINGS_IN_FILE; i++)
-        if (strcmp(settings[i].key, key) == 0) return value_apply(reader, i, value);
+    for (unsigned i = 0; i < SETTINGS; i++)
+        if (!settings[i].is_of_node && strcmp(settings[i].key, key) == 0) return value_apply(reader, i, value);
 
     const char *keys[SETTINGS];
     const struct hint hint = hint_of(value->key, keys, keys_of(table, keys));
@@ -473,9 +442,9 @@ static int key_read(struct reader *reader, const char *table, const struct confi
 
 static int options_node_read(struct reader *reader, const struct config_value *table)
 {
-    static const char *const keys[] = {
-        "client", "peer", "data", "listen_client", "listen_peer", "listen_monitor", "certificate_name"};
-    const size_t key_count = sizeof keys / sizeof *keys;
+    const char *keys[SETTINGS + 3] = {"client", "peer"};
+    size_t key_count = 2 + keys_of("node", keys + 2);
+    keys[key_count++] = "certificate_name";
     struct node_options *node = &reader->options->node;
     struct source source = in_file(table->key_place);
     if (table->type != CONFIG_TABLE)
@@ -524,8 +493,14 @@ static int options_node_read(struct reader *reader, const struct config_value *t
 
 static int table_read(struct reader *reader, const struct config_value *table)
 {
-    static const char *const tables[] = {"node", "raft", "limits", "storage", "transport", "runner", "tls", "access"};
-    const size_t table_count = sizeof tables / sizeof *tables;
+    char names[SETTINGS][32];
+    const char *tables[SETTINGS + 2] = {"node"};
+    size_t table_count = 1;
+    for (unsigned i = 0; i < SETTINGS; i++)
+        if (sscanf(settings[i].key, "%31[^.]", names[i]) == 1 && strchr(settings[i].key, '.') != NULL &&
+            strcmp(names[i], tables[table_count - 1]) != 0)
+            tables[table_count++] = names[i];
+    tables[table_count++] = "access";
     const struct source source = in_file(table->key_place);
     size_t i = 0;
     while (i < table_count && strcmp(tables[i], table->key) != 0) i++;
@@ -629,13 +604,14 @@ static int self_find(struct reader *reader, const char *name)
     const struct config_value *table = reader->nodes[node->self];
     struct node_member_options *self = &node->members[node->self];
     int rc = 0;
-    for (unsigned i = SETTINGS_IN_FILE; i < SETTINGS && rc == 0; i++) {
+    for (unsigned i = 0; i < SETTINGS && rc == 0; i++) {
+        if (!settings[i].is_of_node) continue;
         const struct config_value *value = config_find(table, settings[i].key);
         if (value != NULL)
             rc = setting_apply(reader, i, value->as.string.text, in_file(value->place));
-        else if (i == LISTEN_CLIENT)
+        else if (i == SETTING(listen_client))
             rc = setting_apply(reader, i, self->client, reader->client[node->self]);
-        else if (i == LISTEN_PEER)
+        else if (i == SETTING(listen_peer))
             rc = setting_apply(reader, i, self->peer, reader->peer[node->self]);
     }
     return rc;
@@ -669,37 +645,36 @@ static int together_check(struct reader *reader)
     const struct server_options *o = reader->options;
     const struct node_options *n = &o->node;
     if (n->heartbeat_ns >= n->election_timeout_ns)
-        return complain(reader, blame(reader, HEARTBEAT, ELECTION_TIMEOUT),
+        return complain(reader, blame(reader, SETTING(node.heartbeat_ns), SETTING(node.election_timeout_ns)),
                         "raft.heartbeat %s is not below raft.election_timeout %s; a fifth of it is typical",
                         number_write(KIND_DURATION, n->heartbeat_ns).text,
                         number_write(KIND_DURATION, n->election_timeout_ns).text);
     if (ENTRY_HEADER_BYTES + command_bytes(n->command_bytes_max) > n->entry_bytes_max)
-        return complain(reader, blame(reader, COMMAND, ENTRY),
+        return complain(reader, blame(reader, SETTING(node.command_bytes_max), SETTING(node.entry_bytes_max)),
                         "limits.command %s does not fit into limits.entry %s with its headers; command < entry",
                         text_write_bytes(n->command_bytes_max).text, text_write_bytes(n->entry_bytes_max).text);
     if (n->entry_bytes_max >= o->grpc_message_bytes_max)
-        return complain(reader, blame(reader, ENTRY, GRPC_MESSAGE),
+        return complain(reader, blame(reader, SETTING(node.entry_bytes_max), SETTING(grpc_message_bytes_max)),
                         "limits.entry %s is not below limits.grpc_message %s; command < entry < grpc_message",
                         text_write_bytes(n->entry_bytes_max).text, text_write_bytes(o->grpc_message_bytes_max).text);
-    if ((n->ring_bytes & (n->ring_bytes - 1)) != 0)
-        return complain(reader, &reader->sources[RING], "limits.ring %s is no power of two; take %s",
-                        text_write_bytes(n->ring_bytes).text,
-                        text_write_bytes((uint64_t)1 << (63 - __builtin_clzll(n->ring_bytes))).text);
-    if ((n->events_bytes & (n->events_bytes - 1)) != 0)
-        return complain(reader, &reader->sources[EVENTS], "limits.events %s is no power of two; take %s",
-                        text_write_bytes(n->events_bytes).text,
-                        text_write_bytes((uint64_t)1 << (63 - __builtin_clzll(n->events_bytes))).text);
+    for (unsigned i = 0; i < SETTINGS; i++) {
+        uint64_t value = settings[i].is_power_of_two ? setting_load(&settings[i], o) : 0;
+        if ((value & (value - 1)) != 0)
+            return complain(reader, &reader->sources[i], "%s %s is not a power of two; use %s", settings[i].key,
+                            number_write(settings[i].kind, value).text,
+                            number_write(settings[i].kind, (uint64_t)1 << (63 - __builtin_clzll(value))).text);
+    }
     if (n->ring_bytes / 4 < n->entry_bytes_max) /* R10: uncommitted bytes are at most a quarter of the ring */
-        return complain(reader, blame(reader, RING, ENTRY),
+        return complain(reader, blame(reader, SETTING(node.ring_bytes), SETTING(node.entry_bytes_max)),
                         "limits.entry %s is more than a quarter of limits.ring %s; make the ring larger",
                         text_write_bytes(n->entry_bytes_max).text, text_write_bytes(n->ring_bytes).text);
     if (n->journal_bytes / 4 < n->ring_bytes)
-        return complain(reader, blame(reader, JOURNAL, RING),
+        return complain(reader, blame(reader, SETTING(node.journal_bytes), SETTING(node.ring_bytes)),
                         "storage.journal %s is less than four times limits.ring %s; make it at least %s",
                         text_write_bytes(n->journal_bytes).text, text_write_bytes(n->ring_bytes).text,
                         text_write_bytes(4 * n->ring_bytes).text);
     if (n->level == DURABILITY_LEVEL_MEMORY && n->journal_directory[0] != 0)
-        return complain(reader, blame(reader, JOURNAL_DIR, DURABILITY),
+        return complain(reader, blame(reader, SETTING(node.journal_directory), SETTING(node.level)),
                         "storage.journal_dir is \"%s\", but durability \"memory\" flushes no journal: it gains nothing "
                         "by a disk of its own; leave it out",
                         n->journal_directory);
@@ -715,13 +690,13 @@ static int data_default_apply(struct reader *reader)
     const struct config_value *table = reader->nodes[reader->options->node.self];
     const struct source source = in_file(table->place);
     const char *folders = getenv(variable.key);
-    if (reader->sources[DATA].origin != ORIGIN_DEFAULT) return 0;
+    if (reader->sources[SETTING(node.data_directory)].origin != ORIGIN_DEFAULT) return 0;
     if (folders == NULL || folders[0] != '/')
         return complain(reader, &source,
                         "[node.%s] has no data; write data = \"FOLDER\", or set STATE_DIRECTORY=/var/lib/lockstep/%s "
                         "as the systemd unit does",
                         table->key, table->key);
-    int rc = setting_apply(reader, DATA, folders, variable);
+    int rc = setting_apply(reader, SETTING(node.data_directory), folders, variable);
     *strchrnul(reader->options->node.data_directory, ':') = 0;
     return rc;
 }
@@ -746,15 +721,17 @@ static int paths_resolve(struct reader *reader, const char *config_path)
         (void)snprintf(o->base_directory, sizeof o->base_directory, "/");
     else
         (void)snprintf(o->base_directory, sizeof o->base_directory, "%.*s", (int)(slash - config_path), config_path);
-    int rc = path_join(reader, &reader->sources[DATA], n->data_directory, sizeof n->data_directory);
+    int rc =
+        path_join(reader, &reader->sources[SETTING(node.data_directory)], n->data_directory, sizeof n->data_directory);
     if (rc != 0 || n->journal_directory[0] == 0) return rc;
     /* All nodes have the same file and may share this disk, so each gets its own folder. */
     char own[sizeof n->journal_directory + IDENTITY_NAME_BYTES_MAX];
     (void)snprintf(own, sizeof own, "%s/%s", n->journal_directory, n->members[n->self].name);
-    rc = text_store(reader, &reader->sources[JOURNAL_DIR], "storage.journal_dir", own, n->journal_directory,
-                    sizeof n->journal_directory);
+    rc = text_store(reader, &reader->sources[SETTING(node.journal_directory)], "storage.journal_dir", own,
+                    n->journal_directory, sizeof n->journal_directory);
     if (rc != 0) return rc;
-    return path_join(reader, &reader->sources[JOURNAL_DIR], n->journal_directory, sizeof n->journal_directory);
+    return path_join(reader, &reader->sources[SETTING(node.journal_directory)], n->journal_directory,
+                     sizeof n->journal_directory);
 }
 
 /* Each {node} in a path of [tls] stands for this node's name. */
@@ -768,8 +745,8 @@ static int tls_path_resolve(struct reader *reader, unsigned number)
     for (const char *at; (at = strstr(rest, mark)) != NULL; rest = at + strlen(mark))
         text_append(own, sizeof own, "%.*s%s", (int)(at - rest), rest, node->members[node->self].name);
     text_append(own, sizeof own, "%s", rest);
-    int rc = text_store(reader, &reader->sources[number], setting->key, own, path, setting->capacity);
-    return rc != 0 ? rc : path_join(reader, &reader->sources[number], path, setting->capacity);
+    int rc = text_store(reader, &reader->sources[number], setting->key, own, path, setting->field_bytes);
+    return rc != 0 ? rc : path_join(reader, &reader->sources[number], path, setting->field_bytes);
 }
 
 static int tls_options_finish(struct reader *reader)
@@ -777,21 +754,24 @@ static int tls_options_finish(struct reader *reader)
     struct server_tls_options *tls = &reader->options->tls;
     const struct config_value *root = config_root(reader->config), *access = config_find(root, "access");
     tls->on = config_find(root, "tls") != NULL;
-    for (unsigned i = TLS_CA; i <= TLS_CLIENTS; i++) tls->on |= reader->sources[i].origin != ORIGIN_DEFAULT;
+    for (unsigned i = 0; i < SETTINGS; i++)
+        if (setting_key_in(&settings[i], "tls") != NULL) tls->on |= reader->sources[i].origin != ORIGIN_DEFAULT;
     if (!tls->on && access != NULL) {
         const struct source source = in_file(access->key_place);
         return complain(reader, &source,
                         "[access] has no effect without certificates that name the clients; add [tls]");
     }
     int rc = 0;
-    for (unsigned i = TLS_CA; tls->on && rc == 0 && i <= TLS_CRL; i++) rc = tls_path_resolve(reader, i);
-    tls->needs_crl = reader->sources[TLS_CRL].origin != ORIGIN_DEFAULT;
+    for (unsigned i = 0; tls->on && rc == 0 && i < SETTINGS; i++)
+        if (setting_key_in(&settings[i], "tls") != NULL && settings[i].kind == KIND_TEXT)
+            rc = tls_path_resolve(reader, i);
+    tls->needs_crl = reader->sources[SETTING(tls.crl)].origin != ORIGIN_DEFAULT;
     if (!tls->on || tls->needs_crl || rc != 0) return rc;
     /* TL6: `lockstep cert revoke` writes the list beside the CA file. */
     const char *slash = strrchr(tls->ca, '/');
     char beside[sizeof tls->ca + sizeof "ca.crl"] = "";
     text_append(beside, sizeof beside, "%.*sca.crl", slash != NULL ? (int)(slash + 1 - tls->ca) : 0, tls->ca);
-    return text_store(reader, &reader->sources[TLS_CA], "tls.crl", beside, tls->crl, sizeof tls->crl);
+    return text_store(reader, &reader->sources[SETTING(tls.ca)], "tls.crl", beside, tls->crl, sizeof tls->crl);
 }
 
 /* --- the settings, for people --- */
@@ -822,10 +802,8 @@ static void origins_keep(const struct reader *reader)
 static const char *setting_value(const struct setting *setting, const struct server_options *options,
                                  struct text_bytes *scratch)
 {
-    const void *at = (const uint8_t *)options + setting->offset;
-    if (setting_is_text(setting)) return at;
-    if (setting->capacity == sizeof(bool)) return kinds[setting->kind].words[*(const bool *)at];
-    uint64_t number = setting->capacity == sizeof(uint32_t) ? *(const uint32_t *)at : *(const uint64_t *)at;
+    if (setting_is_text(setting)) return (const char *)options + setting->offset;
+    uint64_t number = setting_load(setting, options);
     if (!setting_is_number(setting)) return kinds[setting->kind].words[number];
     *scratch = number_write(setting->kind, number);
     return scratch->text;
@@ -837,7 +815,7 @@ void server_values_visit(const struct server_options *options, const struct acce
     char key[128];
     for (unsigned i = 0; i < SETTINGS; i++) {
         struct text_bytes scratch;
-        if (i >= TLS_CA && i <= TLS_CLIENTS && !options->tls.on) continue;
+        if (setting_key_in(&settings[i], "tls") != NULL && !options->tls.on) continue;
         visit(context, settings[i].key, setting_value(&settings[i], options, &scratch),
               options->origins.settings[i].text);
     }
@@ -885,13 +863,13 @@ bool server_setting_describe(unsigned number, struct server_setting *ret)
     if (number >= SETTINGS) return false;
     const struct setting *setting = &settings[number];
     const char *quote = setting->kind == KIND_COUNT || setting->kind == KIND_SWITCH ? "" : "\"";
-    *ret =
-        (struct server_setting){.key = setting->key, .text = setting->text, .is_of_node = number >= SETTINGS_IN_FILE};
+    *ret = (struct server_setting){.key = setting->key, .text = setting->text, .is_of_node = setting->is_of_node};
     if (setting->default_value != NULL && setting->default_value[0] != 0)
         text_append(ret->default_value, sizeof ret->default_value, "%s%s%s", quote, setting->default_value, quote);
     if (setting_is_number(setting))
         text_append(ret->range, sizeof ret->range, "%s to %s", number_write(setting->kind, setting->min).text,
                     number_write(setting->kind, setting->max).text);
+    if (setting->is_power_of_two) text_append(ret->range, sizeof ret->range, ", a power of two");
     for (unsigned i = 0; i < CHOICES_MAX; i++)
         if (kinds[setting->kind].words[i] != NULL)
             text_append(ret->range, sizeof ret->range, "%s%s", ret->range[0] != 0 ? ", " : "",
@@ -901,11 +879,13 @@ bool server_setting_describe(unsigned number, struct server_setting *ret)
 
 /* --- the whole configuration --- */
 
-static int required_check(struct reader *reader, unsigned number)
+static int required_check(struct reader *reader)
 {
-    const char *key = settings[number].key;
-    if (reader->sources[number].origin != ORIGIN_DEFAULT) return 0;
-    return complain(reader, &whole_file, "no %s; write %s = \"NAME\" before the first table", key, key);
+    for (unsigned i = 0; i < SETTINGS; i++)
+        if (settings[i].is_required && reader->sources[i].origin == ORIGIN_DEFAULT)
+            return complain(reader, &whole_file, "no %s; write %s = \"NAME\" before the first table", settings[i].key,
+                            settings[i].key);
+    return 0;
 }
 
 int server_options_read(const char *path, const char *node_name, const struct server_override *overrides,
@@ -926,7 +906,8 @@ int server_options_read(const char *path, const char *node_name, const struct se
     struct reader reader = {.config = config, .options = options, .why = why};
     options->node.proposals_max = PROPOSALS_MAX;
     options->node.queries_max = QUERIES_MAX;
-    options->node.sessions = session_limits_default();
+    options->node.sessions =
+        (struct session_limits){.window = SESSIONS_WINDOW_MAX, .replies_bytes = SESSION_REPLIES_BYTES};
     for (unsigned i = 0; i < SETTINGS; i++) {
         if (settings[i].default_value == NULL) continue;
         rc = setting_apply(&reader, i, settings[i].default_value, (struct source){.origin = ORIGIN_DEFAULT});
@@ -936,8 +917,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = self_find(&reader, node_name);
     if (rc == 0) rc = environment_read(&reader, overrides, override_count);
     if (rc == 0) rc = overrides_read(&reader, overrides, override_count);
-    if (rc == 0) rc = required_check(&reader, CLUSTER);
-    if (rc == 0) rc = required_check(&reader, MACHINE);
+    if (rc == 0) rc = required_check(&reader);
     if (rc == 0) rc = addresses_check(&reader);
     if (rc == 0) rc = together_check(&reader);
     if (rc == 0) rc = data_default_apply(&reader);
@@ -945,7 +925,8 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = tls_options_finish(&reader);
     if (rc != 0) goto out;
     /* Such a node has only local clients, which all have the same address. */
-    if (!options->tls.on && !options->insecure && reader.sources[CLIENT_QUOTA].origin == ORIGIN_DEFAULT)
+    if (!options->tls.on && !options->insecure &&
+        reader.sources[SETTING(client_quota_percent)].origin == ORIGIN_DEFAULT)
         options->client_quota_percent = 100;
     origins_keep(&reader);
     why[0] = 0;

@@ -21,7 +21,7 @@ struct server_tls_options {
     enum tls_mode peers, clients;
 };
 
-enum { SERVER_SETTINGS_MAX = 48 };
+enum { SERVER_SETTINGS_MAX = 64 };
 
 /* Where a value comes from: "default", "line 7", the name of a variable, or "flag". */
 struct server_origin {

@@ -36,15 +36,6 @@ struct session_limits {
     uint64_t expiry_ns;     /* in log time; above 0 */
 };
 
-/* The default limits. */
-static inline struct session_limits session_limits_default(void)
-{
-    return (struct session_limits){.window = SESSIONS_WINDOW_MAX,
-                                   .sessions_max = 65536,
-                                   .replies_bytes = 64 << 20,
-                                   .expiry_ns = UINT64_C(60000000000)};
-}
-
 /* The body of a reply from this file is valid until the sessions change. The reply's errors:
  * ENOTFOUND  there is no such session, or it belongs to another client (E8)
  * EWINDOW    seq is below the window (E2)

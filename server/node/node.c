@@ -97,11 +97,8 @@ int node_open(const struct node_options *options, const struct node_env *env, co
     node->options = *options;
     if (options->format_level_max == 0) node->options.format_level_max = FORMAT_LEVEL;
     if (options->first_quota_bytes == 0) node->options.first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT;
-    if (options->sessions.window == 0) node->options.sessions = session_limits_default();
     if (options->replies_bytes == 0) node->options.replies_bytes = NODE_QUEUE_BYTES;
     if (options->queries_bytes == 0) node->options.queries_bytes = NODE_QUEUE_BYTES;
-    if (options->stuck_after_ns == 0) node->options.stuck_after_ns = 300000 * NODE_MS;
-    if (options->call_timeout_ns == 0) node->options.call_timeout_ns = 30000 * NODE_MS;
     node->env = *env;
     node->owner = *owner;
     for (; node->parts_open < PART_COUNT; node->parts_open++) {

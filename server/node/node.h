@@ -61,6 +61,7 @@ struct node_member_options {
     char peer[NODE_ADDRESS_BYTES_MAX];
 };
 
+/* The defaults and ranges of the fields that a user can set are in the table of server/options.c. */
 struct node_options {
     char cluster[IDENTITY_NAME_BYTES_MAX];
     uint32_t member_count;
@@ -83,7 +84,7 @@ struct node_options {
     uint64_t append_inflight_bytes_max;
     uint32_t proposals_max; /* most proposals that may wait for their outcome; a power of two */
     uint32_t queries_max;
-    /* The limits of a cluster that this node bootstraps; an existing cluster keeps its own. 0 = the default limits. */
+    /* The limits of a cluster that this node bootstraps; an existing cluster keeps its own. */
     struct session_limits sessions;
     uint64_t first_quota_bytes; /* M10; likewise. 0 = LOCKSTEP_QUOTA_BYTES_DEFAULT */
     /* Take the next snapshot after this many bytes of entries; 0 = take none and keep the whole log. */
@@ -94,7 +95,7 @@ struct node_options {
     uint32_t chunk_bytes;                  /* size of a chunk of a snapshot, for tests; 0 = the default size */
     uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
-    uint64_t events_bytes;                 /* of the history for watchers; a power of two; 0 = 64 MiB */
+    uint64_t events_bytes;                 /* of the history for watchers; a power of two */
     enum durability_level level;
     uint32_t format_level_max; /* U9: the highest level that this node reads, for tests; 0 = FORMAT_LEVEL */
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
@@ -105,9 +106,9 @@ struct node_options {
     /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
     bool (*trusts_directory)(const char *path);
     enum confinement confinement; /* X12 */
-    uint64_t call_timeout_ns;     /* X9; 0 = 30 s */
+    uint64_t call_timeout_ns;     /* X9: how long one call into the machine may take */
     uint64_t memory_bytes;        /* X3: how much a machine may allocate; 0 = no limit */
-    uint64_t stuck_after_ns;      /* O9: a job or a waiting message of this age is a problem; 0 = 5 min */
+    uint64_t stuck_after_ns;      /* O9: a job or a waiting message of this age is a problem */
     bool stops_on_fault;          /* X5: as the leader, never decide without the operator */
     uint64_t machine_delay_ns;    /* X3: the node only votes for this long, before it starts its machine */
     const struct disk *disk;

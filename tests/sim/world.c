@@ -152,7 +152,8 @@ static void options_of(const struct member *m, struct node_options *options)
         .level = plan->level,
         .plugin = &m->world->files[m->configured],
         .format_level_max = FORMAT_LEVEL + m->world->admin.has_new_build,
-        .call_timeout_ns = plan->call_timeout_ns,
+        .call_timeout_ns = plan->call_timeout_ns != 0 ? plan->call_timeout_ns : 30 * SIM_S,
+        .stuck_after_ns = 300 * SIM_S,
         .stops_on_fault = plan->stops_on_fault,
     };
     sim_host_configure(&m->host, plan->listed, options);

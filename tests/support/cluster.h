@@ -48,7 +48,7 @@ struct cluster_options {
     unsigned lease_reads;           /* bit i: at node i */
     unsigned longer_timeouts;       /* bit i: node i has an election timeout of 500 ms, and not 300 */
     uint32_t payload_bytes;         /* of a proposal; at least 8, to hold the proposal's number */
-    struct session_limits sessions; /* 0 = the defaults */
+    struct session_limits sessions; /* 0 = cluster_session_limits() */
     enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
     bool bootstraps_at_once;        /* raft.bootstrap_wait is 0, and not 2 s */
     bool has_no_hash;               /* the machine has no hash() */
@@ -288,5 +288,13 @@ uint64_t cluster_log_time_ns(const struct cluster *cluster, unsigned i);
  * applied, and on its rules. Every acknowledged proposal is at its position. No proposal appears twice, and no skipped
  * proposal appears. A term has at most one leader. */
 void cluster_check(struct cluster *cluster);
+
+static inline struct session_limits cluster_session_limits(void)
+{
+    return (struct session_limits){.window = SESSIONS_WINDOW_MAX,
+                                   .sessions_max = 65536,
+                                   .replies_bytes = 64 << 20,
+                                   .expiry_ns = 60000 * CLUSTER_MS};
+}
 
 #endif

@@ -13,7 +13,7 @@
 #include "server/node/apply/machine.h"
 #include "server/node/requests/reads.h"
 
-enum { EVENTS_KEPT_BYTES = 64 << 20, EVENTS_TURN_BYTES_MAX = 4 << 20 };
+enum { EVENTS_TURN_BYTES_MAX = 4 << 20 };
 
 #define EVENTS_ASK_NS   (500 * NODE_MS)
 #define EVENTS_RETRY_NS (20 * NODE_MS)
@@ -171,8 +171,7 @@ static void events_close(struct node *node)
 
 static int events_open(struct node *node)
 {
-    node->events->topics =
-        topics_open(node->options.events_bytes != 0 ? node->options.events_bytes : EVENTS_KEPT_BYTES);
+    node->events->topics = topics_open(node->options.events_bytes);
     return node->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 

@@ -12,7 +12,7 @@ static struct cluster *start_with(unsigned nodes, uint64_t seed, uint64_t expiry
 {
     struct cluster_options options = {.nodes = nodes,
                                       .seed = seed,
-                                      .sessions = session_limits_default(),
+                                      .sessions = cluster_session_limits(),
                                       .payload_bytes = 64,
                                       .snapshot_after_bytes = snapshot_after_bytes};
     options.sessions.expiry_ns = expiry_ns;
@@ -314,7 +314,7 @@ START_TEST(no_session_ends_while_the_disk_is_full) /* M8: keep-alives are refuse
                                       .seed = unit_seed(12),
                                       .ring_bytes = 1 << 20,
                                       .payload_bytes = 8000,
-                                      .sessions = session_limits_default()};
+                                      .sessions = cluster_session_limits()};
     options.sessions.expiry_ns = 3 * SECOND;
     struct cluster *cluster = nodes_start(&options);
     uint64_t session = open_session(cluster);
