@@ -402,7 +402,7 @@ const struct command command_config_show = {
     .words = "",
     .text = "each setting of a node, and where its value comes from",
     .details = "Shows what 'lockstep serve' would use with the same flags and environment. The origin is a flag, a\n"
-               "variable, a line of the file, or the default. 'man lockstep.toml' explains the settings.\n",
+               "variable, a line of the file, or the default. 'lockstep help settings' explains them all.\n",
     .overrides = true,
     .flags = flags,
     .run = config_show_run,

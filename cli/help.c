@@ -172,6 +172,13 @@ static int help_run(struct cli *cli)
         cli_help(cli, NULL);
         return EXIT_OK;
     }
+    if (cli->word_count == 1 && strcmp(cli->words[0], "settings") == 0) {
+        if (cli->json)
+            return cli_fail(cli, EXIT_USAGE, "help", "use 'lockstep config show -o json'",
+                            "the list of settings is not JSON");
+        manual_print_settings(false);
+        return EXIT_OK;
+    }
     if (cli->word_count == 1 && cli_help_group(cli, cli->words[0])) return EXIT_OK;
     char name[128];
     snprintf(name, sizeof name, "%.60s%s%.60s", cli->words[0], cli->word_count > 1 ? " " : "",
@@ -212,6 +219,7 @@ const struct command command_help = {
     .text = "list all commands, or explain one",
     .details = "  lockstep help member\n"
                "  lockstep help member add\n"
+               "  lockstep help settings\n"
                "  lockstep help --man lockstep.toml | man -l -\n",
     .flags = own_flags,
     .run = help_run,

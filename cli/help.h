@@ -11,5 +11,7 @@ const struct cli_flag *help_flags(const struct command *command);
 /* Print lockstep(1) and lockstep.toml(5) in roff. */
 void manual_print_program(void);
 void manual_print_file(void);
+/* Print the reference of all settings: as a section of lockstep.toml(5), or as plain text. */
+void manual_print_settings(bool is_roff);
 
 #endif

@@ -130,53 +130,75 @@ void manual_print_program(void)
 
 /* --- lockstep.toml(5) --- */
 
-/* Print the heading of the setting's table, if the previous setting is in another table. */
-static void manual_table(const struct server_setting *setting, const struct server_setting *previous)
+static void manual_table(bool is_roff, const char *name, size_t bytes)
 {
-    size_t bytes = strcspn(setting->key, ".");
-    if (setting->key[bytes] == '.' && strncmp(setting->key, previous->key, bytes + 1) != 0)
-        printf(".SS [%.*s]\n", (int)bytes, setting->key);
-    if (!setting->is_of_node || previous->is_of_node) return;
-    roff_put(".SS [node.NAME]\n", "One table for each of 1 to 16 nodes.");
-    roff_item("client", NULL, "HOST:PORT at which clients reach the node.");
-    roff_item("peer", NULL, "HOST:PORT at which the other members reach the node.");
+    printf(is_roff ? ".SS [%.*s]\n" : "\n[%.*s]\n", (int)bytes, name);
 }
 
-static void manual_settings(void)
+/* value, range  "" = none */
+static void manual_key(bool is_roff, const char *key, const char *value, const char *text, const char *range)
 {
-    struct server_setting setting, previous = {.key = ""};
-    for (unsigned i = 0; server_setting_describe(i, &setting); i++, previous = setting) {
-        const char *dot = strchr(setting.key, '.');
-        char assignment[sizeof setting.default_value + 2];
-        snprintf(assignment, sizeof assignment, "= %s", setting.default_value);
-        manual_table(&setting, &previous);
-        roff_item(dot != NULL ? dot + 1 : setting.key, setting.default_value[0] != 0 ? assignment : NULL, setting.text);
-        if (setting.range[0] != 0) roff_put(".br\nValues: ", setting.range);
+    char line[256];
+    snprintf(line, sizeof line, "%s%s%s", key, value[0] != 0 ? " = " : "", value);
+    if (is_roff) {
+        roff_item(line, NULL, text);
+        if (range[0] != 0) roff_put(".br\nValues: ", range);
+        return;
     }
-    puts(".SS [access]");
-    roff_item(
-        "NAME", "= [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", \"backup\"]",
-        "The permissions of the client whose certificate has this name. The others are deploy, read:TYPE, write:TYPE "
-        "and work:QUEUE. No permission includes another permission. Needs [tls].");
-    puts(".SS [access.NAME]");
-    roff_item("permissions", NULL, "The same list, for a client that also has a certificate_name.");
-    roff_item("certificate_name", "= \"URI:spiffe://example.org/billing\"",
-              "The name that another issuer writes into this client's certificate: URI:, DNS: or CN: and the whole "
-              "name, or a list of such names. [node.NAME] takes this key, too. Read again without a restart.");
+    printf("  %s\n", line);
+    prose_print_beside("", 6, text);
+    if (range[0] != 0) printf("      Values: %s\n", range);
+}
+
+void manual_print_settings(bool is_roff)
+{
+    static const char intro[] = "Each key is shown with its default. These keys come before the first table:";
+    struct server_setting setting, previous = {.key = ""};
+    if (is_roff)
+        roff_section("SETTINGS", intro);
+    else
+        puts(intro);
+    for (unsigned i = 0; server_setting_describe(i, &setting); i++, previous = setting) {
+        const char *dot = strchr(setting.key, '.'), *key = dot != NULL ? dot + 1 : setting.key;
+        if (dot != NULL && strncmp(setting.key, previous.key, (size_t)(key - setting.key)) != 0)
+            manual_table(is_roff, setting.key, (size_t)(dot - setting.key));
+        if (setting.is_of_node && !previous.is_of_node) {
+            manual_table(is_roff, "node.NAME", strlen("node.NAME"));
+            manual_key(is_roff, "client", "", "The HOST:PORT at which clients reach the node. Required.", "");
+            manual_key(is_roff, "peer", "", "The HOST:PORT at which the other members reach the node. Required.", "");
+        }
+        manual_key(is_roff, key, setting.default_value, setting.text, setting.range);
+    }
+    manual_table(is_roff, "access", strlen("access"));
+    manual_key(
+        is_roff, "NAME", "",
+        "The permissions of the client whose certificate has this name, as a list such as [\"read\", \"write\"]. "
+        "Choose from monitor, read, write, tail, operate, recover, backup, deploy, read:TYPE, write:TYPE and "
+        "work:QUEUE. No permission includes another, and a client that is not listed has none. Needs [tls]. "
+        "There is no flag or variable for this table.",
+        "");
+    manual_table(is_roff, "access.NAME", strlen("access.NAME"));
+    manual_key(is_roff, "permissions", "", "The same list, for a client that also has a certificate_name.", "");
+    manual_key(is_roff, "certificate_name", "",
+               "The name that an external CA writes into this client's certificate, in place of the lockstep:// URI: "
+               "URI:, DNS: or CN: followed by the whole name, such as \"URI:spiffe://example.org/billing\", or a list "
+               "of such names. [node.NAME] takes this key, too. Changes apply without a restart.",
+               "");
 }
 
 void manual_print_file(void)
 {
     roff_begin("LOCKSTEP.TOML 5", "lockstep.toml - the configuration of a lockstep cluster");
-    roff_section("DESCRIPTION",
-                 "All nodes of a cluster use the same file, written in TOML; each is started with its own --node NAME. "
-                 "Paths are relative to the file. Sizes and durations are strings with a unit: B, KiB, MiB, GiB, TiB; "
-                 "ns, us, ms, s, m, h, d.\n"
-                 "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
-                 "file. A running node reads certificates and [access] again; other changes need a restart.\n"
-                 "'lockstep config check' tries a file, and 'lockstep config show' prints each value with its origin.");
-    roff_section("SETTINGS", "A key is shown with its default. These keys come before the first table:");
-    manual_settings();
+    roff_section(
+        "DESCRIPTION",
+        "All nodes of a cluster use the same file, written in TOML. The file has a table [node.NAME] "
+        "for each of 1 to 16 nodes, and each node is started with its own --node NAME. "
+        "Paths are relative to the file. Sizes and durations are strings with a unit: B, KiB, MiB, GiB, TiB; "
+        "ns, us, ms, s, m, h, d.\n"
+        "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
+        "file. A running node reads certificates and [access] again; other changes need a restart.\n"
+        "'lockstep config check' checks a file, and 'lockstep config show' prints each value with its origin.");
+    manual_print_settings(true);
     roff_section("EXAMPLE", "  cluster = \"demo\"\n"
                             "  machine = \"kv\"\n"
                             "\n"

@@ -54,6 +54,19 @@ class Manual(Terminal):
         for key in json.loads(self.lockstep("config", "show", "-o", "json"))["settings"]:
             self.assertRegex(page, rf"\n {{7}}{key.split('.')[-1]}\b")
 
+    def test_the_documents_name_only_real_settings_and_their_real_defaults(self):
+        defaults = {}
+        for table, keys in re.findall(r"(?m)^\[(\w+)\]\n((?:  .*\n)+)", self.lockstep("help", "settings")):
+            defaults |= {f"{table}.{key}": value for key, value in re.findall(r'(?m)^  (\w+)(?: = "?([^"\n]*))?', keys)}
+        self.assertEqual(defaults["limits.ring"], "64MiB")
+        texts = [path.read_text() for pattern in ("README.md", "docs/*.md", "*/README.md", "server/*/README.md")
+                 for path in settings.SOURCE.glob(pattern)] + [self.lockstep("explain", "-o", "json")]
+        mention = r"(?<![\w/.])((?:raft|limits|storage|transport|runner|tls)\.(?!yaml)[a-z_]{3,})\b`?(?:\s\((\d[^)]*)\))?"
+        for key, value in re.findall(mention, "\n".join(texts)):
+            self.assertIn(key, defaults)
+            if value:
+                self.assertEqual(re.sub(r"[ ,]", "", value).replace("min", "m"), defaults[key], key)
+
 
 class Completion(Terminal):
     def offers(self, line):
