@@ -79,91 +79,108 @@ struct setting {
 
 /* The rows of one table of the file follow each other, in the order of the manual. */
 static const struct setting settings[] = {
-    {"cluster", KIND_NAME, FIELD(node.cluster), 0, 0, NULL, "The cluster's name.", .is_required = true},
+    {"cluster", KIND_NAME, FIELD(node.cluster), 0, 0, NULL, "The cluster's name. Required.", .is_required = true},
     {"machine", KIND_TEXT, FIELD(machine), 0, 0, NULL,
-     "The state machine: a name such as kv, or the path of a .so file.", .is_required = true},
+     "The state machine: a name such as kv, or the path of a .so file. Required.", .is_required = true},
     {"durability", KIND_LEVEL, FIELD(node.level), 0, 0, "fsync",
-     "When a member counts a command as stored. fsync: flushed to its disk. os: written, but not "
-     "flushed, so a node whose computer crashes must be replaced. memory: as os, and the leader "
-     "replaces that node by itself. Fixed when the cluster is bootstrapped."},
+     "When a member counts a command as stored. fsync: when it is flushed to disk. os: when it is written but not yet "
+     "flushed, so you must replace a node whose host crashes. memory: like os, but the leader replaces such a node "
+     "automatically. Fixed when the cluster is bootstrapped."},
     {"insecure", KIND_SWITCH, FIELD(insecure), 0, 1, "false",
-     "Allow addresses other than loopback without [tls]. Anybody who reaches them controls the cluster."},
+     "Allow addresses other than loopback without [tls]. Anybody who can reach them controls the cluster."},
     {"check_file_modes", KIND_SWITCH, FIELD(checks_file_modes), 0, 1, "true",
-     "Refuse data and machines that other users may write, and a key that they may read. Turn "
+     "Refuse a data directory or a machine file that other users can write, and a private key that they can read. Turn "
      "this off only for volumes that no other user can reach."},
     {"raft.election_timeout", KIND_DURATION, FIELD(node.election_timeout_ns), 10 * MS, 60000 * MS, "300ms",
-     "A follower that hears no leader for at least this long begins an election."},
+     "A follower that has not heard from a leader for at least this long starts an election."},
     {"raft.heartbeat", KIND_DURATION, FIELD(node.heartbeat_ns), MS, 30000 * MS, "60ms",
-     "How often an idle leader sends to its followers. A fifth of the election timeout is typical."},
+     "How often an idle leader sends a heartbeat. Must be below election_timeout; a fifth of it is typical."},
     {"raft.lease_reads", KIND_SWITCH, FIELD(node.lease_reads), 0, 1, "false",
-     "Let the leader answer queries without asking a majority, which relies on the speed of clocks. "
-     "Must be the same on all nodes; change it while no node runs."},
+     "Let the leader answer linearizable queries under a lease, without asking a majority. This relies on clocks that "
+     "drift apart by less than 5 %. Must be the same on all nodes; change it only while all nodes are stopped."},
     {"raft.bootstrap_wait", KIND_DURATION, FIELD(node.bootstrap_wait_ns), 0, 3600000 * MS, "2s",
-     "How long an empty node listens for an existing cluster before it bootstraps a new one. 0s "
-     "also skips the first election timeout. Lower this only for throwaway clusters, as in tests."},
+     "How long an empty node listens for an existing cluster before it bootstraps a new one. 0s also skips the first "
+     "election timeout. Lower this only for throwaway clusters, as in tests."},
     {"raft.trusted_peers", KIND_TEXT, FIELD(node.trusted_peers), 0, 0, "",
-     "Names, with commas, that may lead this node although its file lacks them or its log shows "
-     "their removal. Give this for one start, when status asks for it."},
+     "Comma-separated names of nodes that this node accepts as leader, even if its file does not list them or its log "
+     "shows their removal. Set this for one start only, when 'lockstep status' asks for it."},
     {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX, "1MiB",
-     "The largest command. Must fit into a log entry."},
+     "The largest command. Must fit into a log entry. A member with a small ring can lower this limit for the whole "
+     "cluster."},
     {"limits.entry", KIND_BYTES, FIELD(node.entry_bytes_max), 4 * KIB, ENTRY_BYTES_MAX, "2MiB",
-     "The largest log entry, a batch of commands. Must be below grpc_message, and at most a quarter of the ring."},
+     "The largest log entry; an entry holds a batch of commands. Must be below grpc_message, and at most a quarter of "
+     "ring."},
     {"limits.grpc_message", KIND_BYTES, FIELD(grpc_message_bytes_max), 8 * KIB, 64 * MIB, "4MiB",
      "The largest message that a client may send."},
     {"limits.ring", KIND_BYTES, FIELD(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
-     "Memory for the newest log entries; a power of two. The smallest ring in the cluster counts.",
+     "The size of the ring buffer that keeps the newest log entries in memory. The smallest ring in the cluster limits "
+     "how much may be uncommitted.",
      .is_power_of_two = true},
     {"limits.append_inflight", KIND_BYTES, FIELD(node.append_inflight_bytes_max), 64 * KIB, TIB, "16MiB",
-     "How much the leader sends to a follower ahead of the follower's answers."},
+     "How many bytes of AppendEntries the leader may have in flight to each follower."},
     {"limits.connections", KIND_COUNT, FIELD(connections_max), 1, 1000000, "10000",
-     "Connections of clients at a time; fewer if the process may not open so many files."},
+     "The maximum number of client connections. The node lowers it, and logs that, if its limit of open files is too "
+     "small."},
     {"limits.client_quota", KIND_COUNT, FIELD(client_quota_percent), 1, 100, "25",
-     "The percentage of the node that one client may use. Without [tls] and insecure, the default is 100."},
+     "The percentage of the node's capacity that one client may use. If neither [tls] nor insecure is set, the default "
+     "is 100."},
     {"limits.sessions", KIND_COUNT, FIELD(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536",
-     "Open sessions at a time. Fixed when the cluster is bootstrapped."},
+     "The maximum number of open client sessions. Fixed when the cluster is bootstrapped."},
     {"limits.session_expiry", KIND_DURATION, FIELD(node.sessions.expiry_ns), 100 * MS, 86400000 * MS, "60s",
-     "A session ends after this long without use. Fixed when the cluster is bootstrapped."},
+     "A session expires after this long without use. Fixed when the cluster is bootstrapped."},
     {"limits.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, "64MiB",
-     "Memory for the newest events and commands, which watchers read; a power of two.", .is_power_of_two = true},
+     "Memory for the newest events and commands, which watchers read.", .is_power_of_two = true},
     {"storage.map", KIND_BYTES, FIELD(node.map_bytes), TIB / 64, 64 * TIB, "1TiB",
-     "Address space for the log. This reserves neither memory nor disk space."},
+     "The address space for the LMDB file that holds the log. This reserves neither memory nor disk space, and the log "
+     "must never fill it."},
     {"storage.journal", KIND_BYTES, FIELD(node.journal_bytes), 32 * MIB, TIB, "256MiB",
-     "The size of the journal's file; at least four times limits.ring."},
+     "The size of the journal, the write-ahead file that makes new log entries durable. Must be at least four times "
+     "limits.ring."},
     {"storage.journal_dir", KIND_TEXT, FIELD(node.journal_directory), 0, 0, "",
-     "Keep the journal here instead of in the data directory. Each node makes a folder with its own name."},
+     "Keep the journal here instead of in the data directory. Each node creates a subdirectory with its own name. Not "
+     "allowed with durability memory."},
     {"storage.snapshot_after", KIND_BYTES, FIELD(node.snapshot_after_bytes), 4 * KIB, 64 * TIB, "64MiB",
-     "Take a snapshot after so many bytes of log entries, or after four times the last snapshot's size "
-     "if that is more."},
+     "Take a snapshot after this many bytes of log entries, or after four times the last snapshot's size if that is "
+     "more, but at the latest after an eighth of storage.map. The log keeps a quarter of this amount before the "
+     "snapshot."},
     {"storage.snapshot_age", KIND_DURATION, FIELD(node.snapshot_age_ns), 1000 * MS, UINT64_C(365) * 86400000 * MS,
-     "24h", "When the last snapshot is this old, the next log entry causes a new snapshot."},
+     "24h",
+     "When the last snapshot is this old, the next log entry triggers a new snapshot. The log keeps no entry that is "
+     "this much older than the snapshot."},
     {"storage.snapshot_work", KIND_DURATION, FIELD(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "5s",
-     "Take a snapshot after so much time of applying, or after four times the last snapshot's duration "
-     "if that is more. A restart of the machine repeats about so much work."},
+     "Take a snapshot after this much time spent applying commands, or after four times the last snapshot's duration "
+     "if that is more. A restart of the machine repeats about this much work."},
     {"transport.shared_memory", KIND_AUTO, FIELD(shared_memory), 0, 1, "auto",
-     "Let members of the same computer and user replicate through shared memory instead of TCP."},
+     "auto: members on the same host that run as the same user replicate through shared memory. off: all members use "
+     "TCP."},
     {"transport.spin", KIND_DURATION, FIELD(spin_ns), 0, MS, "0us",
-     "How long a node polls the shared memory before it sleeps. Polling costs a processor."},
+     "How long a node polls the shared memory before it sleeps. Polling keeps a processor busy, and delays the node's "
+     "other work by up to this long."},
     {"runner.call_timeout", KIND_DURATION, FIELD(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
-     "End the machine's process after this long in one call. Choose more than the slowest command needs."},
+     "Kill and restart the machine's process when one call into the machine takes this long. Choose more than the "
+     "slowest command needs."},
     {"runner.memory", KIND_BYTES, FIELD(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB",
-     "Beyond this much memory, malloc() fails in the machine."},
+     "The machine's memory limit, beyond which malloc() fails. The machine gets more while it starts, while it writes "
+     "a snapshot, and after a fault."},
     {"runner.confinement", KIND_AUTO, FIELD(confines), 0, 1, "auto",
-     "Keep the machine's process from files, the network and other processes, as far as the kernel can."},
+     "auto: deny the machine's process access to files, the network and other processes, as far as the kernel supports "
+     "that. off: the process may do everything that the node may do."},
     {"runner.on_fault", KIND_ON_FAULT, FIELD(node.stops_on_fault), 0, 1, "skip",
-     "Whether this node, as the leader, skips a command that breaks the machine, or leaves that to the operator."},
+     "What this node does, as the leader, with a command that crashes or hangs the machine. skip: all replicas skip "
+     "the command. stop: the machine stays halted until the operator acts."},
     {"runner.stuck_after", KIND_DURATION, FIELD(node.stuck_after_ns), 1000 * MS, 365 * (86400000 * MS), "5m",
-     "An open job or a waiting message of this age is a problem. Choose more than the longest job needs."},
+     "An open job or a waiting message of this age is reported as a problem. Choose more than the longest job needs."},
     {"tls.ca", KIND_TEXT, FIELD(tls.ca), 0, 0, "tls/ca.pem",
-     "The file with the trusted CAs. The table [tls] turns TLS on, even if the table is empty."},
+     "The file with the trusted CAs. The table [tls], even if it is empty, or any of its keys turns TLS on."},
     {"tls.certificate", KIND_TEXT, FIELD(tls.certificate), 0, 0, "tls/{node}.pem",
-     "The file with this node's certificate. {node} stands for the node's name."},
+     "The file with this node's certificate. {node} is replaced by the node's name."},
     {"tls.key", KIND_TEXT, FIELD(tls.key), 0, 0, "tls/{node}.key", "The file with the certificate's private key."},
     {"tls.crl", KIND_TEXT, FIELD(tls.crl), 0, 0, "tls/ca.crl",
-     "The file of revoked certificates. Without this key it is ca.crl beside tls.ca, and may be missing."},
+     "The certificate revocation list. If this key is not set, the file is ca.crl next to tls.ca, and may be missing."},
     {"tls.peers", KIND_TLS_MODE, FIELD(tls.peers), 0, 0, "require",
-     "TLS between members. accept and prefer also allow plain text, while TLS is being turned on."},
+     "mTLS between members. accept and prefer also allow plain text, for turning TLS on in a running cluster."},
     {"tls.clients", KIND_TLS_MODE, FIELD(tls.clients), 0, 0, "require",
-     "TLS for clients. accept and prefer also allow plain text, while TLS is being turned on."},
+     "mTLS for clients. accept and prefer also allow plain text, for turning TLS on in a running cluster."},
     {"data", KIND_TEXT, FIELD(node.data_directory), 0, 0, NULL,
      "The node's data directory. The default is $STATE_DIRECTORY, which the systemd unit sets.", .is_of_node = true},
     {"listen_client", KIND_ADDRESS, FIELD(listen_client), 0, 0, NULL,
@@ -171,7 +188,9 @@ static const struct setting settings[] = {
     {"listen_peer", KIND_ADDRESS, FIELD(listen_peer), 0, 0, NULL,
      "The address to bind for members. The default is the value of peer.", .is_of_node = true},
     {"listen_monitor", KIND_ADDRESS, FIELD(listen_monitor), 0, 0, NULL,
-     "A further port, without TLS, that serves only the page, the metrics and the probes.", .is_of_node = true},
+     "The address of an additional port, without TLS, that serves only the status page, the metrics and the health "
+     "probes.",
+     .is_of_node = true},
 };
 enum { SETTINGS = sizeof settings / sizeof settings[0] };
 static_assert(RAFT_MEMBERS_MAX == 16, "said so in a message");
@@ -382,7 +401,7 @@ static struct hint hint_of(const char *word, const char *const *words, size_t co
     if (nearest != NULL)
         (void)snprintf(ret.text, sizeof ret.text, "did you mean \"%s\"?", nearest);
     else
-        for (size_t i = 0; i < count; i++) hint_add(&ret, i == 0 ? "there is " : ", ", words[i]);
+        for (size_t i = 0; i < count; i++) hint_add(&ret, i == 0 ? "choose one of: " : ", ", words[i]);
     return ret;
 }
 
@@ -595,11 +614,11 @@ static int self_find(struct reader *reader, const char *name)
     if (node->member_count == 0) return complain(reader, &whole_file, "no nodes; write a table [node.NAME] for each");
     if (name == NULL && node->member_count == 1) name = node->members[0].name;
     if (name == NULL)
-        return complain(reader, &whole_file, "the file has several nodes; say --node NAME, one of %s",
+        return complain(reader, &whole_file, "the file has several nodes; pass --node NAME, one of %s",
                         member_names(node).text);
     while (node->self < node->member_count && strcmp(node->members[node->self].name, name) != 0) node->self++;
     if (node->self == node->member_count)
-        return complain(reader, &whole_file, "there is no [node.%.64s]; say --node with one of %s", name,
+        return complain(reader, &whole_file, "there is no [node.%.64s]; pass --node with one of %s", name,
                         member_names(node).text);
     const struct config_value *table = reader->nodes[node->self];
     struct node_member_options *self = &node->members[node->self];

@@ -103,10 +103,11 @@ static bool access_client_read(const struct config *config, const struct config_
     if (client->type != CONFIG_TABLE) return access_row_read(config, client, row, error);
     for (const struct config_value *value = client->as.children.first; value != NULL; value = value->next) {
         if (strcmp(value->key, "permissions") == 0 || strcmp(value->key, "certificate_name") == 0) continue;
-        config_complain(config, value->key_place, error,
-                        "[access.%.64s] has no key \"%.64s\"; there is certificate_name, permissions. A plain list "
-                        "belongs under [access]",
-                        client->key, value->key);
+        config_complain(
+            config, value->key_place, error,
+            "[access.%.64s] has no key \"%.64s\"; choose one of: certificate_name, permissions. A plain list "
+            "belongs under [access]",
+            client->key, value->key);
         return false;
     }
     const struct config_value *permissions = config_find(client, "permissions");

@@ -183,7 +183,7 @@ END_TEST
 START_TEST(node_is_named_by_flag_environment_or_being_alone)
 {
     ck_assert_int_eq(read_with(HEAD NODES, NULL, NULL, 0), LOCKSTEP_EINVAL);
-    ck_assert_ptr_nonnull(strstr(why, "the file has several nodes; say --node NAME, one of n1, n2"));
+    ck_assert_ptr_nonnull(strstr(why, "the file has several nodes; pass --node NAME, one of n1, n2"));
     setenv("LOCKSTEP_NODE", "n2", 1);
     ck_assert_int_eq(read_with(HEAD NODES, NULL, NULL, 0), 0);
     ck_assert_uint_eq(options.node.self, 1);
@@ -220,7 +220,8 @@ START_TEST(unknown_keys_and_tables_are_named_with_the_nearest)
     static const struct error errors[] = {
         {HEAD NODES "[limits]\nrnig = \"8MiB\"\n", ":14:1", "[limits] has no key \"rnig\"; did you mean \"ring\"?"},
         {HEAD NODES "[raft]\nx = 1\n", ":14:1",
-         "[raft] has no key \"x\"; there is election_timeout, heartbeat, lease_reads, bootstrap_wait, trusted_peers"},
+         "[raft] has no key \"x\"; choose one of: election_timeout, heartbeat, lease_reads, bootstrap_wait, "
+         "trusted_peers"},
         {HEAD NODES "[limit]\n", ":13:2", "there is no table [limit]; did you mean \"limits\"?"},
         {HEAD "durabilty = \"fsync\"\n" NODES, ":3:1",
          "there is no key \"durabilty\" before the first table; did you mean \"durability\"?"},
@@ -289,7 +290,7 @@ START_TEST(missing_things_are_named)
         {"cluster = \"demo\"\n" NODES, "", "no machine; write machine = \"NAME\" before the first table"},
         {HEAD, "", "no nodes; write a table [node.NAME] for each"},
         {HEAD "[node.n9]\nclient = \"a:1\"\npeer = \"a:2\"\ndata = \"d\"\n", "",
-         "there is no [node.n1]; say --node with one of n9"},
+         "there is no [node.n1]; pass --node with one of n9"},
         {HEAD "[node.n1]\npeer = \"a:2\"\ndata = \"d\"\n", ":3:1",
          "[node.n1] has no client; write client = \"HOST:PORT\""},
         {HEAD "[node.n1]\nclient = \"a:2\"\ndata = \"d\"\n", ":3:1",
@@ -377,8 +378,8 @@ START_TEST(a_setting_like_no_other_is_answered_by_all_there_are)
 {
     const struct server_override unknown = {"zzzzzzzzzz.qqqqqqqqqqqqq", "1"};
     ck_assert_int_eq(read_with(HEAD NODES, "n1", &unknown, 1), LOCKSTEP_EINVAL);
-    ck_assert_ptr_eq(strstr(why, "--zzzzzzzzzz.qqqqqqqqqqqqq: there is no such setting; there is cluster, machine, "),
-                     why);
+    ck_assert_ptr_eq(
+        strstr(why, "--zzzzzzzzzz.qqqqqqqqqqqqq: there is no such setting; choose one of: cluster, machine, "), why);
     ck_assert_ptr_nonnull(strstr(why, ", listen_peer")); /* the last setting of the list */
 }
 END_TEST
@@ -391,7 +392,7 @@ START_TEST(a_list_of_names_longer_than_its_space_ends_in_dots)
         at += (size_t)snprintf(text + at, sizeof text - at,
                                "[node.n%062u]\nclient = \"h:%u\"\npeer = \"h:%u\"\ndata = \"d\"\n", i, i, 100 + i);
     ck_assert_int_eq(read_with(text, NULL, NULL, 0), LOCKSTEP_EINVAL);
-    ck_assert_ptr_nonnull(strstr(why, "say --node NAME, one of n000"));
+    ck_assert_ptr_nonnull(strstr(why, "pass --node NAME, one of n000"));
     ck_assert_str_eq(why + strlen(why) - 5, ", ...");
 }
 END_TEST
