@@ -22,6 +22,9 @@ import sys
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
+# The layers of server/node/, the lowest first.
+NODE_LAYERS = ["common", "replication", "apply", "requests", "membership", "health"]
+
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
 FOR_ALL = ["lockstep/errors.h"]
 FOLDERS = {
@@ -363,4 +366,5 @@ def main():
     return 1 if found else 0
 
 
-sys.exit(main())
+if __name__ == "__main__":
+    sys.exit(main())

@@ -32,4 +32,5 @@ subdir('system')
 if get_option('b_sanitize') == 'none'
   subdir('bench')
   test('dev', python3, args: files('test_dev.py'), suite: 'unit')
+  test('node_calls', python3, args: [files('node_calls.py'), lib_node], suite: 'unit')
 endif

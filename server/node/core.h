@@ -10,7 +10,7 @@
 #include <stdatomic.h>
 
 #include "base/assert.h"
-#include "server/node/node.h"
+#include "server/node/common/telemetry.h"
 
 enum {
     /* Peers' messages are handled only while the core has space for this many persists. Otherwise the messages wait in
@@ -29,6 +29,13 @@ enum {
 
 /* How far a read is that the loop hands to the control thread. */
 enum node_load_state { NODE_LOAD_IDLE, NODE_LOAD_WANTED, NODE_LOAD_READING, NODE_LOAD_DONE };
+
+/* A member does not apply the log from `at` on. The leader's own promise asks all members for the same promise. */
+struct skip_promise {
+    raft_term term;
+    uint64_t round;      /* rises whenever the leader asks or takes its request back */
+    struct log_point at; /* index 0 = nothing is promised */
+};
 
 /* Every part may read these fields. The comment above each group says which file changes them. */
 struct node {
@@ -67,9 +74,29 @@ struct node {
     void *allocations[NODE_ALLOCATIONS_MAX];
     unsigned allocation_count;
 
-    raft_member leader;    /* leadership.c; 0 = no leader is known */
-    bool stopping;         /* stop.c */
-    uint64_t apply_lag_ns; /* member_health.c; O7, as of the last turn */
+    raft_member leader;               /* leadership.c; 0 = no leader is known */
+    bool stopping;                    /* stop.c */
+    uint64_t apply_lag_ns;            /* lag.c; O7, as of the last turn */
+    raft_index diverged_at;           /* divergence.c; 0 = this replica does not differ */
+    bool declines_leadership;         /* watchdog.c */
+    bool holds_commands;              /* upgrade.c */
+    struct skip_promise skip_promise; /* skip_promises.c */
+    raft_term silent_terms[RAFT_MEMBERS_MAX];
+    struct node_host host;
+    struct node_durations durations;
+
+    /* The events. node.c sets these functions. */
+    void *listener;
+    void (*on_role_changed)(void *listener, bool leads);
+    void (*on_leader_changed)(void *listener);
+    void (*on_configuration_committed)(void *listener, const struct storage_configuration *configuration);
+    void (*on_reads_confirmed)(void *listener, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
+    void (*on_snapshot_wanted)(void *listener, raft_index needed);
+    bool (*member_lags)(void *listener, raft_member id);
+    void (*on_command_applied)(void *listener, log_position position, const struct reply *reply);
+    void (*on_query_answered)(void *listener, uint32_t tag, const struct reply *reply);
+    void (*on_machine_ended)(void *listener);
+    void (*on_state_replaced)(void *listener, log_position next, bool with_log);
 
     /* Any part */
     bool changed; /* call the owner's `changed` at the end of this turn */
@@ -94,6 +121,7 @@ struct node {
     struct node_handshake *handshake;
     struct node_holds *holds;
     struct node_install *install;
+    struct node_lag *lag;
     struct node_leadership *leadership;
     struct node_limits *limits;
     struct node_loads *loads;
@@ -135,8 +163,6 @@ struct node_part {
     int (*open)(struct node *node);
     /* Free all that node_alloc() did not give. Called only if open succeeded, and before the storage closes. */
     void (*close)(struct node *node);
-    /* Called once in every turn of a node that is operational. Must not block. */
-    void (*turn)(struct node *node);
     /* When the part needs a turn even if nothing happens; UINT64_MAX = never. */
     uint64_t (*deadline_ns)(const struct node *node);
     /* Do the work that may wait for the disk. Thread: control, after node_wake(node, NODE_CONTROL). */
@@ -145,20 +171,24 @@ struct node_part {
     void (*status)(const struct node *node, struct node_status *ret);
 };
 
-extern const struct node_part node_alerts_part, node_answers_part, node_backups_part, node_bootstrap_part,
-    node_change_begin_part, node_change_part, node_children_part, node_clock_part, node_clocks_part,
-    node_cluster_health_part, node_configurations_part, node_machine_changes_part, node_disk_part, node_divergence_part,
-    node_effects_part, node_events_part, node_fetch_part, node_forwards_part, node_handshake_part, node_holds_part,
-    node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
-    node_member_health_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part,
-    node_skip_promises_part, node_progress_part, node_promise_part, node_proposals_part, node_read_round_part,
-    node_reads_part, node_repair_part, node_replays_part, node_reports_part, node_snapshots_part, node_stop_part,
-    node_telemetry_part, node_ticks_part, node_dry_run_part, node_upgrade_part, node_verification_part,
+extern const struct node_part node_lag_part, node_alerts_part, node_answers_part, node_backups_part,
+    node_bootstrap_part, node_change_part, node_children_part, node_clocks_part, node_cluster_health_part,
+    node_configurations_part, node_machine_changes_part, node_disk_part, node_divergence_part, node_events_part,
+    node_fetch_part, node_forwards_part, node_handshake_part, node_holds_part, node_install_part, node_leadership_part,
+    node_limits_part, node_loads_part, node_machine_part, node_member_health_part, node_messages_part,
+    node_observers_part, node_overview_part, node_peers_part, node_skip_promises_part, node_promise_part,
+    node_proposals_part, node_reads_part, node_repair_part, node_replays_part, node_reports_part, node_snapshots_part,
+    node_stop_part, node_telemetry_part, node_ticks_part, node_dry_run_part, node_upgrade_part, node_verification_part,
     node_versions_part, node_watchdog_part;
 
 static inline bool node_is_operational(const struct node *node)
 {
     return atomic_load_explicit(&node->operational, memory_order_relaxed); /* only the loop stores the flag */
+}
+
+static inline bool node_state_differs(const struct node *node)
+{
+    return node->diverged_at != 0;
 }
 
 static inline bool node_machine_is_late(const struct node *node)
@@ -205,5 +235,18 @@ int node_send(struct node *node, unsigned peer, enum transport_message_type type
 void node_take_and_perform(struct node *node);
 /* S2: publish a new term or role in the ring's header, and remove the entries from `truncate_from` on (0 = none). */
 void node_ring_follow_raft(struct node *node, raft_index truncate_from);
+/* Handle the messages that have arrived. If there are more than a turn's budget, another turn is requested. */
+void node_messages_receive(struct node *node);
+
+typedef void module_step(struct node *node);
+module_step node_change_begin_step, node_loads_step, node_observers_step, node_install_step, node_snapshots_step,
+    node_clock_step, node_stop_step, node_upgrade_step, node_read_round_step, node_joint_step, node_limits_step,
+    node_change_step, node_proposals_step, node_children_step, node_answers_step, node_progress_step, node_events_step,
+    node_replays_step, node_machine_step, node_skip_promises_step, node_divergence_step, node_verification_step,
+    node_dry_run_step, node_versions_step, node_reads_step, node_backups_step, node_forwards_step, node_promise_step,
+    node_holds_step, node_ticks_step, node_lag_step, node_health_step, node_application_step;
+void node_watchdog_step(struct node *node, bool commands_wait);
+void requests_machine_request(struct node *node, const struct node_machine_request *request, bool members_change,
+                              struct node_machine_result *ret);
 
 #endif

@@ -8,23 +8,33 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "server/node/membership/bootstrap.h"
-#include "server/node/apply/children.h"
-#include "server/node/core.h"
-#include "server/node/health/health.h"
-#include "server/node/replication/handshake.h"
-#include "server/node/apply/machine.h"
-#include "server/node/replication/messages.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/reads.h"
-#include "server/node/membership/repair.h"
+#include "server/node/apply/answers.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/install.h"
+#include "server/node/apply/lag.h"
+#include "server/node/apply/machine_changes.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/snapshots.h"
+#include "server/node/health/health.h"
+#include "server/node/membership/bootstrap.h"
+#include "server/node/membership/limits.h"
+#include "server/node/membership/repair.h"
+#include "server/node/membership/restarts.h"
 #include "server/node/membership/start.h"
+#include "server/node/node.h"
+#include "server/node/replication/handshake.h"
+#include "server/node/replication/leadership.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/backups.h"
+#include "server/node/requests/events.h"
+#include "server/node/requests/forwards.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/reads.h"
+#include "server/node/requests/ticks.h"
 
 enum { NODE_QUEUE_BYTES = 16 << 20 }; /* the default size of the machine's queues */
 
 static const struct node_part *const parts[] = {
-    /* These parts have no turn in a node that is operational. */
     &node_configurations_part,  /* the members, by the log */
     &node_handshake_part,       /* checks that a peer belongs to this cluster */
     &node_bootstrap_part,       /* bootstraps or joins a cluster */
@@ -34,51 +44,36 @@ static const struct node_part *const parts[] = {
     &node_clocks_part,          /* the time by the members' wall clocks */
     &node_telemetry_part,       /* the event log, durations, and the facts of the host */
     &node_alerts_part,          /* the problems of all members */
-
-    /* 1. Tell the core what has happened since the last turn. */
-    &node_change_begin_part, /* change.c: a change of members was requested */
-    &node_disk_part,         /* writes have become durable, or the disk is in trouble */
-    &node_messages_part,     /* peers have sent messages */
-    &node_loads_part,        /* old entries were read for a peer that lags */
-    &node_fetch_part,        /* a member fetches bytes from this node */
-    &node_observers_part,    /* an observer asks for old entries */
-    &node_install_part,      /* this node needs the snapshot of another member */
-    &node_snapshots_part,    /* a snapshot is due, or has shortened the log */
-    &node_clock_part,        /* core.c: time has passed */
-
-    /* 2. Make requests to the core. */
-    &node_watchdog_part,   /* keep leadership away from a machine that lags */
-    &node_stop_part,       /* hand leadership over before the node ends */
-    &node_upgrade_part,    /* take the next step of an upgrade */
-    &node_read_round_part, /* reads.c: confirm leadership for new queries */
-    &node_joint_part,      /* change.c: end a joint configuration */
-    &node_limits_part,     /* allow larger entries */
-    &node_change_part,     /* take the next step of a change of members */
-    &node_proposals_part,  /* seal the open entry */
-
-    /* 3. Perform the core's effects. */
-    &node_effects_part, /* core.c: send, persist, commit */
-
-    /* 4. Run the machine. */
-    &node_children_part,      /* give committed entries to the machine's processes, and notice their end */
-    &node_answers_part,       /* report the machine's replies */
-    &node_progress_part,      /* member_health.c: note how far the sealed entries have come */
-    &node_events_part,        /* keep the machine's events for watchers */
-    &node_replays_part,       /* compare a machine that has started again with the machine before */
-    &node_machine_part,       /* start the machine, again after a fault, and at a new version */
-    &node_skip_promises_part, /* decide about a command that no replica can apply */
-    &node_divergence_part,    /* stop a replica that differs */
-    &node_verification_part,  /* put a written snapshot into force */
-    &node_dry_run_part,       /* try another version */
-    &node_versions_part,      /* fetch and store the files of versions */
-
-    /* 5. Answer the callers, and tidy up. */
-    &node_reads_part,          /* run the queries whose index is committed */
-    &node_backups_part,        /* give the parts of backups */
-    &node_forwards_part,       /* give up requests that the leader did not answer */
-    &node_promise_part,        /* end the previous process's lease promise */
-    &node_holds_part,          /* free space in the ring */
-    &node_ticks_part,          /* propose a tick that is due, before clients can take that space */
+    &node_disk_part,            /* writes have become durable, or the disk is in trouble */
+    &node_messages_part,        /* peers have sent messages */
+    &node_loads_part,           /* old entries were read for a peer that lags */
+    &node_fetch_part,           /* a member fetches bytes from this node */
+    &node_observers_part,       /* an observer asks for old entries */
+    &node_install_part,         /* this node needs the snapshot of another member */
+    &node_snapshots_part,       /* a snapshot is due, or has shortened the log */
+    &node_watchdog_part,        /* keep leadership away from a machine that lags */
+    &node_stop_part,            /* hand leadership over before the node ends */
+    &node_upgrade_part,         /* take the next step of an upgrade */
+    &node_limits_part,          /* allow larger entries */
+    &node_change_part,          /* take the next step of a change of members */
+    &node_proposals_part,       /* seal the open entry */
+    &node_children_part,        /* give committed entries to the machine's processes, and notice their end */
+    &node_answers_part,         /* report the machine's replies */
+    &node_events_part,          /* keep the machine's events for watchers */
+    &node_replays_part,         /* compare a machine that has started again with the machine before */
+    &node_machine_part,         /* start the machine, again after a fault, and at a new version */
+    &node_skip_promises_part,   /* decide about a command that no replica can apply */
+    &node_divergence_part,      /* stop a replica that differs */
+    &node_verification_part,    /* put a written snapshot into force */
+    &node_dry_run_part,         /* try another version */
+    &node_versions_part,        /* fetch and store the files of versions */
+    &node_reads_part,           /* run the queries whose index is committed */
+    &node_backups_part,         /* give the parts of backups */
+    &node_forwards_part,        /* give up requests that the leader did not answer */
+    &node_promise_part,         /* end the previous process's lease promise */
+    &node_holds_part,           /* free space in the ring */
+    &node_ticks_part,           /* propose a tick that is due, before clients can take that space */
+    &node_lag_part,
     &node_member_health_part,  /* follow this node's figures */
     &node_overview_part,       /* judge the cluster */
     &node_cluster_health_part, /* send this node's report */
@@ -86,6 +81,96 @@ static const struct node_part *const parts[] = {
     &node_peers_part,          /* update the transport's connections */
 };
 enum { PART_COUNT = sizeof parts / sizeof parts[0] };
+
+/* --- the events of the layers. The struct of each layer says what they mean. ---------------------------------- */
+
+static void on_role_changed(void *listener, bool leads)
+{
+    struct node *node = listener;
+    if (leads)
+        node_proposals_lead(node);
+    else
+        node_proposals_lose(node);
+}
+
+static void on_leader_changed(void *listener)
+{
+    struct node *node = listener;
+    node_forwards_leader_changed(node);
+    node_reports_soon(node); /* X5: the leader must know this process before a command fails */
+}
+
+static void on_configuration_committed(void *listener, const struct storage_configuration *configuration)
+{
+    struct node *node = listener;
+    const struct machine_record *record = &configuration->configuration.machine;
+    if (!node_machine_changes_commit(node, configuration)) return;
+    if (record->newest.kind == MACHINE_CHANGE_SKIP) {
+        node_quarantine_command(node, &record->skipped[0].mark);
+    } else {
+        node_quarantine_lift(node);
+        node_ticks_forget_skips(node);
+    }
+}
+
+static void on_reads_confirmed(void *listener, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index)
+{
+    struct node *node = listener;
+    node_reads_release(node, ready_ticket, failed_ticket, index);
+}
+
+static void on_snapshot_wanted(void *listener, raft_index needed)
+{
+    struct node *node = listener;
+    if (node_machine_status(node)->applied_index >= needed) (void)node_snapshot_want(node);
+}
+
+static bool member_lags(void *listener, raft_member id)
+{
+    struct node *node = listener;
+    return node_member_lags(node, id);
+}
+
+static void on_command_applied(void *listener, log_position position, const struct reply *reply)
+{
+    struct node *node = listener;
+    node_proposals_answer(node, position, reply);
+}
+
+static void on_query_answered(void *listener, uint32_t tag, const struct reply *reply)
+{
+    struct node *node = listener;
+    node_reads_answer(node, tag, reply);
+}
+
+static void on_machine_ended(void *listener)
+{
+    struct node *node = listener;
+    node_events_rewind(node);
+}
+
+static void on_state_replaced(void *listener, log_position next, bool with_log)
+{
+    struct node *node = listener;
+    if (with_log) node_proposals_begin_at(node, next);
+    node_proposals_give_up(node, next);
+    node_events_distrust(node);
+}
+
+static void node_wire_events(struct node *node)
+{
+    node->listener = node;
+    node->on_role_changed = on_role_changed;
+    node->on_leader_changed = on_leader_changed;
+    node->on_configuration_committed = on_configuration_committed;
+    node->on_reads_confirmed = on_reads_confirmed;
+    node->on_snapshot_wanted = on_snapshot_wanted;
+    node->member_lags = member_lags;
+    node->on_command_applied = on_command_applied;
+    node->on_query_answered = on_query_answered;
+    node->on_machine_ended = on_machine_ended;
+    node->on_state_replaced = on_state_replaced;
+}
 
 /* --- open and close ------------------------------------------------------------------------------------------ */
 
@@ -101,6 +186,7 @@ int node_open(const struct node_options *options, const struct node_env *env, co
     if (options->queries_bytes == 0) node->options.queries_bytes = NODE_QUEUE_BYTES;
     node->env = *env;
     node->owner = *owner;
+    node_wire_events(node);
     for (; node->parts_open < PART_COUNT; node->parts_open++) {
         const struct node_part *part = parts[node->parts_open];
         if (part->state.bytes != 0) {
@@ -149,6 +235,20 @@ static struct ring *owner_ring(void *context)
     return node->ring;
 }
 
+static int owner_handshake_check(void *context, unsigned *peer, const struct transport_handshake *handshake,
+                                 char reason[TRANSPORT_REASON_BYTES_MAX])
+{
+    struct node *node = context;
+    node_bootstrap_handshake(node, handshake, node_name_is_listed(node, handshake->name));
+    return node_handshake_check(node, peer, handshake, reason);
+}
+
+static void owner_connected(void *context, unsigned peer)
+{
+    struct node *node = context;
+    node_era_connected(node, peer);
+}
+
 static const void *owner_secret(void *context, size_t *ret_bytes)
 {
     *ret_bytes = CONFIGURATION_SECRET_BYTES;
@@ -160,8 +260,8 @@ struct transport_owner node_transport_owner(struct node *node)
     return (struct transport_owner){.context = node,
                                     .wake = owner_wake,
                                     .ring = owner_ring,
-                                    .handshake_check = node_handshake_check,
-                                    .connected = node_reads_connected,
+                                    .handshake_check = owner_handshake_check,
+                                    .connected = owner_connected,
                                     .secret = owner_secret,
                                     .peer_known = node_peer_known,
                                     .self_known = node_self_known};
@@ -173,20 +273,103 @@ void node_attach(struct node *node, struct transport *transport)
     node->transport = transport;
 }
 
-/* --- the turn ------------------------------------------------------------------------------------------------ */
+/* --- one loop iteration. The order of the calls is behaviour. ------------------------------------------------- */
 
-/* The turn of a node that waits for its cluster or for a repair. Each step may bring the node to life. */
-static void node_waiting_turn(struct node *node)
+/* 1. Tell the Raft core what has happened since the last iteration. */
+static void step_tell_core(struct node *node)
+{
+    node_change_begin_step(node);
+    node_disk_step(node, node_install_progress(node));
+    node_messages_receive(node);
+    node_loads_step(node);
+    node_fetch_step(node, node_state_differs(node));
+    node_observers_step(node);
+    node_install_step(node);
+    node_snapshots_step(node);
+    if (node_snapshots_plan(node, node_backups_keep_bytes(node), node_backups_hold_snapshot(node)))
+        node_propose_snapshot(node);
+    node_clock_step(node);
+}
+
+/* 2. Make requests to the Raft core: a transfer of leadership, a read round, new entries. */
+static void step_ask_core(struct node *node)
+{
+    node_watchdog_step(node, node_proposals_waiting(node) != 0);
+    node_stop_step(node);
+    node_upgrade_step(node);
+    node_read_round_step(node);
+    node_joint_step(node);
+    node_limits_step(node);
+    node_change_step(node);
+    node_proposals_step(node);
+}
+
+/* 4. Give committed entries to the machine, take its replies and events, and keep it running. */
+static void step_run_machine(struct node *node)
+{
+    node_children_step(node);
+    node_answers_step(node);
+    node_progress_step(node);
+    node_events_step(node);
+    node_replays_step(node);
+    node_machine_step(node);
+    node_skip_promises_step(node);
+    node_divergence_step(node);
+    node_verification_step(node);
+    node_dry_run_step(node);
+    node_versions_step(node);
+}
+
+static void node_update_overview(struct node *node)
+{
+    struct node_status status;
+    if (!node_overview_is_due(node)) return;
+    node_status_read(node, &status);
+    node_overview_refresh(node, &status);
+}
+
+static void node_update_peers(struct node *node)
+{
+    if (!node_peers_step(node)) return;
+    node_limits_look(node);
+    node_restarts_look(node);
+    node_peers_look(node);
+    node_bootstrap_look(node);
+}
+
+/* 5. Answer the callers, free space, and report to the other members. */
+static void step_finish(struct node *node)
+{
+    node_reads_step(node);
+    node_backups_step(node);
+    node_forwards_step(node);
+    node_promise_step(node);
+    node_holds_step(node);
+    node_ticks_step(node); /* before clients can take the space that was just freed */
+    node_lag_step(node);
+    node_health_step(node);
+    node_application_step(node);
+    node_update_overview(node);
+    if (node_report_make(node, node_verification_report(node), node_dry_run_report(node))) {
+        node_reports_send(node);
+        node_divergence_check(node);
+    }
+    node_update_peers(node);
+}
+
+/* The iteration of a node that waits for its cluster or for a repair. Each call may make the node operational. */
+static void node_wait_for_start(struct node *node)
 {
     node_messages_receive(node);
     if (node_repair_runs(node))
-        node_repair_turn(node);
+        node_repair_step(node);
     else if (!node_is_operational(node))
-        node_bootstrap_turn(node);
-    if (node_is_operational(node)) node->effects.deadline_ns = node->now_ns; /* the core's first turn is due */
-    node_peers_turn(node);
-    node_member_health_part.turn(node);
-    node_overview_refresh(node);
+        node_bootstrap_step(node);
+    if (node_is_operational(node)) node->effects.deadline_ns = node->now_ns; /* the core's first iteration is due */
+    node_update_peers(node);
+    if (node_is_operational(node)) node_lag_step(node);
+    node_health_step(node);
+    node_update_overview(node);
 }
 
 void node_drain(struct node *node)
@@ -197,10 +380,13 @@ void node_drain(struct node *node)
     lk_assert(!node->in_turn);
     node->in_turn = true;
     if (node_is_operational(node)) {
-        for (unsigned i = 0; i < PART_COUNT; i++)
-            if (parts[i]->turn != NULL) parts[i]->turn(node);
+        step_tell_core(node);
+        step_ask_core(node);
+        node_take_and_perform(node); /* 3. Perform the core's effects: send, persist, commit. */
+        step_run_machine(node);
+        step_finish(node);
     } else {
-        node_waiting_turn(node);
+        node_wait_for_start(node);
     }
     if (node->changed) {
         node->changed = false;
@@ -241,23 +427,6 @@ uint64_t node_work(struct node *node, enum node_thread thread)
 }
 
 /* --- status -------------------------------------------------------------------------------------------------- */
-
-uint32_t node_retry_after_ms(const struct node *node)
-{
-    (void)node;
-    return 20; /* the time of a few flushes, after which there is usually space again */
-}
-
-int node_failed(const struct node *node, const char **why)
-{
-    if (node->failed != 0 && why != NULL) *why = node->failed_why;
-    return node->failed;
-}
-
-const struct node_options *node_options_of(const struct node *node)
-{
-    return &node->options;
-}
 
 void node_status_read(struct node *node, struct node_status *ret)
 {

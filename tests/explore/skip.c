@@ -158,7 +158,7 @@ static void term_enter(struct member *m, uint8_t term)
     m->term = term;
     m->leads = m->mutes = false;
     memset(m->knows, 0, sizeof m->knows);
-    if (m->read == READ_EARLY && plant != PLANT_READ_TERM) m->read = READ_NONE; /* node_reads_era() */
+    if (m->read == READ_EARLY && plant != PLANT_READ_TERM) m->read = READ_NONE; /* node_era() */
     if (plant == PLANT_NEW_TERM) m->skip_promise.holds = false;
 }
 
@@ -375,7 +375,7 @@ static bool event_hear(struct world *w, unsigned a, unsigned b)
     return is_linked(w, a, b);
 }
 
-/* node_reads_connected() */
+/* node_era_connected() */
 static void member_connected(struct member *m, const struct member *peer)
 {
     if (m->read == READ_EARLY && peer->leads && peer->term == m->term && plant != PLANT_READ_CONNECTION)

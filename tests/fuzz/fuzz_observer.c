@@ -371,7 +371,7 @@ static void turn(void)
 {
     struct transport_message message;
     while (node->transport->ops->next(node->transport, &message)) node->transport->ops->consume(node->transport);
-    observers_turn(node);
+    node_observers_step(node);
     node->transport->ops->flush(node->transport);
     observers_control_work(node);
 }

@@ -483,7 +483,7 @@ void checks_dies(struct member *m)
     raft_status_read(m->host.node->raft, &status);
     note_log(m); /* record the node's last entries in chain[] */
     m->died_term = status.term;
-    m->lost_skip_promise |= node_skip_promise(m->host.node)->at.index != 0;
+    m->lost_skip_promise |= m->host.node->skip_promise.at.index != 0;
     m->died_durable = status.durable_index;
     raft_configuration_read(m->host.node->raft, false, &m->died_configuration);
     struct raft_configuration committed;

@@ -7,11 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/machine.h"
-#include "server/node/common/telemetry.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/reads.h"
+#include "server/node/apply/replica.h"
 
 enum {
     /* Answers of the machine handled in one turn; one answer is always handled. */
@@ -126,7 +122,7 @@ static bool queries_answer(struct node *node, const struct reply *reply)
     if (!mailbox_peek(&node->answers->open, &record)) return false;
     mailbox_pass(&node->answers->open);
     (void)mailbox_release(&node->answers->open);
-    node_reads_answer(node, record.type, reply);
+    node->on_query_answered(node->listener, record.type, reply);
     return true;
 }
 
@@ -174,16 +170,16 @@ static void answer_hand_out(struct node *node, struct runner_answer *answer)
         reply.body = (const uint8_t *)why.text;
         reply.body_bytes = strlen(why.text);
     }
-    if (answer->query_ns != 0) durations_add(&node_durations_of(node)->query, answer->query_ns, 1);
+    if (answer->query_ns != 0) durations_add(&node->durations.query, answer->query_ns, 1);
     if (answer->position != 0)
-        node_proposals_answer(node, answer->position, &reply);
+        node->on_command_applied(node->listener, answer->position, &reply);
     else if (node->answers->open.position != node->answers->given.position)
         (void)queries_answer(node, &reply);
 }
 
 /* The machine can produce long replies faster than clients receive them. Replies beyond the limit wait for the next
  * turn, so that peers and timers are served in time. */
-static void answers_turn(struct node *node)
+void node_answers_step(struct node *node)
 {
     struct child *child = node_machine_child(node);
     struct runner_answer answer;
@@ -217,5 +213,4 @@ static int answers_open(struct node *node)
     return a->added.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_answers_part = {
-    .state = NODE_STATE(answers), .open = answers_open, .close = answers_close, .turn = answers_turn};
+const struct node_part node_answers_part = {.state = NODE_STATE(answers), .open = answers_open, .close = answers_close};

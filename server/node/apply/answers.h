@@ -5,7 +5,7 @@
 
 #include "server/node/core.h"
 
-/* Run a query as soon as its min_index has been applied; node_reads_answer() gets the answer with this tag. Queries run
+/* Run a query as soon as its min_index has been applied; on_query_answered gets the answer with this tag. Queries run
  * in the order of these calls, and outlive the machine's process. The bytes are copied.
  * Errors  EFULL: retry later; ETOOBIG; EMACHINE: a query with these bytes broke the machine within the last minute. */
 int node_queries_add(struct node *node, uint32_t tag, const struct query_record *record, const uint8_t *bytes,

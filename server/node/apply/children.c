@@ -18,8 +18,8 @@
 
 #include "base/text.h"
 #include "server/node/apply/machine_changes.h"
-#include "server/node/apply/machine.h"
 #include "server/node/apply/replays.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/snapshots.h"
 #include "server/node/apply/verification.h"
 #include "server/node/apply/versions.h"
@@ -127,7 +127,7 @@ static int job_entries(struct node *node, struct child_private *c)
 void node_children_work(struct node *node)
 {
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {
-        /* acquire and release: pair with those in children_turn() */
+        /* acquire and release: pair with those in node_children_step() */
         int job = atomic_load_explicit(&node->children->jobs[i], memory_order_acquire);
         if (job == JOB_NONE) continue;
         struct child_private *c = node->children->of[i];
@@ -648,7 +648,7 @@ static uint64_t children_deadline_ns(const struct node *node)
     return first_ns;
 }
 
-static void children_turn(struct node *node)
+void node_children_step(struct node *node)
 {
     struct node_children *all = node->children;
     for (unsigned i = 0; i < CHILDREN_MAX && node->failed == 0; i++) {
@@ -745,6 +745,5 @@ static void children_close(struct node *node)
 
 const struct node_part node_children_part = {.state = NODE_STATE(children),
                                              .close = children_close,
-                                             .turn = children_turn,
                                              .deadline_ns = children_deadline_ns,
                                              .status = children_status};

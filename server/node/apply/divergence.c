@@ -21,7 +21,6 @@
 enum { EVIDENCE_FOLDERS_MAX = 3 };
 
 struct node_divergence {
-    raft_index index;
     uint64_t repaired_ns; /* when the last divergence ended; 0 = there was none */
     uint64_t donor_ns;    /* when a member may last have had the state that this replica needs */
     bool stays;           /* D4 */
@@ -32,31 +31,28 @@ struct node_divergence {
     char why[NODE_WHY_BYTES_MAX];
 };
 
-raft_index node_divergence_index(const struct node *node)
-{
-    return node->divergence->index;
-}
-
 bool node_divergence_wants_state(const struct node *node)
 {
     return node_state_differs(node) && !node->divergence->stays && node_machine_child(node) == NULL;
 }
 
-void node_divergence_begin(struct node *node, raft_index index, const char *names, const char *hashes)
+void node_divergence_check(struct node *node)
 {
+    struct difference found;
+    if (node_state_differs(node) || !node_reports_judge(node, &found)) return;
     struct node_divergence *d = node->divergence;
-    d->index = index;
+    node->diverged_at = found.index;
     d->donor_ns = node->now_ns;
     d->stays = d->repaired_ns != 0 && node->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
     if (!d->stays) {
         d->kept = false;
-        d->evidence_index = index;
-        snprintf(d->hashes, sizeof d->hashes, "%s", hashes);
+        d->evidence_index = found.index;
+        snprintf(d->hashes, sizeof d->hashes, "%s", found.hashes);
     }
     snprintf(
         d->why, sizeof d->why,
         "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/",
-        node->identity.name, names, index,
+        node->identity.name, found.names, found.index,
         d->stays
             ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"
             : "; it refuses requests until it has another state, and keeps the evidence in",
@@ -69,8 +65,8 @@ void node_divergence_end(struct node *node)
 {
     struct node_divergence *d = node->divergence;
     if (d->stays) return;
-    if (d->index != 0) d->repaired_ns = node->now_ns;
-    d->index = 0;
+    if (node->diverged_at != 0) d->repaired_ns = node->now_ns;
+    node->diverged_at = 0;
     node_reports_forget(node);
     node->changed = true;
 }
@@ -131,12 +127,12 @@ void node_evidence_done(struct node *node)
     node->divergence->kept = true;
 }
 
-static void divergence_turn(struct node *node)
+void node_divergence_step(struct node *node)
 {
     struct node_divergence *d = node->divergence;
     struct child *child = node_machine_child(node);
     struct runner_answer answer;
-    if (d->index == 0) return;
+    if (node->diverged_at == 0) return;
     if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays && !node_child_writes_slowly(node, child)) {
         /* The runner takes a snapshot only at the end of an entry, and needs space for its answers to get there. */
         child->plan.applies = false;
@@ -147,7 +143,7 @@ static void divergence_turn(struct node *node)
     }
     if (child != NULL) node_machine_end(node);
     if (node_replay_differs(node) == 0 || node->leader == 0 ||
-        node_member_past(node, (struct log_point){d->index, 0}, false) != 0)
+        node_member_past(node, (struct log_point){node->diverged_at, 0}, false) != 0)
         d->donor_ns = node->now_ns;
     bool is_lost =
         node->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS; /* D5: waiting would not bring the old state back */
@@ -164,5 +160,4 @@ static void divergence_status(const struct node *node, struct node_status *ret)
     node_warn(ret, PROBLEM_STATE_DIFFERS, "%s", node->divergence->why);
 }
 
-const struct node_part node_divergence_part = {
-    .state = NODE_STATE(divergence), .turn = divergence_turn, .status = divergence_status};
+const struct node_part node_divergence_part = {.state = NODE_STATE(divergence), .status = divergence_status};

@@ -6,18 +6,10 @@
 
 #include "server/node/core.h"
 
-enum { DIVERGENCE_TEXT_BYTES = 4096 };
-
-/* The members `names` have other hashes at this entry. `hashes` has a line for each member. */
-void node_divergence_begin(struct node *node, raft_index index, const char *names, const char *hashes);
+/* Compare the members' hashes, and stop this replica if it is in the minority. */
+void node_divergence_check(struct node *node);
 /* Another state has replaced this node's state. */
 void node_divergence_end(struct node *node);
-/* The entry at which this replica differs; 0 = the replica does not differ. */
-raft_index node_divergence_index(const struct node *node);
-static inline bool node_state_differs(const struct node *node)
-{
-    return node_divergence_index(node) != 0;
-}
 /* Whether the evidence is kept, and a member's state may replace the differing state. */
 bool node_divergence_wants_state(const struct node *node);
 

@@ -12,7 +12,7 @@
 
 #include "base/text.h"
 #include "server/node/apply/machine_changes.h"
-#include "server/node/apply/machine.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/reports.h"
 #include "server/node/apply/versions.h"
 
@@ -277,7 +277,7 @@ static void dry_run_follow_leader(struct node *node)
         node_dry_run_end(node);
 }
 
-static void dry_run_turn(struct node *node)
+static void dry_run_advance(struct node *node)
 {
     struct node_dry_run *t = node->dry_run;
     if (!t->is_own) dry_run_follow_leader(node);
@@ -296,6 +296,12 @@ static void dry_run_turn(struct node *node)
     }
     if (t->is.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(node)) dry_run_pass(node);
     if (t->compares) dry_run_compare(node);
+}
+
+void node_dry_run_step(struct node *node)
+{
+    dry_run_advance(node);
+    if (node_dry_run_report(node)->number != 0) node_versions_keep(node);
 }
 
 void node_dry_run_request(struct node *node, const struct node_machine_request *request,
@@ -324,4 +330,4 @@ void node_dry_run_request(struct node *node, const struct node_machine_request *
     if (ret->done || ret->error != 0) node_dry_run_end(node);
 }
 
-const struct node_part node_dry_run_part = {.state = NODE_STATE(dry_run), .turn = dry_run_turn};
+const struct node_part node_dry_run_part = {.state = NODE_STATE(dry_run)};

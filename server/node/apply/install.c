@@ -16,14 +16,12 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/replication/disk.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/machine.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/reports.h"
 #include "server/node/apply/snapshots.h"
+#include "server/node/replication/configurations.h"
 
 #define INSTALL_PAUSE_NS     (500 * NODE_MS) /* after a failure; for D3 the pause doubles */
 #define INSTALL_PAUSE_NS_MAX (60000 * NODE_MS)
@@ -58,9 +56,9 @@ static bool install_log_lags(const struct node *node)
 /* D3: the entry that another member's snapshot must contain; 0 = this replica needs no other state, or may take none. */
 static raft_index install_state_needed(const struct node *node)
 {
-    raft_index needed = node_state_differs(node) ? node_divergence_index(node) : node_machine_halt(node)->at.index;
+    raft_index needed = node_state_differs(node) ? node->diverged_at : node_machine_halt(node)->at.index;
     if (needed == 0 || (node_state_differs(node) && !node_divergence_wants_state(node))) return 0;
-    if (node_skip_promise(node)->at.index != 0 || node_machine_change_is_pending(node) ||
+    if (node->skip_promise.at.index != 0 || node_machine_change_is_pending(node) ||
         node->options.snapshot_after_bytes == 0)
         return 0;
     if (needed > node->effects.commit) needed = node->effects.commit;
@@ -175,7 +173,6 @@ static bool install_log_replaced(struct node *node)
                                      .as.install = {base.index, base.term, &core, configuration_index}};
     raft_step(node->raft, &event, &result);
     node_snapshots_installed(node, base.index);
-    node_proposals_begin_at(node, base.next_position);
     node_log(node, NODE_LOG_INFO, "installed: index=%" PRIu64 " term=%" PRIu64 " bytes=%" PRIu64, base.index, base.term,
              in->snapshot.bytes);
     return true;
@@ -194,6 +191,7 @@ static void install_placed(struct node *node, const struct storage_status *statu
                  in->donor, in->snapshot.base.index);
         node->counters.state_transfers++;
     }
+    node->on_state_replaced(node->listener, in->child->base.next_position, in->for_log);
     node_machine_adopt(node, &in->child);
     in->step = INSTALL_IDLE;
     in->pause_ns = 0;
@@ -221,7 +219,7 @@ static bool install_is_useful(const struct node *node, bool for_log, raft_index 
     return needed <= in->needed && node->now_ns - in->chunk_ns <= INSTALL_SILENCE_NS;
 }
 
-static void install_turn(struct node *node)
+void node_install_step(struct node *node)
 {
     struct node_install *in = node->install;
     struct storage_incoming held;
@@ -259,14 +257,10 @@ bool node_install_restores(const struct node *node)
     return node->install->child != NULL;
 }
 
-uint64_t node_install_chunk_ns(const struct node *node)
+struct install_progress node_install_progress(const struct node *node)
 {
-    return node->install->for_log ? node->install->chunk_ns : 0;
-}
-
-uint64_t node_install_bytes(const struct node *node)
-{
-    return node->install->snapshot.bytes;
+    const struct node_install *in = node->install;
+    return (struct install_progress){in->for_log ? in->chunk_ns : 0, in->snapshot.bytes};
 }
 
 static void install_status(const struct node *node, struct node_status *ret)
@@ -280,5 +274,4 @@ static void install_status(const struct node *node, struct node_status *ret)
                   text_about_bytes(in->snapshot.bytes).text);
 }
 
-const struct node_part node_install_part = {
-    .state = NODE_STATE(install), .turn = install_turn, .status = install_status};
+const struct node_part node_install_part = {.state = NODE_STATE(install), .status = install_status};

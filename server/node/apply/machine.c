@@ -16,154 +16,23 @@
 
 #include "base/text.h"
 #include "server/node/apply/answers.h"
-#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/install.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/replays.h"
 #include "server/node/apply/reports.h"
 #include "server/node/apply/snapshots.h"
-#include "server/node/common/telemetry.h"
-#include "server/node/requests/events.h"
-#include "server/node/requests/skip_promises.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/reads.h"
+#include "server/node/replication/leadership.h"
 
 #define MACHINE_RETRY_NS_MIN (500 * NODE_MS)
 #define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)
 enum { MACHINE_QUICK_TRIES = 4 }; /* faults at different places, before the node waits between tries */
 
-struct node_machine {
-    struct session_limits sessions; /* the limits that all members share */
-    struct child *child, *successor;
-    bool can_snapshot;
-    enum node_machine_kind kind;
-    bool answers;             /* this node leads, and waits for answers */
-    struct log_point reached; /* see node_machine_reached() */
-    uint64_t skipped;         /* see node_machine_skipped() */
-    raft_index replay_index;  /* the commit index at the node's start */
-    raft_index change_index;  /* the newest machine change that this part has seen */
-    bool snapshot_owed;       /* a snapshot would spare the next start a fault or an old version */
-
-    /* The faults since the machine last made progress. */
-    unsigned faults;
-    struct log_point fault_at; /* of the newest fault */
-    log_position suspects_first, suspects_last;
-    raft_index suspect_index;    /* the entry of the suspect command, or the first entry after the suspect query */
-    uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
-    struct machine_halt halt;
-    char advice[NODE_WHY_BYTES_MAX];
-};
-
-struct child *node_machine_child(const struct node *node)
+void node_machine_answer_from(struct node *node, const log_position *unanswered)
 {
-    return node->machine->child;
-}
-
-const struct runner_status *node_machine_status(const struct node *node)
-{
-    static const struct runner_status none = {.session_due_ns = UINT64_MAX, .tick_due_ns = UINT64_MAX};
-    return child_runs(node->machine->child) ? &node->machine->child->status : &none;
-}
-
-void node_machine_status_read(const struct node *node, struct runner_status *ret)
-{
-    *ret = *node_machine_status(node);
-    if (ret->started) channel_status_read(&node->machine->child->channel, ret);
-}
-
-const struct machine_halt *node_machine_halt(const struct node *node)
-{
-    return &node->machine->halt;
-}
-
-bool node_machine_lacks_memory(const struct node *node)
-{
-    const struct machine_halt *halt = &node->machine->halt;
-    return halt->at.index != 0 &&
-           (halt->memory_fault == MEMORY_FAULT_FULL || halt->memory_fault == MEMORY_FAULT_KILLED);
-}
-
-struct log_point node_machine_reached(const struct node *node)
-{
-    return node->machine->reached;
-}
-
-uint64_t node_machine_skipped(const struct node *node)
-{
-    uint64_t skips = node_record(node)->skipped_count;
-    return node->machine->skipped > skips ? node->machine->skipped : skips;
-}
-
-bool node_machine_refuses(const struct node *node)
-{
-    return node->machine->halt.at.index != 0 || node_state_differs(node);
-}
-
-enum node_machine_kind node_machine_kind_of(const struct node *node)
-{
-    return node->machine->kind;
-}
-
-bool node_machine_fails(const struct node *node)
-{
-    return node->machine->suspects_last != 0 || node_machine_refuses(node);
-}
-
-bool node_machine_is_starting(const struct node *node)
-{
-    const struct runner_status *status = node_machine_status(node);
-    return !status->started || status->at_end || status->applied_index < node->machine->reached.index ||
-           (status->applied_index < node->machine->replay_index && !status->parked);
-}
-
-bool node_machine_can_snapshot(const struct node *node)
-{
-    return node->machine->can_snapshot;
-}
-
-bool node_machine_may_snapshot(const struct node *node)
-{
-    const struct node_machine *m = node->machine;
-    return child_runs(m->child) && m->child->status.can_snapshot && !node_child_fails_snapshots(node, m->child) &&
-           !node_state_differs(node) && !node_machine_change_is_pending(node) && m->faults == 0 &&
-           m->child->status.applied_index >= node_machine_change_index(node); /* X6 */
-}
-
-raft_index node_machine_limit(const struct node *node)
-{
-    raft_index limit = node->effects.commit, promised = node_skip_promise(node)->at.index,
-               open = node_machine_changes_limit(node);
-    if (promised != 0 && promised <= limit) limit = promised - 1;
-    return open < limit ? open : limit;
-}
-
-const struct session_limits *node_sessions(const struct node *node)
-{
-    return node_is_operational(node) ? &node->machine->sessions : &node->options.sessions;
-}
-
-uint64_t node_machine_resident_bytes(const struct node *node)
-{
-    const struct child *child = node->machine->child;
-    return child != NULL && child->process != NULL ? child->process->resident_bytes(child->process) : 0;
-}
-
-uint64_t node_machine_allocated_bytes(const struct node *node)
-{
-    const struct child *child = node->machine->child;
-    return child != NULL && child->process != NULL ? child->process->allocated_bytes(child->process) : 0;
-}
-
-size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])
-{
-    const struct child *child = node->machine->child;
-    return child_runs(child) ? metrics_read(child->channel.metrics, ret) : 0;
-}
-
-void node_machine_answer_from(struct node *node, log_position first)
-{
-    node->machine->answers = first != UINT64_MAX;
-    if (node->machine->child != NULL) child_answer_from(node->machine->child, first);
+    struct node_machine *m = node->machine;
+    m->unanswered = unanswered;
+    if (m->child != NULL) child_answer_from(m->child, unanswered != NULL ? *unanswered : UINT64_MAX);
 }
 
 /* --- replacing the child ---------------------------------------------------------------------------------------- */
@@ -186,7 +55,7 @@ void node_machine_end(struct node *node)
     node_child_close(node, &m->successor);
     node_child_close(node, &m->child);
     node_queries_rewind(node);
-    node_events_rewind(node);
+    node->on_machine_ended(node->listener);
     if (!node_state_differs(node)) node_reports_drop_hashes(node);
     node->changed = true;
 }
@@ -198,7 +67,7 @@ static void machine_replace(struct node *node, struct child **by)
     node_machine_end(node);
     node->machine->child = child;
     child->plan.applies = true;
-    child_answer_from(child, node->machine->answers ? node_proposals_unanswered(node) : UINT64_MAX);
+    node_machine_answer_from(node, node->machine->unanswered);
     node_wake(node, NODE_LOOP);
 }
 
@@ -217,18 +86,11 @@ static void machine_forget_faults(struct node *node)
 void node_machine_adopt(struct node *node, struct child **child)
 {
     node_machine_changes_forget(node, (*child)->base.index);
-    node_proposals_give_up(node, (*child)->base.next_position);
     machine_replace(node, child);
     machine_forget_faults(node);
     if (node_state_differs(node)) node_replay_settle(node, false);
     node_divergence_end(node);
-    node_events_distrust(node);
-    node_reads_end_era(node);
-}
-
-void node_machine_retry(struct node *node)
-{
-    if (node->machine->faults > 0) node->machine->retry_ns = 0;
+    node_era_end(node);
 }
 
 /* --- faults ----------------------------------------------------------------------------------------------------- */
@@ -254,7 +116,7 @@ static void machine_advise_memory(struct node *node)
     snprintf(m->advice, sizeof m->advice, "%s's machine %s at %s %" PRIu64 ", and tries again; ", node->identity.name,
              facts[halt->memory_fault], has_command ? "command" : "log entry",
              has_command ? halt->at.position : halt->at.index);
-    if (halt->memory_fault != MEMORY_FAULT_KILLED && node->options.memory_bytes < node_host_of(node)->memory_bytes_max)
+    if (halt->memory_fault != MEMORY_FAULT_KILLED && node->options.memory_bytes < node->host.memory_bytes_max)
         text_append(m->advice, sizeof m->advice, "raise runner.memory, which is %s, and restart the node",
                     text_about_bytes(node->options.memory_bytes).text);
     else
@@ -355,6 +217,14 @@ static struct child *machine_open_child(struct node *node, struct child *parent)
                                                       .follows_fault = m->faults > 0});
 }
 
+/* Whether the running machine has published events that the node has not taken yet. */
+static bool machine_has_events(struct node *node)
+{
+    struct child *child = node_machine_child(node);
+    struct mailbox_record record;
+    return child_runs(child) && mailbox_peek(&child->channel.events, &record);
+}
+
 /* U3, U4: only a successor that has started replaces the old version. The old version never passes its end. */
 static void machine_succeed(struct node *node)
 {
@@ -365,7 +235,7 @@ static void machine_succeed(struct node *node)
         if (m->halt.at.index != 0) node_machine_end(node);
     } else if (m->successor == NULL) {
         m->successor = machine_open_child(node, m->child);
-    } else if (child_runs(m->successor) && !node_answers_wait(node) && !node_events_wait(node)) {
+    } else if (child_runs(m->successor) && !node_answers_wait(node) && !machine_has_events(node)) {
         node_log(node, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
                  node->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
                  node->apply_lag_ns / NODE_MS);
@@ -388,7 +258,7 @@ static void machine_follow_child(struct node *node)
     if (status->at_end) machine_succeed(node);
 }
 
-static void machine_turn(struct node *node)
+void node_machine_step(struct node *node)
 {
     struct node_machine *m = node->machine;
     if (m->change_index != node_machine_change_index(node)) {
@@ -456,4 +326,4 @@ static int machine_open(struct node *node)
 }
 
 const struct node_part node_machine_part = {
-    .state = NODE_STATE(machine), .open = machine_open, .turn = machine_turn, .status = machine_status};
+    .state = NODE_STATE(machine), .open = machine_open, .status = machine_status};

@@ -9,12 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/answers.h"
-#include "server/node/apply/machine.h"
-#include "server/node/common/telemetry.h"
+#include "server/node/apply/replica.h"
 #include "server/node/replication/configurations.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/ticks.h"
 
 enum { BAD_RELEASE_SKIPS = 3 };
 #define BAD_RELEASE_GAP_NS   (600000 * NODE_MS) /* skips that are further apart are not in a row */
@@ -47,12 +43,6 @@ raft_index node_machine_change_index(const struct node *node)
 bool node_machine_change_is_pending(const struct node *node)
 {
     return node_configuration(node)->configuration.machine.newest.index != node_machine_change_index(node);
-}
-
-uint32_t node_format_level(const struct node *node)
-{
-    const struct storage_configuration *known = node_configuration_known(node);
-    return known != NULL ? known->configuration.format_level : FORMAT_LEVEL_MIN;
 }
 
 bool node_upgrade_begins_at(const struct node *node, struct log_point point)
@@ -160,10 +150,10 @@ int node_machine_changes_recover(struct node *node, raft_index snapshot)
     return 0;
 }
 
-void node_machine_changes_commit(struct node *node, const struct storage_configuration *configuration)
+bool node_machine_changes_commit(struct node *node, const struct storage_configuration *configuration)
 {
     const struct machine_record *record = &configuration->configuration.machine;
-    if (!node_is_operational(node) || record->newest.index != configuration->index) return;
+    if (!node_is_operational(node) || record->newest.index != configuration->index) return false;
     if (machine_changes_insert(node->machine_changes, node->machine_changes->count, record) != 0)
         node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
                   configuration->index);
@@ -173,19 +163,17 @@ void node_machine_changes_commit(struct node *node, const struct storage_configu
     if (record->newest.kind == MACHINE_CHANGE_SKIP) {
         node->machine_changes->skips_in_a_row += record->newest.at.position >= record->active_from;
         node->machine_changes->skipped_ns = node->now_ns;
-        node_quarantine_command(node, &record->skipped[0].mark);
         struct skipped_text skipped = skipped_text(&record->skipped[0]);
         node_log(node, NODE_LOG_WARN, "%s", skipped.text);
         node_event_log_add(node, LEVEL_WARN, "", "C%s.", skipped.text + 1);
     } else {
-        node_quarantine_lift(node);
-        node_ticks_forget_skips(node);
         node_log(node, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
                  node->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
                  record->active_from);
         node_event_log_add(node, LEVEL_INFO, "", "Machine %s %s is active from command %" PRIu64 " on.",
                            node->options.plugin->name, record->active.text, record->active_from);
     }
+    return true;
 }
 
 void node_machine_changes_forget(struct node *node, raft_index index)
@@ -195,58 +183,6 @@ void node_machine_changes_forget(struct node *node, raft_index index)
     while (old < d->count && d->list[old].is.index <= index) old++;
     d->count -= old;
     if (old > 0) memmove(d->list, d->list + old, d->count * sizeof *d->list);
-}
-
-/* --- the leader ----------------------------------------------------------------------------------------------- */
-
-/* Make the next configuration: the same members, and a new machine change. */
-static int machine_change_begin(struct node *node, enum machine_change_kind kind, struct log_point at,
-                                struct configuration *ret)
-{
-    int rc = node_machine_change_is_pending(node) ? LOCKSTEP_EUNAVAILABLE : node_configuration_prepare(node, ret);
-    if (rc != 0) return rc;
-    raft_index index = ring_last(node->ring).index + 1;
-    if (at.index == 0) at.index = index;
-    ret->machine.newest =
-        (struct machine_change){.kind = kind, .index = index, .previous = node_machine_change_index(node), .at = at};
-    node_wake(node, NODE_LOOP);
-    return 0;
-}
-
-int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version,
-                               struct log_point at, log_position from)
-{
-    struct configuration next;
-    struct machine_record *record = &next.machine;
-    int rc = machine_change_begin(node, kind, at, &next);
-    if (rc != 0) return rc;
-    /* Nothing may return to a version that has never run: one that was to begin after the command before which
-     * the machine is halted, or one that is replaced at its own beginning. */
-    const struct machine_halt *halt = node_machine_halt(node);
-    if (halt->at.index != 0 && halt->fault.call == CALL_APPLY)
-        record->previous = halt->version;
-    else if (!node_upgrade_begins_at(node, at))
-        record->previous = record->active;
-    record->active = version;
-    record->active_index = record->newest.index;
-    record->active_from = at.index != 0 ? from : ring_last(node->ring).next_position;
-    return node_propose_configuration(node, &next);
-}
-
-int node_append_skip(struct node *node)
-{
-    const struct machine_halt *halt = node_machine_halt(node);
-    struct configuration next;
-    struct machine_record *record = &next.machine;
-    int rc = machine_change_begin(node, MACHINE_CHANGE_SKIP, halt->at, &next);
-    if (rc != 0) return rc;
-    memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
-    /* X7: another version gets its own chance with the same bytes. */
-    log_position end =
-        record->active_from > halt->at.position ? record->active_from : ring_last(node->ring).next_position;
-    record->skipped[0] = (struct skipped_command){halt->at.position, halt->mark, halt->fault, end - 1};
-    record->skipped_count++;
-    return node_propose_configuration(node, &next);
 }
 
 static void machine_changes_status(const struct node *node, struct node_status *ret)

@@ -12,8 +12,6 @@ const struct machine_record *node_record(const struct node *node);
 raft_index node_machine_change_index(const struct node *node);
 /* Whether the log holds a machine-change entry that is not committed yet. */
 bool node_machine_change_is_pending(const struct node *node);
-/* U9: the format level, by the newest configuration that this node knows. */
-uint32_t node_format_level(const struct node *node);
 
 /* Whether an upgrade has named the active version from this place on, and no snapshot contains that machine change yet. */
 bool node_upgrade_begins_at(const struct node *node, struct log_point point);
@@ -34,18 +32,9 @@ raft_index node_machine_changes_limit(const struct node *node);
 
 /* Read the machine changes after the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
 int node_machine_changes_recover(struct node *node, raft_index snapshot);
-/* This configuration is committed now. */
-void node_machine_changes_commit(struct node *node, const struct storage_configuration *configuration);
+/* This configuration is committed now. Returns whether its entry changes the machine. */
+bool node_machine_changes_commit(struct node *node, const struct storage_configuration *configuration);
 /* No machine will apply the entries up to this index again. */
 void node_machine_changes_forget(struct node *node, raft_index index);
-
-/* Append a machine-change entry, as the leader.
- * at    index 0 = the machine change counts from its own entry on
- * from  the first command of the version; ignored if at.index is 0
- * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */
-int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version,
-                               struct log_point at, log_position from);
-/* Like that, for the command at which the machine is halted, and for later commands with the same bytes (X7). */
-int node_append_skip(struct node *node);
 
 #endif

@@ -8,8 +8,7 @@
 
 #include "base/crc32c.h"
 #include "server/node/apply/machine_changes.h"
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/machine.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/reports.h"
 #include "storage/record_file.h"
 
@@ -65,7 +64,7 @@ static void replays_follow(struct node *node, const struct runner_status *status
         r->is.newest = (struct runner_hashes){status->hash_index, status->state_hash, status->reply_hash};
 }
 
-static void replays_turn(struct node *node)
+void node_replays_step(struct node *node)
 {
     struct node_replays *r = node->replays;
     if (r->is.cluster_id != node_cluster_id(node)) r->is = (struct replay_record){.cluster_id = node_cluster_id(node)};
@@ -121,8 +120,5 @@ static int replays_open(struct node *node)
     return 0;
 }
 
-const struct node_part node_replays_part = {.state = NODE_STATE(replays),
-                                            .open = replays_open,
-                                            .turn = replays_turn,
-                                            .control_work = replays_control_work,
-                                            .status = replays_status};
+const struct node_part node_replays_part = {
+    .state = NODE_STATE(replays), .open = replays_open, .control_work = replays_control_work, .status = replays_status};

@@ -15,14 +15,13 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/replication/configurations.h"
+#include "server/node/apply/lag.h"
 #include "server/node/apply/machine_changes.h"
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/machine.h"
-#include "server/node/replication/peers.h"
 #include "server/node/apply/replays.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/versions.h"
-#include "server/node/apply/watchdog.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/peers.h"
 
 #define REPORT_NS        (1000 * NODE_MS)
 #define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine is halted, or hashes differ */
@@ -278,7 +277,7 @@ static void report_log(struct node *node, const char *name, const struct runner_
     text_append(evidence, DIVERGENCE_TEXT_BYTES, "%s\n", line);
 }
 
-static void reports_alarm(struct node *node)
+static void reports_alarm(struct node *node, struct difference *ret)
 {
     static const char *const advice[] = {
         [MAJORITY_NOWHERE] = "no majority agrees; check that the machine and its hash() are deterministic",
@@ -286,28 +285,26 @@ static void reports_alarm(struct node *node)
         [MAJORITY_ELSEWHERE] = "this node is in the minority",
     };
     struct node_reports *r = node->reports;
-    char names[RAFT_MEMBERS_MAX * (IDENTITY_NAME_BYTES_MAX + 2)] = "", evidence[DIVERGENCE_TEXT_BYTES] = "";
-    raft_index index = 0;
+    *ret = (struct difference){.index = 0};
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         if ((r->differing >> number & 1) == 0) continue;
         const struct report_peer *peer = &r->peers[number];
         const char *name = node->options.members[number].name;
-        if (peer->ours.index != index) report_log(node, node->identity.name, &peer->ours, evidence);
-        report_log(node, name, &peer->theirs, evidence);
-        index = peer->ours.index;
+        if (peer->ours.index != ret->index) report_log(node, node->identity.name, &peer->ours, ret->hashes);
+        report_log(node, name, &peer->theirs, ret->hashes);
+        ret->index = peer->ours.index;
         /* D3: ask the majority first. A member without a state hash may have the same wrong state as this node. */
         if (peer->majority == MAJORITY_ELSEWHERE) r->named = number + RAFT_MEMBERS_MAX - 1;
-        text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", name);
+        text_append(ret->names, sizeof ret->names, "%s%s", ret->names[0] != 0 ? ", " : "", name);
     }
     if (node_replay_differs(node) != 0) r->named = node_leader(node) + RAFT_MEMBERS_MAX - 1; /* it gave the answers */
-    snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at log entry %" PRIu64 ": %s", names,
-             index,
+    snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at log entry %" PRIu64 ": %s",
+             ret->names, ret->index,
              node_replay_differs(node) != 0 ? "this node's replay differs from its first run" : advice[r->majority]);
     node_log(node, NODE_LOG_ERROR, "%s", r->why);
-    if (r->majority == MAJORITY_ELSEWHERE) node_divergence_begin(node, index, names, evidence);
 }
 
-static void reports_judge(struct node *node)
+bool node_reports_judge(struct node *node, struct difference *ret)
 {
     struct node_reports *r = node->reports;
     uint32_t differing = 0, agreeing = 1;
@@ -325,18 +322,19 @@ static void reports_judge(struct node *node)
     }
     if (differing == 0 && agreeing >= node_configuration(node)->configuration.member_count)
         node_replay_settle(node, true);
-    if (differing == r->differing && majority == r->majority) return;
+    if (differing == r->differing && majority == r->majority) return false;
     if (r->differing == 0) node->counters.state_differs++;
     r->differing = differing;
     r->majority = majority;
     node->changed = true;
     if (differing != 0)
-        reports_alarm(node);
+        reports_alarm(node, ret);
     else
         node_log(node, NODE_LOG_INFO, "no member's report differs from this node's any more");
+    return majority == MAJORITY_ELSEWHERE;
 }
 
-static void report_make(struct node *node, struct report *own)
+static void report_fill(struct node *node, struct report *own)
 {
     const struct runner_status *runner = node_machine_status(node);
     /* A replica that differs keeps showing the hashes by which the others can name it. */
@@ -361,13 +359,11 @@ static void report_make(struct node *node, struct report *own)
     own->number++;
     own->reached = node_machine_reached(node);
     own->halted_at = node_machine_halt(node)->at;
-    own->skip_promise = *node_skip_promise(node);
+    own->skip_promise = node->skip_promise;
     own->configured = node->options.plugin->file.id;
-    own->snapshot = *node_verification_report(node);
-    own->dry_run = *node_dry_run_report(node);
 }
 
-void node_reports_send(struct node *node, void (*send)(struct node *node, unsigned peer, const struct report *report))
+bool node_report_make(struct node *node, const struct snapshot_report *snapshot, const struct dry_run_report *dry_run)
 {
     struct node_reports *r = node->reports;
     struct runner_hashes *hashes = r->own.hashes, checkpoint = node_machine_status(node)->checkpoint;
@@ -375,15 +371,12 @@ void node_reports_send(struct node *node, void (*send)(struct node *node, unsign
         memmove(&hashes[2], &hashes[1], (REPORT_HASHES - 2) * sizeof *hashes);
         hashes[1] = checkpoint;
     }
-    if (!node_report_is_due(node)) return; /* peers.c asks for several turns a second */
-    report_make(node, &r->own);
+    if (!node_report_is_due(node)) return false; /* peers.c asks for several turns a second */
+    report_fill(node, &r->own);
+    r->own.snapshot = *snapshot;
+    r->own.dry_run = *dry_run;
     r->due_ns = node->now_ns + (r->own.halted_at.index != 0 || r->differing != 0 ? REPORT_URGENT_NS : REPORT_NS);
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
-        r->own.clock = node_clock_report(node, peer);
-        send(node, peer, &r->own);
-    }
-    if (!node_state_differs(node)) reports_judge(node);
+    return true;
 }
 
 static void reports_status(const struct node *node, struct node_status *ret)

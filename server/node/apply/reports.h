@@ -4,7 +4,6 @@
 #define LOCKSTEP_SERVER_NODE_REPORTS_H
 
 #include "server/node/replication/clocks.h"
-#include "server/node/requests/skip_promises.h"
 #include "server/node/apply/dry_run.h"
 #include "server/node/apply/verification.h"
 
@@ -41,10 +40,22 @@ static_assert(sizeof(struct report) ==
                   8 + REPORT_HASHES * 40 + 168 + sizeof(struct snapshot_report) + sizeof(struct dry_run_report),
               "no padding on the wire");
 
+enum { DIVERGENCE_TEXT_BYTES = 4096 };
+
+/* D2: the members `names` have other hashes at this entry. */
+struct difference {
+    raft_index index;
+    char names[RAFT_MEMBERS_MAX * (IDENTITY_NAME_BYTES_MAX + 2)];
+    char hashes[DIVERGENCE_TEXT_BYTES]; /* a line for each member */
+};
+
 /* Returns false, and ignores the report, if a newer report of the same process has come before. */
 bool node_report_take(struct node *node, const struct transport_message *message, const struct report *received);
-/* If a report is due, make it, pass it to `send` once for each other member, and compare the members' hashes. */
-void node_reports_send(struct node *node, void (*send)(struct node *node, unsigned peer, const struct report *report));
+/* Make this node's report, if one is due. Returns whether it was. */
+bool node_report_make(struct node *node, const struct snapshot_report *snapshot, const struct dry_run_report *dry_run);
+/* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
+ * shown that the node is in the minority. */
+bool node_reports_judge(struct node *node, struct difference *ret);
 /* Send a report in this turn or the next, because other members wait for the news. */
 void node_reports_soon(struct node *node);
 bool node_report_is_due(const struct node *node);

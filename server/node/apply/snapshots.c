@@ -15,16 +15,12 @@
 #include <sys/param.h>
 
 #include "base/crc32c.h"
-#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/install.h"
-#include "server/node/apply/machine.h"
+#include "server/node/apply/machine_changes.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/verification.h"
 #include "server/node/common/pace.h"
-#include "server/node/common/telemetry.h"
-#include "server/node/replication/fetch.h"
-#include "server/node/requests/backups.h"
-#include "server/node/requests/proposals.h"
 #include "storage/snapshot_file.h"
 
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
@@ -111,13 +107,6 @@ void node_snapshot_configuration(const struct node *node, const struct runner_co
     lk_assert(rc == 0);
 }
 
-raft_index node_snapshot_index(const struct node *node)
-{
-    struct storage_status status;
-    storage_status_read(node->storage, &status);
-    return status.snapshot;
-}
-
 uint64_t node_snapshots_keep_bytes(const struct node *node)
 {
     return node_machine_can_snapshot(node) ? node->options.snapshot_after_bytes / 4 : UINT64_MAX;
@@ -128,6 +117,14 @@ uint64_t node_snapshots_keep_bytes(const struct node *node)
 bool node_snapshots_busy(const struct node *node)
 {
     return node->snapshots->step != TAKING_NONE || storage_snapshot_busy(node->storage);
+}
+
+bool node_machine_may_snapshot(const struct node *node)
+{
+    const struct node_machine *m = node->machine;
+    return child_runs(m->child) && m->child->status.can_snapshot && !node_child_fails_snapshots(node, m->child) &&
+           !node_state_differs(node) && !node_machine_change_is_pending(node) && m->faults == 0 &&
+           m->child->status.applied_index >= node_machine_change_index(node); /* X6 */
 }
 
 bool node_snapshot_want(struct node *node)
@@ -287,7 +284,7 @@ static void taking_end(struct node *node, struct node_taking *t, bool is_whole)
 {
     int rc = t->is_open ? storage_snapshot_end(node->storage, is_whole && t->error == 0) : 0;
     if (t->is_open && is_whole && t->error == 0 && rc == 0)
-        durations_add(&node_durations_of(node)->snapshot, node_clock_ns(node) - t->began_ns, 1);
+        durations_add(&node->durations.snapshot, node_clock_ns(node) - t->began_ns, 1);
     node->options.disk->close(t->evidence);
     t->evidence = NULL;
     t->is_open = t->is_finished = false;
@@ -396,24 +393,25 @@ static void space_turn(struct node *node, const struct storage_status *status)
 }
 
 /* N1: the leader marks the log whenever its machine has worked for an interval, and each replica watches for the case
- * that the markers do not keep up with its own work. */
-static void snapshots_schedule(struct node *node, struct child *child)
+ * that the markers do not keep up with its own work. Returns whether a marker is due. */
+static bool snapshots_schedule(struct node *node, struct child *child)
 {
     struct node_snapshots *s = node->snapshots;
-    if (node->options.snapshot_work_ns == 0 || node->options.snapshot_after_bytes == 0) return;
+    if (node->options.snapshot_work_ns == 0 || node->options.snapshot_after_bytes == 0) return false;
     if (s->cost_ns == 0) s->cost_ns = 2 * child->start_ns; /* writing takes about as long as restoring */
     uint64_t interval_ns = MAX(node->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
     uint64_t overdue_ns = interval_ns + MAX(WORK_PER_COST * s->cost_ns, node_snapshot_worth_ns(node));
     if (child->channel.board->snapshot_overdue_ns != overdue_ns) child->channel.board->snapshot_overdue_ns = overdue_ns;
-    if (!raft_is_leader(node->raft))
+    if (!raft_is_leader(node->raft)) {
         child->marked_ns = child->saved_ns;
-    else if (child->status.can_snapshot && child->status.apply_ns - child->marked_ns >= interval_ns) {
-        node_propose_snapshot(node);
-        child->marked_ns = child->status.apply_ns;
+        return false;
     }
+    bool is_due = child->status.can_snapshot && child->status.apply_ns - child->marked_ns >= interval_ns;
+    if (is_due) child->marked_ns = child->status.apply_ns;
+    return is_due;
 }
 
-static void snapshots_turn(struct node *node)
+void node_snapshots_step(struct node *node)
 {
     struct storage_status status;
     storage_status_read(node->storage, &status);
@@ -422,20 +420,26 @@ static void snapshots_turn(struct node *node)
     snapshots_tell_base(node, &status);
     snapshots_log(node, &status);
     if (node->snapshots->abort_due) node_snapshots_abort(node);
+}
+
+bool node_snapshots_plan(struct node *node, uint64_t kept_bytes, bool is_held)
+{
     struct child *child = node_machine_child(node);
-    uint64_t kept_bytes = node_backups_keep_bytes(node);
+    struct storage_status status;
+    storage_status_read(node->storage, &status);
     if (kept_bytes != node->snapshots->kept_bytes)
         storage_keep_more(node->storage, node->snapshots->kept_bytes = kept_bytes);
-    if (!child_runs(child)) return;
+    if (!child_runs(child)) return false;
     node_machine_changes_forget(node, status.snapshot < child->status.applied_index ? status.snapshot
                                                                                     : child->status.applied_index);
-    bool needed = (node_fetch_holds_snapshot(node) || node_backups_hold_snapshot(node)) &&
+    bool needed = (node_fetch_holds_snapshot(node) || is_held) &&
                   status.log_bytes < kept_bytes + HOLD_MAX * child->status.snapshot_interval;
     bool allowed = !needed && !node_snapshots_busy(node) && !node_install_runs(node) && node_machine_may_snapshot(node);
     bool pauses = node_verification_needs_pause(node);
-    snapshots_schedule(node, child);
+    bool needs_marker = snapshots_schedule(node, child);
     if (child->channel.board->snapshot_pauses != pauses) child->channel.board->snapshot_pauses = pauses;
     if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
+    return needs_marker;
 }
 
 /* --- checking the newest snapshot: thread snapshots ----------------------------------------------------------------- */
@@ -511,8 +515,5 @@ static int snapshots_open(struct node *node)
     return s->sink.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_snapshots_part = {.state = NODE_STATE(snapshots),
-                                              .open = snapshots_open,
-                                              .close = snapshots_close,
-                                              .turn = snapshots_turn,
-                                              .status = snapshots_status};
+const struct node_part node_snapshots_part = {
+    .state = NODE_STATE(snapshots), .open = snapshots_open, .close = snapshots_close, .status = snapshots_status};

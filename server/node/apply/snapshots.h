@@ -11,12 +11,15 @@ void node_snapshots_start(struct node *node, const struct storage_recovered *rec
 void node_snapshots_installed(struct node *node, raft_index base);
 /* J7: the corruption that a new snapshot is about to replace, as a sentence; NULL = there is none. */
 const char *node_snapshots_healing(const struct node *node);
-/* The last entry of the newest snapshot; 0 = there is none. */
-raft_index node_snapshot_index(const struct node *node);
 /* The option keep_bytes of the storage. */
 uint64_t node_snapshots_keep_bytes(const struct node *node);
+/* Whether a snapshot may be stored now. */
+bool node_machine_may_snapshot(const struct node *node);
 /* Ask the machine for a snapshot. false = the machine cannot take one now, or one is under way. */
 bool node_snapshot_want(struct node *node);
+/* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker (N1).
+ * kept_bytes, is_held  BK6: backups need so many more bytes of the log; and the newest snapshot */
+bool node_snapshots_plan(struct node *node, uint64_t kept_bytes, bool is_held);
 /* Whether a snapshot is being written, or is not in force yet. */
 bool node_snapshots_busy(const struct node *node);
 /* The machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes

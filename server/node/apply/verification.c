@@ -14,12 +14,11 @@
 #include <inttypes.h>
 #include <string.h>
 
-#include "server/node/replication/configurations.h"
 #include "server/node/apply/machine_changes.h"
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/machine.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/reports.h"
 #include "server/node/apply/snapshots.h"
+#include "server/node/replication/configurations.h"
 
 #define VERIFICATION_WAIT_NS (1000 * NODE_MS) /* added to the cost of a snapshot, in each wait for a snapshot */
 
@@ -130,7 +129,7 @@ static enum verification_state verification_elsewhere(struct node *node)
     return furthest;
 }
 
-static void verification_turn(struct node *node)
+void node_verification_step(struct node *node)
 {
     struct node_verification *v = node->verification;
     uint32_t content_crc;
@@ -189,5 +188,4 @@ static void verification_status(const struct node *node, struct node_status *ret
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the newest snapshot is not used, so the log grows: %s", v->why);
 }
 
-const struct node_part node_verification_part = {
-    .state = NODE_STATE(verification), .turn = verification_turn, .status = verification_status};
+const struct node_part node_verification_part = {.state = NODE_STATE(verification), .status = verification_status};

@@ -11,9 +11,7 @@
 #include <string.h>
 
 #include "server/node/apply/machine_changes.h"
-#include "server/node/apply/machine.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/apply/dry_run.h"
+#include "server/node/apply/replica.h"
 
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a chunk, before a file counts as missing */
 #define FILE_SEEK_NS    (500 * NODE_MS)         /* between two searches in the members' directories */
@@ -82,6 +80,11 @@ const struct version_id *node_version_file(const struct node *node, const struct
     size_t digits = strlen(o->substitute_for);
     bool is_named = digits > 0 && strncmp(o->substitute_for, version_hex(&version->id).text, digits) == 0;
     return is_named && strcmp(version->text, o->plugin->version) == 0 ? &o->plugin->file.id : &version->id;
+}
+
+void node_versions_keep(struct node *node)
+{
+    node->versions->used_ns = node->now_ns;
 }
 
 void node_version_lost(struct node *node, const struct machine_version *version)
@@ -252,7 +255,7 @@ static void versions_control_work(struct node *node)
 {
     const struct node_options *o = &node->options;
     struct node_versions *v = node->versions;
-    /* acquire and release: pair with those in versions_turn() */
+    /* acquire and release: pair with those in node_versions_step() */
     if (atomic_load_explicit(&v->state, memory_order_acquire) != NODE_LOAD_READING) return;
     if (v->job == VERSION_JOB_STORE) v->error = version_file_store(o->disk, o->data_directory, &v->arriving);
     if (v->job == VERSION_JOB_SEEK) versions_seek(o, v);
@@ -295,10 +298,9 @@ static const struct version_id *versions_unused(const struct node *node)
     return NULL;
 }
 
-static void versions_turn(struct node *node)
+void node_versions_step(struct node *node)
 {
     struct node_versions *v = node->versions;
-    if (node_dry_run_report(node)->number != 0) v->used_ns = node->now_ns;
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(node);
@@ -329,7 +331,5 @@ static void versions_close(struct node *node)
     free(node->versions->file.bytes);
 }
 
-const struct node_part node_versions_part = {.state = NODE_STATE(versions),
-                                             .close = versions_close,
-                                             .turn = versions_turn,
-                                             .control_work = versions_control_work};
+const struct node_part node_versions_part = {
+    .state = NODE_STATE(versions), .close = versions_close, .control_work = versions_control_work};

@@ -21,6 +21,9 @@ void node_version_lost(struct node *node, const struct machine_version *version)
 
 void node_version_store_request(struct node *node, const struct node_machine_request *request,
                                 struct node_machine_result *ret);
-fetch_take node_version_chunk;
+/* See fetch_take. */
+int node_version_chunk(struct node *node, const struct fetch_chunk *chunk);
+/* U2: an upgrade is under way, so no file counts as unused. */
+void node_versions_keep(struct node *node);
 
 #endif

@@ -1,26 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watchdog.c - see watchdog.h.
+/* watchdog.c - keeps leadership away from a node whose machine lags (X10). Thread: loop.
  * A node whose machine lags can answer no client. But all machines may have the same trouble, and a machine change needs a
  * leader. So lags are only compared with each other, and leadership moves only to a member that has come further (X10). */
-#include "server/node/apply/watchdog.h"
-
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/disk.h"
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/machine.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/apply/lag.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/reports.h"
-#include "server/node/requests/upgrade.h"
+#include "server/node/replication/configurations.h"
 
 #define WATCHDOG_SLOW_NS  (5000 * NODE_MS)
 #define WATCHDOG_OFFER_NS (1000 * NODE_MS) /* between two offers of leadership */
 
 struct node_watchdog {
-    bool declines_leadership;              /* the core was told not to lead */
     raft_member avoided[RAFT_MEMBERS_MAX]; /* as told to the core */
     uint64_t leader_ns;                    /* when a leader was last known */
     uint64_t offer_ns;                     /* leadership is not offered before then */
@@ -31,44 +25,6 @@ struct node_watchdog {
 static uint64_t watchdog_stuck_ns(const struct node *node)
 {
     return node_machine_child(node) != NULL ? node_machine_child(node)->stuck_ns : 0;
-}
-
-uint64_t node_lag_as_leader_ns(const struct node *node)
-{
-    bool cannot_serve = node_machine_refuses(node) || node_machine_status(node)->parked || node->stopping ||
-                        node_disk_trouble(node) != NULL;
-    return cannot_serve ? UINT64_MAX : node->apply_lag_ns;
-}
-
-bool node_lag_is_worse(const struct node *node, uint64_t lag_ns, uint64_t other_ns)
-{
-    return lag_ns / 2 > other_ns && lag_ns - 2 * other_ns > node->options.election_timeout_ns;
-}
-
-/* The member's lag as a leader; `unknown` if the member has not reported lately. */
-static uint64_t watchdog_lag_ns(const struct node *node, raft_member id, uint64_t unknown)
-{
-    if (id == node->identity.member_id) return node_lag_as_leader_ns(node);
-    const struct report *report = node_report_of(node, id);
-    return report != NULL ? report->lag_ns : unknown;
-}
-
-/* A follower does not compare itself with the leader, because only the leader knows at once that it must leave. */
-bool node_member_lags(const struct node *node, raft_member id)
-{
-    const struct configuration *c = &node_configuration(node)->configuration;
-    uint64_t lag_ns = watchdog_lag_ns(node, id, 0);
-    for (uint32_t i = 0; i < c->member_count && lag_ns > node->options.election_timeout_ns; i++)
-        if (c->members[i].role == CONFIGURATION_VOTER &&
-            (c->members[i].id != node->leader || raft_is_leader(node->raft)) &&
-            node_lag_is_worse(node, lag_ns, watchdog_lag_ns(node, c->members[i].id, UINT64_MAX)))
-            return true;
-    return false;
-}
-
-bool node_declines_leadership(const struct node *node)
-{
-    return node->watchdog->declines_leadership;
 }
 
 static void watchdog_alarm(struct node *node)
@@ -98,12 +54,12 @@ static struct log_point watchdog_trouble(const struct node *node)
 {
     const struct runner_status *status = node_machine_status(node);
     raft_index next = node_machine_reached(node).index + 1, commit = raft_commit_index(node->raft);
-    if (node_state_differs(node)) return (struct log_point){node_divergence_index(node), 0};
+    if (node_state_differs(node)) return (struct log_point){node->diverged_at, 0};
     if (node_machine_halt(node)->at.position != 0) return node_machine_halt(node)->at;
     if (node->watchdog->why[0] != 0 && status->call.kind == CALL_APPLY) return status->call.at;
     if (status->call.kind == CALL_QUERY && watchdog_stuck_ns(node) > node->options.election_timeout_ns)
         return (struct log_point){0, 0};
-    if (node_machine_refuses(node) || (node_machine_is_late(node) && !node_upgrade_holds_commands(node)))
+    if (node_machine_refuses(node) || (node_machine_is_late(node) && !node->holds_commands))
         return (struct log_point){next < commit ? next : commit, 0};
     return (struct log_point){0, 0};
 }
@@ -128,7 +84,7 @@ static raft_member watchdog_better_leader(struct node *node, struct log_point tr
     return healthy;
 }
 
-static void watchdog_hand_over(struct node *node, struct log_point trouble)
+static void watchdog_hand_over(struct node *node, bool commands_wait, struct log_point trouble)
 {
     struct node_watchdog *w = node->watchdog;
     raft_member target = trouble.index != 0 && raft_is_leader(node->raft) ? watchdog_better_leader(node, trouble) : 0;
@@ -136,7 +92,7 @@ static void watchdog_hand_over(struct node *node, struct log_point trouble)
     if (target == 0 || node->now_ns < w->offer_ns) return;
     /* A transfer leaves the outcome of waiting commands unknown, so a machine that only lags gets more time. */
     bool only_lags = !node_machine_refuses(node) && w->why[0] == 0;
-    uint64_t wait_ns = node_proposals_waiting(node) == 0 ? node->options.election_timeout_ns : WATCHDOG_SLOW_NS;
+    uint64_t wait_ns = !commands_wait ? node->options.election_timeout_ns : WATCHDOG_SLOW_NS;
     if (only_lags && node->now_ns - w->level_ns < wait_ns) return;
     w->offer_ns = node->now_ns + WATCHDOG_OFFER_NS;
     node_step(node, (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = target});
@@ -152,8 +108,8 @@ static void watchdog_decline_leadership(struct node *node, bool in_trouble)
     bool declines_leadership =
         node_machine_status(node)->parked ||
         (in_trouble && waits && !watchdog_halted_later(node, node->identity.member_id, node->leader));
-    if (declines_leadership == w->declines_leadership) return;
-    w->declines_leadership = declines_leadership;
+    if (declines_leadership == node->declines_leadership) return;
+    node->declines_leadership = declines_leadership;
     node_step(node, (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP,
                                         .as.decline_leadership.declines_leadership = declines_leadership});
     node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
@@ -172,11 +128,11 @@ static void watchdog_avoid(struct node *node)
     node_step(node, (struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = lagging});
 }
 
-static void watchdog_turn(struct node *node)
+void node_watchdog_step(struct node *node, bool commands_wait)
 {
     watchdog_alarm(node);
     watchdog_avoid(node);
-    watchdog_hand_over(node, watchdog_trouble(node));
+    watchdog_hand_over(node, commands_wait, watchdog_trouble(node));
     watchdog_decline_leadership(node, node_machine_refuses(node) || node_member_lags(node, node->identity.member_id));
 }
 
@@ -187,5 +143,4 @@ static void watchdog_status(const struct node *node, struct node_status *ret)
     node_warn(ret, PROBLEM_MACHINE_SLOW, "%s", node->watchdog->why);
 }
 
-const struct node_part node_watchdog_part = {
-    .state = NODE_STATE(watchdog), .turn = watchdog_turn, .status = watchdog_status};
+const struct node_part node_watchdog_part = {.state = NODE_STATE(watchdog), .status = watchdog_status};

@@ -22,8 +22,6 @@ struct followed_entry {
 };
 
 struct node_telemetry {
-    struct node_host host;
-    struct node_durations durations;
     struct followed_entry followed[FOLLOWED_MAX];
     uint64_t passed[NODE_STAGES];              /* how many entries have passed each stage */
     struct logged_event events[EVENT_LOG_MAX]; /* a circular buffer */
@@ -75,38 +73,23 @@ const struct equal_setting_kind equal_setting_kinds[] = {
     [EQUAL_STUCK_AFTER] = {.keys = "runner.stuck_after"},
 };
 
-void node_host_set(struct node *node, const struct node_host *host)
-{
-    node->telemetry->host = *host;
-}
-
-const struct node_host *node_host_of(const struct node *node)
-{
-    return &node->telemetry->host;
-}
-
-struct node_durations *node_durations_of(const struct node *node)
-{
-    return &node->telemetry->durations;
-}
-
 /* --- the stages of an entry --- */
 
-static void stage_pass(struct node_telemetry *t, enum node_stage stage, uint64_t now_ns)
+static void stage_pass(struct node *node, enum node_stage stage, uint64_t now_ns)
 {
+    struct node_telemetry *t = node->telemetry;
     const struct followed_entry *entry = &t->followed[t->passed[stage]++ % FOLLOWED_MAX];
-    durations_add(&t->durations.commit[stage], now_ns - MIN(now_ns, entry->came_ns), entry->count);
+    durations_add(&node->durations.commit[stage], now_ns - MIN(now_ns, entry->came_ns), entry->count);
 }
 
-void node_stages_begin(struct node *node, uint32_t count, uint64_t came_ns)
+void node_stages_begin(struct node *node, struct entry_base base, uint32_t count, uint64_t came_ns)
 {
     struct node_telemetry *t = node->telemetry;
     uint64_t sealed = t->passed[NODE_STAGE_SEALED];
     for (enum node_stage stage = 0; stage < NODE_STAGES; stage++)
         if (sealed - t->passed[stage] == FOLLOWED_MAX) return;
-    struct entry_base base = ring_last(node->ring);
     t->followed[sealed % FOLLOWED_MAX] = (struct followed_entry){base.index, base.next_position - 1, came_ns, count};
-    stage_pass(t, NODE_STAGE_SEALED, node_clock_ns(node));
+    stage_pass(node, NODE_STAGE_SEALED, node_clock_ns(node));
 }
 
 void node_stages_forget(struct node *node)
@@ -115,32 +98,30 @@ void node_stages_forget(struct node *node)
 }
 
 /* Whether the next entry before a stage has reached the stage. */
-static bool stage_is_reached(const struct node *node, enum node_stage stage, log_position applied,
-                             log_position unanswered)
+static bool stage_is_reached(const struct node *node, enum node_stage stage, struct stage_progress progress)
 {
     const struct node_telemetry *t = node->telemetry;
     if (t->passed[stage] == t->passed[NODE_STAGE_SEALED]) return false;
     const struct followed_entry *entry = &t->followed[t->passed[stage] % FOLLOWED_MAX];
-    if (stage == NODE_STAGE_DURABLE) return entry->index <= raft_durable_index(node->raft);
-    if (stage == NODE_STAGE_COMMITTED) return entry->index <= raft_commit_index(node->raft);
-    if (stage == NODE_STAGE_APPLIED && entry->last <= applied) return true;
-    return entry->last < unanswered;
+    if (stage == NODE_STAGE_DURABLE) return entry->index <= progress.durable;
+    if (stage == NODE_STAGE_COMMITTED) return entry->index <= progress.committed;
+    if (stage == NODE_STAGE_APPLIED && entry->last <= progress.applied) return true;
+    return entry->last < progress.unanswered;
 }
 
 /* Answering is the work of this turn. The other stages were reached by the time that the turn read its input. */
-void node_stages_advance(struct node *node, log_position applied, log_position unanswered)
+void node_stages_advance(struct node *node, struct stage_progress progress)
 {
     for (enum node_stage stage = NODE_STAGE_DURABLE; stage < NODE_STAGES; stage++)
-        while (stage_is_reached(node, stage, applied, unanswered))
-            stage_pass(node->telemetry, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(node) : node->now_ns);
+        while (stage_is_reached(node, stage, progress))
+            stage_pass(node, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(node) : node->now_ns);
 }
 
 /* TL4: the lines are about this node. */
 static void telemetry_status(const struct node *node, struct node_status *ret)
 {
     for (unsigned i = 0; i < NODE_RELOADS; i++)
-        if (node_host_of(node)->refused[i][0] != 0)
-            node_warn(ret, PROBLEM_RELOAD_REFUSED, "%s", node_host_of(node)->refused[i]);
+        if (node->host.refused[i][0] != 0) node_warn(ret, PROBLEM_RELOAD_REFUSED, "%s", node->host.refused[i]);
 }
 
 const struct node_part node_telemetry_part = {.state = NODE_STATE(telemetry), .status = telemetry_status};

@@ -115,13 +115,17 @@ struct node_durations {
     struct durations query;
 };
 /* Thread: any. */
-struct node_durations *node_durations_of(const struct node *node);
+struct node_durations *node_durations_of(struct node *node);
 
-/* This leader has sealed the ring's last entry, with `count` commands. The first of them came at came_ns. */
-void node_stages_begin(struct node *node, uint32_t count, uint64_t came_ns);
+/* This leader has sealed the entry `base`, with `count` commands. The first of them came at came_ns. */
+void node_stages_begin(struct node *node, struct entry_base base, uint32_t count, uint64_t came_ns);
 /* Leadership has ended, so the sealed entries are followed no further. */
 void node_stages_forget(struct node *node);
-/* Note the stages that the sealed entries have reached. unanswered: the first command that has no answer yet. */
-void node_stages_advance(struct node *node, log_position applied, log_position unanswered);
+struct stage_progress {
+    raft_index durable, committed;
+    log_position applied, unanswered; /* unanswered: the first command that has no answer yet */
+};
+/* Note the stages that the sealed entries have reached. */
+void node_stages_advance(struct node *node, struct stage_progress progress);
 
 #endif

@@ -121,6 +121,16 @@ static void cluster_health_send(struct node *node, unsigned peer, const struct r
     (void)node_send(node, peer, MESSAGE_REPORT, own, report_body_bytes(own), NULL, 0);
 }
 
+void node_reports_send(struct node *node)
+{
+    struct report report = *node_report_of(node, node->identity.member_id);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
+        report.clock = node_clock_report(node, peer);
+        cluster_health_send(node, peer, &report);
+    }
+}
+
 void node_report_message(struct node *node, const struct transport_message *message)
 {
     static const struct report empty;
@@ -350,10 +360,4 @@ static int cluster_health_open(struct node *node)
     return 0;
 }
 
-static void cluster_health_turn(struct node *node)
-{
-    node_reports_send(node, cluster_health_send);
-}
-
-const struct node_part node_cluster_health_part = {
-    .state = NODE_STATE(cluster_health), .open = cluster_health_open, .turn = cluster_health_turn};
+const struct node_part node_cluster_health_part = {.state = NODE_STATE(cluster_health), .open = cluster_health_open};

@@ -77,6 +77,8 @@ struct report_body *node_views_update(struct node *node);
 /* Read a whole report. Returns false if the report is malformed. */
 bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *ret);
 void node_report_message(struct node *node, const struct transport_message *message);
+/* Send the report that node_report_make() has made to each other member, with this node's health. */
+void node_reports_send(struct node *node);
 struct presence node_cluster_presence(const struct node *node, const struct node_status *status);
 /* The leader's peer number; RAFT_MEMBERS_MAX = none. A node in repair knows the leader from the reports. */
 unsigned node_cluster_leader(const struct node *node);
@@ -100,7 +102,10 @@ void node_alerts_collect(struct node *node, const struct node_status *status, co
 
 /* --- overview.c --- */
 
-/* Update the overview if that is due. */
-void node_overview_refresh(struct node *node);
+/* Whether the overview needs node_overview_refresh(), which also adds a row to the history each second. */
+bool node_overview_is_due(const struct node *node);
+void node_overview_refresh(struct node *node, const struct node_status *status);
+/* As node_overview(). */
+const struct overview *node_overview_read(struct node *node, const struct node_status *status);
 
 #endif

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* member_health.c - how this member is: its apply lag (O7) and other figures, the problems that they show, and whether it
+/* member_health.c - how this member is: its figures, the problems that they show, and whether it
  * is ready. Its report (O1) carries all that to the other members. */
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine.h"
+#include "server/node/apply/replica.h"
 #include "server/node/health/health.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/leadership.h"
@@ -14,30 +14,21 @@
 #include "server/node/requests/backups.h"
 #include "server/node/requests/proposals.h"
 #include "server/node/requests/reads.h"
-#include "server/node/requests/upgrade.h"
 
 #define HEALTH_SECOND_NS     (1000 * NODE_MS)
 #define HEALTH_SLOW_FLUSH_NS (100 * NODE_MS)
-#define HEALTH_MARK_NS       (100 * NODE_MS)  /* between two marks; the apply lag is too low by this much at most */
 #define HEALTH_BEHIND_NS     (2000 * NODE_MS) /* such an apply lag is a problem */
 #define HEALTH_NOT_READY_NS  (5000 * NODE_MS)
 
 enum {
     HEALTH_SLOW_S = 60, /* flushes that are slow for so long are a problem */
     HEALTH_IDLE_S = 10, /* a disk without a flush for so long no longer counts as slow */
-    HEALTH_MARKS = 1024,
 };
 
 struct node_member_health {
     uint64_t opened_ns;
-    raft_index goal; /* covers all that was committed before this process started; 0 = not known yet */
-    bool was_linked; /* health_is_linked() has been true since this process started */
-    /* O7. A mark says that the entries up to `index` were waiting at `ns`, by a clock that stops with the host. */
-    struct health_mark {
-        raft_index index;
-        uint64_t ns;
-    } marks[HEALTH_MARKS]; /* a circle, from marks_first to before marks_next */
-    uint64_t marks_first, marks_next, clock_ns;
+    raft_index goal;                  /* covers all that was committed before this process started; 0 = not known yet */
+    bool was_linked;                  /* health_is_linked() has been true since this process started */
     log_position uncounted;           /* the first command that is new to this node; 0 = not known yet */
     uint64_t since_ns[PROBLEM_CODES]; /* when this node's problems began */
     /* The fields below change once a second. */
@@ -50,45 +41,13 @@ struct node_member_health {
     char not_ready[NODE_WARNING_BYTES];
 };
 
-/* --- the apply lag, and how far this node has caught up --- */
+/* --- how far this node has caught up --- */
 
 /* The newest report of the leader, which may be this node; NULL = there is none. */
 static const struct report_body *health_leader_report(const struct node *node)
 {
     unsigned peer = node_leader(node);
     return peer < RAFT_MEMBERS_MAX && node_view_of(node, peer)->is_heard ? &node_view_of(node, peer)->latest : NULL;
-}
-
-/* O7: the last entry that waits for this node's machine. A leader's clients also wait for the entries that are not
- * committed, and for the next entry while an upgrade holds commands back. */
-static raft_index health_last_waiting(const struct node *node)
-{
-    if (raft_is_leader(node->raft)) return raft_last_index(node->raft) + node_upgrade_holds_commands(node);
-    const struct report *leader = node->leader != 0 ? node_report_of(node, node->leader) : NULL;
-    raft_index commit = raft_commit_index(node->raft);
-    return leader != NULL && leader->applied_index > commit ? leader->applied_index : commit;
-}
-
-static void health_measure_lag(struct node *node)
-{
-    struct node_member_health *h = node->member_health;
-    const struct child *child = node_machine_child(node);
-    raft_index applied = node_machine_status(node)->applied_index, last = health_last_waiting(node);
-    bool was_late = node_machine_is_late(node);
-    h->clock_ns += node->passed_ns;
-
-    while (h->marks_first < h->marks_next &&
-           (applied >= last || applied >= h->marks[h->marks_first % HEALTH_MARKS].index))
-        h->marks_first++;
-    uint64_t count = h->marks_next - h->marks_first;
-    const struct health_mark *newest = &h->marks[(h->marks_next - 1) % HEALTH_MARKS];
-    bool is_due = count == 0 || (last > newest->index && h->clock_ns - newest->ns >= HEALTH_MARK_NS);
-    if (applied < last && is_due && count < HEALTH_MARKS)
-        h->marks[h->marks_next++ % HEALTH_MARKS] = (struct health_mark){last, h->clock_ns};
-
-    node->apply_lag_ns = applied < last ? h->clock_ns - h->marks[h->marks_first % HEALTH_MARKS].ns : 0;
-    if (child != NULL && child->stuck_ns > node->apply_lag_ns) node->apply_lag_ns = child->stuck_ns;
-    if (node_machine_is_late(node) != was_late) node_reports_soon(node);
 }
 
 /* A follower's commit index ends with its own log, so the leader's report must tell how far the cluster is. A new leader
@@ -148,7 +107,7 @@ static void gauges_set(struct node_gauges *gauges, enum node_queue queue, uint64
 
 struct node_gauges node_gauges_read(const struct node *node)
 {
-    const struct node_host *host = node_host_of(node);
+    const struct node_host *host = &node->host;
     struct node_gauges ret = {.fullest = NODE_QUEUE_RING};
     gauges_set(&ret, NODE_QUEUE_CONNECTIONS, host->connections, host->connections_max);
     gauges_set(&ret, NODE_QUEUE_DESCRIPTORS, host->descriptors, host->descriptors_max);
@@ -185,22 +144,23 @@ static void health_count_applied(struct node *node)
     h->uncounted = next;
 }
 
-static void health_measure_progress(struct node *node)
+void node_progress_step(struct node *node)
 {
     health_count_applied(node);
-    node_stages_advance(node, node_machine_status(node)->applied_position, node_proposals_unanswered(node));
+    node_stages_advance(node, (struct stage_progress){raft_durable_index(node->raft), raft_commit_index(node->raft),
+                                                      node_machine_status(node)->applied_position,
+                                                      node_proposals_unanswered(node)});
 }
 
-static void health_turn(struct node *node)
+void node_health_step(struct node *node)
 {
     struct node_member_health *h = node->member_health;
-    if (node_is_operational(node)) health_measure_lag(node);
     if (node_is_operational(node) && (h->goal == 0 || h->goal > raft_commit_index(node->raft))) health_find_goal(node);
     if (!h->was_linked && h->goal != 0 && health_leader_report(node) != NULL) h->was_linked = health_is_linked(node);
     if (node->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
     h->second = (node->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
 
-    struct node_durations *durations = node_durations_of(node);
+    struct node_durations *durations = &node->durations;
     h->commits = durations_since(&durations->commit[NODE_STAGE_ANSWERED], &h->commits_seen);
     h->flushes = durations_since(&durations->flush, &h->flushes_seen);
     uint64_t commands = node->counters.commands_applied - h->sampled_commands;
@@ -216,7 +176,7 @@ static void health_turn(struct node *node)
 static struct overview_figures health_figures(const struct node *node, const struct node_status *status)
 {
     const struct node_member_health *h = node->member_health;
-    const struct node_host *host = node_host_of(node);
+    const struct node_host *host = &node->host;
     const struct node_gauges gauges = node_gauges_read(node);
     struct overview_figures ret = {
         .running_ms = node->now_ns > h->opened_ns ? (node->now_ns - h->opened_ns) / NODE_MS : 0,
@@ -304,7 +264,7 @@ static const char *health_lag_cause(const struct node *node, const struct node_s
     if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
         return "its machine has not finished the committed commands";
     if (status->raft.role != RAFT_LEADER) return "it lacks log entries that the leader has applied";
-    return node_upgrade_holds_commands(node) ? "an upgrade holds commands back" : "no majority has stored the commands";
+    return node->holds_commands ? "an upgrade holds commands back" : "no majority has stored the commands";
 }
 
 static void health_status(const struct node *node, struct node_status *ret)
@@ -322,12 +282,12 @@ static void health_status(const struct node *node, struct node_status *ret)
                       text_write_count(use->limit).text, node_queue_names[limits[i]]);
     }
     if (health_stopped_by(ret) != NULL) return; /* the problems below would only repeat that problem */
-    uint64_t used_bytes = node_host_of(node)->machine_allocated_bytes, limit_bytes = node->options.memory_bytes;
+    uint64_t used_bytes = node->host.machine_allocated_bytes, limit_bytes = node->options.memory_bytes;
     if (limit_bytes != 0 && used_bytes > limit_bytes / 10 * 9)
         node_warn(ret, PROBLEM_MEMORY_LOW, "the machine uses %s, and runner.memory is %s",
                   text_about_bytes(used_bytes).text, text_about_bytes(limit_bytes).text);
-    health_check_space(ret, node_host_of(node)->data, ret->storage.snapshot_bytes, node->options.data_directory);
-    health_check_space(ret, node_host_of(node)->journal, 0, node->options.journal_directory);
+    health_check_space(ret, node->host.data, ret->storage.snapshot_bytes, node->options.data_directory);
+    health_check_space(ret, node->host.journal, 0, node->options.journal_directory);
     if (h->slow_s >= HEALTH_SLOW_S)
         node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
     if (node->apply_lag_ns >= HEALTH_BEHIND_NS)
@@ -367,7 +327,7 @@ void node_health_describe(struct node *node, const struct node_status *status, s
     const struct member_state before = own->health.state;
     struct member_state *state = &own->health.state;
     own->health = (struct member_health){.bytes = sizeof own->health, .figures = health_figures(node, status)};
-    own->health.settings = node_host_of(node)->settings;
+    own->health.settings = node->host.settings;
     own->health.figures.backups = node_backups_own(node);
     state->role = (uint8_t)health_role_of(status);
     if (node->stopping || node_removal_is_known(node))
@@ -392,5 +352,4 @@ static int health_open(struct node *node)
 }
 
 const struct node_part node_member_health_part = {
-    .state = NODE_STATE(member_health), .open = health_open, .turn = health_turn, .status = health_status};
-const struct node_part node_progress_part = {.turn = health_measure_progress};
+    .state = NODE_STATE(member_health), .open = health_open, .status = health_status};

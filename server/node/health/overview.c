@@ -7,9 +7,8 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine.h"
+#include "server/node/apply/replica.h"
 #include "server/node/health/health.h"
-#include "server/node/replication/clocks.h"
 #include "server/node/replication/leadership.h"
 #include "server/node/replication/peers.h"
 #include "server/node/requests/backups.h"
@@ -28,9 +27,9 @@ struct application_cache {
 };
 
 struct node_overview {
-    struct node_status status;
     struct overview view;
     uint64_t due_ns;
+    bool was_ready;
     struct application_cache application;
     struct overview_row rows[OVERVIEW_ROWS_MAX]; /* a circular buffer */
     uint64_t row_count;
@@ -53,7 +52,7 @@ static bool application_is_outdated(const struct node *node, const struct child 
            (a->figures.totals.quota_bytes != 0 && a->asked_index != child->status.applied_index);
 }
 
-static void application_poll(struct node *node)
+void node_application_step(struct node *node)
 {
     struct application_cache *a = &node->overview->application;
     struct child *child = application_child(node);
@@ -111,7 +110,7 @@ static void application_describe(const struct node *node, struct overview_applic
 static void application_status(const struct node *node, struct node_status *ret)
 {
     uint64_t quota_bytes = node->overview->application.figures.totals.quota_bytes;
-    uint64_t host_bytes = node_host_of(node)->memory_bytes_max, bytes = node->options.memory_bytes;
+    uint64_t host_bytes = node->host.memory_bytes_max, bytes = node->options.memory_bytes;
     bool is_host = host_bytes != 0 && (bytes == 0 || host_bytes < bytes);
     if (is_host) bytes = host_bytes;
     if (bytes != 0 && quota_bytes > bytes / 2)
@@ -237,13 +236,11 @@ static uint64_t overview_leader_ms(const struct node *node, const struct overvie
                                            : node_leader_age_ns(node) / NODE_MS;
 }
 
-static void overview_update(struct node *node)
+static void overview_update(struct node *node, const struct node_status *status)
 {
-    struct node_status *status = &node->overview->status;
     struct overview *o = &node->overview->view;
-    bool was_ready = status->ready;
-    node_status_read(node, status);
-    if (status->ready != was_ready) node->changed = true;
+    if (status->ready != node->overview->was_ready) node->changed = true;
+    node->overview->was_ready = status->ready;
     node_health_describe(node, status, node_views_update(node));
     const struct presence presence = node_cluster_presence(node, status);
     application_describe(node, &o->application);
@@ -256,10 +253,10 @@ static void overview_update(struct node *node)
     node_cluster_health_describe(node, &presence, o);
 }
 
-const struct overview *node_overview(struct node *node)
+const struct overview *node_overview_read(struct node *node, const struct node_status *status)
 {
     struct node_overview *o = node->overview;
-    overview_update(node);
+    overview_update(node, status);
     o->view.event_count = node_event_log_read(node, o->view.events);
     o->view.rows = o->rows;
     o->view.rows_first = o->row_count - MIN(o->row_count, OVERVIEW_ROWS_MAX);
@@ -267,21 +264,17 @@ const struct overview *node_overview(struct node *node)
     return &o->view;
 }
 
-void node_overview_refresh(struct node *node)
+bool node_overview_is_due(const struct node *node)
 {
-    if (node->now_ns < node->overview->due_ns && !node->changed && !node_report_is_due(node)) return;
+    return node->now_ns >= node->overview->due_ns || node->changed || node_report_is_due(node);
+}
+
+void node_overview_refresh(struct node *node, const struct node_status *status)
+{
     node->overview->due_ns = node->now_ns + OVERVIEW_UPDATE_NS;
-    overview_update(node);
+    overview_update(node, status);
     history_sample(node->overview);
 }
 
-static void overview_turn(struct node *node)
-{
-    application_poll(node);
-    node_overview_refresh(node);
-}
-
-const struct node_part node_overview_part = {.state = NODE_STATE(overview),
-                                             .turn = overview_turn,
-                                             .deadline_ns = application_deadline_ns,
-                                             .status = application_status};
+const struct node_part node_overview_part = {
+    .state = NODE_STATE(overview), .deadline_ns = application_deadline_ns, .status = application_status};

@@ -25,10 +25,10 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
 #include "server/node/membership/repair.h"
 #include "server/node/membership/start.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/peers.h"
 
 #define NODE_BOOTSTRAP_RETRY_NS (50 * NODE_MS)
 
@@ -93,11 +93,6 @@ static void bootstrap_send(struct node *node, unsigned peer, enum bootstrap_kind
 {
     const struct bootstrap_message head = {.kind = (uint8_t)kind, .state = (uint8_t)node->identity.state};
     bootstrap_send_all(node, peer, &head, record, NULL);
-}
-
-void node_bootstrap_ask(struct node *node, unsigned peer)
-{
-    bootstrap_send(node, peer, BOOTSTRAP_ASK, NULL);
 }
 
 static void bootstrap_refuse(struct node *node, unsigned peer, enum bootstrap_refusal why)
@@ -318,7 +313,7 @@ static void bootstrap_lead(struct node *node)
         if (i != o->self) bootstrap_send(node, i, BOOTSTRAP_COMPLETE, &record);
 }
 
-void node_bootstrap_turn(struct node *node)
+void node_bootstrap_step(struct node *node)
 {
     if (node->failed != 0 || node->now_ns < node->bootstrap->retry_ns) return;
     node->bootstrap->retry_ns = node->now_ns + NODE_BOOTSTRAP_RETRY_NS;
@@ -394,7 +389,9 @@ void node_bootstrap_handshake(struct node *node, const struct transport_handshak
     bootstrap_exists(node, is_asked ? NODE_LOG_DEBUG : NODE_LOG_WARN, handshake->name);
 }
 
-void node_bootstrap_refused(struct node *node, bool wiped)
+/* The cluster exists and has not admitted this node. wiped: the cluster has a member with this node's name but
+ * another id. */
+static void bootstrap_refused(struct node *node, bool wiped)
 {
     const struct node_options *o = &node->options;
     const struct node_member_options *self = &o->members[o->self];
@@ -493,7 +490,7 @@ void node_bootstrap_message(struct node *node, const struct transport_message *m
         if (complete) return;
         node->bootstrap->peers[message->peer].answered = false;
         if (head.state != REFUSED_HEARSAY)
-            node_bootstrap_refused(node, head.state == REFUSED_WIPED);
+            bootstrap_refused(node, head.state == REFUSED_WIPED);
         else if (!node->bootstrap->heard) /* that node may be wrong, so this one goes on asking */
             bootstrap_exists(node, NODE_LOG_WARN, "another listed node");
         return;
@@ -503,12 +500,24 @@ refuse:
     node->counters.frames_refused++;
 }
 
+void node_bootstrap_look(struct node *node)
+{
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+        int refused = node_peer_look(node, number);
+        bool is_member = number != node->options.self && node_peer_at(node, number)->kind == NODE_PEER_MEMBER;
+        if (is_member && node_claims_are_open(node)) bootstrap_send(node, number, BOOTSTRAP_ASK, NULL);
+        if (is_member && refused == LOCKSTEP_EGONE) node_removal_note(node);
+        if ((refused == LOCKSTEP_ENOTFOUND || refused == LOCKSTEP_EEXIST) && node->identity.state != IDENTITY_COMPLETE)
+            bootstrap_refused(node, refused == LOCKSTEP_EEXIST);
+    }
+}
+
 void node_bootstrap_again(struct node *node, const struct identity *identity)
 {
     node->bootstrap->old_cluster_id = node->identity.bootstrap.cluster_id;
     memcpy(node->bootstrap->old_secret, node_bootstrap_secret(node), CONFIGURATION_SECRET_BYTES);
     node->identity = *identity;
-    node_bootstrap_refused(node, true);
+    bootstrap_refused(node, true);
 }
 
 bool node_bootstrap_is_again(const struct node *node)

@@ -14,15 +14,12 @@ bool node_bootstrap_is_again(const struct node *node);
 /* The CONFIGURATION_SECRET_BYTES of this node's cluster, also while the node waits to be admitted again; NULL = none. */
 const uint8_t *node_bootstrap_secret(const struct node *node);
 /* The turn of a node that is neither operational nor in repair. */
-void node_bootstrap_turn(struct node *node);
-/* Ask a peer for the bootstrap record and its committed configuration. */
-void node_bootstrap_ask(struct node *node, unsigned peer);
+void node_bootstrap_step(struct node *node);
 void node_bootstrap_message(struct node *node, const struct transport_message *message);
 /* Called for every handshake, accepted or refused: a handshake may show that the cluster exists already.
  * is_asked  this node asks the peer next, and logs the answer */
 void node_bootstrap_handshake(struct node *node, const struct transport_handshake *handshake, bool is_asked);
-/* The cluster exists and has not admitted this node. wiped: the cluster has a member with this node's name but
- * another id. */
-void node_bootstrap_refused(struct node *node, bool wiped);
+/* Look at each peer's connections, and learn from a refusal that this node is not admitted, or was removed. */
+void node_bootstrap_look(struct node *node);
 
 #endif

@@ -74,7 +74,7 @@ static void change_configuration_make(const struct raft_configuration *plan, con
 }
 
 /* End a joint configuration once it is committed, whichever leader began it. */
-static void joint_turn(struct node *node)
+void node_joint_step(struct node *node)
 {
     const struct storage_configuration *newest = node_configuration(node);
     struct raft_configuration joint, plan;
@@ -157,7 +157,7 @@ static bool change_propose(struct node *node, const struct configuration *target
         c->waits_index = node_configuration(node)->index;
         return true;
     }
-    case RAFT_CHANGE_NOT_LEADER: return false; /* change_turn() ends the change */
+    case RAFT_CHANGE_NOT_LEADER: return false; /* node_change_step() ends the change */
     case RAFT_CHANGE_NOT_YET: change_progress(node, "this leader is not ready yet"); return false;
     case RAFT_CHANGE_RUNS: change_progress(node, "another change is being finished"); return false;
     case RAFT_CHANGE_SAME: change_end(node, 0, "it is so already"); return false;
@@ -181,29 +181,6 @@ static bool change_propose(struct node *node, const struct configuration *target
 }
 
 /* --- finding members ------------------------------------------------------------------------------------------- */
-
-/* Find a member by its name, or by its id in sixteen hexadecimal digits. While a node is being replaced, the old and
- * the new member may share a name; the voter is returned then. NULL: no such member. */
-static const struct configuration_member *find_member(const struct configuration *c, const char *name)
-{
-    const struct configuration_member *found = NULL;
-    char *rest;
-    uint64_t id = strtoull(name, &rest, 16);
-    for (uint32_t i = 0; i < c->member_count; i++) {
-        const struct configuration_member *m = &c->members[i];
-        bool voter = m->role != CONFIGURATION_LEARNER && m->role != CONFIGURATION_INCOMING;
-        if (strcmp(m->name, name) == 0 && (found == NULL || voter)) found = m;
-    }
-    if (found == NULL && strlen(name) == 16 && *rest == 0) found = configuration_find(c, id);
-    return found;
-}
-
-raft_member node_member_named(const struct node *node, const char *name)
-{
-    const struct storage_configuration *newest = node_configuration(node);
-    const struct configuration_member *m = newest != NULL ? find_member(&newest->configuration, name) : NULL;
-    return m != NULL ? m->id : 0;
-}
 
 /* The member other than `except` that already uses the name or an address of the requested node. NULL: none. */
 static const struct configuration_member *find_taken(const struct configuration *c,
@@ -485,7 +462,7 @@ static void begin_move(struct node *node)
 {
     struct node_change *c = node->change;
     const struct storage_configuration *newest = node_configuration(node);
-    const struct configuration_member *m = find_member(&newest->configuration, c->request.name), *taken;
+    const struct configuration_member *m = configuration_member_named(&newest->configuration, c->request.name), *taken;
     if (m == NULL) {
         change_end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
                    c->request.name);
@@ -531,9 +508,9 @@ static void begin_replace(struct node *node)
 {
     struct node_change *c = node->change;
     const struct configuration *now = &node_configuration(node)->configuration;
-    const struct configuration_member *old = find_member(now, c->request.old_name), *taken;
+    const struct configuration_member *old = configuration_member_named(now, c->request.old_name), *taken;
     if (old == NULL) {
-        taken = find_member(now, c->request.name);
+        taken = configuration_member_named(now, c->request.name);
         if (taken != NULL) c->id = taken->id;
         if (taken != NULL && is_as_asked(taken, &c->request)) /* the request was repeated */
             change_end(node, 0, "it has taken the old one's place already");
@@ -567,7 +544,7 @@ static void begin_with_member(struct node *node)
 {
     struct node_change *c = node->change;
     const struct configuration *now = &node_configuration(node)->configuration;
-    const struct configuration_member *m = find_member(now, c->request.name);
+    const struct configuration_member *m = configuration_member_named(now, c->request.name);
     if (m == NULL) {
         change_end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
                    c->request.name);
@@ -583,7 +560,7 @@ static void begin_with_member(struct node *node)
     }
 }
 
-static void change_turn(struct node *node)
+void node_change_step(struct node *node)
 {
     struct node_change *c = node->change;
     if (c->step == CHANGE_NONE) return;
@@ -613,7 +590,7 @@ static void change_turn(struct node *node)
     if (c->step == CHANGE_MOVE) move_turn(node);
 }
 
-static void change_begin_turn(struct node *node)
+void node_change_begin_step(struct node *node)
 {
     struct node_change *c = node->change;
     if (c->superseded) { /* a second call asked for the same change: it gets the result, and the first call ends here */
@@ -629,7 +606,7 @@ static void change_begin_turn(struct node *node)
     c->progress[0] = 0;
     c->hear_deadline_ns = node->now_ns + 2 * node->options.election_timeout_ns;
     change_step_to(node, CHANGE_VOTE); /* change_end() needs a running change; begin_*() below sets the real step */
-    if (!raft_is_leader(node->raft)) return; /* change_turn() reports the lost leadership */
+    if (!raft_is_leader(node->raft)) return; /* node_change_step() reports the lost leadership */
     switch (c->request.kind) {
     case NODE_CHANGE_ADD: begin_add(node); break;
     case NODE_CHANGE_REPLACE: begin_replace(node); break;
@@ -713,8 +690,4 @@ static void change_status(const struct node *node, struct node_status *ret)
 }
 
 const struct node_part node_change_part = {
-    .state = NODE_STATE(change), .turn = change_turn, .deadline_ns = change_deadline_ns, .status = change_status};
-
-const struct node_part node_change_begin_part = {.turn = change_begin_turn};
-
-const struct node_part node_joint_part = {.turn = joint_turn};
+    .state = NODE_STATE(change), .deadline_ns = change_deadline_ns, .status = change_status};

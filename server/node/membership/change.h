@@ -9,8 +9,6 @@
 bool node_change_runs(const struct node *node);
 /* The member that the newest change adds or changes; 0 = none. */
 raft_member node_change_member(const struct node *node);
-/* The member with this name, or with this id in hexadecimal; 0 = there is none. */
-raft_member node_member_named(const struct node *node, const char *name);
 /* Begin a change for the node itself, with no caller to answer. Returns false if another change runs.
  * node_change_own_end() ends it while it waits for the new member to catch up. */
 bool node_change_own(struct node *node, const struct node_change_request *request);

@@ -23,24 +23,6 @@ struct node_limits {
     bool due; /* check in the next turn whether the rings of all members have become larger */
 };
 
-static uint64_t agreed_bytes(const struct node *node)
-{
-    const struct storage_configuration *newest = node_configuration(node);
-    return newest != NULL ? newest->configuration.uncommitted_bytes_max : UINT64_MAX;
-}
-
-uint32_t node_entry_bytes_max(const struct node *node)
-{
-    uint64_t agreed = agreed_bytes(node);
-    return agreed < node->options.entry_bytes_max ? (uint32_t)agreed : node->options.entry_bytes_max;
-}
-
-uint32_t node_command_bytes_max(const struct node *node)
-{
-    uint32_t fits = (node_entry_bytes_max(node) & ~7u) - ENTRY_HEADER_BYTES - (uint32_t)command_bytes(0);
-    return fits < node->options.command_bytes_max ? fits : node->options.command_bytes_max;
-}
-
 /* The size of this member's ring; 0 = the member is not connected, so nobody knows. */
 static uint64_t ring_bytes_of(const struct node *node, raft_member id)
 {
@@ -69,7 +51,7 @@ static const struct configuration_member *smallest_ring(const struct node *node,
 
 bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX])
 {
-    uint64_t bytes, agreed = agreed_bytes(node);
+    uint64_t bytes, agreed = node_agreed_bytes(node);
     if (node_ring_share(node->options.ring_bytes) <= agreed) return false;
     const struct configuration_member *smallest = smallest_ring(node, &bytes);
     if (node_ring_share(bytes) > agreed) return false; /* the leader is about to append the larger number */
@@ -83,7 +65,7 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
     return true;
 }
 
-static void limits_turn(struct node *node)
+void node_limits_step(struct node *node)
 {
     struct configuration next;
     uint64_t bytes;
@@ -92,7 +74,7 @@ static void limits_turn(struct node *node)
     /* Let a change of members end first: the ring of the new node may have space for the present limit only. */
     if (node_change_runs(node)) return;
     (void)smallest_ring(node, &bytes);
-    if (node_ring_share(bytes) <= agreed_bytes(node) || node_configuration_prepare(node, &next) != 0) return;
+    if (node_ring_share(bytes) <= node_agreed_bytes(node) || node_configuration_prepare(node, &next) != 0) return;
     next.uncommitted_bytes_max = node_ring_share(bytes);
     if (node_propose_configuration(node, &next) != 0) return;
     node_log(node, NODE_LOG_INFO, "all members have larger rings now, so larger log entries are accepted: entry<=%s",
@@ -110,4 +92,4 @@ static void limits_status(const struct node *node, struct node_status *ret)
     if (node_is_operational(node) && node_limits_why(node, why)) node_warn(ret, PROBLEM_FILE_DIFFERS, "%s", why);
 }
 
-const struct node_part node_limits_part = {.state = NODE_STATE(limits), .turn = limits_turn, .status = limits_status};
+const struct node_part node_limits_part = {.state = NODE_STATE(limits), .status = limits_status};

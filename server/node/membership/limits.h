@@ -5,8 +5,6 @@
 
 #include "server/node/core.h"
 
-/* The size of the largest entry that this node seals as a leader. */
-uint32_t node_entry_bytes_max(const struct node *node);
 /* Let the next turn of a leader raise the limit, if all rings allow that. */
 void node_limits_look(struct node *node);
 

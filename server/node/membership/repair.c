@@ -23,10 +23,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
 #include "server/node/apply/snapshots.h"
 #include "server/node/membership/start.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/peers.h"
 #include "storage/advice.h"
 #include "storage/builder.h"
 
@@ -264,7 +264,7 @@ int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
 
 /* --- the turn, and entries ------------------------------------------------------------------------------------- */
 
-void node_repair_turn(struct node *node)
+void node_repair_step(struct node *node)
 {
     struct node_repair *repair = node->repair;
     struct fetch_request name;

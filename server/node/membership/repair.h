@@ -13,8 +13,10 @@
  * others        the repair cannot begin, for the reason in `why` */
 int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_capacity);
 bool node_repair_runs(const struct node *node);
-void node_repair_turn(struct node *node); /* during a repair */
-fetch_take node_repair_entry, node_repair_chunk;
+void node_repair_step(struct node *node); /* during a repair */
+/* See fetch_take. */
+int node_repair_entry(struct node *node, const struct fetch_chunk *chunk);
+int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk);
 /* The entries that other members have given, for storage_open(). The repair owns them until the node is operational. */
 const struct storage_patch *node_repair_patches(const struct node *node, uint32_t *ret_count);
 /* The number of entries and snapshots that were repaired since the start. */

@@ -12,11 +12,10 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/machine.h"
+#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/snapshots.h"
 #include "server/node/apply/versions.h"
-#include "server/node/common/telemetry.h"
 #include "server/node/membership/bootstrap.h"
 #include "server/node/membership/repair.h"
 #include "server/node/membership/restarts.h"
@@ -120,7 +119,7 @@ void node_storage_options(struct node *node, struct storage_options *ret)
         .keep_ns = o->snapshot_age_ns,
         .wake = storage_wake,
         .wake_context = node,
-        .flush_times = &node_durations_of(node)->flush,
+        .flush_times = &node->durations.flush,
         .clock_ns = storage_clock_ns,
     };
     ret->patches = node_repair_patches(node, &ret->patch_count);

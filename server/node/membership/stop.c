@@ -3,11 +3,10 @@
  * Thread: loop. Owns: node->stopping. */
 #include <sys/param.h>
 
-#include "server/node/core.h"
-#include "server/node/requests/forwards.h"
-#include "server/node/apply/machine.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/snapshots.h"
+#include "server/node/requests/forwards.h"
+#include "server/node/requests/proposals.h"
 
 #define NODE_STOP_NS (3000 * NODE_MS) /* time limit for each of the two phases of a stop */
 
@@ -41,7 +40,7 @@ static bool stop_awaits_snapshot(const struct node *node)
 
 /* Before a leader stops, its appended entries are finished, and then leadership is handed over. So no client is
  * interrupted. */
-static void stop_turn(struct node *node)
+void node_stop_step(struct node *node)
 {
     if (node->stopping && stop_awaits_snapshot(node)) (void)node_snapshot_want(node);
     if (!node->stopping || node->stop->transfer_asked || !raft_is_leader(node->raft)) return;
@@ -82,10 +81,4 @@ bool node_drained(const struct node *node)
     return node_proposals_waiting(node) == 0 && (node_forwards_idle(node) || node->now_ns >= node->stop->deadline_ns);
 }
 
-void node_finish(struct node *node)
-{
-    if (node != NULL && node_is_operational(node) && !storage_installing(node->storage))
-        storage_finish(node->storage, node_clock_ns(node));
-}
-
-const struct node_part node_stop_part = {.state = NODE_STATE(stop), .turn = stop_turn, .deadline_ns = stop_deadline_ns};
+const struct node_part node_stop_part = {.state = NODE_STATE(stop), .deadline_ns = stop_deadline_ns};

@@ -15,8 +15,6 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/common/telemetry.h"
 #include "server/node/replication/peers.h"
 
 #define NODE_REMOVED_LINGER_NS (1000 * NODE_MS)
@@ -67,6 +65,52 @@ bool node_configurations_name(const struct node *node, raft_member id)
     for (uint32_t i = 0; i < c->count; i++)
         if (configuration_find(&c->list[i].configuration, id) != NULL) return true;
     return false;
+}
+
+uint32_t node_format_level(const struct node *node)
+{
+    const struct storage_configuration *known = node_configuration_known(node);
+    return known != NULL ? known->configuration.format_level : FORMAT_LEVEL_MIN;
+}
+
+uint64_t node_agreed_bytes(const struct node *node)
+{
+    const struct storage_configuration *newest = node_configuration(node);
+    return newest != NULL ? newest->configuration.uncommitted_bytes_max : UINT64_MAX;
+}
+
+uint32_t node_entry_bytes_max(const struct node *node)
+{
+    uint64_t agreed = node_agreed_bytes(node);
+    return agreed < node->options.entry_bytes_max ? (uint32_t)agreed : node->options.entry_bytes_max;
+}
+
+uint32_t node_command_bytes_max(const struct node *node)
+{
+    uint32_t fits = (node_entry_bytes_max(node) & ~7u) - ENTRY_HEADER_BYTES - (uint32_t)command_bytes(0);
+    return fits < node->options.command_bytes_max ? fits : node->options.command_bytes_max;
+}
+
+const struct configuration_member *configuration_member_named(const struct configuration *c, const char *name)
+{
+    const struct configuration_member *found = NULL;
+    char *rest;
+    uint64_t id = strtoull(name, &rest, 16);
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        const struct configuration_member *m = &c->members[i];
+        bool voter = m->role != CONFIGURATION_LEARNER && m->role != CONFIGURATION_INCOMING;
+        if (strcmp(m->name, name) == 0 && (found == NULL || voter)) found = m;
+    }
+    if (found == NULL && strlen(name) == 16 && *rest == 0) found = configuration_find(c, id);
+    return found;
+}
+
+raft_member node_member_named(const struct node *node, const char *name)
+{
+    const struct storage_configuration *newest = node_configuration(node);
+    const struct configuration_member *m =
+        newest != NULL ? configuration_member_named(&newest->configuration, name) : NULL;
+    return m != NULL ? m->id : 0;
 }
 
 /* R10: the newest configuration sets how many uncommitted bytes the log may have. The leader asked every member for
@@ -147,7 +191,8 @@ void node_configurations_commit(struct node *node, raft_index commit)
 {
     struct node_configurations *c = node->configurations;
     uint32_t old = 0;
-    while (old + 1 < c->count && c->list[old + 1].index <= commit) node_machine_changes_commit(node, &c->list[++old]);
+    while (old + 1 < c->count && c->list[old + 1].index <= commit)
+        node->on_configuration_committed(node->listener, &c->list[++old]);
     if (old == 0) return;
     if (node_is_operational(node))
         configurations_log_events(node, &c->list[0].configuration, &c->list[old].configuration);

@@ -37,4 +37,16 @@ void node_configuration_install(struct node *node, raft_index index, const struc
 void node_removal_note(struct node *node);
 bool node_removal_is_known(const struct node *node);
 
+/* U9: the format level, by the newest configuration that this node knows. */
+uint32_t node_format_level(const struct node *node);
+/* R10: how many bytes may be uncommitted, by the newest configuration; UINT64_MAX = this node has no cluster yet. */
+uint64_t node_agreed_bytes(const struct node *node);
+/* The size of the largest entry that this node seals as a leader. */
+uint32_t node_entry_bytes_max(const struct node *node);
+/* Find a member by its name, or by its id in sixteen hexadecimal digits. While a node is being replaced, the old and
+ * the new member may share a name; the voter is returned then. NULL: no such member. */
+const struct configuration_member *configuration_member_named(const struct configuration *c, const char *name);
+/* The id of that member in the newest configuration; 0 = there is none. */
+raft_member node_member_named(const struct node *node, const char *name);
+
 #endif

@@ -23,8 +23,6 @@
 #include <string.h>
 
 #include "server/node/replication/configurations.h"
-#include "server/node/apply/install.h"
-#include "server/node/apply/watchdog.h"
 
 #define NODE_STALL_TIMEOUTS   10                /* election timeouts without a completed write: disk is stalled */
 #define NODE_SPACE_NS         (2500 * NODE_MS)  /* above 1 s: the storage looks for free space once a second */
@@ -54,6 +52,7 @@ struct node_disk {
     enum trouble trouble;
     enum trouble full; /* the last lack of space, seen at full_ns; TROUBLE_NONE = there is space again */
     uint64_t full_ns;
+    struct install_progress install;
     uint32_t offers;              /* how often leadership was offered during this trouble */
     uint64_t offer_ns;            /* when to offer leadership again */
     char why[NODE_WHY_BYTES_MAX]; /* the trouble as a sentence for people; "" = the disk works */
@@ -116,7 +115,7 @@ static void disk_measure(struct node *node, const struct storage_status *status)
 static enum trouble disk_space_judge(const struct node *node, const struct storage_status *status)
 {
     if (status->journal_full) return TROUBLE_JOURNAL_FULL;
-    bool comes = storage_installing(node->storage) || node->now_ns - node_install_chunk_ns(node) < disk_stall_ns(node);
+    bool comes = storage_installing(node->storage) || node->now_ns - node->disk->install.chunk_ns < disk_stall_ns(node);
     /* This comes first: the snapshot would replace the log, and then the log has space again. */
     if (status->install_full && comes) return TROUBLE_SNAPSHOT_FULL;
     return status->log_stalled ? TROUBLE_LOG_FULL : TROUBLE_NONE;
@@ -161,7 +160,7 @@ static void disk_trouble_say(struct node *node, enum trouble trouble)
         snprintf(why, sizeof why,
                  "the disk is full: the snapshot of %llu bytes that the leader sends finds no space in %.512s; free so "
                  "much, and this node goes on by itself",
-                 (unsigned long long)node_install_bytes(node), o->data_directory);
+                 (unsigned long long)d->install.bytes, o->data_directory);
         break;
     case TROUBLE_JOURNAL_STALLED:
         snprintf(
@@ -203,7 +202,7 @@ static void disk_offer_leadership(struct node *node)
     d->offer_ns = node->now_ns + (wait_ns < NODE_HAND_OVER_NS_MAX ? wait_ns : NODE_HAND_OVER_NS_MAX);
     for (uint32_t i = 1; i <= c->member_count; i++) {
         uint32_t next = (self + i + d->offers) % c->member_count;
-        if (next == self || node_member_lags(node, c->members[next].id)) continue;
+        if (next == self || node->member_lags(node->listener, c->members[next].id)) continue;
         const struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .as.transfer.target = c->members[next].id};
         if (node_step(node, event).error != 0) continue; /* a learner, or a member that is not heard */
         d->offers++;
@@ -231,10 +230,11 @@ static void disk_withdraw(struct node *node)
     }
 }
 
-static void disk_turn(struct node *node)
+void node_disk_step(struct node *node, struct install_progress install)
 {
     struct node_disk *d = node->disk;
     struct storage_status status;
+    d->install = install;
     disk_completions(node);
     if (node->failed != 0) return;
     storage_status_read(node->storage, &status);
@@ -273,4 +273,4 @@ static void disk_status(const struct node *node, struct node_status *ret)
     if (node->disk->trouble != TROUBLE_NONE) node_warn(ret, code, "%s", node->disk->why);
 }
 
-const struct node_part node_disk_part = {.state = NODE_STATE(disk), .turn = disk_turn, .status = disk_status};
+const struct node_part node_disk_part = {.state = NODE_STATE(disk), .status = disk_status};

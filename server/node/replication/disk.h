@@ -5,6 +5,14 @@
 
 #include "server/node/core.h"
 
+/* The snapshot that comes from a leader, and needs space. */
+struct install_progress {
+    uint64_t chunk_ns; /* when the newest chunk came; 0 = none has come */
+    uint64_t bytes;    /* of the whole snapshot */
+};
+
+/* Tell the core which writes have become durable, and react to a disk in trouble. */
+void node_disk_step(struct node *node, struct install_progress install);
 /* Ask the journal to make the hard state and the entries of these effects durable. The core is told when they are. */
 void node_disk_persist(struct node *node, const struct raft_effects *effects);
 /* Whether commands must be refused because the journal has no space. */

@@ -14,13 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/install.h"
-#include "server/node/apply/machine.h"
 #include "server/node/replication/peers.h"
-#include "server/node/membership/repair.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/apply/versions.h"
 
 enum {
     FILE_CHUNK_BYTES = 32 << 10,
@@ -55,6 +49,7 @@ struct node_fetch {
     struct fetch_job job;
     uint8_t *buffer; /* ENTRY_BYTES_MAX, allocated at the first request */
     struct fetch_progress progress[RAFT_MEMBERS_MAX];
+    bool state_differs;
 };
 
 /* --- the kinds -------------------------------------------------------------------------------------------------- */
@@ -90,9 +85,9 @@ static bool fetch_snapshot_find(struct node *node, struct fetch_job *job)
     struct storage_status status;
     storage_status_read(node->storage, &status);
     bool is_for_log = raft_peer_needs_snapshot(node->raft, job->member);
-    if ((node_state_differs(node) && !is_for_log) || request->needed == 0) return false;
+    if ((node->fetch->state_differs && !is_for_log) || request->needed == 0) return false;
     if (status.snapshot < request->needed) {
-        if (node_machine_status(node)->applied_index >= request->needed) (void)node_snapshot_want(node);
+        node->on_snapshot_wanted(node->listener, request->needed);
         return false;
     }
     struct fetch_progress now = {status.snapshot,
@@ -125,15 +120,6 @@ static size_t fetch_snapshot_read(struct node *node, struct fetch_reply *reply, 
     return rc == 0 ? count : 0; /* 0 also if the snapshot is corrupt: snapshots.c then has a new one taken */
 }
 
-static int fetch_snapshot_take(struct node *node, const struct fetch_chunk *chunk)
-{
-    const struct fetch_reply *head = &chunk->head;
-    if (chunk->count > 0 && (head->snapshot.base.index < head->request.needed || head->offset > head->snapshot.bytes ||
-                             chunk->count > head->snapshot.bytes - head->offset))
-        return LOCKSTEP_EINVAL;
-    return node_is_operational(node) ? node_install_chunk(node, chunk) : node_repair_chunk(node, chunk);
-}
-
 static size_t fetch_file_read(struct node *node, struct fetch_reply *reply, uint8_t *to)
 {
     size_t count = 0;
@@ -148,11 +134,10 @@ static const struct fetch_row {
     bool (*find)(struct node *node, struct fetch_job *job);
     /* Returns the size of the chunk; 0 = none. Thread: control. */
     size_t (*read)(struct node *node, struct fetch_reply *reply, uint8_t *to);
-    fetch_take *take;
 } kinds[] = {
-    [FETCH_ENTRY] = {fetch_entry_find, fetch_entry_read, node_repair_entry},
-    [FETCH_SNAPSHOT] = {fetch_snapshot_find, fetch_snapshot_read, fetch_snapshot_take},
-    [FETCH_FILE] = {NULL, fetch_file_read, node_version_chunk},
+    [FETCH_ENTRY] = {fetch_entry_find, fetch_entry_read},
+    [FETCH_SNAPSHOT] = {fetch_snapshot_find, fetch_snapshot_read},
+    [FETCH_FILE] = {NULL, fetch_file_read},
 };
 static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a row");
 
@@ -202,7 +187,15 @@ static bool fetch_head_read(struct node *node, const struct transport_message *m
     return false;
 }
 
-void node_fetch_reply_message(struct node *node, const struct transport_message *message)
+static bool fetch_snapshot_chunk_is_malformed(const struct fetch_chunk *chunk)
+{
+    const struct fetch_reply *head = &chunk->head;
+    return chunk->count > 0 &&
+           (head->snapshot.base.index < head->request.needed || head->offset > head->snapshot.bytes ||
+            chunk->count > head->snapshot.bytes - head->offset);
+}
+
+void node_fetch_reply_message(struct node *node, const struct transport_message *message, fetch_take *take)
 {
     struct fetch_chunk chunk = {.peer = message->peer};
     if (!fetch_head_read(node, message, &chunk.head, sizeof chunk.head)) return;
@@ -211,7 +204,8 @@ void node_fetch_reply_message(struct node *node, const struct transport_message 
     if (a->from != 0 && message->member_id != a->from) return;
     chunk.bytes = message->body + sizeof chunk.head;
     chunk.count = message->body_bytes - sizeof chunk.head;
-    int rc = kinds[a->request.kind].take(node, &chunk);
+    bool is_malformed = a->request.kind == FETCH_SNAPSHOT && fetch_snapshot_chunk_is_malformed(&chunk);
+    int rc = is_malformed ? LOCKSTEP_EINVAL : take(node->listener, &chunk);
     if (rc == LOCKSTEP_EINVAL) node->counters.frames_refused++;
     a->wait_ns = chunk.count > 0 ? a->wait_ns / 4 * 3 : 0;
     if (rc != 0 || chunk.count == 0) return;
@@ -241,9 +235,10 @@ static void fetch_reply_send(struct node *node, const struct fetch_job *job)
                     job->count);
 }
 
-static void fetch_turn(struct node *node)
+void node_fetch_step(struct node *node, bool state_differs)
 {
     struct node_fetch *f = node->fetch;
+    f->state_differs = state_differs;
     /* acquire and release: pair with those in fetch_control_work() */
     int state = atomic_load_explicit(&f->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
@@ -292,4 +287,4 @@ static void fetch_close(struct node *node)
 }
 
 const struct node_part node_fetch_part = {
-    .state = NODE_STATE(fetch), .close = fetch_close, .turn = fetch_turn, .control_work = fetch_control_work};
+    .state = NODE_STATE(fetch), .close = fetch_close, .control_work = fetch_control_work};

@@ -42,10 +42,10 @@ struct fetch_chunk {
 
 /* Check and copy the reply to the newest request of a kind. Returns 0; EINVAL: the reply is malformed, and is counted;
  * or another error: the chunk is not taken now. */
-typedef int fetch_take(struct node *node, const struct fetch_chunk *chunk);
+typedef int fetch_take(void *listener, const struct fetch_chunk *chunk);
 
 /* Ask for a chunk. Call this in every turn while the chunk is wanted: the request is sent when it is due, and the reply
- * goes to the kind's fetch_take. Also before the node is operational.
+ * goes to a fetch_take. Also before the node is operational.
  * from  the member to ask; 0 = all members in turn */
 void node_fetch(struct node *node, const struct fetch_request *request, raft_member from);
 /* The same for the chunk after `held`. Chunks that were stored before a restart are not fetched again (T40). */
@@ -64,6 +64,8 @@ const struct fetch_progress *node_fetch_progress(const struct node *node, unsign
 bool node_fetch_holds_snapshot(const struct node *node);
 
 void node_fetch_request_message(struct node *node, const struct transport_message *message);
-void node_fetch_reply_message(struct node *node, const struct transport_message *message);
+void node_fetch_reply_message(struct node *node, const struct transport_message *message, fetch_take *take);
+/* Answer the requests of other members. state_differs: D2, of this replica. */
+void node_fetch_step(struct node *node, bool state_differs);
 
 #endif

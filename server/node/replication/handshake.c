@@ -12,7 +12,6 @@
 #include "base/formats.h"
 #include "base/text.h"
 #include "server/node/replication/configurations.h"
-#include "server/node/apply/machine_changes.h"
 #include "server/node/replication/peers.h"
 #include "server/node/replication/promise.h"
 

@@ -11,7 +11,7 @@ struct node_holds {
 };
 
 /* Note for each reader of the ring since when its oldest byte has been the same. This is checked once a turn. */
-static void holds_turn(struct node *node)
+void node_holds_step(struct node *node)
 {
     storage_reclaim(node->storage);
     ring_pos lowest[NODE_HOLDERS] = {[NODE_HOLDER_JOURNAL] = ring_pinned(node->ring, RING_PIN_JOURNAL),
@@ -39,4 +39,4 @@ static void holds_status(const struct node *node, struct node_status *ret)
     }
 }
 
-const struct node_part node_holds_part = {.state = NODE_STATE(holds), .turn = holds_turn, .status = holds_status};
+const struct node_part node_holds_part = {.state = NODE_STATE(holds), .status = holds_status};

@@ -6,13 +6,9 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/apply/reports.h"
-#include "server/node/apply/watchdog.h"
-#include "server/node/common/telemetry.h"
-#include "server/node/membership/change.h"
+#include "server/node/replication/configurations.h"
 #include "server/node/replication/disk.h"
 #include "server/node/replication/peers.h"
-#include "server/node/requests/forwards.h"
 
 struct node_leadership {
     raft_term leader_term; /* the term in which node->leader was last set */
@@ -25,6 +21,7 @@ struct node_leadership {
     /* The newest term with a known leader, since when that leader is known, and the count of such terms before. */
     raft_term led_term;
     uint64_t led_since_ns, changes;
+    uint64_t connections;           /* that were opened with a leader */
     char ended[NODE_WHY_BYTES_MAX]; /* ": NAME REASON" of the leader that was lost last */
 };
 
@@ -40,7 +37,7 @@ static const char *leader_end(const struct node *node, const struct raft_effects
     if (node->leader == node->identity.member_id) {
         if (effects->transfer_done > 0) return "handed leadership over";
         if (node->failed != 0 || node_disk_abstains(node)) return "cannot write to its disk";
-        if (node_declines_leadership(node)) return "cannot apply what is committed";
+        if (node->declines_leadership) return "cannot apply what is committed";
         return higher_term ? "gave way to a higher term" : "heard no majority of the voters for an election timeout";
     }
     if (effects->role == RAFT_CANDIDATE) return "handed leadership over";
@@ -92,8 +89,7 @@ void node_leader_changed(struct node *node, const struct raft_effects *effects)
     }
     node->leader = effects->leader;
     node->leadership->leader_term = effects->term;
-    if (other) node_forwards_leader_changed(node);
-    if (other) node_reports_soon(node); /* X5: the leader must know this process before a command fails */
+    if (other) node->on_leader_changed(node->listener);
     leader_note(node, effects->term);
     node->changed = true;
 }
@@ -101,6 +97,25 @@ void node_leader_changed(struct node *node, const struct raft_effects *effects)
 void node_leader_hangup(struct node *node)
 {
     node->leadership->leader_hung_up = true;
+}
+
+/* X5: a leader skips a command without a skip promise from a member that is not connected. That member may later get the
+ * command before the machine change, and apply the command while an old read is still open. So a read may show entries after
+ * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era.
+ * So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
+uint64_t node_era(const struct node *node)
+{
+    return raft_current_term(node->raft) + node->leadership->connections;
+}
+
+void node_era_end(struct node *node)
+{
+    node->leadership->connections++;
+}
+
+void node_era_connected(struct node *node, unsigned peer)
+{
+    if (node->leader == 0 || node->leader == node_peer_at(node, peer)->id) node->leadership->connections++;
 }
 
 static void transfer_settle(struct node *node, int error)
@@ -123,11 +138,6 @@ void node_transfer_follow(struct node *node, const struct raft_effects *fx)
     }
 }
 
-bool node_hands_over(const struct node *node)
-{
-    return node_is_operational(node) && !node->stopping && raft_is_transferring(node->raft);
-}
-
 int node_transfer(struct node *node, const char *target, uint64_t tag)
 {
     lk_assert(!node->in_turn);
@@ -140,7 +150,7 @@ int node_transfer(struct node *node, const char *target, uint64_t tag)
         event.as.transfer.target = node_member_named(node, target);
         if (event.as.transfer.target == 0) return LOCKSTEP_ENOTFOUND;
         if (event.as.transfer.target == node->identity.member_id) return LOCKSTEP_EEXIST;
-        if (node_member_lags(node, event.as.transfer.target)) return LOCKSTEP_EUNAVAILABLE;
+        if (node->member_lags(node->listener, event.as.transfer.target)) return LOCKSTEP_EUNAVAILABLE;
     }
     int rc = node_step(node, event).error;
     if (rc != 0) return rc;

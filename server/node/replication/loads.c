@@ -45,7 +45,7 @@ void node_loads_want(struct node *node, const struct raft_effects *effects)
         load->wanted = effects->loads[i];
         atomic_store_explicit(&load->state, NODE_LOAD_WANTED, memory_order_relaxed);
     }
-    /* loads_turn() begins to read in the next turn. Without this wake, that turn might only come with the next
+    /* node_loads_step() begins to read in the next turn. Without this wake, that turn might only come with the next
      * heartbeat. */
     if (effects->load_count > 0) node_wake(node, NODE_LOOP);
 }
@@ -78,7 +78,7 @@ static void load_entries_ready(struct node *node, unsigned peer, raft_index firs
     node_step(node, (struct raft_event){.type = RAFT_EVENT_LOADED, .as.loaded = {id, first, last, bytes}});
 }
 
-static void loads_turn(struct node *node)
+void node_loads_step(struct node *node)
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_load *load = &node->loads->of[peer];
@@ -131,4 +131,4 @@ static void loads_close(struct node *node)
 }
 
 const struct node_part node_loads_part = {
-    .state = NODE_STATE(loads), .close = loads_close, .turn = loads_turn, .control_work = loads_control_work};
+    .state = NODE_STATE(loads), .close = loads_close, .control_work = loads_control_work};

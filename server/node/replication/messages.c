@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* messages.c - receives the messages of peers, hands each to its part, and sends the core's messages.
+/* messages.c - receives and sends the messages of the Raft core: AppendEntries, RequestVote and the others.
  * Thread: loop.
  *   - The entries of an AppendEntries are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
  *     accepted entries are copied into the ring. So no claim in the ring ever waits for a socket.
@@ -10,20 +10,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/membership/bootstrap.h"
 #include "server/node/replication/configurations.h"
-#include "server/node/replication/fetch.h"
-#include "server/node/requests/forwards.h"
-#include "server/node/apply/install.h"
 #include "server/node/replication/leadership.h"
 #include "server/node/replication/loads.h"
 #include "server/node/replication/peers.h"
-#include "server/node/requests/reads.h"
-#include "server/node/health/health.h"
 
 enum {
     NODE_ENTRIES_MAX = 16384, /* entries in one AppendEntries */
-    NODE_MESSAGES_A_TURN_MAX = 256,
     NODE_ENTRY_CONFIGURATIONS_MAX = TRANSPORT_APPEND_BYTES_MAX / (ENTRY_HEADER_BYTES + CONFIGURATION_BYTES_MIN) + 1,
 };
 
@@ -129,7 +122,7 @@ static void entries_copy(struct node *node, const struct transport_message *mess
             if (header.type == ENTRY_CONFIGURATION) configuration_appended(node, at, &header);
             if (header.type == ENTRY_SILENCE &&
                 memcmp(at + ENTRY_HEADER_BYTES, &node->identity.member_id, sizeof(raft_member)) == 0)
-                node_reads_end_era(node);
+                node_era_end(node);
         }
         at += header.bytes;
     }
@@ -169,28 +162,28 @@ static uint64_t space_for_append(struct node *node, const struct raft_append_ent
     return ring_space_bytes(node->ring, need) >= need ? capacity : 0;
 }
 
-static void messages_raft(struct node *node, const struct transport_message *received)
+bool node_raft_message(struct node *node, const struct transport_message *received)
 {
     const struct raft_message *message = &received->raft;
     if (message->from != received->member_id || message->to != node->identity.member_id) {
         node->counters.frames_refused++;
-        return;
+        return false;
     }
     if (received->partial) {
         node_step(node, (struct raft_event){.type = RAFT_EVENT_CONTACT,
                                             .as.contact = {.from = message->from, .term = message->term}});
-        return;
+        return false;
     }
     int count = 0;
     if (message->type == RAFT_APPEND_ENTRIES) {
         count = entries_read(node, received);
-        if (node->failed != 0) return;
+        if (node->failed != 0) return false;
         if (count < 0) {
             node->counters.frames_refused++;
             node_log(node, NODE_LOG_WARN, "AppendEntries refused: corrupt or out of chain: from=%s first=%llu",
                      node->options.members[received->peer].name,
                      (unsigned long long)message->as.append.prev_log_index + 1);
-            return;
+            return false;
         }
     }
     struct raft_event event = {
@@ -204,72 +197,7 @@ static void messages_raft(struct node *node, const struct transport_message *rec
     if (result.far_term) node_peer_term_refused(node, received);
     if (result.error == LOCKSTEP_EPROTO) safety_lost(node, received);
     if (result.accept_first != 0) entries_copy(node, received, result.accept_first, result.accept_last);
-    if (result.install) node_install_announced(node, message);
-}
-
-/* A peer's connection has ended. If the peer was the leader, the core soon asks the other members about an election.
- * Raft repeats any other message that was lost. */
-static void messages_hangup(struct node *node, const struct transport_message *message)
-{
-    if (message->member_id == node->leader) node_leader_hangup(node);
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_HANGUP, .as.hangup.from = message->member_id});
-    node_forwards_hangup(node, message->peer);
-}
-
-/* The handler of each message that the transport delivers. The transport itself handles the two handshakes. */
-static const struct message_handler {
-    void (*handle)(struct node *node, const struct transport_message *message);
-    bool while_starting;   /* also handled by a node that is not operational; other messages are dropped then */
-    bool from_stranger;    /* I1: the sender need not have proven that it belongs to the cluster */
-    bool from_provisional; /* I4: needed to follow a leader that the log does not know; other messages need a member */
-} handlers[] = {
-    [MESSAGE_RAFT] = {.handle = messages_raft, .from_provisional = true},
-    [MESSAGE_BOOTSTRAP] = {.handle = node_bootstrap_message, .while_starting = true, .from_stranger = true},
-    [MESSAGE_FORWARD] = {.handle = node_forward_request_message},
-    [MESSAGE_FORWARD_REPLY] = {.handle = node_forward_reply_message, .from_provisional = true},
-    [MESSAGE_FETCH] = {.handle = node_fetch_request_message},
-    [MESSAGE_FETCH_REPLY] = {.handle = node_fetch_reply_message, .while_starting = true, .from_provisional = true},
-    [MESSAGE_REPORT] = {.handle = node_report_message, .while_starting = true},
-};
-static_assert(sizeof handlers / sizeof handlers[0] == MESSAGE_TYPES, "every type of message needs a handler");
-
-static void messages_dispatch(struct node *node, const struct transport_message *message)
-{
-    if (message->type == MESSAGE_HANGUP) {
-        if (node_is_operational(node)) messages_hangup(node, message);
-        return;
-    }
-    node_member_heard(node, message->peer);
-    const struct message_handler *handler = &handlers[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
-    bool may_speak = handler->from_stranger || node_peer_is_proven(node, message->peer);
-    const struct node_peer *peer = node_peer_at(node, message->peer);
-    bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
-    if (handler->handle == NULL || !may_speak) {
-        node->counters.frames_refused++;
-    } else if (is_member || handler->from_stranger ||
-               (handler->from_provisional && node_peer_may_lead(node, message->peer))) {
-        if (handler->while_starting || node_is_operational(node)) handler->handle(node, message);
-    } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {
-        node_peer_request_refused(node, message->peer); /* a newer member sends the other types in good faith */
-    }
-}
-
-void node_messages_receive(struct node *node)
-{
-    struct transport_message message;
-    const struct transport_ops *ops = node->transport->ops;
-    for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
-        /* A step may need a persist. Without space for one, messages wait in the transport. */
-        if (node_is_operational(node) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ) return;
-        if (!ops->next(node->transport, &message)) return;
-        /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
-         * turn began. */
-        node->now_ns = node_clock_ns(node);
-        messages_dispatch(node, &message);
-        ops->consume(node->transport);
-        if (node->failed != 0) return;
-    }
-    node_wake(node, NODE_LOOP); /* more messages are waiting for the next turn */
+    return result.install;
 }
 
 /* --- sending ------------------------------------------------------------------------------------------------- */
@@ -310,5 +238,4 @@ static int messages_open(struct node *node)
     return node->messages != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_messages_part = {
-    .open = messages_open, .close = messages_close, .turn = node_messages_receive};
+const struct node_part node_messages_part = {.open = messages_open, .close = messages_close};

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* messages.h - messages from and to peers. Thread: loop. */
+/* messages.h - the Raft core's messages from and to peers. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_MESSAGES_H
 #define LOCKSTEP_SERVER_NODE_MESSAGES_H
 
 #include "server/node/core.h"
 
-/* Handle the messages that have arrived. If there are more than a turn's budget, another turn is requested. */
-void node_messages_receive(struct node *node);
+/* Give a peer's message to the core, and store the entries that it accepts. Returns true for an InstallSnapshot whose
+ * snapshot this node must fetch. */
+bool node_raft_message(struct node *node, const struct transport_message *message);
 /* Queue the messages of these effects in the transport. */
 void node_messages_send(struct node *node, const struct raft_effects *effects);
 

@@ -18,12 +18,9 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/membership/bootstrap.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/fetch.h"
 #include "server/node/replication/handshake.h"
-#include "server/node/membership/limits.h"
-#include "server/node/membership/restarts.h"
 
 #define NODE_MEMBERS_LOOK_NS (250 * NODE_MS)
 #define NODE_LOST_NS         (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
@@ -70,6 +67,23 @@ unsigned node_peer_of(const struct node *node, raft_member id)
     return RAFT_MEMBERS_MAX;
 }
 
+int node_send(struct node *node, unsigned peer, enum transport_message_type type, const void *body, size_t body_bytes,
+              const uint8_t *more, size_t more_bytes)
+{
+    const struct transport_send send = {.peer = peer,
+                                        .type = (uint8_t)type,
+                                        .body = body,
+                                        .body_bytes = body_bytes,
+                                        .more = more,
+                                        .more_bytes = more_bytes};
+    return node->transport->ops->send(node->transport, &send);
+}
+
+bool node_member_is_silent(const struct node *node, unsigned peer)
+{
+    return node->silent_terms[peer] == raft_current_term(node->raft);
+}
+
 void node_peers_update(struct node *node)
 {
     node->peers->update_due = true;
@@ -106,8 +120,7 @@ bool node_peer_may_lead(const struct node *node, unsigned number)
     return node->peers->table[number].kind == NODE_PEER_PROVISIONAL && peers_need_provisional(node);
 }
 
-/* Whether the members should be asked about a peer that was refused. */
-static bool claims_are_open(const struct node *node)
+bool node_claims_are_open(const struct node *node)
 {
     bool any = false;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) any |= node->now_ns < node->peers->claims[i].ends_ns;
@@ -121,7 +134,8 @@ void node_peers_vouch(struct node *node, const struct transport_message *message
     if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id || !node_peer_is_proven(node, message->peer))
         return;
     const struct configuration *own = &node_configuration_known(node)->configuration, *sent = &committed->configuration;
-    if (!claims_are_open(node) || sent->incarnation != own->incarnation || sent->cluster_id != own->cluster_id) return;
+    if (!node_claims_are_open(node) || sent->incarnation != own->incarnation || sent->cluster_id != own->cluster_id)
+        return;
     if (!configuration_is_newer(committed, &node->peers->vouched)) return;
     node->peers->vouched = *committed;
     node->peers->voucher = from->id;
@@ -172,6 +186,11 @@ static bool name_is_trusted(const struct node *node, const char *name)
     return false;
 }
 
+bool node_name_is_listed(const struct node *node, const char *name)
+{
+    return listed_find(node, name) != NULL || name_is_trusted(node, name);
+}
+
 /* Returns for how long the claim has been repeated. */
 static uint64_t claim_note(struct node *node, const char *name, bool was_removed)
 {
@@ -216,7 +235,7 @@ static int provisional_name_check(struct node *node, const char *name, char *rea
 static void warn_of_claims(const struct node *node, struct node_status *ret)
 {
     char names[2][NODE_WARNING_BYTES / 4] = {"", ""};
-    if (!claims_are_open(node)) return;
+    if (!node_claims_are_open(node)) return;
     unsigned leader = node_peer_of(node, node->leader);
     if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(node, leader)) return;
     for (const struct peer_claim *c = node->peers->claims; c < node->peers->claims + RAFT_MEMBERS_MAX; c++)
@@ -519,30 +538,25 @@ static void moves_look(struct node *node)
     }
 }
 
-/* The regular look at the connections of all peers. */
-static void peers_look(struct node *node)
+void node_peers_look(struct node *node)
 {
-    struct node_peers *m = node->peers;
-    node_limits_look(node);
-    node_restarts_look(node);
     presence_look(node);
     moves_look(node);
-    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
-        struct transport_peer_status peer;
-        if (number == node->options.self || m->table[number].kind == NODE_PEER_FREE) continue;
-        node->transport->ops->peer_status(node->transport, number, &peer);
-        if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(node, number, &peer);
-        if (m->table[number].kind == NODE_PEER_MEMBER && claims_are_open(node)) node_bootstrap_ask(node, number);
-        bool is_needed = peers_need_provisional(node) && (peer.connected_in || peer.connected_out);
-        if (m->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(node, number);
-        if (m->table[number].kind == NODE_PEER_MEMBER && peer.refused == LOCKSTEP_EGONE) node_removal_note(node);
-        bool refused = peer.refused == LOCKSTEP_ENOTFOUND || peer.refused == LOCKSTEP_EEXIST;
-        if (refused && node->identity.state != IDENTITY_COMPLETE)
-            node_bootstrap_refused(node, peer.refused == LOCKSTEP_EEXIST);
-    }
 }
 
-void node_peers_turn(struct node *node)
+int node_peer_look(struct node *node, unsigned number)
+{
+    struct node_peers *m = node->peers;
+    struct transport_peer_status peer;
+    if (number == node->options.self || m->table[number].kind == NODE_PEER_FREE) return 0;
+    node->transport->ops->peer_status(node->transport, number, &peer);
+    if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(node, number, &peer);
+    bool is_needed = peers_need_provisional(node) && (peer.connected_in || peer.connected_out);
+    if (m->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(node, number);
+    return peer.refused;
+}
+
+bool node_peers_step(struct node *node)
 {
     struct node_peers *m = node->peers;
     const struct storage_configuration *known = node_configuration_known(node);
@@ -567,9 +581,9 @@ void node_peers_turn(struct node *node)
         node_transport_handshake(node, &handshake);
         node->transport->ops->handshake_set(node->transport, &handshake);
     }
-    if (node->now_ns < m->look_ns) return;
+    if (node->now_ns < m->look_ns) return false;
     m->look_ns = node->now_ns + NODE_MEMBERS_LOOK_NS;
-    peers_look(node);
+    return true;
 }
 
 /* --- handshake --------------------------------------------------------------------------------------------------- */
@@ -695,14 +709,11 @@ static int start_check(struct node *node, unsigned number, const struct transpor
         handshake->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(handshake->boot));
 }
 
-int node_handshake_check(void *context, unsigned *peer, const struct transport_handshake *handshake,
+int node_handshake_check(struct node *node, unsigned *peer, const struct transport_handshake *handshake,
                          char reason[TRANSPORT_REASON_BYTES_MAX])
 {
-    struct node *node = context;
     const struct node_options *o = &node->options;
     bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
-    node_bootstrap_handshake(node, handshake,
-                             listed_find(node, handshake->name) != NULL || name_is_trusted(node, handshake->name));
     int rc = node_handshake_compare(node, handshake, reason);
     if (rc != 0) return rc;
     if (!dialled) *peer = peer_of_handshake(node, handshake);
@@ -893,8 +904,5 @@ static int peers_open(struct node *node)
     return 0;
 }
 
-const struct node_part node_peers_part = {.state = NODE_STATE(peers),
-                                          .open = peers_open,
-                                          .turn = node_peers_turn,
-                                          .deadline_ns = peers_deadline_ns,
-                                          .status = peers_status};
+const struct node_part node_peers_part = {
+    .state = NODE_STATE(peers), .open = peers_open, .deadline_ns = peers_deadline_ns, .status = peers_status};

@@ -52,6 +52,8 @@ unsigned node_peer_of(const struct node *node, raft_member id);
 unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char *name, const char *client,
                         const char *address);
 void node_peer_release(struct node *node, unsigned number); /* does nothing unless the peer is JOINING */
+/* Whether this leader counts the peer as disconnected. The peer must get no log entries until it is heard again. */
+bool node_member_is_silent(const struct node *node, unsigned peer);
 /* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
 bool node_peer_is_proven(const struct node *node, unsigned number);
 /* I4: whether this peer is a provisional peer, and no member has led this node for a while. */
@@ -76,13 +78,23 @@ void node_peers_fill(struct node *node);
 /* The members, or this node's handshake, have changed. The transport is told at the end of the turn. */
 void node_peers_update(struct node *node);
 void node_peers_handshake_update(struct node *node);
-/* The end of every turn, also before the node is operational. */
-void node_peers_turn(struct node *node);
+/* Update the transport's connections, also before the node is operational. Returns true four times a second: the regular
+ * look at the peers is due. */
+bool node_peers_step(struct node *node);
+/* Log the members that are lost, are back, or have moved. */
+void node_peers_look(struct node *node);
+/* Choose the address of a member, or free a provisional peer that is not needed. Returns the error with which the peer
+ * refuses this node; 0 = none. */
+int node_peer_look(struct node *node, unsigned number);
+/* I4: whether the members should be asked about a peer that was refused. */
+bool node_claims_are_open(const struct node *node);
+/* Whether this node's file lists or trusts the name. */
+bool node_name_is_listed(const struct node *node, const char *name);
 /* The advice to run `member move`, if the cluster knows another address of this node; NULL = the address is right. */
 const char *node_peers_move_advice(const struct node *node);
 
 /* handshake_check and peer_known of struct transport_owner. The context is the node. */
-int node_handshake_check(void *context, unsigned *number, const struct transport_handshake *handshake,
+int node_handshake_check(struct node *node, unsigned *number, const struct transport_handshake *handshake,
                          char reason[TRANSPORT_REASON_BYTES_MAX]);
 void node_peer_known(void *context, const struct transport_handshake *handshake, struct transport_known *ret);
 

@@ -22,7 +22,7 @@ uint64_t node_promise_inherit(struct node *node, uint64_t previous_ns)
 }
 
 /* When the previous process's lease promise has expired, the control thread stores that for the next start. */
-static void promise_turn(struct node *node)
+void node_promise_step(struct node *node)
 {
     if (node->promise->over_ns == 0 || node->now_ns < node->promise->over_ns) return;
     node->promise->over_ns = 0;
@@ -33,10 +33,9 @@ static void promise_turn(struct node *node)
 
 static void promise_control_work(struct node *node)
 {
-    /* acquire: pairs with the release store in promise_turn() */
+    /* acquire: pairs with the release store in node_promise_step() */
     if (atomic_exchange_explicit(&node->promise->is_over, false, memory_order_acquire))
         (void)storage_promise_over(node->storage);
 }
 
-const struct node_part node_promise_part = {
-    .state = NODE_STATE(promise), .turn = promise_turn, .control_work = promise_control_work};
+const struct node_part node_promise_part = {.state = NODE_STATE(promise), .control_work = promise_control_work};

@@ -14,9 +14,8 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/divergence.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/snapshots.h"
-#include "server/node/common/telemetry.h"
 #include "server/node/requests/reads.h"
 
 enum {
@@ -113,12 +112,12 @@ static void backups_done(struct node *node, const struct backup_request *request
 
 static void backups_read_mark(struct node *node)
 {
-    int64_t made_s = node_host_of(node)->backup_s;
+    int64_t made_s = node->host.backup_s;
     if (node->backups->has_read_mark || made_s <= 0) return;
     uint64_t now_ms = node->env.wall_ns(node->env.context) / NODE_MS;
     node->backups->has_read_mark = true;
     if ((uint64_t)made_s <= now_ms / 1000)
-        backups_note(node, now_ms - (uint64_t)made_s * 1000, node_host_of(node)->backup_is_continuous);
+        backups_note(node, now_ms - (uint64_t)made_s * 1000, node->host.backup_is_continuous);
 }
 
 /* Thread: control. The mark is only shown, so it needs no flush, and an error does not matter. */
@@ -224,7 +223,7 @@ static void backups_control_work(struct node *node)
     struct node_backups *b = node->backups;
     int mark = atomic_exchange(&b->mark_due, MARK_NONE);
     if (mark != MARK_NONE) backups_write_mark(node, (enum backup_mark)mark);
-    /* acquire and release: pair with those in backups_turn() */
+    /* acquire and release: pair with those in node_backups_step() */
     if (atomic_load_explicit(&b->state, memory_order_acquire) != NODE_LOAD_READING) return;
     int rc = readers[b->job.request.part](node, &b->job, b->buffer);
     b->job.error = rc == 0 || rc == LOCKSTEP_EGONE || rc == LOCKSTEP_EINVAL ? rc : LOCKSTEP_EUNAVAILABLE;
@@ -321,7 +320,7 @@ static bool backup_is_ready(const struct node *node, struct backup_job *job, boo
     return job->error != 0;
 }
 
-static void backups_turn(struct node *node)
+void node_backups_step(struct node *node)
 {
     struct node_backups *b = node->backups;
     /* acquire and release: pair with those in backups_control_work() */
@@ -373,6 +372,5 @@ static void backups_close(struct node *node)
 
 const struct node_part node_backups_part = {.state = NODE_STATE(backups),
                                             .close = backups_close,
-                                            .turn = backups_turn,
                                             .control_work = backups_control_work,
                                             .status = backups_status};

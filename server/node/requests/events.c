@@ -9,8 +9,8 @@
  * Rules, worded in docs/watch.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6 progress. */
 #include "server/node/requests/events.h"
 
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/machine.h"
+#include "server/node/apply/replica.h"
+#include "server/node/replication/leadership.h"
 #include "server/node/requests/reads.h"
 
 enum { EVENTS_TURN_BYTES_MAX = 4 << 20 };
@@ -45,13 +45,6 @@ void node_events_distrust(struct node *node)
 {
     node->events->distrusted = true;
     node->events->shown = 0;
-}
-
-bool node_events_wait(struct node *node)
-{
-    struct child *child = node_machine_child(node);
-    struct mailbox_record record;
-    return child_runs(child) && mailbox_peek(&child->channel.events, &record);
 }
 
 /* W4: a machine has started. */
@@ -98,7 +91,7 @@ static bool events_are_watched(const struct node *node)
 static bool events_are_confirmed(const struct node *node)
 {
     const struct node_events *e = node->events;
-    return e->confirmed.asked_ns != 0 && e->confirmed.era == node_reads_era(node) && !e->distrusted;
+    return e->confirmed.asked_ns != 0 && e->confirmed.era == node_era(node) && !e->distrusted;
 }
 
 static bool events_are_fresh(const struct node *node)
@@ -119,7 +112,7 @@ static void events_ask(struct node *node)
     struct node_events *e = node->events;
     e->retry_ns = node->now_ns + EVENTS_RETRY_NS;
     if (node_index_from(node, NODE_ORIGIN_EVENTS, 0) != 0) return;
-    e->open = (struct events_question){node_reads_era(node), node->now_ns, UINT64_MAX};
+    e->open = (struct events_question){node_era(node), node->now_ns, UINT64_MAX};
     node_wake(node, NODE_LOOP);
 }
 
@@ -129,7 +122,7 @@ void node_events_index(struct node *node, const struct reply *answer)
     if (answer->error != 0) node->events->open.asked_ns = 0;
 }
 
-static void events_turn(struct node *node)
+void node_events_step(struct node *node)
 {
     struct node_events *e = node->events;
     struct child *child = node_machine_child(node);
@@ -175,8 +168,5 @@ static int events_open(struct node *node)
     return node->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_events_part = {.state = NODE_STATE(events),
-                                           .open = events_open,
-                                           .close = events_close,
-                                           .turn = events_turn,
-                                           .deadline_ns = events_deadline_ns};
+const struct node_part node_events_part = {
+    .state = NODE_STATE(events), .open = events_open, .close = events_close, .deadline_ns = events_deadline_ns};

@@ -5,8 +5,6 @@
 
 #include "server/node/core.h"
 
-/* Whether the running machine has published records that the node has not taken yet. */
-bool node_events_wait(struct node *node);
 /* The machine has ended. The next machine's records replace the history from that machine's first command on. */
 void node_events_rewind(struct node *node);
 /* The same for the whole history, because the state that produced the history is given up. */

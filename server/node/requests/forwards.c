@@ -285,7 +285,7 @@ void node_forwards_hangup(struct node *node, unsigned peer)
             forward_give_up(node, &node->forwards->table[i], LOCKSTEP_ECLOSED);
 }
 
-static void forwards_turn(struct node *node)
+void node_forwards_step(struct node *node)
 {
     if (node->now_ns < node->forwards->sweep_ns) return;
     node->forwards->sweep_ns = node->now_ns + NODE_FORWARD_SWEEP_NS;
@@ -315,4 +315,4 @@ static int forwards_open(struct node *node)
 }
 
 const struct node_part node_forwards_part = {
-    .state = NODE_STATE(forwards), .open = forwards_open, .turn = forwards_turn, .deadline_ns = forwards_deadline_ns};
+    .state = NODE_STATE(forwards), .open = forwards_open, .deadline_ns = forwards_deadline_ns};

@@ -88,7 +88,7 @@ static void observer_read_begin(struct node *node)
     node_wake(node, NODE_CONTROL);
 }
 
-static void observers_turn(struct node *node)
+void node_observers_step(struct node *node)
 {
     struct node_observers *o = node->observers;
     if (node->transport->ops->asked == NULL) return;
@@ -196,5 +196,4 @@ static void observers_control_work(struct node *node)
     node_wake(node, NODE_LOOP);
 }
 
-const struct node_part node_observers_part = {
-    .state = NODE_STATE(observers), .turn = observers_turn, .control_work = observers_control_work};
+const struct node_part node_observers_part = {.state = NODE_STATE(observers), .control_work = observers_control_work};

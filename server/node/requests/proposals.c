@@ -17,14 +17,11 @@
 #include "base/text.h"
 #include "server/node/apply/answers.h"
 #include "server/node/apply/machine.h"
-#include "server/node/common/telemetry.h"
-#include "server/node/membership/limits.h"
 #include "server/node/replication/clocks.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/disk.h"
 #include "server/node/requests/forwards.h"
 #include "server/node/requests/ticks.h"
-#include "server/node/requests/upgrade.h"
 
 enum {
     /* A leader has at most this many sealed entries that are neither committed nor durable here. Until one of them
@@ -197,7 +194,7 @@ static void proposals_seal(struct node *node)
     lk_assert(p->open_first == ring_last(node->ring).next_position);
     p->open = NULL;
     proposals_publish(node, entry, ENTRY_COMMANDS, p->open_bytes, p->open_count, NULL);
-    if (p->open_count > 0) node_stages_begin(node, p->open_count, p->open_came_ns);
+    if (p->open_count > 0) node_stages_begin(node, ring_last(node->ring), p->open_count, p->open_came_ns);
 }
 
 static bool may_seal(const struct node *node)
@@ -216,7 +213,7 @@ static int command_capacity(struct node *node, uint32_t payload_bytes)
     uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
     if (p->term_entry_due || raft_is_transferring(node->raft) || node_machine_refuses(node))
         return LOCKSTEP_EUNAVAILABLE;
-    if (node_upgrade_holds_commands(node)) return LOCKSTEP_EFULL;
+    if (node->holds_commands) return LOCKSTEP_EFULL;
     if (p->next - p->answered >= node->options.proposals_max || node_disk_refuses(node)) return LOCKSTEP_EFULL;
     uint32_t entry_bytes_max = node_entry_bytes_max(node);
     if (ENTRY_HEADER_BYTES + bytes > entry_bytes_max) return LOCKSTEP_ETOOBIG;
@@ -320,10 +317,10 @@ static void term_begin(struct node *node)
     p->term_entry_due = false;
     proposals_publish(node, entry, ENTRY_TERM, ENTRY_HEADER_BYTES, 0, NULL);
     p->answered = p->next = ring_last(node->ring).next_position;
-    node_machine_answer_from(node, p->next);
+    node_machine_answer_from(node, &p->answered);
 }
 
-static void proposals_turn(struct node *node)
+void node_proposals_step(struct node *node)
 {
     struct node_proposals *p = node->proposals;
     if (!raft_is_leader(node->raft)) return;
@@ -429,7 +426,7 @@ void node_proposals_lose(struct node *node)
         p->open = NULL;
     }
     node_stages_forget(node);
-    node_machine_answer_from(node, UINT64_MAX);
+    node_machine_answer_from(node, NULL);
     node_proposals_give_up(node, sealed_end);
     while (p->answered != p->next)
         proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
@@ -459,17 +456,6 @@ void node_proposals_answer(struct node *node, log_position position, const struc
     proposal_settle(node, &pending, reply);
 }
 
-int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
-{
-    lk_assert(!node->in_turn);
-    int rc = node_propose_from(node, command, NODE_ORIGIN_HERE, tag);
-    /* A stream repeats a refused command after every turn. A full disk may last for hours, so the loop must sleep. */
-    if (rc != LOCKSTEP_EFULL || node_disk_trouble(node) == NULL) node_wake(node, NODE_LOOP);
-    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
-    if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
-    return node_forward_command(node, command, tag);
-}
-
 static void proposals_status(const struct node *node, struct node_status *ret)
 {
     if (!node_is_operational(node) || !raft_is_leader(node->raft) || node->proposals->term_entry_due) return;
@@ -488,4 +474,4 @@ static int proposals_open(struct node *node)
 }
 
 const struct node_part node_proposals_part = {
-    .state = NODE_STATE(proposals), .open = proposals_open, .turn = proposals_turn, .status = proposals_status};
+    .state = NODE_STATE(proposals), .open = proposals_open, .status = proposals_status};

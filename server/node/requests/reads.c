@@ -20,11 +20,11 @@
 #include <string.h>
 
 #include "server/node/apply/answers.h"
+#include "server/node/apply/replica.h"
+#include "server/node/replication/leadership.h"
 #include "server/node/requests/backups.h"
 #include "server/node/requests/events.h"
 #include "server/node/requests/forwards.h"
-#include "server/node/apply/machine.h"
-#include "server/node/replication/peers.h"
 
 #define NODE_READ_WAIT_NS (10000 * NODE_MS) /* for min_index, unless the query has its own timeout */
 
@@ -32,7 +32,7 @@ enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLE
 
 struct node_query_slot {
     uint64_t tag;
-    uint64_t era;         /* node_reads_era() when the query arrived */
+    uint64_t era;         /* node_era() when the query arrived */
     raft_index shows_max; /* the last entry that an answer may show in a later era */
     uint8_t origin;
     uint8_t state;
@@ -72,7 +72,6 @@ struct node_reads {
     uint64_t parked_due_ns;   /* the earliest deadline of a parked query */
     /* Total size of the queries that are still parked. The queue also holds records of queries that have left it. */
     uint64_t parked_bytes;
-    uint64_t connections; /* that were opened with a leader */
 };
 
 enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
@@ -83,26 +82,6 @@ static uint64_t reads_capacity(const struct node *node)
     uint64_t bytes = 1 << 16;
     while (bytes < 4 * (uint64_t)node->options.command_bytes_max + (1 << 20)) bytes *= 2;
     return bytes;
-}
-
-/* X5: a leader skips a command without a skip promise from a member that is not connected. That member may later get the
- * command before the machine change, and apply the command while an old read is still open. So a read may show entries after
- * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era.
- * So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
-uint64_t node_reads_era(const struct node *node)
-{
-    return raft_current_term(node->raft) + node->reads->connections;
-}
-
-void node_reads_end_era(struct node *node)
-{
-    node->reads->connections++;
-}
-
-void node_reads_connected(void *context, unsigned peer)
-{
-    struct node *node = context;
-    if (node->leader == 0 || node->leader == node_peer_at(node, peer)->id) node->reads->connections++;
 }
 
 uint32_t node_reads_waiting(const struct node *node)
@@ -116,11 +95,8 @@ static uint32_t read_slot_take(struct node *node, uint8_t origin, uint64_t tag)
     uint32_t query = r->free;
     r->free = r->table[query].next_free;
     r->taken++;
-    r->table[query] = (struct node_query_slot){.tag = tag,
-                                               .era = node_reads_era(node),
-                                               .shows_max = UINT64_MAX,
-                                               .origin = origin,
-                                               .state = NODE_QUERY_WAITING};
+    r->table[query] = (struct node_query_slot){
+        .tag = tag, .era = node_era(node), .shows_max = UINT64_MAX, .origin = origin, .state = NODE_QUERY_WAITING};
     return query;
 }
 
@@ -234,7 +210,7 @@ static void read_release(struct node *node, struct node_read *read, int error, r
         read_settle(node, read->query, &(struct reply){.index = index, .position = raft_current_term(node->raft)});
         return;
     }
-    r->table[read->query].shows_max = r->table[read->query].era == node_reads_era(node) ? index : 0;
+    r->table[read->query].shows_max = r->table[read->query].era == node_era(node) ? index : 0;
     if (read->record.min_index < index) read->record.min_index = index;
     if (error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
     if (error == LOCKSTEP_EFULL) node->counters.rejected_full++;
@@ -338,7 +314,7 @@ int node_index_from(struct node *node, uint8_t origin, uint64_t tag)
 
 /* --- the turn --- */
 
-static void read_round_turn(struct node *node)
+void node_read_round_step(struct node *node)
 {
     struct node_read_queue *q = &node->reads->queues[NODE_READS_ROUNDS];
     struct node_read *read = read_queue_at(node, q, &q->ticketed);
@@ -445,7 +421,7 @@ static void reads_unpark(struct node *node)
     if (q->tail - q->head > r->parked_bytes + reads_capacity(node) / 2) parked_compact(node);
 }
 
-static void reads_turn(struct node *node)
+void node_reads_step(struct node *node)
 {
     reads_unpark(node);
     ask_index(node);
@@ -462,17 +438,8 @@ void node_reads_answer(struct node *node, uint32_t tag, const struct reply *answ
     lk_assert(tag < node->options.queries_max);
     const struct node_query_slot *slot = &node->reads->table[tag];
     lk_assert(slot->state == NODE_QUERY_RUNNING);
-    bool shows_too_much = slot->era != node_reads_era(node) && answer->index > slot->shows_max;
+    bool shows_too_much = slot->era != node_era(node) && answer->index > slot->shows_max;
     read_settle(node, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
-}
-
-int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)
-{
-    lk_assert(!node->in_turn);
-    node_wake(node, NODE_LOOP);
-    int rc = node_query_from(node, query, NODE_ORIGIN_HERE, tag);
-    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
-    return node_forward_query(node, query, tag);
 }
 
 bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag)
@@ -483,14 +450,6 @@ bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64
     slot->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next turn */
     r->parked_due_ns = 0;
     return true;
-}
-
-bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
-{
-    lk_assert(!node->in_turn);
-    node_wake(node, NODE_LOOP);
-    if (place >= node->options.queries_max) return node_forward_cancel(node, place - node->options.queries_max);
-    return node_reads_cancel(node, place, NODE_ORIGIN_HERE, tag);
 }
 
 static int reads_open(struct node *node)
@@ -513,10 +472,5 @@ static void reads_close(struct node *node)
     free(node->reads->queues[0].bytes);
 }
 
-const struct node_part node_reads_part = {.state = NODE_STATE(reads),
-                                          .open = reads_open,
-                                          .close = reads_close,
-                                          .turn = reads_turn,
-                                          .deadline_ns = reads_deadline_ns};
-
-const struct node_part node_read_round_part = {.turn = read_round_turn};
+const struct node_part node_reads_part = {
+    .state = NODE_STATE(reads), .open = reads_open, .close = reads_close, .deadline_ns = reads_deadline_ns};

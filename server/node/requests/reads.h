@@ -17,11 +17,6 @@ void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t faile
 bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag);
 /* How many of the queries_max places are taken. */
 uint32_t node_reads_waiting(const struct node *node);
-/* X5: a number that rises whenever this node may have missed a request for a skip promise. */
-uint64_t node_reads_era(const struct node *node);
-void node_reads_end_era(struct node *node);
-/* `connected` of struct transport_owner. The context is the node. */
-void node_reads_connected(void *context, unsigned peer);
 /* The machine has answered a query. */
 void node_reads_answer(struct node *node, uint32_t tag, const struct reply *answer);
 

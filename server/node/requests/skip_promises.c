@@ -11,18 +11,18 @@
  * - Skip promises are not stored. A restarted member has no queries from before, and a halted leader gives it no read index.
  * - A member that is connected but silent is not waited for at the commands after a log entry that names the member.
  *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
- * - A member that is not waited for may have an open read from before; see node_reads_era().
+ * - A member that is not waited for may have an open read from before; see node_era().
  * tests/explore/skip.c is a model of this file. */
 #include "server/node/requests/skip_promises.h"
 
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine_changes.h"
 #include "server/node/apply/machine.h"
+#include "server/node/apply/machine_changes.h"
+#include "server/node/apply/reports.h"
 #include "server/node/replication/peers.h"
 #include "server/node/requests/proposals.h"
-#include "server/node/apply/reports.h"
 #include "server/node/requests/upgrade.h"
 
 #define SKIP_PROMISES_LOOK_NS   (100 * NODE_MS)
@@ -35,12 +35,10 @@ struct exposure {
     bool connected;   /* at the last look */
     raft_index index; /* this leader cannot have given the member a later entry */
     uint64_t heard_ns;
-    raft_term silent_term; /* the term in which the member counts as disconnected; 0 = none */
-    uint64_t read_to;      /* the member's position in the ring when it fell silent */
+    uint64_t read_to; /* the member's position in the ring when it fell silent */
 };
 
 struct node_skip_promises {
-    struct skip_promise own;
     uint64_t own_ns;                             /* when this node last gave a skip promise */
     raft_index change_index;                     /* the newest machine change when the skip promise was made */
     struct exposure exposures[RAFT_MEMBERS_MAX]; /* by peer number */
@@ -51,11 +49,6 @@ struct node_skip_promises {
     enum skip_safety safety;
     char why[NODE_WHY_BYTES_MAX];
 };
-
-const struct skip_promise *node_skip_promise(const struct node *node)
-{
-    return &node->skip_promises->own;
-}
 
 enum skip_safety node_skip_safety(const struct node *node, const char **ret_why)
 {
@@ -76,7 +69,7 @@ static void skip_promise_set(struct node *node, struct skip_promise promise)
         !reach_passes(node_machine_reached(node), promise.at))
         node_machine_end(node);
     if (reach_passes(node_machine_reached(node), promise.at)) promise.at = (struct log_point){0, 0};
-    node->skip_promises->own = promise;
+    node->skip_promise = promise;
     if (promise.at.index != 0) node->skip_promises->own_ns = node->now_ns;
     node->skip_promises->change_index = node_machine_change_index(node);
     node_reports_soon(node);
@@ -85,15 +78,16 @@ static void skip_promise_set(struct node *node, struct skip_promise promise)
 static void skip_promise_expire(struct node *node)
 {
     struct node_skip_promises *p = node->skip_promises;
-    if (p->own.at.index == 0) return;
+    if (node->skip_promise.at.index == 0) return;
     if (p->change_index != node_machine_change_index(node) ||
-        raft_term_at(node->raft, node->effects.commit) > p->own.term)
-        skip_promise_set(node, (struct skip_promise){.term = p->own.term, .round = p->own.round});
+        raft_term_at(node->raft, node->effects.commit) > node->skip_promise.term)
+        skip_promise_set(node,
+                         (struct skip_promise){.term = node->skip_promise.term, .round = node->skip_promise.round});
 }
 
 static void skip_promise_follow_leader(struct node *node)
 {
-    const struct skip_promise *own = &node->skip_promises->own;
+    const struct skip_promise *own = &node->skip_promise;
     const struct report *leader = node_report_of(node, node->leader);
     if (leader == NULL || leader->skip_promise.term != raft_current_term(node->raft) ||
         leader->change_index != node_machine_change_index(node))
@@ -107,12 +101,7 @@ static void skip_promise_follow_leader(struct node *node)
 void node_member_heard(struct node *node, unsigned peer)
 {
     node->skip_promises->exposures[peer].heard_ns = node->now_ns;
-    node->skip_promises->exposures[peer].silent_term = 0;
-}
-
-bool node_member_is_silent(const struct node *node, unsigned peer)
-{
-    return node->skip_promises->exposures[peer].silent_term == raft_current_term(node->raft);
+    node->silent_terms[peer] = 0;
 }
 
 static void exposures_update(struct node *node)
@@ -129,6 +118,7 @@ static void exposures_update(struct node *node)
         if (e->id != id) {
             if (p->removed_index < e->index) p->removed_index = e->index;
             *e = (struct exposure){.id = id, .heard_ns = node->now_ns};
+            node->silent_terms[peer] = 0;
         }
         /* A new connection must be noticed at once; its end may be noticed later. */
         if (id == 0 || peer == node->options.self || (e->connected && !is_silent && !is_due)) continue;
@@ -138,7 +128,7 @@ static void exposures_update(struct node *node)
         if (has_read) node_member_heard(node, peer);
         if (!has_read && (!e->connected || node_member_is_silent(node, peer))) continue;
         if (node->now_ns - e->heard_ns > SKIP_PROMISES_SILENT_NS && node_propose_silence(node, id)) {
-            e->silent_term = raft_current_term(node->raft);
+            node->silent_terms[peer] = raft_current_term(node->raft);
             e->read_to = status.read_to;
         }
         e->index = raft_last_index(node->raft);
@@ -178,8 +168,9 @@ static bool skip_promises_collect(struct node *node, struct log_point at)
     struct node_skip_promises *p = node->skip_promises;
     /* Over a link that works one way, a member reports but follows neither a request nor its withdrawal. */
     bool is_overdue =
-        p->own.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
-    bool complete = p->own.term == raft_current_term(node->raft) && log_point_compare(p->own.at, at) == 0;
+        node->skip_promise.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
+    bool complete =
+        node->skip_promise.term == raft_current_term(node->raft) && log_point_compare(node->skip_promise.at, at) == 0;
     /* The skip of an earlier command has taken all results of this command back. A new result needs that skip. */
     const struct machine_change *d = &node_record(node)->newest;
     bool follows_skip = d->kind == MACHINE_CHANGE_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
@@ -202,17 +193,35 @@ static bool skip_promises_collect(struct node *node, struct log_point at)
             skip_promises_doubt(p, name, "was restarted since");
         else if (reach_passes(report->reached, at))
             skip_promises_doubt(p, name, "has applied it");
-        else if (is_overdue && (report->skip_promise.term != p->own.term || report->skip_promise.round != p->own.round))
+        else if (is_overdue && (report->skip_promise.term != node->skip_promise.term ||
+                                report->skip_promise.round != node->skip_promise.round))
             skip_promises_doubt(p, name, "does not hear the leader");
-        else if (memcmp(&report->skip_promise, &p->own, sizeof p->own) != 0)
+        else if (memcmp(&report->skip_promise, &node->skip_promise, sizeof node->skip_promise) != 0)
             complete = false;
     }
     return complete;
 }
 
+/* Append the skip of the command at which the machine is halted, and of later commands with the same bytes (X7). */
+static int skip_append(struct node *node)
+{
+    const struct machine_halt *halt = node_machine_halt(node);
+    struct configuration next;
+    struct machine_record *record = &next.machine;
+    int rc = node_machine_change_begin(node, MACHINE_CHANGE_SKIP, halt->at, &next);
+    if (rc != 0) return rc;
+    memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
+    /* X7: another version gets its own chance with the same bytes. */
+    log_position end =
+        record->active_from > halt->at.position ? record->active_from : ring_last(node->ring).next_position;
+    record->skipped[0] = (struct skipped_command){halt->at.position, halt->mark, halt->fault, end - 1};
+    record->skipped_count++;
+    return node_propose_configuration(node, &next);
+}
+
 int node_skip_halting_command(struct node *node)
 {
-    int rc = node_append_skip(node);
+    int rc = skip_append(node);
     if (rc == 0) node->skip_promises->unanswered = node_proposals_unanswered(node);
     return rc;
 }
@@ -221,8 +230,10 @@ static void skip_promises_lead(struct node *node)
 {
     struct node_skip_promises *p = node->skip_promises;
     const struct machine_halt *halt = node_machine_halt(node);
-    struct skip_promise wanted = {.term = raft_current_term(node->raft), .round = p->own.round + 1};
-    if (node_machine_change_is_pending(node) || (p->own.at.index != 0 && p->own.term != wanted.term)) return;
+    struct skip_promise wanted = {.term = raft_current_term(node->raft), .round = node->skip_promise.round + 1};
+    if (node_machine_change_is_pending(node) ||
+        (node->skip_promise.at.index != 0 && node->skip_promise.term != wanted.term))
+        return;
     if (halt->at.index != 0 && (halt->fault.call == CALL_APPLY || skip_promises_halted_at_version(node))) {
         bool complete = skip_promises_collect(node, halt->at);
         bool has_majority = node_reports_majority(node, report_is_halted_here);
@@ -234,7 +245,7 @@ static void skip_promises_lead(struct node *node)
         if (p->why[0] == 0 && has_majority) wanted.at = halt->at;
         p->safety = p->why[0] != 0 ? SKIP_IN_DOUBT : complete && wanted.at.index != 0 ? SKIP_SAFE : SKIP_PENDING;
     }
-    if (log_point_compare(wanted.at, p->own.at) != 0) skip_promise_set(node, wanted);
+    if (log_point_compare(wanted.at, node->skip_promise.at) != 0) skip_promise_set(node, wanted);
     if (p->safety != SKIP_SAFE || node->options.stops_on_fault || node_upgrade_has_priority(node)) return;
     if (halt->fault.call == CALL_APPLY)
         (void)node_skip_halting_command(node); /* if this fails, the next turn tries again */
@@ -243,7 +254,7 @@ static void skip_promises_lead(struct node *node)
                                          node_record(node)->active_from);
 }
 
-static void skip_promises_turn(struct node *node)
+void node_skip_promises_step(struct node *node)
 {
     if (node->skip_promises->safety == SKIP_NOT_NEEDED) node->skip_promises->halted_ns = node->now_ns;
     node->skip_promises->safety = SKIP_NOT_NEEDED;
@@ -265,5 +276,4 @@ static void skip_promises_status(const struct node *node, struct node_status *re
                   node->skip_promises->why);
 }
 
-const struct node_part node_skip_promises_part = {
-    .state = NODE_STATE(skip_promises), .turn = skip_promises_turn, .status = skip_promises_status};
+const struct node_part node_skip_promises_part = {.state = NODE_STATE(skip_promises), .status = skip_promises_status};

@@ -4,7 +4,7 @@
  * Rule, worded in README.md: M9 ticks-are-commands. */
 #include "server/node/requests/ticks.h"
 
-#include "server/node/apply/machine.h"
+#include "server/node/apply/replica.h"
 #include "server/node/requests/proposals.h"
 
 #define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share an entry */
@@ -38,7 +38,7 @@ static bool ticks_follow_skip(const struct node *node)
     return node->ticks->skipped_term != 0 && node->ticks->skipped_term == raft_current_term(node->raft);
 }
 
-static void ticks_turn(struct node *node)
+void node_ticks_step(struct node *node)
 {
     struct node_ticks *t = node->ticks;
     /* The next term's log time may be lower, and so is log time that was rewound. */
@@ -90,4 +90,4 @@ static void ticks_status(const struct node *node, struct node_status *ret)
 }
 
 const struct node_part node_ticks_part = {
-    .state = NODE_STATE(ticks), .turn = ticks_turn, .deadline_ns = ticks_deadline_ns, .status = ticks_status};
+    .state = NODE_STATE(ticks), .deadline_ns = ticks_deadline_ns, .status = ticks_status};

@@ -15,13 +15,13 @@
 #include <stdio.h>
 
 #include "base/text.h"
-#include "server/node/replication/configurations.h"
 #include "server/node/apply/machine_changes.h"
-#include "server/node/apply/machine.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/reports.h"
-#include "server/node/apply/snapshots.h"
 #include "server/node/apply/versions.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/skip_promises.h"
 
 #define UPGRADE_JOIN_NS (5000 * NODE_MS) /* a member that hears the leader begins the dry run within this time */
 
@@ -40,11 +40,6 @@ struct node_upgrade {
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
 };
 
-bool node_upgrade_holds_commands(const struct node *node)
-{
-    return node->upgrade->step == UPGRADE_APPEND && node->upgrade->replays;
-}
-
 static bool upgrade_is_in_dry_run(const struct node_upgrade *u)
 {
     return u->step == UPGRADE_DRY_RUN || u->step == UPGRADE_APPEND;
@@ -61,6 +56,39 @@ static bool upgrade_is_blocked(const struct node *node)
     const struct machine_halt *halt = node_machine_halt(node);
     return halt->at.index != 0 && halt->fault.call == CALL_APPLY && !node_machine_change_is_pending(node) &&
            !version_same(&halt->version.id, &node_record(node)->active.id);
+}
+
+int node_machine_change_begin(struct node *node, enum machine_change_kind kind, struct log_point at,
+                              struct configuration *ret)
+{
+    int rc = node_machine_change_is_pending(node) ? LOCKSTEP_EUNAVAILABLE : node_configuration_prepare(node, ret);
+    if (rc != 0) return rc;
+    raft_index index = ring_last(node->ring).index + 1;
+    if (at.index == 0) at.index = index;
+    ret->machine.newest =
+        (struct machine_change){.kind = kind, .index = index, .previous = node_machine_change_index(node), .at = at};
+    node_wake(node, NODE_LOOP);
+    return 0;
+}
+
+int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version,
+                               struct log_point at, log_position from)
+{
+    struct configuration next;
+    struct machine_record *record = &next.machine;
+    int rc = node_machine_change_begin(node, kind, at, &next);
+    if (rc != 0) return rc;
+    /* Nothing may return to a version that has never run: one that was to begin after the command before which
+     * the machine is halted, or one that is replaced at its own beginning. */
+    const struct machine_halt *halt = node_machine_halt(node);
+    if (halt->at.index != 0 && halt->fault.call == CALL_APPLY)
+        record->previous = halt->version;
+    else if (!node_upgrade_begins_at(node, at))
+        record->previous = record->active;
+    record->active = version;
+    record->active_index = record->newest.index;
+    record->active_from = at.index != 0 ? from : ring_last(node->ring).next_position;
+    return node_propose_configuration(node, &next);
 }
 
 static void upgrade_wait(struct node *node)
@@ -243,7 +271,7 @@ static bool upgrade_may_begin(const struct node *node)
             (status->started && status->applied_index >= node_machine_change_index(node) && !node_machine_fails(node)));
 }
 
-static void upgrade_turn(struct node *node)
+void node_upgrade_step(struct node *node)
 {
     struct node_upgrade *u = node->upgrade;
     if (node_upgrade_has_priority(node) && (!raft_is_leader(node->raft) || raft_current_term(node->raft) != u->term))
@@ -261,6 +289,7 @@ static void upgrade_turn(struct node *node)
     if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(node)->state == DRY_RUN_PASSED) upgrade_collect(node);
     if (u->step == UPGRADE_APPEND) upgrade_append_change(node);
     if (u->step == UPGRADE_SWITCH) upgrade_switch(node);
+    node->holds_commands = u->step == UPGRADE_APPEND && u->replays;
 }
 
 /* X5: a confirmation is about the place where the machine is halted when it comes, however often it is repeated. */
@@ -312,5 +341,4 @@ static void upgrade_status(const struct node *node, struct node_status *ret)
     ret->may_upgrade = !upgrade_configured_is_active(node) && upgrade_member_without_file(node) == NULL;
 }
 
-const struct node_part node_upgrade_part = {
-    .state = NODE_STATE(upgrade), .turn = upgrade_turn, .status = upgrade_status};
+const struct node_part node_upgrade_part = {.state = NODE_STATE(upgrade), .status = upgrade_status};

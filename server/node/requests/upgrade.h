@@ -6,9 +6,17 @@
 #include "server/node/core.h"
 
 void node_upgrade_request(struct node *node, struct node_machine_request request, struct node_machine_result *ret);
-/* U6: whether new commands must wait until both versions have answered the whole log. */
-bool node_upgrade_holds_commands(const struct node *node);
 /* U6: whether an upgrade is on its way to a machine change. No other machine change may come first. */
 bool node_upgrade_has_priority(const struct node *node);
+
+/* Make the next configuration: the same members, and a new machine change. */
+int node_machine_change_begin(struct node *node, enum machine_change_kind kind, struct log_point at,
+                              struct configuration *ret);
+/* Append a machine-change entry, as the leader.
+ * at    index 0 = the machine change counts from its own entry on
+ * from  the first command of the version; ignored if at.index is 0
+ * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */
+int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version,
+                               struct log_point at, log_position from);
 
 #endif

@@ -147,7 +147,7 @@ const struct node_host *node_host_of(const struct node *node)
     return &host;
 }
 
-struct node_durations *node_durations_of(const struct node *node)
+struct node_durations *node_durations_of(struct node *node)
 {
     static struct node_durations durations;
     (void)node;

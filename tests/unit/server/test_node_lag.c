@@ -173,7 +173,7 @@ START_TEST(leader_stays_while_its_own_upgrade_holds_commands_back)
     struct node_machine_request request = upgrade_ask(CLUSTER_V1);
     propose_to(CLUSTER_FAULTY); /* the dry run has passed before it meets this command */
     ck_assert_int_eq(operate(leader, request), LOCKSTEP_ETIMEDOUT);
-    ck_assert(node_upgrade_holds_commands(cluster_node(cluster, leader)));
+    ck_assert(cluster_node(cluster, leader)->holds_commands);
     ck_assert_uint_eq(term(), before);
 }
 END_TEST

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watchdog.h - keeps leadership away from a node whose machine lags (X10). Thread: loop. */
-#ifndef LOCKSTEP_SERVER_NODE_WATCHDOG_H
-#define LOCKSTEP_SERVER_NODE_WATCHDOG_H
+/* lag.h - measures how long entries wait for the machine (O7), and compares that with other members (X10). Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_APPLY_LAG_H
+#define LOCKSTEP_SERVER_NODE_APPLY_LAG_H
 
 #include "server/node/core.h"
 
@@ -11,7 +11,5 @@ uint64_t node_lag_as_leader_ns(const struct node *node);
 bool node_lag_is_worse(const struct node *node, uint64_t lag_ns, uint64_t other_ns);
 /* Whether the lag of this member, which may be this node, is worse than the lag of a voter. */
 bool node_member_lags(const struct node *node, raft_member id);
-/* Whether this node declines to lead because of its machine (M5, X4, X10). */
-bool node_declines_leadership(const struct node *node);
 
 #endif

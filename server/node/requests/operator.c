@@ -1,19 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* requests.c - the operator's requests about the machine. Thread: loop.
+/* operator.c - the operator's requests about the machine. Thread: loop.
  * The caller repeats a request until it is done, so a skip and a raise need no state: each call looks at the log. */
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
 
-#include "server/node/membership/change.h"
-#include "server/node/replication/configurations.h"
 #include "server/node/apply/machine_changes.h"
-#include "server/node/apply/machine.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/apply/replica.h"
 #include "server/node/apply/reports.h"
-#include "server/node/requests/upgrade.h"
 #include "server/node/apply/versions.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/skip_promises.h"
+#include "server/node/requests/upgrade.h"
 
 /* End a request. Error 0 = done. */
 __attribute__((format(printf, 3, 4))) static void request_end(struct node_machine_result *ret, int error,
@@ -73,7 +72,7 @@ static void request_skip(struct node *node, const struct node_machine_request *r
 }
 
 /* U10: every member must read the new level. */
-static void request_finalize_upgrade(struct node *node, struct node_machine_result *ret)
+static void request_finalize_upgrade(struct node *node, bool members_change, struct node_machine_result *ret)
 {
     const struct configuration *c = &node_configuration(node)->configuration;
     const uint32_t level = node->options.format_level_max;
@@ -81,7 +80,7 @@ static void request_finalize_upgrade(struct node *node, struct node_machine_resu
     if (node_configuration_committed(node)->configuration.format_level >= level)
         request_end(ret, 0, "the cluster writes format level %u", level);
     if (ret->done || !request_may_change_machine(node, ret) || c->format_level >= level) return;
-    if (node_change_runs(node)) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
+    if (members_change) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
     for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
         const struct report *report = node_report_of(node, c->members[i].id);
         const char *name = c->members[i].name;
@@ -98,8 +97,8 @@ static void request_finalize_upgrade(struct node *node, struct node_machine_resu
     (void)node_propose_configuration(node, &next);
 }
 
-void node_machine_request(struct node *node, const struct node_machine_request *request,
-                          struct node_machine_result *ret)
+void requests_machine_request(struct node *node, const struct node_machine_request *request, bool members_change,
+                              struct node_machine_result *ret)
 {
     lk_assert(!node->in_turn);
     *ret = (struct node_machine_result){.error = 0};
@@ -107,7 +106,7 @@ void node_machine_request(struct node *node, const struct node_machine_request *
     if (!node_is_operational(node) || node->stopping)
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)
-        request_finalize_upgrade(node, ret);
+        request_finalize_upgrade(node, members_change, ret);
     else if (request->action == NODE_MACHINE_STORE)
         node_version_store_request(node, request, ret);
     else if (request->action == NODE_MACHINE_SKIP)
@@ -120,22 +119,4 @@ void node_machine_request(struct node *node, const struct node_machine_request *
         ret->error = LOCKSTEP_ENOTFOUND;
     else
         node_dry_run_request(node, request, ret);
-}
-
-int node_machine_overview(const struct node *node, struct node_machine_overview *ret)
-{
-    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
-    *ret = (struct node_machine_overview){
-        .format_level = node_format_level(node), .record = *node_record(node), .stored = *node_versions_stored(node)};
-    ret->commands_skipped = node_machine_skipped(node);
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        const struct report *report =
-            node_report_of(node, peer == node->options.self ? node->identity.member_id : node_peer_at(node, peer)->id);
-        if (report == NULL) continue;
-        ret->members[peer].is_heard = true;
-        ret->members[peer].has_active = (report->flags & REPORT_HAS_ACTIVE) != 0;
-        ret->members[peer].format_level = report->format_level;
-        ret->members[peer].configured = report->configured;
-    }
-    return 0;
 }

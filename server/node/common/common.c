@@ -1,0 +1,62 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* common.c - the helpers that all layers use: log lines, failures, warnings and memory. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/core.h"
+
+void node_log(struct node *node, enum node_log_level level, const char *format, ...)
+{
+    char text[1024];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(text, sizeof text, format, args);
+    va_end(args);
+    node->env.log(node->env.context, level, "node", text);
+}
+
+void node_fail(struct node *node, int error, const char *format, ...)
+{
+    if (node->failed != 0) return; /* only the first error is reported */
+    va_list args;
+    va_start(args, format);
+    vsnprintf(node->failed_why, sizeof node->failed_why, format, args);
+    va_end(args);
+    node->failed = error;
+}
+
+bool node_drop_machine_words(char *text, size_t capacity)
+{
+    char *words = strstr(text, NODE_MACHINE_SAYS);
+    if (words == NULL) return false;
+    *words = 0;
+    text_append(text, capacity, " (the log lines have the details)");
+    return true;
+}
+
+void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line)
+{
+    if (ret->warning_count == NODE_WARNINGS_MAX) return;
+    ret->warned[ret->warning_count] = (struct node_warned){.code = code, .peer = peer};
+    snprintf(ret->warnings[ret->warning_count], NODE_WARNING_BYTES, "%s", line);
+    (void)node_drop_machine_words(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES);
+}
+
+void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)
+{
+    char line[NODE_WARNING_BYTES];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(line, sizeof line, format, args);
+    va_end(args);
+    node_warn_about(ret, NODE_WARNING_OWN, code, line);
+}
+
+void *node_alloc(struct node *node, size_t bytes)
+{
+    lk_assert(node->allocation_count < NODE_ALLOCATIONS_MAX);
+    return node->allocations[node->allocation_count++] = calloc(1, bytes);
+}

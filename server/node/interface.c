@@ -1,0 +1,139 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* interface.c - the functions of the public headers that pass a call on to a layer, or read a layer's state. The layers
+ * do not know struct node, so they cannot define these functions themselves. Thread: loop. */
+#include "server/node/apply/machine_changes.h"
+#include "server/node/apply/replica.h"
+#include "server/node/apply/versions.h"
+#include "server/node/health/health.h"
+#include "server/node/membership/change.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/disk.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/forwards.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/reads.h"
+
+int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    int rc = node_propose_from(node, command, NODE_ORIGIN_HERE, tag);
+    /* A stream repeats a refused command after every turn. A full disk may last for hours, so the loop must sleep. */
+    if (rc != LOCKSTEP_EFULL || node_disk_trouble(node) == NULL) node_wake(node, NODE_LOOP);
+    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
+    if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
+    return node_forward_command(node, command, tag);
+}
+
+int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    node_wake(node, NODE_LOOP);
+    int rc = node_query_from(node, query, NODE_ORIGIN_HERE, tag);
+    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
+    return node_forward_query(node, query, tag);
+}
+
+bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    node_wake(node, NODE_LOOP);
+    if (place >= node->options.queries_max) return node_forward_cancel(node, place - node->options.queries_max);
+    return node_reads_cancel(node, place, NODE_ORIGIN_HERE, tag);
+}
+
+bool node_hands_over(const struct node *node)
+{
+    return node_is_operational(node) && !node->stopping && raft_is_transferring(node->raft);
+}
+
+void node_host_set(struct node *node, const struct node_host *host)
+{
+    node->host = *host;
+}
+
+const struct node_host *node_host_of(const struct node *node)
+{
+    return &node->host;
+}
+
+struct node_durations *node_durations_of(struct node *node)
+{
+    return &node->durations;
+}
+
+enum node_machine_kind node_machine_kind_of(const struct node *node)
+{
+    return node->machine->kind;
+}
+
+uint64_t node_machine_resident_bytes(const struct node *node)
+{
+    const struct child *child = node_machine_child(node);
+    return child != NULL && child->process != NULL ? child->process->resident_bytes(child->process) : 0;
+}
+
+uint64_t node_machine_allocated_bytes(const struct node *node)
+{
+    const struct child *child = node_machine_child(node);
+    return child != NULL && child->process != NULL ? child->process->allocated_bytes(child->process) : 0;
+}
+
+size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])
+{
+    const struct child *child = node_machine_child(node);
+    return child_runs(child) ? metrics_read(child->channel.metrics, ret) : 0;
+}
+
+void node_machine_request(struct node *node, const struct node_machine_request *request,
+                          struct node_machine_result *ret)
+{
+    requests_machine_request(node, request, node_change_runs(node), ret);
+}
+
+int node_machine_overview(const struct node *node, struct node_machine_overview *ret)
+{
+    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
+    *ret = (struct node_machine_overview){
+        .format_level = node_format_level(node), .record = *node_record(node), .stored = *node_versions_stored(node)};
+    ret->commands_skipped = node_machine_skipped(node);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct report *report =
+            node_report_of(node, peer == node->options.self ? node->identity.member_id : node_peer_at(node, peer)->id);
+        if (report == NULL) continue;
+        ret->members[peer].is_heard = true;
+        ret->members[peer].has_active = (report->flags & REPORT_HAS_ACTIVE) != 0;
+        ret->members[peer].format_level = report->format_level;
+        ret->members[peer].configured = report->configured;
+    }
+    return 0;
+}
+
+void node_finish(struct node *node)
+{
+    if (node != NULL && node_is_operational(node) && !storage_installing(node->storage))
+        storage_finish(node->storage, node_clock_ns(node));
+}
+
+uint32_t node_retry_after_ms(const struct node *node)
+{
+    (void)node;
+    return 20; /* the time of a few flushes, after which there is usually space again */
+}
+
+int node_failed(const struct node *node, const char **why)
+{
+    if (node->failed != 0 && why != NULL) *why = node->failed_why;
+    return node->failed;
+}
+
+const struct node_options *node_options_of(const struct node *node)
+{
+    return &node->options;
+}
+
+const struct overview *node_overview(struct node *node)
+{
+    struct node_status status;
+    node_status_read(node, &status);
+    return node_overview_read(node, &status);
+}

@@ -1,0 +1,104 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* receive.c - takes the messages of peers from the transport, checks that the sender may send them, and hands each to its
+ * layer. Thread: loop. */
+#include "server/node/apply/install.h"
+#include "server/node/apply/versions.h"
+#include "server/node/health/health.h"
+#include "server/node/membership/bootstrap.h"
+#include "server/node/membership/repair.h"
+#include "server/node/replication/leadership.h"
+#include "server/node/replication/messages.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/forwards.h"
+#include "server/node/requests/skip_promises.h"
+
+enum { NODE_MESSAGES_A_TURN_MAX = 256 };
+
+static int receive_chunk(void *listener, const struct fetch_chunk *chunk)
+{
+    struct node *node = listener;
+    if (chunk->head.request.kind == FETCH_ENTRY) return node_repair_entry(node, chunk);
+    if (chunk->head.request.kind == FETCH_FILE) return node_version_chunk(node, chunk);
+    return node_is_operational(node) ? node_install_chunk(node, chunk) : node_repair_chunk(node, chunk);
+}
+
+static void receive_from_peer(struct node *node, const struct transport_message *message)
+{
+    switch (message->type) {
+    case MESSAGE_RAFT:
+        if (node_raft_message(node, message)) node_install_announced(node, &message->raft);
+        break;
+    case MESSAGE_BOOTSTRAP: node_bootstrap_message(node, message); break;
+    case MESSAGE_FORWARD: node_forward_request_message(node, message); break;
+    case MESSAGE_FORWARD_REPLY: node_forward_reply_message(node, message); break;
+    case MESSAGE_FETCH: node_fetch_request_message(node, message); break;
+    case MESSAGE_FETCH_REPLY: node_fetch_reply_message(node, message, receive_chunk); break;
+    case MESSAGE_REPORT: node_report_message(node, message); break;
+    default: lk_assert(!"a known type of message has no case");
+    }
+}
+
+/* A peer's connection has ended. If the peer was the leader, the core soon asks the other members about an election.
+ * Raft repeats any other message that was lost. */
+static void receive_hangup(struct node *node, const struct transport_message *message)
+{
+    if (message->member_id == node->leader) node_leader_hangup(node);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_HANGUP, .as.hangup.from = message->member_id});
+    node_forwards_hangup(node, message->peer);
+}
+
+/* Who may send each message that the transport delivers. The transport itself handles the two handshakes. */
+static const struct message_rule {
+    bool is_known;         /* receive_from_peer() has a case for the type */
+    bool while_starting;   /* also handled by a node that is not operational; other messages are dropped then */
+    bool from_stranger;    /* I1: the sender need not have proven that it belongs to the cluster */
+    bool from_provisional; /* I4: needed to follow a leader that the log does not know; other messages need a member */
+} rules[] = {
+    [MESSAGE_RAFT] = {.is_known = true, .from_provisional = true},
+    [MESSAGE_BOOTSTRAP] = {.is_known = true, .while_starting = true, .from_stranger = true},
+    [MESSAGE_FORWARD] = {.is_known = true},
+    [MESSAGE_FORWARD_REPLY] = {.is_known = true, .from_provisional = true},
+    [MESSAGE_FETCH] = {.is_known = true},
+    [MESSAGE_FETCH_REPLY] = {.is_known = true, .while_starting = true, .from_provisional = true},
+    [MESSAGE_REPORT] = {.is_known = true, .while_starting = true},
+};
+static_assert(sizeof rules / sizeof rules[0] == MESSAGE_TYPES, "every type of message needs a row");
+
+static void receive_dispatch(struct node *node, const struct transport_message *message)
+{
+    if (message->type == MESSAGE_HANGUP) {
+        if (node_is_operational(node)) receive_hangup(node, message);
+        return;
+    }
+    node_member_heard(node, message->peer);
+    const struct message_rule *rule = &rules[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
+    bool may_speak = rule->from_stranger || node_peer_is_proven(node, message->peer);
+    const struct node_peer *peer = node_peer_at(node, message->peer);
+    bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
+    if (!rule->is_known || !may_speak) {
+        node->counters.frames_refused++;
+    } else if (is_member || rule->from_stranger ||
+               (rule->from_provisional && node_peer_may_lead(node, message->peer))) {
+        if (rule->while_starting || node_is_operational(node)) receive_from_peer(node, message);
+    } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {
+        node_peer_request_refused(node, message->peer); /* a newer member sends the other types in good faith */
+    }
+}
+
+void node_messages_receive(struct node *node)
+{
+    struct transport_message message;
+    const struct transport_ops *ops = node->transport->ops;
+    for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
+        /* A step may need a persist. Without space for one, messages wait in the transport. */
+        if (node_is_operational(node) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ) return;
+        if (!ops->next(node->transport, &message)) return;
+        /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
+         * turn began. */
+        node->now_ns = node_clock_ns(node);
+        receive_dispatch(node, &message);
+        ops->consume(node->transport);
+        if (node->failed != 0) return;
+    }
+    node_wake(node, NODE_LOOP); /* more messages are waiting for the next turn */
+}
