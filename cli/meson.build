@@ -1,17 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-embedded_build_files = custom_target(input: machine_headers + sandbox_files, output: 'embedded_build_files.c',
-  command: [find_program('embed.sh'), 'embedded_build_files', '@INPUT@'], capture: true)
 subdir('kit')
 
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library('cli',
-  'cert.c', 'follow.c', 'explain.c', 'watch.c',
-  'ask.c', 'entity_client.c', 'entity_text.c', 'jobs.c', 'dead_letters.c', 'list.c', 'state.c', 'work.c', 'work_program.c',
-  'admin.c', 'arguments.c', 'backup.c', 'backup_client.c', 'backup_continuous.c', 'backup_replay.c', 'bench.c', 'bench_load.c', 'local_cluster.c', 'demo.c', 'demo_load.c', 'help.c', 'local.c',
-  'log.c', 'machine.c', 'machine_show.c', 'member.c', 'offline.c', 'output.c', 'propose.c', 'query.c', 'recover.c', 'recover_online.c', 'serve.c', 'snapshot.c', 'status.c', 'status_application.c', 'tail.c', 'top.c', 'screen.c',
-  'machine_build.c', embedded_build_files,
-  'complete.c', 'config.c', 'manual.c', 'prose.c', 'support.c',
+  'common/admin.c', 'common/arguments.c', 'common/entity_text.c', 'common/explain.c', 'common/output.c', 'common/prose.c',
+  'local/bench.c', 'local/bench_load.c', 'local/demo.c', 'local/demo_load.c', 'local/local.c', 'local/local_cluster.c',
   kit_sources,
+  'client/follow.c', 'client/propose.c', 'client/query.c', 'client/tail.c', 'client/watch.c',
+  'entities/ask.c', 'entities/dead_letters.c', 'entities/entity_client.c', 'entities/jobs.c', 'entities/list.c',
+  'entities/state.c', 'entities/work.c', 'entities/work_program.c',
+  'cluster/machine.c', 'cluster/machine_show.c', 'cluster/member.c', 'cluster/screen.c', 'cluster/status.c',
+  'cluster/status_application.c', 'cluster/support.c', 'cluster/top.c',
+  'node/cert.c', 'node/config.c', 'node/serve.c',
+  'data/backup.c', 'data/backup_client.c', 'data/backup_continuous.c', 'data/backup_replay.c', 'data/log.c', 'data/offline.c',
+  'data/recover.c', 'data/recover_online.c', 'data/snapshot.c',
+  'help/complete.c', 'help/help.c', 'help/manual.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client], include_directories: inc)
 cli_sources = files('main.c')

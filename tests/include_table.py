@@ -27,6 +27,7 @@ NODE_LAYERS = ["common", "replication", "apply", "requests", "membership", "heal
 
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
 FOR_ALL = ["lockstep/errors.h"]
+BELOW_CLI = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "client/"]
 FOLDERS = {
     "include/lockstep": [],
     "base": ["lockstep/"],
@@ -43,7 +44,12 @@ FOLDERS = {
                      "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h"],
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "client": ["lockstep/", "base/", "proto/"],
-    "cli": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "client/"],
+    "cli/common": BELOW_CLI,
+    "cli/local": BELOW_CLI + ["cli/common/", "cli/cluster/status.h"],
+    "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
+    **{f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/"] for subject in ("cluster", "data")},
+    **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "entities", "node", "help")},
+    "cli": BELOW_CLI,
     "examples": ["lockstep/"],
     "tests": [""],
 }
@@ -307,6 +313,7 @@ def self_test():
         ("client/a.c", '#include "server/node/node.h"', "client/ may not include"),
         ("client/a.c", "#include <uv.h>", "<uv.h> lives in"),
         ("cli/a.c", "#include <uv.h>", "<uv.h> lives in"),
+        ("cli/common/a.c", '#include "cli/kit/check.h"', "cli/common/ may not include"),
         ("server/a.c", "#include <nghttp2/nghttp2.h>", "lives in proto/"),
         ("server/a.c", "#include <lmdb.h>", "lives in storage/"),
         ("server/a.c", '#include "client/client.h"', "server/ may not include"),

@@ -10,7 +10,7 @@
 #include <limits.h>
 #include <sys/types.h>
 
-#include "cli/cli.h"
+#include "cli/common/cli.h"
 #include "cli/kit/parcel.h"
 #include "lockstep/entity.h"
 #include "statemachine/plugin.h"

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 templates = '../../examples/templates'
 kit_sources = [
-  files('check.c', 'graph.c', 'guest.c', 'guest_process.c', 'limits.c', 'new.c', 'parcel.c', 'player.c', 'probes.c', 'run.c',
+  files('build.c', 'check.c', 'graph.c', 'guest.c', 'guest_process.c', 'limits.c', 'new.c', 'parcel.c', 'player.c', 'probes.c', 'run.c',
     'script.c', 'shrink.c', 'simulate.c', 'test.c'),
   custom_target(input: [templates / 'entities.c', templates / 'plain.c', templates / 'plain.txt'], output: 'embedded_templates.c',
-    command: [find_program('../embed.sh'), 'embedded_templates', '@INPUT@'], capture: true),
+    command: [find_program('embed.sh'), 'embedded_templates', '@INPUT@'], capture: true),
+  custom_target(input: machine_headers + sandbox_files, output: 'embedded_build_files.c',
+    command: [find_program('embed.sh'), 'embedded_build_files', '@INPUT@'], capture: true),
 ]

@@ -4,8 +4,8 @@
 #include <errno.h>
 #include <unistd.h>
 
-#include "cli/cli.h"
-#include "cli/embedded.h"
+#include "cli/common/cli.h"
+#include "cli/kit/embedded.h"
 #include "cli/kit/parcel.h"
 
 enum { FLAG_PLAIN };

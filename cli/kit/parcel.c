@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "cli/cli.h"
+#include "cli/common/cli.h"
 
 enum { KIT_BUFFER_BYTES_MAX = 1 << 30 };
 

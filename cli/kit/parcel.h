@@ -4,7 +4,7 @@
 #define LOCKSTEP_CLI_KIT_PARCEL_H
 
 #include "base/buffer.h"
-#include "cli/entity_text.h"
+#include "cli/common/entity_text.h"
 
 #define NO_BYTES         ((struct word){"", 0})
 #define BYTES_OF(object) ((struct word){(const char *)&(object), sizeof(object)})

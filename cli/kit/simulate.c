@@ -10,7 +10,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "cli/local_cluster.h"
+#include "cli/local/local_cluster.h"
 
 enum { ARGUMENT_BYTES = PATH_MAX + 64, NOT_EXECUTED = 127 };
 

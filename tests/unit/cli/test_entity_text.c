@@ -2,7 +2,7 @@
 /* test_entity_text.c - the translation between the entities' text and the form for people. */
 #include <stdlib.h>
 
-#include "cli/entity_text.h"
+#include "cli/common/entity_text.h"
 #include "tests/support/unit.h"
 
 static char why[WHY_BYTES];

@@ -1,0 +1,201 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* tail.c - `lockstep tail`: prints the commands of the log, a line each. They come from the memory of a node on this host, or
+ * with their results by the RPC Watch. */
+#include <errno.h>
+#include <inttypes.h>
+#include <netdb.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "cli/client/follow.h"
+#include "cli/common/output.h"
+#include "transport/tcp.h"
+
+enum { RESULTS = FOLLOW_FLAGS };
+static const struct cli_flag flags[] = {
+    [FOLLOW_FROM] = {"from", "POSITION",
+                     "begin with this command of the log, from 1; default: what is committed from now on"},
+    [FOLLOW_CLUSTER_ID] = {"cluster-id", "ID",
+                           "the cluster_id that -o json showed beside that position; needed with one above 1"},
+    [FOLLOW_COUNT] = {"count", "N", "end after so many commands"},
+    [RESULTS] = {"results", NULL, "show what became of each command; always so for a node on another host"},
+    {NULL, NULL, NULL},
+};
+
+static const char *tail_effect_name(enum lockstep_effect effect)
+{
+    static const char *const names[] = {"unknown", "applied", "repeated", "skipped", "dropped"};
+    return names[(size_t)effect < sizeof names / sizeof names[0] ? effect : 0];
+}
+
+/* result  NULL = not known */
+static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_record *record,
+                           const struct lockstep_watched_command *result)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_number(&json, "position", record->position);
+    json_id(&json, "cluster_id", cluster_id);
+    json_number(&json, "index", record->index);
+    json_number(&json, "term", record->term);
+    json_number(&json, "time_ns", record->time_ns);
+    json_text(&json, "kind", show_command_kind(record->kind));
+    json_id(&json, "session", record->session);
+    json_number(&json, "seq", record->seq);
+    json_number(&json, "entity", record->entity);
+    if (record->client[0] != 0) json_text(&json, "client", record->client);
+    json_bytes(&json, "payload", record->payload, record->payload_bytes);
+    if (result != NULL) {
+        json_text(&json, "effect", tail_effect_name(result->effect));
+        json_signed(&json, "code", result->code);
+        if (result->reply != NULL) json_bytes(&json, "reply", result->reply, result->reply_bytes);
+    }
+    json_end(&json);
+}
+
+static void tail_show_result(const struct lockstep_watched_command *result)
+{
+    if (result->code != 0)
+        printf("  -> refused with code %" PRId32, result->code);
+    else
+        printf("  -> %s", tail_effect_name(result->effect));
+    if (result->reply_bytes == 0 || result->record.kind == LOCKSTEP_COMMAND_SESSION_OPEN) return;
+    fputs(": ", stdout);
+    follow_print_bytes(result->reply, result->reply_bytes);
+}
+
+static void tail_show_text(const struct lockstep_tail_record *record, const struct lockstep_watched_command *result)
+{
+    printf("%12" PRIu64 "  %s index=%" PRIu64, record->position, show_command_kind(record->kind), record->index);
+    if (record->client[0] != 0) printf(" client=%s", record->client);
+    if (record->session != 0) printf(" session=%016" PRIx64, record->session);
+    if (record->seq != 0) printf(" seq=%" PRIu64, record->seq);
+    if (record->entity != 0) printf(" entity=%" PRIu64, record->entity);
+    printf(" bytes=%" PRIu32, record->payload_bytes);
+    if (record->payload_bytes > 0) fputs("  ", stdout);
+    follow_print_bytes(record->payload, record->payload_bytes);
+    if (result != NULL) tail_show_result(result);
+    putchar('\n');
+}
+
+static void tail_show(struct follow *follow, uint64_t cluster_id, const struct lockstep_tail_record *record,
+                      const struct lockstep_watched_command *result)
+{
+    if (follow->cli->json)
+        tail_show_json(cluster_id, record, result);
+    else
+        tail_show_text(record, result);
+    follow_count(follow);
+}
+
+static int tail_print(struct follow *follow, struct lockstep_tail *tail)
+{
+    struct lockstep_tail_record record;
+    struct lockstep_tail_status status;
+    follow_take_signals(follow);
+    while (follow_goes_on(follow)) {
+        /* Read before the library looks for the node, so that its last error is known when the time is over. */
+        bool is_over = cli_now_ns() >= follow->end_ns;
+        int rc = lockstep_tail_next(tail, &record, 0);
+        lockstep_tail_status(tail, &status);
+        if (rc == 0) {
+            tail_show(follow, status.cluster_id, &record, NULL);
+        } else if (rc != LOCKSTEP_EUNAVAILABLE) {
+            const char *advice = rc == LOCKSTEP_EUNREACHABLE && status.member_id != 0
+                                     ? "or add --results, which needs only the client port"
+                                     : "";
+            return cli_fail(follow->cli, cli_error_exit(rc), "tail", advice, "%s", lockstep_tail_text(tail));
+        } else if (!is_over) {
+            int fd = lockstep_tail_fd(tail), timeout_ms = lockstep_tail_timeout_ms(tail);
+            follow_wait(follow, lockstep_tail_text(tail), fd, timeout_ms);
+        }
+        if (is_over && follow->left > 0) return follow_timeout(follow);
+    }
+    return EXIT_OK;
+}
+
+static int tail_by_memory(struct follow *follow)
+{
+    const struct cli *cli = follow->cli;
+    char why[1024];
+    struct lockstep_tail *tail;
+    const struct lockstep_tail_options options = {.size = sizeof options,
+                                                  .endpoint = cli->to,
+                                                  .deadline_ms = cli->timeout_ms,
+                                                  .from_position = follow->start.position,
+                                                  .cluster_id = follow->start.cluster_id};
+    int rc = lockstep_tail_open(&options, &tail, why, sizeof why);
+    if (rc != 0) return cli_fail_open(cli, rc, why);
+    rc = tail_print(follow, tail);
+    lockstep_tail_close(tail);
+    return rc;
+}
+
+static void tail_command_came(void *follow, const struct lockstep_event *event)
+{
+    if (follow_goes_on(follow)) tail_show(follow, event->at.cluster_id, &event->command->record, event->command);
+}
+
+static int tail_by_watch(struct follow *follow)
+{
+    struct lockstep_client *client;
+    int rc = cli_connect(follow->cli, &client);
+    if (rc != EXIT_OK) return rc;
+    follow_watch(follow, client, (struct lockstep_watch_options){.commands = true, .event = tail_command_came});
+    lockstep_client_close(client);
+    return follow_watch_exit(follow);
+}
+
+/* Whether the first endpoint is on another host. A socket can be bound only to an address of this host. */
+static bool tail_is_remote(const char *endpoints)
+{
+    char first[LOCKSTEP_ENDPOINT_BYTES_MAX], host[256], port[8];
+    struct addrinfo *found;
+    if (endpoints == NULL) return false;
+    snprintf(first, sizeof first, "%.*s", (int)strcspn(endpoints, ", "), endpoints);
+    if (!tcp_address_split(first, host, port) || getaddrinfo(host, NULL, NULL, &found) != 0) return false;
+    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    bool is_remote = fd >= 0 && bind(fd, found->ai_addr, found->ai_addrlen) != 0 && errno == EADDRNOTAVAIL;
+    if (fd >= 0) close(fd);
+    freeaddrinfo(found);
+    return is_remote;
+}
+
+static int tail_run(struct cli *cli)
+{
+    struct follow follow;
+    int rc = follow_begin(cli, "commands", &follow);
+    if (rc != EXIT_OK) return rc;
+    if (follow.start.number != 0)
+        return cli_fail(cli, EXIT_USAGE, "--from", "write the position alone",
+                        "only events have a number after their position");
+    bool needs_watch =
+        cli->values[RESULTS] != NULL || tail_is_remote(cli->to != NULL ? cli->to : getenv("LOCKSTEP_ENDPOINTS"));
+    return needs_watch ? tail_by_watch(&follow) : tail_by_memory(&follow);
+}
+
+const struct command command_tail = {
+    .name = "tail",
+    .words = "",
+    .text = "print the commands as they are committed",
+    .details =
+        "Reads the memory of one node of this host and user, and the node's log for what is older; all that the\n"
+        "node does for it is to wake it. Each committed command comes once, in order, also when the node is started "
+        "again.\n"
+        "  lockstep tail --to 127.0.0.1:7402 --from 1 --count 10\n"
+        "From another host, or with --results, the commands come over the client port, each with its result: applied,\n"
+        "refused, repeated, skipped or dropped. Then only the newest commands are available (limits.events), and\n"
+        "another member takes over if the node fails.\n"
+        "To go on later, keep the position and the cluster_id that -o json shows: a cluster that was restored or\n"
+        "recovered has another id, and other commands at the old positions.\n"
+        "  lockstep tail --from 4711 --cluster-id 8ad31085d77dff74\n"
+        "--to names one node. Exit: 0 after --count, --timeout, SIGINT or SIGTERM, or when nobody reads any more;\n"
+        "3 fewer than --count came within --timeout; 4 the node is not there or shares no memory; 5 the position is\n"
+        "compacted away, or belongs to another cluster_id: the message says where to begin.\n",
+    .talks = true,
+    .timeout = "no limit",
+    .flags = flags,
+    .run = tail_run,
+};

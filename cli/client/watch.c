@@ -1,0 +1,257 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* watch.c - `lockstep watch`: prints the machine's events, a line each, or waits for an entity to reach a phase. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+
+#include "cli/common/entity_text.h"
+#include "cli/client/follow.h"
+#include "lockstep/machine.h"
+
+enum { EXACT = FOLLOW_FLAGS, UNTIL };
+static const struct cli_flag flags[] = {
+    [FOLLOW_FROM] = {"from", "POSITION",
+                     "begin with this command (17), or with this event of it (17.2); default: from now on"},
+    [FOLLOW_CLUSTER_ID] = {"cluster-id", "ID",
+                           "the cluster_id that -o json showed beside that position; needed with one above 1"},
+    [FOLLOW_COUNT] = {"count", "N", "end after so many events"},
+    [EXACT] = {"exact", NULL, "PREFIX is a whole name: order/42, but not order/420"},
+    [UNTIL] = {"until", "PHASE,...", "PREFIX is an entity: show it, and end when it is in one of these phases"},
+    {NULL, NULL, NULL},
+};
+
+struct watching {
+    struct follow follow; /* must be first: the callback gets a pointer to this member */
+    struct lockstep_client *client;
+    const char *name, *until;
+    bool exact;
+    bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
+};
+
+/* Split the first item off a list. */
+static struct word watching_split(struct word *list, char separator)
+{
+    const char *end = memchr(list->text, separator, list->bytes);
+    const struct word item = {list->text, end != NULL ? (size_t)(end - list->text) : list->bytes};
+    size_t used = item.bytes + (end != NULL);
+    *list = (struct word){list->text + used, list->bytes - used};
+    return item;
+}
+
+static bool watching_list_has(struct word list, char separator, struct word wanted)
+{
+    while (list.bytes > 0) {
+        const struct word item = watching_split(&list, separator);
+        if (item.bytes == wanted.bytes && memcmp(item.text, wanted.text, item.bytes) == 0) return true;
+    }
+    return false;
+}
+
+/* --- lines --- */
+
+static void watching_print_entity(const struct entity_line *entity)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    entity_line_print(stdout, entity, (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec);
+}
+
+static void watching_show_text(const struct lockstep_event *event, const struct entity_line *entity)
+{
+    struct dead_letter_line dead_letter;
+    printf("%10" PRIu64 ".%" PRIu32 "  ", event->at.position, event->at.number);
+    if (entity != NULL) {
+        watching_print_entity(entity);
+    } else if (word_is((struct word){(const char *)event->name, event->name_bytes}, ".dead-letter") &&
+               dead_letter_line_read((struct word){(const char *)event->data, event->data_bytes}, &dead_letter)) {
+        dead_letter_line_print(stdout, &dead_letter);
+    } else {
+        follow_print_bytes(event->name, event->name_bytes);
+        if (event->data_bytes > 0) fputs("  ", stdout);
+        follow_print_bytes(event->data, event->data_bytes);
+    }
+    putchar('\n');
+}
+
+static void watching_show_json(const struct lockstep_event *event, const struct entity_line *entity)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    if (event != NULL) {
+        json_number(&json, "position", event->at.position);
+        json_number(&json, "number", event->at.number);
+        json_id(&json, "cluster_id", event->at.cluster_id);
+        json_bytes(&json, "name", event->name, event->name_bytes);
+        json_bytes(&json, "data", event->data, event->data_bytes);
+    }
+    if (entity != NULL) entity_line_json(&json, entity);
+    json_end(&json);
+}
+
+/* event   NULL = the entity comes from a query
+ * entity  NULL = the event is not about an entity */
+static void watching_show(struct watching *w, const struct lockstep_event *event, const struct entity_line *entity)
+{
+    if (w->follow.cli->json) {
+        watching_show_json(event, entity);
+    } else if (event != NULL) {
+        watching_show_text(event, entity);
+    } else {
+        printf("%12s  ", "now");
+        watching_print_entity(entity);
+        putchar('\n');
+    }
+    follow_count(&w->follow);
+    if (w->until == NULL || entity == NULL) return;
+    w->was_seen = true;
+    w->reached = watching_list_has(word_of(w->until), ',', entity->phase);
+    w->has_ended = word_is(entity->condition, "ended");
+    if (w->reached || w->has_ended) w->follow.left = 0;
+}
+
+static void watching_event_came(void *context, const struct lockstep_event *event)
+{
+    struct watching *w = context;
+    const struct word name = {(const char *)event->name, event->name_bytes},
+                      data = {(const char *)event->data, event->data_bytes};
+    struct entity_line entity;
+    if (!follow_goes_on(&w->follow)) return;
+    watching_show(w, event, entity_line_read_event(name, data, &entity) ? &entity : NULL);
+}
+
+static void watching_follow(struct watching *w)
+{
+    follow_watch(
+        &w->follow, w->client,
+        (struct lockstep_watch_options){
+            .prefix = w->name, .prefix_bytes = strlen(w->name), .exact = w->exact, .event = watching_event_came});
+}
+
+/* --- until --- */
+
+/* The reply is valid until the next call on the client. Returns an exit code. */
+static int watching_query(struct watching *w, const char *text, const char *advice, struct word *ret_reply)
+{
+    struct lockstep_result result;
+    int rc =
+        lockstep_query_wait(w->client, &(struct lockstep_query){.query = text, .query_bytes = strlen(text)}, &result);
+    *ret_reply = result.reply_bytes > 0 ? (struct word){(const char *)result.reply, result.reply_bytes} : word_of("");
+    if (rc != 0) return cli_fail_result(w->follow.cli, "watch", &result);
+    if (result.code != 0)
+        return cli_fail(w->follow.cli, EXIT_REFUSED, "--until", advice, "%.*s", WORD_WHOLE(*ret_reply));
+    w->follow.start.cluster_id = result.cluster_id;
+    return EXIT_OK;
+}
+
+/* A mistyped phase would never come. */
+static int watching_check_phases(struct watching *w)
+{
+    const struct word type = {w->name, strcspn(w->name, "/")};
+    struct word types, line;
+    char query[sizeof ".types " + LOCKSTEP_EVENT_NAME_BYTES_MAX];
+    snprintf(query, sizeof query, ".types %.*s", WORD_WHOLE(type));
+    int rc = watching_query(w, query, "only a machine of entities has phases, so use --count here", &types);
+    while (rc == EXIT_OK && entity_text_next_line(&types, &line)) {
+        if (!watching_list_has(watching_split(&line, ' '), ' ', type)) continue;
+        (void)watching_split(&line, ' '); /* the number of entities */
+        struct word wanted = word_of(w->until);
+        do {
+            const struct word phase = watching_split(&wanted, ',');
+            if (!watching_list_has(line, ' ', phase))
+                return cli_fail(w->follow.cli, EXIT_USAGE, "--until", "",
+                                "%.*s has no phase '%.*s'; its phases are %.*s", WORD_SHOWN(type), WORD_SHOWN(phase),
+                                WORD_WHOLE(line));
+        } while (wanted.bytes > 0);
+    }
+    return rc;
+}
+
+/* Show the entity, and let the watch begin right after the state that was read. */
+static int watching_look(struct watching *w)
+{
+    char query[sizeof ".show " + LOCKSTEP_EVENT_NAME_BYTES_MAX];
+    struct word reply, line;
+    struct entity_line entity;
+    uint64_t position = 0;
+    bool exists = false;
+    snprintf(query, sizeof query, ".show %s", w->name);
+    int rc = watching_query(w, query, "", &reply);
+    if (rc != EXIT_OK) return rc;
+    while (entity_text_next_line(&reply, &line) && !entity_text_read_number(line, "position", &position))
+        exists = entity_line_read(line, &entity);
+    if (!exists && w->was_seen)
+        return cli_fail(w->follow.cli, EXIT_REFUSED, "watch", "", "%s has ended, and its last phase is no longer kept",
+                        w->name);
+    if (exists)
+        watching_show(w, NULL, &entity);
+    else
+        fprintf(stderr, "lockstep: watch: %s does not exist yet; waiting\n", w->name);
+    /* The position is that of the machine's last command, which may be gone. But this linearizable query also reflects all
+     * commands before the oldest position that a member has named before. */
+    w->follow.start.position = position < w->follow.failure.position ? w->follow.failure.position : position + 1;
+    return EXIT_OK;
+}
+
+static int watching_until(struct watching *w)
+{
+    const struct cli *cli = w->follow.cli;
+    w->follow.exit_if_blocked = EXIT_NOT_READY; /* a script takes 0 to mean that the phase was reached */
+    int rc = watching_check_phases(w);
+    while (rc == EXIT_OK && (rc = watching_look(w)) == EXIT_OK) {
+        watching_follow(w);
+        if (w->follow.failure.error != LOCKSTEP_EGONE || !follow_goes_on(&w->follow)) break;
+        fprintf(stderr, "lockstep: watch: %s; looking at %s again\n", w->follow.failure_text, w->name);
+    }
+    if (rc != EXIT_OK || w->reached) return rc;
+    if (w->has_ended)
+        return cli_fail(cli, EXIT_REFUSED, "watch", "", "%s has ended without becoming %s", w->name, w->until);
+    if (w->follow.failure.error != 0) return cli_fail_result(cli, "watch", &w->follow.failure);
+    return cli_fail(cli, EXIT_NOT_READY, "watch", "", "%s has not become %s yet", w->name, w->until);
+}
+
+static int watching_run(struct cli *cli)
+{
+    struct watching w = {.name = cli->word_count > 0 ? cli->words[0] : "", .until = cli->values[UNTIL]};
+    w.exact = cli->values[EXACT] != NULL || w.until != NULL;
+    if (strlen(w.name) > LOCKSTEP_EVENT_NAME_BYTES_MAX)
+        return cli_fail(cli, EXIT_USAGE, "watch", "", "the name of an event has at most 1024 bytes");
+    if (w.exact && w.name[0] == 0)
+        return cli_fail(cli, EXIT_USAGE, "watch", "write it like order/42", "--until and --exact need a name");
+    for (int flag = 0; w.until != NULL && flag < FOLLOW_FLAGS; flag++)
+        if (cli->values[flag] != NULL)
+            return cli_fail(cli, EXIT_USAGE, "--until", "leave one of them out", "it does not go with --%s",
+                            flags[flag].name);
+    int rc = follow_begin(cli, "events", &w.follow);
+    if (rc == EXIT_OK) rc = cli_connect(cli, &w.client);
+    if (rc != EXIT_OK) return rc;
+    if (w.until != NULL) {
+        rc = watching_until(&w);
+    } else {
+        watching_follow(&w);
+        rc = follow_watch_exit(&w.follow);
+    }
+    lockstep_client_close(w.client);
+    return rc;
+}
+
+const struct command command_watch = {
+    .name = "watch",
+    .words = "[PREFIX]",
+    .words_max = 1,
+    .text = "print the machine's events, or wait for an entity's phase",
+    .details =
+        "Prints the events whose names begin with PREFIX, in order and each once. If the member fails, the watch goes\n"
+        "on at another member. kv names its events by key, entities by address.\n"
+        "  lockstep watch user/\n"
+        "  lockstep watch order/42 --until paid,cancelled --timeout 15m\n"
+        "A line begins with the position of the command and the number of the event. To go on after event 17.2:\n"
+        "  lockstep watch user/ --from 17.3 --cluster-id 8ad31085d77dff74\n"
+        "Exit: 0 after --count, --timeout or a signal, but with --until only if the phase was reached; 3 the events "
+        "or\n"
+        "the phase did not come in time; 5 the position is no longer kept, or the entity ended in another phase.\n",
+    .talks = true,
+    .timeout = "no limit",
+    .flags = flags,
+    .run = watching_run,
+};

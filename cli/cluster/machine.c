@@ -1,0 +1,502 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* machine.c - `lockstep machine try`, `upgrade`, `store`, `skip`, and `lockstep cluster finalize-upgrade`. Thread: main.
+ *   check the file ─> DescribeMachine ─> ChangeMachine, again and again until the action is done
+ * A response may ask for the file or for a confirmation first. The client library follows the leader, and a new leader
+ * continues the action when it gets the same request. */
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "cli/common/admin.h"
+#include "cli/kit/check.h"
+#include "cli/common/output.h"
+#include "client/call.h"
+#include "statemachine/confinement.h"
+#include "statemachine/plugin.h"
+
+#define ACTION(name) LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_##name
+#define MS_NS        UINT64_C(1000000)
+
+enum { CHUNK_BYTES = 32 << 10, ASK_AGAIN_MS = 25, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
+enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1 }; /* places in the commands' tables of flags */
+
+struct action {
+    const struct cli *cli;
+    struct lockstep_client *client;
+    uid_t user;                                  /* U8: only this user's nodes are dialled by their Unix sockets */
+    struct plugin_file plugin;                   /* file.bytes NULL = the action has no file */
+    Lockstep__V1__DescribeMachineResponse *node; /* of the node that is asked first */
+    Lockstep__V1__ChangeMachineRequest request;
+    Lockstep__V1__ChangeMachineResponse *response; /* the newest */
+    bool may_have_changed;                         /* a leader has begun the action */
+    uint64_t began_ns, progress_ns;
+    char progress[512]; /* the line that was shown last */
+};
+
+static volatile sig_atomic_t follow_is_over;
+
+/* The handler stays, because a wrapper such as timeout(1) delivers the signal twice. The alarm ends the process if the
+ * node does not answer. */
+static void follow_on_signal(int number)
+{
+    (void)number;
+    if (!follow_is_over) alarm(LAST_ANSWER_SECONDS);
+    follow_is_over = 1;
+}
+
+static void upgrade_on_signal(int number)
+{
+    static const char text[] =
+        "lockstep: machine upgrade: interrupted, but an upgrade that has begun goes on" TEXT_ADVICE_BREAK
+        "'lockstep machine versions' shows the active version\n";
+    ssize_t written = write(STDERR_FILENO, text, sizeof text - 1);
+    (void)written;
+    signal(number, SIG_DFL);
+    raise(number);
+}
+
+static void action_pause(void)
+{
+    (void)nanosleep(&(struct timespec){.tv_nsec = ASK_AGAIN_MS * MS_NS}, NULL);
+}
+
+/* Show the present step on standard error: at most a line a second, and none for a quick action. */
+static void action_progress(struct action *a, const char *text)
+{
+    if (text[0] == 0 || cli_now_ns() < a->progress_ns + PROGRESS_MS * MS_NS) return;
+    if (strncmp(a->progress, text, sizeof a->progress - 1) == 0) return;
+    snprintf(a->progress, sizeof a->progress, "%s", text);
+    a->progress_ns = cli_now_ns();
+    fprintf(stderr, "%s: %s\n", show_duration(a->progress_ns - a->began_ns), text);
+}
+
+static bool action_is_late(const struct action *a)
+{
+    return a->cli->timeout_ms != 0 && cli_now_ns() - a->began_ns > a->cli->timeout_ms * MS_NS;
+}
+
+/* Send a request, and put its response into a->response. Like the functions below, this returns an exit code and has
+ * printed the error. */
+static int action_ask(struct action *a, const Lockstep__V1__ChangeMachineRequest *request)
+{
+    const struct cli *cli = a->cli;
+    struct admin_failure failure = {LOCKSTEP_ETIMEDOUT, "not done within --timeout"};
+    admin_free(a->response);
+    a->response = NULL;
+    if (request->follow || !action_is_late(a))
+        a->response = admin_ask(cli, a->client, RPC_CHANGE_MACHINE, &request->base,
+                                &lockstep__v1__change_machine_response__descriptor, &failure);
+    if (a->response != NULL)
+        return a->response->failed ? cli_fail(cli, EXIT_REFUSED, cli->command->name, "", "%s", a->response->text)
+                                   : EXIT_OK;
+    if (!a->may_have_changed) return admin_fail(cli, &failure);
+    return cli_fail(cli, EXIT_UNKNOWN, cli->command->name, "the change may go on; repeating this command does no harm",
+                    "%s", failure.text);
+}
+
+static int action_store(struct action *a)
+{
+    const struct version_file *file = &a->plugin.file;
+    Lockstep__V1__ChangeMachineRequest request = a->request;
+    request.action = ACTION(STORE);
+    request.total_bytes = file->count;
+    for (;;) {
+        size_t left = file->count - request.offset;
+        request.chunk = (ProtobufCBinaryData){left < CHUNK_BYTES ? left : CHUNK_BYTES, file->bytes + request.offset};
+        int code = action_ask(a, &request);
+        if (code != EXIT_OK || a->response->done) return code;
+        if (a->response->offset == request.offset) action_pause(); /* the node writes this file, or receives another */
+        request.offset = a->response->offset < file->count ? a->response->offset : file->count;
+        char text[128];
+        snprintf(text, sizeof text, "sent %s of %s", show_bytes(request.offset), show_bytes(file->count));
+        action_progress(a, text);
+    }
+}
+
+static void action_begin_attempt(struct action *a)
+{
+    a->began_ns = a->progress_ns = cli_now_ns();
+    a->request.ticket = (a->began_ns ^ (uint64_t)getpid() << 40) | 1;
+}
+
+/* Print a line of the result that is not the last line. */
+static void action_print_step(const struct action *a, const char *step, const char *text)
+{
+    struct json json = json_to(stdout);
+    if (!a->cli->json) {
+        puts(text);
+        fflush(stdout);
+        return;
+    }
+    json_object(&json, NULL);
+    json_text(&json, "step", step);
+    json_text(&json, "text", text);
+    json_end(&json);
+}
+
+static int action_confirm(struct action *a)
+{
+    action_print_step(a, "plan", a->response->text);
+    int code = cli_confirm(a->cli, CONFIRM, a->node->cluster);
+    a->request.confirmed = true;
+    action_begin_attempt(a);
+    return code;
+}
+
+static void try_show(struct action *a)
+{
+    char text[128], *rest;
+    for (char *line = strtok_r(a->response->text, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest))
+        action_print_step(a, "difference", line);
+    snprintf(text, sizeof text, "%s has compared %s commands", a->node->name, show_count(a->response->commands));
+    if (!a->response->done) action_progress(a, text);
+    if (a->request.follow && (follow_is_over || action_is_late(a))) {
+        a->request.follow = false;
+        a->began_ns = cli_now_ns();
+    }
+}
+
+static int action_repeat(struct action *a)
+{
+    for (;;) {
+        int code = action_ask(a, &a->request);
+        if (code != EXIT_OK) return code;
+        if (a->response->needs_file && a->plugin.file.bytes != NULL) {
+            code = action_store(a);
+        } else if (a->response->needs_file) {
+            code = cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "name the version's file instead",
+                            "the leader has not stored version %.12s", version_hex(&a->plugin.file.id).text);
+        } else if (a->response->needs_confirmation) {
+            code = action_confirm(a);
+        } else if (a->request.action == ACTION(TRY)) {
+            bool is_last = a->response->done || (follow_is_over && !a->request.follow);
+            if (!is_last) action_pause();
+            try_show(a);
+            if (is_last) return EXIT_OK;
+        } else if (a->response->done) {
+            return EXIT_OK;
+        } else {
+            a->may_have_changed = true;
+            action_progress(a, a->response->text[0] != 0 ? a->response->text : "waiting for the leader");
+            action_pause();
+        }
+        if (code != EXIT_OK) return code;
+    }
+}
+
+static void action_print_result(const struct action *a)
+{
+    const Lockstep__V1__ChangeMachineResponse *r = a->response;
+    const struct version_hex id = version_hex(&a->plugin.file.id);
+    char text[2048];
+    if (a->request.action == ACTION(TRY))
+        snprintf(text, sizeof text, "%s %s on %s, %s answered differently%s", show_count(r->commands),
+                 r->commands == 1 ? "command" : "commands", a->node->name, show_count(r->differences),
+                 r->commands == 0 && a->cli->values[FOLLOW] == NULL
+                     ? "; no command is newer than the snapshot, so add --follow to compare live commands"
+                     : "");
+    else if (a->request.action == ACTION(STORE))
+        snprintf(text, sizeof text, "%s %s (%.12s) is stored on %s", a->plugin.name, a->plugin.version, id.text,
+                 a->node->name);
+    else
+        snprintf(text, sizeof text, "%s", r->text);
+    if (!a->cli->json) {
+        puts(text);
+        return;
+    }
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_text(&json, "step", "done");
+    json_text(&json, "text", text);
+    if (a->plugin.file.bytes != NULL) {
+        json_text(&json, "version", a->plugin.version);
+        json_text(&json, "sha256", id.text);
+    }
+    if (a->request.action == ACTION(TRY)) {
+        json_text(&json, "node", a->node->name);
+        json_number(&json, "commands", r->commands);
+        json_number(&json, "differences", r->differences);
+    }
+    json_signed(&json, "exit", EXIT_OK);
+    json_end(&json);
+}
+
+static Lockstep__V1__DescribeMachineResponse *action_describe(const struct cli *cli, struct lockstep_client *client,
+                                                              struct admin_failure *ret_failure)
+{
+    Lockstep__V1__DescribeMachineRequest request = LOCKSTEP__V1__DESCRIBE_MACHINE_REQUEST__INIT;
+    return admin_ask(cli, client, RPC_DESCRIBE_MACHINE, &request.base,
+                     &lockstep__v1__describe_machine_response__descriptor, ret_failure);
+}
+
+static bool action_needs_deploy(const struct action *a)
+{
+    return a->request.action == ACTION(STORE) || a->request.action == ACTION(TRY) ||
+           a->request.action == ACTION(UPGRADE);
+}
+
+/* Connect anew, and describe the node that answers first. */
+static int action_connect(struct action *a)
+{
+    struct admin_failure failure;
+    lockstep_client_close(a->client);
+    admin_free(a->node);
+    a->client = NULL;
+    a->node = NULL;
+    int code = cli_connect(a->cli, &a->client);
+    if (code != EXIT_OK) return code;
+    if (action_needs_deploy(a)) client_prefer_own_sockets(a->client, a->user);
+    a->node = action_describe(a->cli, a->client, &failure);
+    return a->node != NULL ? EXIT_OK : admin_fail(a->cli, &failure);
+}
+
+/* Whether a follower of the same cluster runs at this address and takes our code. If so, it replaces a->node. */
+static bool try_moves_to(struct action *a, const char *address)
+{
+    struct lockstep_client_options options = {.size = sizeof options, .endpoints = address, .deadline_ms = FOLLOWER_MS};
+    struct lockstep_client *client;
+    struct admin_failure failure;
+    if (lockstep_client_open(&options, &client, NULL, 0) != 0) return false;
+    client_prefer_own_sockets(client, a->user);
+    Lockstep__V1__DescribeMachineResponse *node = action_describe(a->cli, client, &failure);
+    lockstep_client_close(client);
+    options.deadline_ms = a->cli->timeout_ms;
+    if (node == NULL || node->leads || !node->may_change || node->cluster_id != a->node->cluster_id ||
+        lockstep_client_open(&options, &client, NULL, 0) != 0) {
+        admin_free(node);
+        return false;
+    }
+    lockstep_client_close(a->client);
+    admin_free(a->node);
+    client_prefer_own_sockets(client, a->user);
+    a->client = client;
+    a->node = node;
+    return true;
+}
+
+/* A comparison runs two more machines, which should not slow the leader down. */
+static void try_prefer_follower(struct action *a)
+{
+    if (!a->node->leads && a->node->may_change) return;
+    for (size_t i = 0; i < a->node->n_members; i++)
+        if (a->node->members[i]->heard && try_moves_to(a, a->node->members[i]->client)) return;
+}
+
+/* Whether this word names a version as `machine versions` does, and is no file. */
+static bool word_is_version_id(const char *word)
+{
+    return strlen(word) >= 12 && word[strspn(word, "0123456789abcdef")] == 0 && access(word, F_OK) != 0;
+}
+
+static bool action_takes_version(struct action *a, ProtobufCBinaryData sha256, const char *prefix)
+{
+    struct version_id *id = &a->plugin.file.id;
+    if (sha256.len != sizeof id->sha256) return false;
+    memcpy(id->sha256, sha256.data, sha256.len);
+    a->request.sha256 = (ProtobufCBinaryData){sizeof id->sha256, id->sha256};
+    return strncmp(version_hex(id).text, prefix, strlen(prefix)) == 0;
+}
+
+/* Find the version whose SHA-256 begins with these digits, among the versions that the asked node knows. */
+static int action_find_version(struct action *a, const char *prefix)
+{
+    if (action_takes_version(a, a->node->previous_sha256, prefix)) return EXIT_OK;
+    for (size_t i = 0; i < a->node->n_stored_sha256; i++)
+        if (action_takes_version(a, a->node->stored_sha256[i], prefix)) return EXIT_OK;
+    return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "'lockstep machine versions' lists the versions",
+                    "%.64s is no file, and %s has no such version", prefix, a->node->name);
+}
+
+static int action_prepare(struct action *a, const char *word)
+{
+    const struct cli *cli = a->cli;
+    struct admin_failure failure;
+    bool is_id = word != NULL && a->request.action == ACTION(UPGRADE) && word_is_version_id(word);
+    const char *path = is_id ? NULL : word;
+    if (path != NULL) {
+        if (plugin_describe(path, confinement_is_wanted(), &a->plugin, failure.text, sizeof failure.text) != 0)
+            return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", failure.text);
+        a->request.sha256 = (ProtobufCBinaryData){sizeof a->plugin.file.id.sha256, a->plugin.file.id.sha256};
+    }
+    a->user = geteuid();
+    int code = action_connect(a);
+    if (code == EXIT_OK && a->user == 0 && !a->node->may_change && action_needs_deploy(a)) {
+        a->user = a->node->user_id; /* root may use every node's socket, but must not believe every socket */
+        code = action_connect(a);
+    }
+    if (code != EXIT_OK) return code;
+    if (path != NULL && strcmp(a->plugin.name, a->node->machine) != 0)
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name, "check the file and --to",
+                        "%s is the machine %s, but cluster %s runs %s", path, a->plugin.name, a->node->cluster,
+                        a->node->machine);
+    if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
+    if (a->request.action == ACTION(UPGRADE) && path != NULL) remarks_warn(&a->plugin);
+    return is_id ? action_find_version(a, word) : EXIT_OK;
+}
+
+/* path: the version's file or id, or NULL. position: for SKIP. */
+static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, const char *path, uint64_t position)
+{
+    struct action a = {.cli = cli, .request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT};
+    a.request.action = kind;
+    a.request.position = position;
+    a.request.follow = kind == ACTION(TRY) && cli->values[FOLLOW] != NULL;
+    int code = action_prepare(&a, path);
+    if (a.request.follow) signal(SIGINT, follow_on_signal);
+    if (kind == ACTION(UPGRADE) || kind == ACTION(CONFIGURED)) signal(SIGINT, upgrade_on_signal);
+    action_begin_attempt(&a);
+    if (code == EXIT_OK) code = kind == ACTION(STORE) ? action_store(&a) : action_repeat(&a);
+    if (code == EXIT_OK) action_print_result(&a);
+    admin_free(a.response);
+    admin_free(a.node);
+    lockstep_client_close(a.client);
+    free(a.plugin.file.bytes);
+    return code;
+}
+
+/* --- the commands --- */
+
+static int machine_try_run(struct cli *cli)
+{
+    return action_run(cli, ACTION(TRY), cli->words[0], 0);
+}
+
+static int machine_upgrade_run(struct cli *cli)
+{
+    bool is_configured = cli->values[CONFIGURED] != NULL;
+    if (is_configured == (cli->word_count == 1))
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "give either a file or --configured");
+    return is_configured ? action_run(cli, ACTION(CONFIGURED), NULL, 0)
+                         : action_run(cli, ACTION(UPGRADE), cli->words[0], 0);
+}
+
+static int machine_store_run(struct cli *cli)
+{
+    return action_run(cli, ACTION(STORE), cli->words[0], 0);
+}
+
+static int machine_skip_run(struct cli *cli)
+{
+    uint64_t position;
+    if (!text_parse_u64(cli->words[0], &position) || position == 0)
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
+                        "'%.60s' is no position", cli->words[0]);
+    return action_run(cli, ACTION(SKIP), NULL, position);
+}
+
+static int cluster_finalize_upgrade_run(struct cli *cli)
+{
+    return action_run(cli, ACTION(FINALIZE_UPGRADE), NULL, 0);
+}
+
+static const struct cli_flag try_flags[] = {
+    [FOLLOW] = {"follow", NULL, "go on with new commands, until Ctrl-C or --timeout"},
+    {NULL, NULL, NULL},
+};
+
+static const struct cli_flag confirm_flags[] = {
+    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
+    {NULL, NULL, NULL},
+};
+
+static const struct cli_flag upgrade_flags[] = {
+    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
+    [CONFIGURED] = {"configured", NULL, "switch to the file that all members were started with; needs no \"deploy\""},
+    {NULL, NULL, NULL},
+};
+
+#define DETAILS_DEPLOY                                                                                                 \
+    "A node takes code from a certificate with the permission \"deploy\", or from its own user or root on its own\n"   \
+    "computer.\n"
+#define DETAILS_LEADER                                                                                                 \
+    "Exit: 5 refused or not confirmed; 6 begun, but not known to be done: repeating the command does no harm.\n"
+
+const struct command command_machine_try = {
+    .name = "machine try",
+    .words = "FILE.so",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "show which commands a new version would answer differently",
+    .details =
+        "A dry run: the active and the new version apply the commands after the newest snapshot, each in a process\n"
+        "of its own. A follower does the work, if one takes the file. All differences are counted;\n"
+        "if they come quickly, only some are shown.\n"
+        "This does not test restore() with the present state; the dry run of 'lockstep machine upgrade' "
+        "does.\n" DETAILS_DEPLOY
+        "Exit: 0 also if answers differ; 2 the file is no machine; 5 the new version does not start, or fails.\n\n"
+        "  lockstep machine try ./bank-2.so\n",
+    .talks = true,
+    .timeout = "no limit while the cluster answers",
+    .flags = try_flags,
+    .run = machine_try_run,
+};
+
+const struct command command_machine_upgrade = {
+    .name = "machine upgrade",
+    .words = "[FILE.so|SHA256]",
+    .words_max = 1,
+    .text = "switch all replicas to another version of the machine",
+    .details =
+        "First every member that is heard starts the file in a dry run, with the present state. Then all replicas "
+        "switch\n"
+        "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To roll back,\n"
+        "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
+        "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
+        "With a FILE, the findings of 'lockstep machine check' are shown as warnings; they do not stop the "
+        "upgrade.\n" DETAILS_DEPLOY "The leader takes the file. Other computers get it only with TLS; otherwise run "
+        "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
+        "  lockstep machine upgrade ./bank-2.so\n"
+        "  lockstep machine upgrade --configured     # after a new package or image\n",
+    .talks = true,
+    .timeout = "no limit while the cluster answers",
+    .flags = upgrade_flags,
+    .run = machine_upgrade_run,
+};
+
+const struct command command_machine_store = {
+    .name = "machine store",
+    .words = "FILE.so",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "give a version's file to a node",
+    .details =
+        "Without TLS, files do not travel between computers. Then run this command on each node's computer, with that\n"
+        "node as --to, before 'lockstep machine upgrade'. The active version does not change.\n" DETAILS_DEPLOY
+        "A node removes a file that has not been needed for an hour.\n",
+    .talks = true,
+    .timeout = "no limit while the cluster answers",
+    .run = machine_store_run,
+};
+
+const struct command command_machine_skip = {
+    .name = "machine skip",
+    .words = "POSITION",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "skip the command that has halted the machine",
+    .details =
+        "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the machine\n"
+        "halts, and 'lockstep status' names the position. Skipping may then take back an answer, so this command\n"
+        "says why and asks for the cluster's name. That covers all failing commands that are in the log by then.\n"
+        "Better, if possible: upgrade to a repaired version.\n" DETAILS_LEADER,
+    .talks = true,
+    .timeout = "no limit while the cluster answers",
+    .flags = confirm_flags,
+    .run = machine_skip_run,
+};
+
+const struct command command_cluster_finalize_upgrade = {
+    .name = "cluster finalize-upgrade",
+    .words = "",
+    .text = "switch to the newest formats, once all members run this build",
+    .details =
+        "A cluster that an older build bootstrapped keeps its format level, so that you can go back to that build.\n"
+        "This command raises the level, which cannot be undone.\n"
+        "It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
+    .talks = true,
+    .timeout = "no limit while the cluster answers",
+    .run = cluster_finalize_upgrade_run,
+};

@@ -1,0 +1,345 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* status.c - `lockstep status` and `lockstep member list`; see also status.h. */
+#include "cli/cluster/status.h"
+
+#include <ctype.h>
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "cli/common/prose.h"
+#include "proto/json.h"
+
+enum { STATUS_TEXT_BYTES = 1024, STATUS_INDENT = 3 };
+
+/* --- asking --- */
+
+bool status_is_whole(const Lockstep__V1__OverviewResponse *overview)
+{
+    return overview->health != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX;
+}
+
+Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockstep_client *client,
+                                           struct admin_failure *ret_failure)
+{
+    const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    Lockstep__V1__OverviewResponse *overview =
+        admin_ask(cli, client, RPC_OVERVIEW, &request.base, &lockstep__v1__overview_response__descriptor, ret_failure);
+    if (overview == NULL || status_is_whole(overview)) return overview;
+    admin_free(overview);
+    *ret_failure = (struct admin_failure){LOCKSTEP_EPROTO, "the node's overview is malformed"};
+    return NULL;
+}
+
+/* Ask the cluster of --to, and return the exit code of `show`. */
+static int status_call(struct cli *cli, int (*show)(const struct cli *, const Lockstep__V1__OverviewResponse *))
+{
+    struct lockstep_client *client;
+    struct admin_failure failure;
+    if (cli->timeout_ms == 0) cli->timeout_ms = STATUS_TIMEOUT_MS;
+    int code = cli_connect(cli, &client);
+    if (code != EXIT_OK) return code;
+    Lockstep__V1__OverviewResponse *overview = status_ask(cli, client, &failure);
+    lockstep_client_close(client);
+    code = overview != NULL ? show(cli, overview) : admin_fail(cli, &failure);
+    admin_free(overview);
+    return code;
+}
+
+/* --- parts that several commands show --- */
+
+int status_print_json(const struct cli *cli, const ProtobufCMessage *message)
+{
+    struct buffer json;
+    buffer_open(&json, LOCKSTEP_MESSAGE_BYTES_MAX);
+    bool fits = json_write_message(&json, message);
+    if (fits) fwrite(buffer_bytes(&json), 1, buffer_count(&json), stdout);
+    buffer_close(&json);
+    return fits ? EXIT_OK : cli_fail(cli, EXIT_FAILED, cli->command->name, "", "the answer is too large");
+}
+
+const char *status_headline(const Lockstep__V1__OverviewResponse *overview)
+{
+    static char line[STATUS_TEXT_BYTES];
+    char *headline = line + snprintf(line, sizeof line, "%.63s: ", overview->cluster->name);
+    snprintf(headline, sizeof line - (size_t)(headline - line), "%s", overview->health->text);
+    headline[0] = (char)tolower((unsigned char)headline[0]);
+    return line;
+}
+
+void status_row(struct table *table, const Lockstep__V1__OverviewResponse *overview, const Lockstep__V1__NodeView *node)
+{
+    table_row(table);
+    table_cell(table, "%s", strcmp(node->name, overview->cluster->leader) == 0 ? "*" : " ");
+    table_cell(table, "%s", node->name);
+}
+
+const char *status_role(const Lockstep__V1__NodeView *node)
+{
+    if (node->state[0] != 0) return node->state;
+    bool is_special = node->member[0] != 0 && strcmp(node->member, "voter") != 0;
+    return is_special && strcmp(node->role, "leader") != 0 ? node->member : node->role;
+}
+
+void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE *to)
+{
+    static struct table table;
+    table_begin(&table, " |NODE|VERSION|TERM|COMMIT|APPLIED|DURABLE|PATH|STATE HASH|REPLY HASH");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        status_row(&table, overview, node);
+        if (!node->reachable) continue;
+        table_cell(&table, "%s", node->version);
+        table_cell(&table, "%" PRIu64, node->term);
+        table_cell(&table, "%" PRIu64, node->commit);
+        table_cell(&table, "%" PRIu64, node->applied);
+        table_cell(&table, "%" PRIu64, node->durable);
+        table_cell(&table, "%s", node->path);
+        /* Eight digits are enough for people; -o json has all. */
+        table_cell(&table, "%.8s@%" PRIu64, node->state_hash[0] != 0 ? node->state_hash : "none", node->hash_index);
+        table_cell(&table, "%.8s@%" PRIu64, node->reply_hash[0] != 0 ? node->reply_hash : "none", node->hash_index);
+    }
+    table_print(&table, to);
+}
+
+/* --- status --- */
+
+enum { WIDE };
+static const struct cli_flag status_flags[] = {
+    [WIDE] = {"wide", NULL, "add terms, positions, hashes and paths, and shorten nothing"},
+    {NULL, NULL, NULL},
+};
+
+/* Print a paragraph in 80 columns. */
+__attribute__((format(printf, 1, 2))) static void status_say(const char *format, ...)
+{
+    char text[STATUS_TEXT_BYTES];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    prose_print_beside("", 0, text);
+}
+
+static const char *status_durability(const char *level)
+{
+    if (strcmp(level, "fsync") == 0) return ", durable by fsync";
+    if (strcmp(level, "os") == 0) return ", durable by the page cache";
+    return strcmp(level, "memory") == 0 ? ", in the memory of its hosts" : "";
+}
+
+static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
+{
+    const Lockstep__V1__ClusterView *cluster = overview->cluster;
+    const char *headline = status_headline(overview);
+    char about[STATUS_TEXT_BYTES];
+    int capacity = PROSE_COLUMNS - snprintf(about, sizeof about, "machine %s %s%s", cluster->machine,
+                                            cluster->machine_version, status_durability(cluster->durability));
+    if ((int)strlen(headline) + 2 <= capacity) {
+        printf("%-*s%s\n", capacity, headline, about);
+    } else {
+        status_say("%s", headline);
+        status_say("%s", about);
+    }
+    if (overview->health->sentence[0] != 0) status_say("%s", overview->health->sentence);
+    if (cluster->backup_ms != 0)
+        status_say("The %s backup is %s old.", cluster->backup_is_continuous ? "continuous" : "newest",
+                   text_about_duration(overview->time_ms - cluster->backup_ms).text);
+    else if (cluster->id[0] != 0)
+        status_say("No backup is known.");
+    if (cluster->change[0] != 0) status_say("Members are being changed: %s.", cluster->change);
+    if (cluster->joint)
+        status_say("Configuration %" PRIu64 " is joint: old and new voters have to agree.", cluster->configuration);
+}
+
+static void status_print_nodes(const Lockstep__V1__OverviewResponse *overview, bool is_wide)
+{
+    enum { NAME = 1, ADDRESS = 2 };
+    static struct table table;
+    table_begin(&table, " |NODE|ADDRESS|ROLE|LOG|COPY|DISK FREE|UP");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        status_row(&table, overview, node);
+        table_cell(&table, "%s", node->client);
+        table_cell(&table, "%s", status_role(node));
+        if (!node->reachable || node->started_ms == 0) continue; /* connected, but no report yet */
+        if (node->apply_lag_us >= 1000000)
+            table_cell(&table, "%s behind", text_about_duration(node->apply_lag_us / 1000).text);
+        else
+            table_cell(&table, "%s", node->applied > 0 && overview->cluster->leader[0] != 0 ? "up to date" : "");
+        table_cell(&table, "%s", !node->same ? "differs" : node->hash_index > 0 ? "same" : "");
+        table_cell(&table, "%s", text_about_bytes(node->disk_free_bytes).text);
+        table_cell(&table, "%s", text_about_duration(overview->time_ms - node->started_ms).text);
+    }
+    if (!is_wide && table_width(&table) > PROSE_COLUMNS) {
+        table_drop_column(&table, ADDRESS); /* a part of an address is of no use */
+        table_shorten(&table, NAME, PROSE_COLUMNS);
+    }
+    table_print(&table, stdout);
+}
+
+/* A long command is continued with backslashes, so that it can still be copied into a shell. */
+static void status_print_command(const char *command)
+{
+    int column = printf("%*s$", STATUS_INDENT, "");
+    for (int bytes; (bytes = (int)strcspn(command, " ")) > 0; command += bytes + (command[bytes] == ' ')) {
+        if (column + bytes + (command[bytes] != 0 ? 3 : 1) > PROSE_COLUMNS) {
+            puts(" \\");
+            column = printf("%*s ", STATUS_INDENT, "");
+        }
+        column += printf(" %.*s", bytes, command);
+    }
+    putchar('\n');
+}
+
+static bool status_problems_are_alike(const Lockstep__V1__Problem *a, const Lockstep__V1__Problem *b)
+{
+    return strcmp(a->code, b->code) == 0 && strcmp(a->advice, b->advice) == 0 && strcmp(a->command, b->command) == 0;
+}
+
+/* Problems that differ only in their facts share a heading and their advice. */
+static void status_print_problems(const Lockstep__V1__OverviewResponse *overview)
+{
+    Lockstep__V1__Problem *const *problems = overview->problems;
+    for (size_t i = 0; i < overview->n_problems;) {
+        const Lockstep__V1__Problem *first = problems[i];
+        printf("\n%.32s, for %s:\n", first->code, text_about_duration(overview->time_ms - first->since_ms).text);
+        for (; i < overview->n_problems && status_problems_are_alike(first, problems[i]); i++)
+            prose_print_beside("", STATUS_INDENT, problems[i]->text);
+        if (first->advice[0] != 0) prose_print_beside("", STATUS_INDENT, first->advice);
+        if (first->command[0] != 0) status_print_command(first->command);
+    }
+}
+
+static void status_print_notes(const Lockstep__V1__OverviewResponse *overview)
+{
+    bool is_apart = overview->n_notes > 0;
+    if (is_apart) putchar('\n');
+    for (size_t i = 0; i < overview->n_notes; i++) status_say("%s", overview->notes[i]);
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        bool has_note = node->note[0] != 0;
+        for (size_t k = 0; has_note && k < overview->n_problems; k++)
+            has_note = strcasestr(overview->problems[k]->text, node->note) == NULL;
+        bool runs_other = node->reachable && node->machine_version[0] != 0 &&
+                          strcmp(node->machine_version, overview->cluster->machine_version) != 0;
+        if (!has_note && !runs_other) continue;
+        if (!is_apart) putchar('\n');
+        is_apart = true;
+        if (has_note) status_say("%s: %s", node->name, node->note);
+        if (runs_other) status_say("%s: runs %s %s", node->name, overview->cluster->machine, node->machine_version);
+    }
+}
+
+static int status_exit(const Lockstep__V1__OverviewResponse *overview)
+{
+    for (size_t i = 0; i < overview->n_nodes; i++)
+        if (overview->nodes[i]->reachable && !overview->nodes[i]->same) return EXIT_DIVERGED;
+    return overview->cluster->leader[0] != 0 ? EXIT_OK : EXIT_NOT_READY;
+}
+
+static int status_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
+{
+    int code = status_exit(overview);
+    if (cli->json) return status_print_json(cli, &overview->base) == EXIT_OK ? code : EXIT_FAILED;
+    bool is_wide = cli->values[WIDE] != NULL;
+    status_print_health(overview);
+    putchar('\n');
+    status_print_nodes(overview, is_wide);
+    if (is_wide) {
+        printf("\nCluster %s, as %s sees it:\n",
+               overview->cluster->id[0] != 0 ? overview->cluster->id : "without an id", overview->node);
+        status_print_positions(overview, stdout);
+    }
+    status_print_application(overview, is_wide);
+    status_print_problems(overview);
+    status_print_notes(overview);
+    fflush(stdout);
+    if (code == EXIT_DIVERGED)
+        cli_complain("status", "the states of the nodes differ", "if this lasts, the machine is not deterministic");
+    if (code == EXIT_NOT_READY)
+        cli_complain("status", "there is no leader",
+                     "the lines above say what the asked node waits for; --to asks another node");
+    return code;
+}
+
+static int status_run(struct cli *cli)
+{
+    return status_call(cli, status_show);
+}
+
+const struct command command_status = {
+    .name = "status",
+    .words = "",
+    .text = "whether the cluster works, what may fail, and what to do",
+    .details =
+        "Asks one node, which answers for all members; its figures of the others are up to a second old. * marks the\n"
+        "leader. 'lockstep explain CODE' says more about a problem. -o json prints the object of /status.json.\n"
+        "Exit: 3 without a leader, 7 if states differ; other problems do not change the exit code.\n",
+    .talks = true,
+    .timeout = "2s",
+    .flags = status_flags,
+    .run = status_run,
+};
+
+/* --- member list --- */
+
+static void member_list_json(const Lockstep__V1__OverviewResponse *overview)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_array(&json, "members");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        json_object(&json, NULL);
+        json_text(&json, "name", node->name);
+        json_text(&json, "id", node->id);
+        json_text(&json, "client", node->client);
+        json_text(&json, "peer", node->peer);
+        json_text(&json, "member", node->member);
+        json_number(&json, "priority", node->priority);
+        json_end(&json);
+    }
+    json_end(&json);
+    json_end(&json);
+}
+
+static void member_list_print(const Lockstep__V1__OverviewResponse *overview)
+{
+    static struct table table;
+    table_begin(&table, "NODE|ID|CLIENT|PEER|MEMBER|PRIORITY");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        table_row(&table);
+        table_cell(&table, "%s", node->name);
+        table_cell(&table, "%s", node->id);
+        table_cell(&table, "%s", node->client);
+        table_cell(&table, "%s", node->peer);
+        table_cell(&table, "%s", node->member);
+        table_cell(&table, "%" PRIu32, node->priority);
+    }
+    (table_width(&table) <= PROSE_COLUMNS ? table_print : table_print_blocks)(&table, stdout);
+}
+
+static int member_list_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
+{
+    (cli->json ? member_list_json : member_list_print)(overview);
+    return EXIT_OK;
+}
+
+static int member_list_run(struct cli *cli)
+{
+    return status_call(cli, member_list_show);
+}
+
+const struct command command_member_list = {
+    .name = "member list",
+    .words = "",
+    .text = "names, ids, addresses, voter or learner, priority",
+    .details = "Any node answers, also without a leader.\n",
+    .talks = true,
+    .timeout = "2s",
+    .run = member_list_run,
+};

@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* status_application.c - the part of `lockstep status` that shows the application: quota, entities and queues. */
+#include <inttypes.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "cli/common/prose.h"
+#include "cli/cluster/status.h"
+
+enum { ROWS_SHOWN = 10 }; /* of types, and of queues, without --wide */
+
+static void status_print_left_out(size_t count, const char *noun, const char *where)
+{
+    if (count > 0) printf("   and %s more %s%s%s\n", text_write_count(count).text, noun, count == 1 ? "" : "s", where);
+}
+
+static void status_print_usage(const Lockstep__V1__Application *application)
+{
+    char text[256] = "";
+    text_append(text, sizeof text, "The state has %s, %.0f%% of its quota of %s.",
+                text_about_bytes(application->bytes).text,
+                100 * (double)application->bytes / (double)MAX(application->quota_bytes, 1),
+                text_about_bytes(application->quota_bytes).text);
+    if (application->dead_letters > 0)
+        text_append(text, sizeof text, " Dead letters: %s.", text_write_count(application->dead_letters).text);
+    if (application->waiting_messages > 0)
+        text_append(text, sizeof text, " Waiting messages: %s.", text_write_count(application->waiting_messages).text);
+    putchar('\n');
+    prose_print_beside("", 0, text);
+}
+
+/* The phases continue below their heading, so these rows are no struct table. */
+static void status_print_types(const Lockstep__V1__Application *application, bool is_wide)
+{
+    size_t count = is_wide ? application->n_types : MIN(application->n_types, ROWS_SHOWN);
+    int width = (int)strlen("TYPE");
+    for (size_t i = 0; i < count; i++) width = MAX(width, (int)strnlen(application->types[i]->name, 31));
+    if (count > 0) printf("\n   %-*s  %-11s  PHASES\n", width, "TYPE", "ENTITIES");
+    for (size_t i = 0; i < count; i++) {
+        const Lockstep__V1__EntityType *type = application->types[i];
+        char label[80], phases[4096] = "";
+        for (size_t k = 0; k < type->n_phases; k++)
+            if (type->phases[k]->entities > 0)
+                text_append(phases, sizeof phases, "%s%s %s", phases[0] != 0 ? ", " : "",
+                            text_write_count(type->phases[k]->entities).text, type->phases[k]->name);
+        if (type->stopped > 0)
+            text_append(phases, sizeof phases, " (%s stopped)", text_write_count(type->stopped).text);
+        snprintf(label, sizeof label, "   %-*.31s  %s", width, type->name, text_write_count(type->entities).text);
+        prose_print_beside(label, width + 18, phases[0] != 0 ? phases : "-");
+    }
+    status_print_left_out(application->n_types - count, "type", ": --wide");
+}
+
+static void status_print_queues(const Lockstep__V1__OverviewResponse *overview, bool is_wide)
+{
+    static const char headings[] = " |QUEUE|OPEN JOBS|WAITING|OLDEST|FAILED";
+    static struct table table;
+    const Lockstep__V1__Application *application = overview->application;
+    size_t count = is_wide ? application->n_queues : MIN(application->n_queues, ROWS_SHOWN);
+    for (size_t i = 0; i < count; i++) {
+        const Lockstep__V1__JobQueue *queue = application->queues[i];
+        if (i % (TABLE_ROWS_MAX - 1) == 0) table_begin(&table, headings);
+        table_row(&table);
+        table_cell(&table, "%s", queue->stuck || queue->failed > 0 ? "!" : " ");
+        table_cell(&table, "%s", queue->name);
+        table_cell(&table, "%s", text_write_count(queue->jobs).text);
+        table_cell(&table, "%s", text_write_count(queue->waiting).text);
+        table_cell(&table, "%s", queue->jobs > 0 ? text_about_duration(overview->time_ms - queue->oldest_ms).text : "");
+        table_cell(&table, "%s", text_write_count(queue->failed).text);
+        if (table.rows < TABLE_ROWS_MAX && i + 1 < count) continue;
+        putchar('\n');
+        table_print(&table, stdout);
+    }
+    status_print_left_out(application->n_queues - count + application->queues_left_out, "queue", ": lockstep jobs");
+}
+
+void status_print_application(const Lockstep__V1__OverviewResponse *overview, bool is_wide)
+{
+    if (overview->application == NULL) return;
+    status_print_usage(overview->application);
+    status_print_types(overview->application, is_wide);
+    status_print_queues(overview, is_wide);
+}

@@ -1,0 +1,195 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* admin.c - see admin.h; and the commands that make a single RPC and print its response. */
+#include "cli/common/admin.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "cli/common/output.h"
+#include "client/call.h"
+
+struct admin_question {
+    const ProtobufCMessageDescriptor *response_type;
+    ProtobufCMessage *response;
+    struct admin_failure *failure;
+};
+
+/* Replace the control characters but the newline, also those of U+0080 to U+009F: a terminal would obey them. */
+static void admin_text_clean(char *text)
+{
+    for (uint8_t *at = (uint8_t *)text; *at != 0; at++) {
+        if (at[0] == 0xc2 && at[1] >= 0x80 && at[1] < 0xa0) at[0] = at[1] = '?';
+        if ((*at < ' ' && *at != '\n') || *at == 0x7f) *at = '?';
+    }
+}
+
+/* Clean every string of a response, so that no command has to think of it. Messages do not nest without end. */
+static void admin_message_clean(ProtobufCMessage *message)
+{
+    for (unsigned f = 0; message != NULL && f < message->descriptor->n_fields; f++) {
+        const ProtobufCFieldDescriptor *field = &message->descriptor->fields[f];
+        const void *quantifier = (char *)message + field->quantifier_offset;
+        void *member = (char *)message + field->offset;
+        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) && *(const uint32_t *)quantifier != field->id) continue;
+        bool is_list = field->label == PROTOBUF_C_LABEL_REPEATED;
+        void *values = is_list ? *(void **)member : member;
+        for (size_t i = 0; i < (is_list ? *(const size_t *)quantifier : 1); i++) {
+            if (field->type == PROTOBUF_C_TYPE_STRING) admin_text_clean(((char **)values)[i]);
+            if (field->type == PROTOBUF_C_TYPE_MESSAGE) admin_message_clean(((ProtobufCMessage **)values)[i]);
+        }
+    }
+}
+
+void *admin_unpack(const ProtobufCMessageDescriptor *type, const struct lockstep_result *result)
+{
+    ProtobufCMessage *response = protobuf_c_message_unpack(type, NULL, result->reply_bytes, result->reply);
+    admin_message_clean(response);
+    return response;
+}
+
+void admin_failure_set(struct admin_failure *failure, int error, const char *text)
+{
+    failure->error = error;
+    snprintf(failure->text, sizeof failure->text, "%s", text != NULL ? text : lockstep_error_text(error));
+    admin_text_clean(failure->text);
+}
+
+static void admin_question_ended(void *context, const struct lockstep_result *result)
+{
+    struct admin_question *question = context;
+    if (result->error != 0) {
+        admin_failure_set(question->failure, result->error, result->text);
+        return;
+    }
+    question->response = admin_unpack(question->response_type, result);
+    if (question->response == NULL) admin_failure_set(question->failure, LOCKSTEP_EPROTO, NULL);
+}
+
+void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
+                const ProtobufCMessageDescriptor *response_type, struct admin_failure *ret_failure)
+{
+    struct admin_question question = {.response_type = response_type, .failure = ret_failure};
+    uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(request) + 1); /* a message may be empty */
+    int rc = LOCKSTEP_ENOMEM;
+    if (bytes != NULL)
+        rc = client_call(client, rpc, bytes, protobuf_c_message_pack(request, bytes), admin_question_ended, &question);
+    free(bytes);
+    if (rc == 0)
+        cli_wait(cli, client);
+    else
+        admin_failure_set(ret_failure, rc, NULL);
+    return question.response;
+}
+
+void admin_free(void *response)
+{
+    if (response != NULL) protobuf_c_message_free_unpacked(response, NULL);
+}
+
+int admin_fail(const struct cli *cli, const struct admin_failure *failure)
+{
+    const struct lockstep_result result = {
+        .error = failure->error, .fate = LOCKSTEP_NOT_APPENDED, .text = failure->text};
+    return cli_fail_result(cli, cli->command->name, &result);
+}
+
+int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
+               const ProtobufCMessageDescriptor *response_type, admin_print *print)
+{
+    struct lockstep_client *client;
+    struct admin_failure failure;
+    int code = cli_connect(cli, &client);
+    if (code != EXIT_OK) return code;
+    void *response = admin_ask(cli, client, rpc, request, response_type, &failure);
+    lockstep_client_close(client);
+    if (response == NULL) return admin_fail(cli, &failure);
+    print(cli, response);
+    admin_free(response);
+    return EXIT_OK;
+}
+
+/* --- leader transfer --- */
+
+static void transfer_print(const struct cli *cli, const void *message)
+{
+    const Lockstep__V1__TransferLeaderResponse *response = message;
+    if (!cli->json) {
+        printf("%s leads in term %" PRIu64 "\n", response->leader, response->term);
+        return;
+    }
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_text(&json, "leader", response->leader);
+    json_number(&json, "term", response->term);
+    json_signed(&json, "exit", EXIT_OK);
+    json_end(&json);
+}
+
+static int transfer_run(struct cli *cli)
+{
+    Lockstep__V1__TransferLeaderRequest request = LOCKSTEP__V1__TRANSFER_LEADER_REQUEST__INIT;
+    if (cli->word_count > 0) request.target = (char *)cli->words[0];
+    return admin_call(cli, RPC_TRANSFER, &request.base, &lockstep__v1__transfer_leader_response__descriptor,
+                      transfer_print);
+}
+
+const struct command command_leader_transfer = {
+    .name = "leader transfer",
+    .words = "[NAME]",
+    .words_max = 1,
+    .text = "move leadership to a member, or to the most caught-up one",
+    .details =
+        "Ends when the new leader leads, or with the reason why it does not. Exit: 5 where there is no such member.\n",
+    .talks = true,
+    .run = transfer_run,
+};
+
+/* --- time rewind --- */
+
+enum { REWIND_CONFIRM };
+
+static void rewind_print(const struct cli *cli, const void *message)
+{
+    const Lockstep__V1__RewindTimeResponse *response = message;
+    if (!cli->json) {
+        puts(response->rewound ? "log time is back at the majority's clocks"
+                               : "log time is not ahead of the majority's clocks; nothing was changed");
+        return;
+    }
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_bool(&json, "rewound", response->rewound);
+    json_signed(&json, "exit", EXIT_OK);
+    json_end(&json);
+}
+
+static int rewind_run(struct cli *cli)
+{
+    Lockstep__V1__RewindTimeRequest request = LOCKSTEP__V1__REWIND_TIME_REQUEST__INIT;
+    request.cluster = (char *)cli->values[REWIND_CONFIRM];
+    if (request.cluster == NULL)
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name,
+                        "check that the hosts' clocks are right, then give --confirm with the cluster's name",
+                        "nothing was changed: the machine would see its time fall");
+    return admin_call(cli, RPC_REWIND_TIME, &request.base, &lockstep__v1__rewind_time_response__descriptor,
+                      rewind_print);
+}
+
+static const struct cli_flag rewind_flags[] = {
+    [REWIND_CONFIRM] = {"confirm", "CLUSTER", "the cluster's name"},
+    {NULL, NULL, NULL},
+};
+
+const struct command command_time_rewind = {
+    .name = "time rewind",
+    .words = "",
+    .text = "most clocks were ahead: set log time back to the corrected clocks",
+    .details = "Use it when `status` shows log_time_ahead and the hosts' clocks are right again. Sessions and leases\n"
+               "begin again. The timers of entities move back with log time. Timers that fired are not undone,\n"
+               "and times that the machine has stored stay as they are. Exit: 5 not confirmed.\n\n"
+               "  lockstep time rewind --confirm demo\n",
+    .talks = true,
+    .flags = rewind_flags,
+    .run = rewind_run,
+};

@@ -1,0 +1,34 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* admin.h - makes an RPC of the service Admin and waits for its response. Thread: main. */
+#ifndef LOCKSTEP_CLI_COMMON_ADMIN_H
+#define LOCKSTEP_CLI_COMMON_ADMIN_H
+
+#include "cli/common/cli.h"
+#include "proto/lockstep.pb-c.h"
+#include "proto/rpc.h"
+
+struct admin_failure {
+    int error;
+    char text[2048];
+};
+
+/* text  NULL = the error's default text */
+void admin_failure_set(struct admin_failure *failure, int error, const char *text);
+/* Decode a reply, and make its strings safe for a terminal. Returns a response for admin_free(); NULL = malformed. */
+void *admin_unpack(const ProtobufCMessageDescriptor *type, const struct lockstep_result *result);
+
+/* Send the request and wait. Returns the decoded response, for admin_free(); or NULL, with the reason in ret_failure. */
+void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
+                const ProtobufCMessageDescriptor *response_type, struct admin_failure *ret_failure);
+/* Takes NULL. */
+void admin_free(void *response);
+/* Print the failure. Returns the exit code. */
+int admin_fail(const struct cli *cli, const struct admin_failure *failure);
+
+/* Print a decoded response, as JSON if cli->json is set. */
+typedef void admin_print(const struct cli *cli, const void *response);
+/* Send the request to the cluster of --to, wait, and print the response or the error. Returns the exit code. */
+int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
+               const ProtobufCMessageDescriptor *response_type, admin_print *print);
+
+#endif

@@ -1,0 +1,320 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* arguments.c - reads the values of flags, finds the nearest word, prints errors with their exit codes, connects to
+ * a cluster. See cli.h. */
+#include <inttypes.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/signalfd.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "cli/common/cli.h"
+#include "cli/common/explain.h"
+#include "cli/common/output.h"
+
+/* --- errors --- */
+
+void cli_complain(const char *what, const char *why, const char *advice)
+{
+    struct text_error parts = {(int)strlen(why), TEXT_ADVICE_BREAK, advice};
+    if (advice == NULL || advice[0] == 0) parts = text_split_error(why);
+    fprintf(stderr, "lockstep: %s: %.*s%s%s\n", what, parts.problem_bytes, why, parts.line_break, parts.advice);
+}
+
+static int error_print(const struct cli *cli, int code, const char *error, const char *what, const char *advice,
+                       const char *why)
+{
+    cli_complain(what, why, advice);
+    if (!cli->json) return code;
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_text(&json, "error", error);
+    json_text(&json, "what", what);
+    json_text(&json, "text", why);
+    json_number(&json, "exit", (uint64_t)code);
+    json_end(&json);
+    return code;
+}
+
+int cli_fail(const struct cli *cli, int code, const char *what, const char *advice, const char *why, ...)
+{
+    char text[4096];
+    va_list arguments;
+    va_start(arguments, why);
+    vsnprintf(text, sizeof text, why, arguments);
+    va_end(arguments);
+    return error_print(cli, code, explain_exit_name(code), what, advice, text);
+}
+
+const char *cli_error_name(int error)
+{
+    switch (error) {
+    case 0: return "ok";
+#define NAME(name, value, grpc_status, exit_code, text)                                                                \
+    case value: return &#name[sizeof "LOCKSTEP_" - 1];
+        LOCKSTEP_ERRORS(NAME)
+#undef NAME
+    default: return "EOTHER";
+    }
+}
+
+int cli_error_exit(int error)
+{
+    switch (error) {
+#define EXIT_CODE(name, value, grpc_status, exit_code, text)                                                           \
+    case name: return EXIT_##exit_code;
+        LOCKSTEP_ERRORS(EXIT_CODE)
+#undef EXIT_CODE
+    default: return EXIT_FAILED;
+    }
+}
+
+int cli_exit_of(const struct lockstep_result *result)
+{
+    if (result->error == 0) return result->code == 0 ? EXIT_OK : EXIT_REFUSED;
+    if (result->fate == LOCKSTEP_UNKNOWN) return EXIT_UNKNOWN;
+    return cli_error_exit(result->error);
+}
+
+int cli_fail_result(const struct cli *cli, const char *what, const struct lockstep_result *result)
+{
+    int code = cli_exit_of(result);
+    const char *advice = "";
+    if (result->error == LOCKSTEP_EHANDSHAKE) advice = "--ca, --certificate and --key name our files";
+    if (result->error == LOCKSTEP_EUNREACHABLE)
+        advice = cli->command->reads_from ? "is it running? --from HOST:PORT or LOCKSTEP_ENDPOINTS says where"
+                                          : "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS says where";
+    if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
+    if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
+        result->error == LOCKSTEP_EMACHINE)
+        advice = "repair the machine before you send it again";
+    if (result->error == LOCKSTEP_EGONE)
+        advice = "read the state anew and go on from there; limits.events says how much a node keeps";
+    if (code == EXIT_UNKNOWN) advice = "it may have been applied: look before you send it again";
+    return error_print(cli, code, cli_error_name(result->error), what, advice, result->text);
+}
+
+/* --- values of flags --- */
+
+int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret)
+{
+    const char *text = cli->values[flag];
+    if (text == NULL) return EXIT_OK;
+    uint64_t value;
+    if (text_parse_u64(text, &value) && value >= min && value <= max) {
+        *ret = value;
+        return EXIT_OK;
+    }
+    char what[64];
+    snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
+    return cli_fail(cli, EXIT_USAGE, what, "", "'%.60s' is no whole number from %" PRIu64 " to %" PRIu64, text, min,
+                    max);
+}
+
+int cli_id(const struct cli *cli, int flag, uint64_t *ret)
+{
+    const char *text = cli->values[flag];
+    if (text == NULL) return EXIT_OK;
+    if (strlen(text) == 16 && strspn(text, "0123456789abcdefABCDEF") == 16) {
+        *ret = strtoull(text, NULL, 16);
+        return EXIT_OK;
+    }
+    char what[64];
+    snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
+    return cli_fail(cli, EXIT_USAGE, what, "", "'%.60s' is no id: 16 hexadecimal digits", text);
+}
+
+int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret)
+{
+    const char *text = cli->values[flag];
+    if (text == NULL) return EXIT_OK;
+    uint64_t value;
+    /* Payloads are small, so a number without a unit is accepted as bytes. */
+    if ((text_parse_u64(text, &value) || text_parse_bytes(text, &value)) && value >= min && value <= max) {
+        *ret = value;
+        return EXIT_OK;
+    }
+    char what[64];
+    snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
+    return cli_fail(cli, EXIT_USAGE, what, "give bytes, or a whole number with KiB or MiB",
+                    "'%.60s' is no size from %" PRIu64 " to %" PRIu64 " bytes", text, min, max);
+}
+
+int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_ns, uint64_t *ret_ns)
+{
+    const char *text = cli->values[flag];
+    if (text == NULL) return EXIT_OK;
+    uint64_t value;
+    if (text_parse_duration(text, &value) && value >= min_ns && value <= max_ns) {
+        *ret_ns = value;
+        return EXIT_OK;
+    }
+    char what[64];
+    snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
+    return cli_fail(cli, EXIT_USAGE, what, "give " TEXT_DURATION_FORM, "'%.60s' is no duration from %s to %s", text,
+                    show_duration(min_ns), show_duration(max_ns));
+}
+
+int cli_confirm(const struct cli *cli, int flag, const char *cluster)
+{
+    const char *given = cli->values[flag];
+    char line[LOCKSTEP_NAME_BYTES_MAX + 2];
+    if (given == NULL && (cli->json || !isatty(STDIN_FILENO)))
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name,
+                        "if the plan is right, give --confirm with the cluster's name",
+                        "nothing was changed: nobody confirmed it");
+    if (given == NULL) {
+        printf("to go on, type the cluster's name: ");
+        fflush(stdout);
+        if (fgets(line, sizeof line, stdin) == NULL) line[0] = 0;
+        line[strcspn(line, "\r\n")] = 0;
+        given = line;
+    }
+    if (strcmp(given, cluster) == 0) return EXIT_OK;
+    return cli_fail(cli, EXIT_REFUSED, cli->command->name, "", "nothing was changed: the cluster's name is not '%s'",
+                    given);
+}
+
+/* Write a word in quotes, in the syntax of the machine kv. ret  the end of the written text */
+static char *quote_word(char *to, const char *word)
+{
+    *to++ = '"';
+    for (; *word != 0; word++) {
+        if (*word == '"' || *word == '\\' || *word == '\n') *to++ = '\\';
+        *to++ = *word == '\n' ? 'n' : *word;
+    }
+    *to++ = '"';
+    return to;
+}
+
+char *cli_join_words(const struct cli *cli)
+{
+    size_t bytes = 1;
+    for (int i = 0; i < cli->word_count; i++) bytes += 2 * strlen(cli->words[i]) + sizeof "\"\" " - 1;
+    char *text = malloc(bytes), *at = text;
+    if (text == NULL) return NULL;
+    for (int i = 0; i < cli->word_count; i++) {
+        const char *word = cli->words[i];
+        bool is_plain = word[0] != 0 && strpbrk(word, " \t\n\"") == NULL;
+        if (i > 0) *at++ = ' ';
+        at = is_plain || cli->word_count == 1 ? stpcpy(at, word) : quote_word(at, word);
+    }
+    *at = 0;
+    return text;
+}
+
+/* --- the nearest word: counts letters that are changed, missing, added or swapped --- */
+
+enum { WORD_BYTES_MAX = 24 };
+
+static int command_distance(const char *a, const char *b)
+{
+    int rows[WORD_BYTES_MAX + 1][WORD_BYTES_MAX + 1];
+    int m = (int)strlen(a), n = (int)strlen(b);
+    if (m > WORD_BYTES_MAX || n > WORD_BYTES_MAX) return WORD_BYTES_MAX;
+    for (int i = 0; i <= m; i++) {
+        for (int j = 0; j <= n; j++) {
+            if (i == 0 || j == 0) {
+                rows[i][j] = i + j;
+                continue;
+            }
+            int best = rows[i - 1][j - 1] + (a[i - 1] != b[j - 1]);
+            if (rows[i - 1][j] + 1 < best) best = rows[i - 1][j] + 1;
+            if (rows[i][j - 1] + 1 < best) best = rows[i][j - 1] + 1;
+            bool swapped = i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1];
+            if (swapped && rows[i - 2][j - 2] + 1 < best) best = rows[i - 2][j - 2] + 1;
+            rows[i][j] = best;
+        }
+    }
+    return rows[m][n];
+}
+
+int cli_nearest(const char *word, const char *const *names, int count)
+{
+    int best = -1, best_distance = 0;
+    for (int i = 0; i < count; i++) {
+        int d = command_distance(word, names[i]);
+        /* The beginning of a name counts as near: "stat" means status. */
+        if (strlen(word) >= 3 && strncmp(word, names[i], strlen(word)) == 0) d = 1;
+        bool near = d <= 1 || d * 3 <= (int)strlen(names[i]);
+        if (near && (best < 0 || d < best_distance)) {
+            best = i;
+            best_distance = d;
+        }
+    }
+    return best;
+}
+
+/* --- connecting to a cluster --- */
+
+const struct cli_tls_flag cli_tls_flags[] = {
+    {"ca", "LOCKSTEP_CA", "ca.pem"},           {"certificate", "LOCKSTEP_CERTIFICATE", "admin.pem"},
+    {"key", "LOCKSTEP_KEY", "admin.key"},      {"crl", "LOCKSTEP_CRL", NULL},
+    {"node-uris", "LOCKSTEP_NODE_URIS", NULL},
+};
+
+int cli_fail_open(const struct cli *cli, int error, const char *why)
+{
+    if (error == LOCKSTEP_EINVAL)
+        return cli_fail(cli, EXIT_USAGE, cli->to != NULL ? "--to" : "LOCKSTEP_ENDPOINTS", "", "%s", why);
+    if (error == LOCKSTEP_EHANDSHAKE) return cli_fail(cli, EXIT_USAGE, "TLS", "", "%s", why);
+    return cli_fail(cli, EXIT_FAILED, "client", "", "%s", why);
+}
+
+bool cli_is_shut_out(int error)
+{
+    return error == LOCKSTEP_EUNREACHABLE || error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED;
+}
+
+int cli_connect(const struct cli *cli, struct lockstep_client **ret)
+{
+    struct lockstep_client_options options = {
+        .size = sizeof options, .endpoints = cli->to, .deadline_ms = cli->timeout_ms, .no_session = cli->no_session};
+    char why[1024];
+    int rc = lockstep_client_open(&options, ret, why, sizeof why);
+    return rc == 0 ? EXIT_OK : cli_fail_open(cli, rc, why);
+}
+
+int cli_signals_open(void)
+{
+    sigset_t set;
+    sigemptyset(&set);
+    sigaddset(&set, SIGINT);
+    sigaddset(&set, SIGTERM);
+    sigaddset(&set, SIGHUP);
+    sigaddset(&set, SIGCHLD);
+    sigprocmask(SIG_BLOCK, &set, NULL);
+    signal(SIGCHLD, SIG_DFL); /* if our parent ignores the signal, waitpid() would never report a child */
+    return signalfd(-1, &set, SFD_NONBLOCK | SFD_CLOEXEC);
+}
+
+uint64_t cli_now_ns(void)
+{
+    struct timespec t;
+    clock_gettime(CLOCK_MONOTONIC, &t);
+    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
+}
+
+uint64_t cli_wall_ns(void)
+{
+    struct timespec t;
+    clock_gettime(CLOCK_REALTIME, &t);
+    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
+}
+
+void cli_wait(const struct cli *cli, struct lockstep_client *client)
+{
+    uint64_t say_ns = cli == NULL ? UINT64_MAX : cli_now_ns() + 900 * UINT64_C(1000000);
+    while (lockstep_client_running(client) > 0) {
+        if (lockstep_client_poll(client, say_ns == UINT64_MAX ? -1 : 100) != 0) break;
+        if (cli_now_ns() < say_ns || lockstep_client_running(client) == 0) continue;
+        const char *trouble = lockstep_client_trouble(client);
+        if (trouble[0] == 0) continue;
+        fprintf(stderr, "lockstep: %s: still trying: %s\n", cli->command->name, trouble);
+        say_ns = UINT64_MAX;
+    }
+}

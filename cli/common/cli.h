@@ -1,0 +1,215 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* cli.h - shared by all commands of the program: the table of commands, their arguments, exit codes, errors. Each
+ * command is a `const struct command` in a folder of cli/; CLI_COMMANDS lists them. Help, the check of
+ * arguments and the suggestion for a mistyped word are made from that table.
+ * Thread: main. */
+#ifndef LOCKSTEP_CLI_COMMON_CLI_H
+#define LOCKSTEP_CLI_COMMON_CLI_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "lockstep/client.h"
+
+enum {
+    EXIT_OK = 0,
+    EXIT_FAILED = 1,
+    EXIT_USAGE = 2,       /* the command line or the configuration is wrong; nothing was tried */
+    EXIT_NOT_READY = 3,   /* a node answers, but has no leader, starts, stops or is full */
+    EXIT_UNREACHABLE = 4, /* no endpoint answers */
+    EXIT_REFUSED = 5,     /* by the machine, or because the cluster's state forbids the command */
+    EXIT_UNKNOWN = 6,     /* the command may have been applied or not */
+    EXIT_DIVERGED = 7,    /* corrupt data, or nodes with different states */
+};
+
+enum { CLI_COMMANDS_MAX = 96, CLI_FLAGS_MAX = 16, CLI_OVERRIDES_MAX = 64 };
+
+struct cli_flag {
+    const char *name;  /* without the dashes; NULL ends a list of flags */
+    const char *value; /* the value's name in help; NULL = the flag takes no value */
+    const char *text;
+};
+
+/* A setting of the configuration file, given on the command line as --TABLE.KEY VALUE. */
+struct cli_override {
+    const char *key, *value;
+};
+
+struct cli {
+    const struct command *command;
+    const char *program;               /* argv[0], for lines that the user may copy */
+    bool json;                         /* -o json */
+    bool terminal;                     /* standard output is a terminal */
+    const char *to;                    /* NULL = not given */
+    uint32_t timeout_ms;               /* 0 = not given */
+    bool no_session;                   /* the client opens no session and never repeats a command */
+    const char *values[CLI_FLAGS_MAX]; /* in the order of command->flags; "" = a flag without a value was given */
+    const char *const *words;          /* the arguments that are not flags */
+    int word_count;
+    struct cli_override overrides[CLI_OVERRIDES_MAX];
+    int override_count;
+};
+
+struct command {
+    const char *name;  /* one or two words */
+    const char *words; /* the arguments' names in help; "" = takes none */
+    int words_min, words_max;
+    const char *text;             /* one line for help, at most 60 characters */
+    const char *details;          /* NULL, or paragraphs for `help NAME` (prose.h), ending in a newline */
+    bool talks;                   /* takes --to, --timeout and cli_tls_flags */
+    bool reads_from;              /* with `talks`: the members are named by --from, and not by --to */
+    bool overrides;               /* takes --TABLE.KEY VALUE */
+    const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
+    const struct cli_flag *flags; /* NULL = none */
+    int (*run)(struct cli *cli);  /* returns the exit code */
+};
+
+/* All commands, in the order of help. Each is a `const struct command` in a folder of cli/. */
+#define CLI_COMMANDS(X)                                                                                                \
+    X(command_local)                                                                                                   \
+    X(command_demo)                                                                                                    \
+    X(command_bench)                                                                                                   \
+    X(command_status)                                                                                                  \
+    X(command_top)                                                                                                     \
+    X(command_propose)                                                                                                 \
+    X(command_query)                                                                                                   \
+    X(command_ask)                                                                                                     \
+    X(command_show)                                                                                                    \
+    X(command_list)                                                                                                    \
+    X(command_jobs)                                                                                                    \
+    X(command_dead_letters)                                                                                            \
+    X(command_work)                                                                                                    \
+    X(command_state_usage)                                                                                             \
+    X(command_state_quota)                                                                                             \
+    X(command_state_limits)                                                                                            \
+    X(command_watch)                                                                                                   \
+    X(command_tail)                                                                                                    \
+    X(command_machine_new)                                                                                             \
+    X(command_machine_build)                                                                                           \
+    X(command_machine_run)                                                                                             \
+    X(command_machine_check)                                                                                           \
+    X(command_machine_test)                                                                                            \
+    X(command_machine_graph)                                                                                           \
+    X(command_machine_try)                                                                                             \
+    X(command_machine_upgrade)                                                                                         \
+    X(command_machine_store)                                                                                           \
+    X(command_machine_versions)                                                                                        \
+    X(command_machine_skipped)                                                                                         \
+    X(command_machine_skip)                                                                                            \
+    X(command_leader_transfer)                                                                                         \
+    X(command_time_rewind)                                                                                             \
+    X(command_member_list)                                                                                             \
+    X(command_member_add)                                                                                              \
+    X(command_member_promote)                                                                                          \
+    X(command_member_remove)                                                                                           \
+    X(command_member_replace)                                                                                          \
+    X(command_member_move)                                                                                             \
+    X(command_cluster_finalize_upgrade)                                                                                \
+    X(command_cert_ca)                                                                                                 \
+    X(command_cert_node)                                                                                               \
+    X(command_cert_client)                                                                                             \
+    X(command_cert_revoke)                                                                                             \
+    X(command_cert_show)                                                                                               \
+    X(command_serve)                                                                                                   \
+    X(command_config_check)                                                                                            \
+    X(command_config_show)                                                                                             \
+    X(command_support_bundle)                                                                                          \
+    X(command_log_inspect)                                                                                             \
+    X(command_log_verify)                                                                                              \
+    X(command_snapshot_list)                                                                                           \
+    X(command_snapshot_verify)                                                                                         \
+    X(command_backup_create)                                                                                           \
+    X(command_backup_follow)                                                                                           \
+    X(command_backup_list)                                                                                             \
+    X(command_backup_verify)                                                                                           \
+    X(command_backup_restore)                                                                                          \
+    X(command_recover)                                                                                                 \
+    X(command_explain)                                                                                                 \
+    X(command_help)                                                                                                    \
+    X(command_complete)                                                                                                \
+    X(command_version)
+
+#define COMMAND(name) extern const struct command name;
+CLI_COMMANDS(COMMAND)
+#undef COMMAND
+/* The same list, ended by NULL. */
+extern const struct command *const cli_commands[];
+
+/* --- errors --- */
+
+/* Write `lockstep: what: why` to standard error, and the advice indented on a second line.
+ * advice  what the user can do; NULL or "" = the part of `why` after its first "; ", if any */
+void cli_complain(const char *what, const char *why, const char *advice);
+/* The same, and with -o json also an object {"error", "text", "exit"} to standard output.
+ * ret  code */
+int cli_fail(const struct cli *cli, int code, const char *what, const char *advice, const char *why, ...)
+    __attribute__((format(printf, 5, 6)));
+/* The same for a failed operation of the client library, with the exit code and the advice that belong to its error. */
+int cli_fail_result(const struct cli *cli, const char *what, const struct lockstep_result *result);
+/* The exit code for an error, by the table in errors.h, and for the whole result of an operation. */
+int cli_error_exit(int error);
+int cli_exit_of(const struct lockstep_result *result);
+/* The error's stable name for scripts: "EUNKNOWN" for LOCKSTEP_EUNKNOWN. */
+const char *cli_error_name(int error);
+
+/* --- arguments --- */
+
+/* Read the value of a flag as a number, size or duration. *ret stays unchanged if the flag was not given.
+ * ret  EXIT_OK, or EXIT_USAGE after writing the error */
+int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
+int cli_id(const struct cli *cli, int flag, uint64_t *ret); /* 16 hexadecimal digits */
+int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret);
+int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_ns, uint64_t *ret_ns);
+
+/* Make a command or query from the arguments. A single argument is taken unchanged. Several are joined by spaces,
+ * and each that is empty or contains a blank or a quote is quoted: the machine sees the same words as the shell.
+ * From malloc; the caller frees the text. */
+char *cli_join_words(const struct cli *cli);
+
+/* Let the user confirm a risky step with the cluster's name: as the value of this flag, or typed at a terminal.
+ * ret  EXIT_OK, or EXIT_REFUSED after writing the error */
+int cli_confirm(const struct cli *cli, int flag, const char *cluster);
+
+/* The index of the name nearest to a mistyped word, or -1 if none is near enough. */
+int cli_nearest(const char *word, const char *const *names, int count);
+
+/* Print help for a command (NULL: for all commands) to standard output. */
+void cli_help(const struct cli *cli, const struct command *command);
+/* Print a line for each command whose name begins with this word, such as "member". ret  false: there is none */
+bool cli_help_group(const struct cli *cli, const char *word);
+
+/* --- talking to a cluster --- */
+
+/* Each of these flags sets a variable of the environment, where every client of this process finds the path. */
+enum { CLI_TLS_FLAGS = 5, CLI_TLS_LOCAL_FILES = 3 };
+extern const struct cli_tls_flag {
+    const char *name, *variable;
+    const char *local_file; /* in the folder tls of a cluster that this program makes; NULL = none */
+} cli_tls_flags[CLI_TLS_FLAGS];
+
+/* The flag that names the members: "to" or "from". */
+static inline const char *cli_endpoints_flag(const struct command *command)
+{
+    return command->reads_from ? "from" : "to";
+}
+
+/* Write why a client or a tail could not be opened. ret  the exit code */
+int cli_fail_open(const struct cli *cli, int error, const char *why);
+/* Whether waiting is useless: no endpoint can be used, or the client lacks a permission. */
+bool cli_is_shut_out(int error);
+/* Open a client for the endpoints in --to. ret  EXIT_OK, or the exit code after writing the error */
+int cli_connect(const struct cli *cli, struct lockstep_client **ret);
+/* Poll the client until all operations have ended. After 900 ms, say once on standard error why it takes so
+ * long, unless cli is NULL. */
+void cli_wait(const struct cli *cli, struct lockstep_client *client);
+
+/* Block SIGINT, SIGTERM, SIGHUP and SIGCHLD. ret  a signalfd for them that never waits, or -1 */
+int cli_signals_open(void);
+
+/* Monotonic time. */
+uint64_t cli_now_ns(void);
+/* The time since 1970, to compare with log time. */
+uint64_t cli_wall_ns(void);
+
+#endif

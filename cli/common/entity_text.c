@@ -1,0 +1,313 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entity_text.c - see entity_text.h. */
+#include "cli/common/entity_text.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/text.h"
+
+#define BLANKS " \t\r\n"
+
+/* --- commands --- */
+
+/* A byte of input grows to at most six bytes, by an escape or by the quotes around it. */
+static char *draft_allocate(size_t input_bytes, char *why)
+{
+    char *text = malloc(6 * input_bytes + sizeof " {}");
+    if (text == NULL) why_say(why, "out of memory");
+    return text;
+}
+
+/* A command that is being written. */
+struct draft {
+    char *text, *end;
+    bool has_fields;
+};
+
+/* is_quoted: a value that begins with a quote is a JSON string already. */
+static bool draft_add(struct draft *draft, const char *word, bool is_quoted, char *why)
+{
+    size_t name_bytes = strcspn(word, "={\"" BLANKS);
+    if (word[name_bytes] != '=') {
+        if (draft->has_fields)
+            return why_say(why, "'%.60s' is not NAME=VALUE; put a value with blanks in double quotes", word);
+        draft->end += sprintf(draft->end, "%s%s", draft->end > draft->text ? " " : "", word);
+        return true;
+    }
+    const char *value = word + name_bytes + 1;
+    draft->end += sprintf(draft->end, "%s\"%.*s\":", draft->has_fields ? "," : " {", (int)name_bytes, word);
+    draft->end = is_quoted && value[0] == '"' ? stpcpy(draft->end, value) : format_string(draft->end, value);
+    draft->has_fields = true;
+    return true;
+}
+
+static char *draft_finish(struct draft *draft, bool is_right)
+{
+    if (!is_right) {
+        free(draft->text);
+        return NULL;
+    }
+    if (draft->has_fields) *draft->end++ = '}';
+    *draft->end = 0;
+    return draft->text;
+}
+
+char *entity_text_from_words(const char *const *words, int count, char why[WHY_BYTES])
+{
+    size_t bytes = 0;
+    for (int i = 0; i < count; i++) bytes += strlen(words[i]) + 1;
+    char *text = draft_allocate(bytes, why);
+    struct draft draft = {text, text, false};
+    bool is_right = text != NULL;
+    for (int i = 0; is_right && i < count; i++) is_right = draft_add(&draft, words[i], false, why);
+    return draft_finish(&draft, is_right);
+}
+
+/* A word ends at a blank outside quotes. A JSON object takes the rest of the line. */
+static size_t draft_word_bytes(const char *word)
+{
+    size_t bytes = 0;
+    if (word[0] == '{') return strlen(word);
+    for (bool is_quoted = false; word[bytes] != 0 && (is_quoted || strchr(BLANKS, word[bytes]) == NULL); bytes++) {
+        if (word[bytes] == '"') is_quoted = !is_quoted;
+        if (is_quoted && word[bytes] == '\\' && word[bytes + 1] != 0) bytes++;
+    }
+    return bytes;
+}
+
+char *entity_text_from_line(const char *line, char why[WHY_BYTES])
+{
+    char *text = draft_allocate(strlen(line) + 1, why);
+    struct draft draft = {text, text, false};
+    bool is_right = text != NULL;
+    for (line += strspn(line, BLANKS); is_right && *line != 0; line += strspn(line, BLANKS)) {
+        size_t bytes = draft_word_bytes(line);
+        char *word = strndup(line, bytes);
+        is_right = word != NULL ? draft_add(&draft, word, true, why) : why_say(why, "out of memory");
+        free(word);
+        line += bytes;
+    }
+    return draft_finish(&draft, is_right);
+}
+
+/* --- replies and events --- */
+
+/* A scan whose reasons are not needed. */
+static struct scan word_scan(struct word text)
+{
+    static char why[WHY_BYTES];
+    return scan_of(text.bytes > 0 ? text.text : "", text.bytes, why);
+}
+
+static bool word_read_number(struct word word, uint64_t *ret)
+{
+    char digits[24];
+    return snprintf(digits, sizeof digits, "%.*s", WORD_SHOWN(word)) < (int)sizeof digits &&
+           text_parse_u64(digits, ret);
+}
+
+/* Take the rest of the text, which must be an object. */
+static bool fields_read(struct scan *scan, struct word *ret)
+{
+    if (scan_is_at_end(scan)) return false;
+    *ret = (struct word){scan->at, (size_t)(scan->end - scan->at)};
+    return scan_any_record(scan);
+}
+
+bool entity_text_next_line(struct word *rest, struct word *ret_line)
+{
+    if (rest->bytes == 0) return false;
+    *ret_line = word_split(rest, '\n');
+    return true;
+}
+
+bool entity_line_read_event(struct word name, struct word content, struct entity_line *ret)
+{
+    struct scan scan = word_scan(content);
+    ret->address = name;
+    ret->phase = scan_word(&scan);
+    ret->condition = scan_word(&scan);
+    return (word_is(ret->condition, "running") || word_is(ret->condition, "stopped") ||
+            word_is(ret->condition, "ended")) &&
+           word_read_number(scan_word(&scan), &ret->due_ns) && fields_read(&scan, &ret->fields);
+}
+
+bool entity_line_read(struct word line, struct entity_line *ret)
+{
+    struct word address = word_split(&line, ' ');
+    return entity_line_read_event(address, line, ret);
+}
+
+bool dead_letter_line_read(struct word line, struct dead_letter_line *ret)
+{
+    struct scan scan = word_scan(word_split(&line, '\t'));
+    ret->why = line;
+    ret->id = scan_word(&scan);
+    if (!word_read_number(scan_word(&scan), &ret->count)) return false;
+    ret->kind = scan_word(&scan);
+    ret->from = scan_word(&scan);
+    ret->to = scan_word(&scan);
+    if (!word_read_number(scan_word(&scan), &ret->code)) return false;
+    (void)scan_is_at_end(&scan);
+    const struct word text = {scan.at, (size_t)(scan.end - scan.at)};
+    ret->message = scan_word(&scan);
+    if (fields_read(&scan, &ret->fields)) return true;
+    ret->message = text;
+    ret->fields = word_of("{}");
+    return word_is(ret->kind, "answer");
+}
+
+bool job_line_read(struct word line, struct job_line *ret)
+{
+    struct scan scan = word_scan(line);
+    ret->id = scan_word(&scan);
+    if (!word_read_number(scan_word(&scan), &ret->attempt)) return false;
+    ret->address = scan_word(&scan);
+    ret->message = scan_word(&scan);
+    return fields_read(&scan, &ret->fields);
+}
+
+bool listed_job_read(struct word line, struct listed_job *ret)
+{
+    struct scan scan = word_scan(word_split(&line, '\t'));
+    ret->why = line;
+    ret->job.id = scan_word(&scan);
+    ret->state = scan_word(&scan);
+    if (!word_read_number(scan_word(&scan), &ret->job.attempt) || !word_read_number(scan_word(&scan), &ret->since_ns))
+        return false;
+    ret->job.address = scan_word(&scan);
+    ret->job.message = scan_word(&scan);
+    return fields_read(&scan, &ret->job.fields);
+}
+
+bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields)
+{
+    struct scan scan = word_scan(reply);
+    *ret_word = scan_word(&scan);
+    *ret_fields = word_of("{}");
+    return scan_is_at_end(&scan) || fields_read(&scan, ret_fields);
+}
+
+bool entity_text_read_number(struct word fields, const char *name, uint64_t *ret)
+{
+    struct scan scan = word_scan(fields);
+    for (struct word found, value; scan_any_field(&scan, &found, &value);)
+        if (word_is(found, name)) return word_read_number(value, ret);
+    return false;
+}
+
+/* --- printing --- */
+
+static void word_print(FILE *to, const char *before, struct word word)
+{
+    fputs(before, to);
+    show_reply(to, true, (const uint8_t *)word.text, word.bytes);
+}
+
+/* A list loses its brackets. A text loses its quotes if it has no blank and no escape. */
+static struct word value_shortened(struct word value)
+{
+    if (value.bytes < 2 || (value.text[0] != '[' && value.text[0] != '"')) return value;
+    if (memchr(value.text, ' ', value.bytes) != NULL || memchr(value.text, '\\', value.bytes) != NULL) return value;
+    return (struct word){value.text + 1, value.bytes - 2};
+}
+
+void entity_text_print_fields(FILE *to, struct word fields)
+{
+    struct scan scan = word_scan(fields);
+    for (struct word name, value; scan_any_field(&scan, &name, &value);) {
+        word_print(to, " ", name);
+        word_print(to, "=", value_shortened(value));
+    }
+}
+
+struct span_text entity_text_span(uint64_t ns)
+{
+    uint64_t seconds = ns / 1000000000 + (ns % 1000000000 != 0), minutes = seconds / 60, hours = minutes / 60;
+    struct span_text span;
+    if (hours >= 24)
+        snprintf(span.text, sizeof span.text, "%" PRIu64 "d%" PRIu64 "h", hours / 24, hours % 24);
+    else if (hours > 0)
+        snprintf(span.text, sizeof span.text, "%" PRIu64 "h%" PRIu64 "m", hours, minutes % 60);
+    else if (minutes > 0)
+        snprintf(span.text, sizeof span.text, "%" PRIu64 "m%" PRIu64 "s", minutes, seconds % 60);
+    else
+        snprintf(span.text, sizeof span.text, "%" PRIu64 "s", seconds);
+    return span;
+}
+
+void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns)
+{
+    word_print(to, "", entity->address);
+    word_print(to, "  ", entity->phase);
+    if (!word_is(entity->condition, "running")) word_print(to, ", ", entity->condition);
+    if (!word_is(entity->fields, "{}")) fputc(' ', to);
+    entity_text_print_fields(to, entity->fields);
+    if (entity->due_ns > now_ns)
+        fprintf(to, "  timer in %s", entity_text_span(entity->due_ns - now_ns).text);
+    else if (entity->due_ns != 0)
+        fputs("  timer due", to);
+}
+
+void job_line_print(FILE *to, const struct job_line *job)
+{
+    word_print(to, "job ", job->id);
+    word_print(to, " of ", job->address);
+    word_print(to, ": ", job->message);
+    entity_text_print_fields(to, job->fields);
+}
+
+void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter)
+{
+    word_print(to, "dead letter ", dead_letter->id);
+    if (dead_letter->count > 1) fprintf(to, ", %s times", show_count(dead_letter->count));
+    fputc(':', to);
+    if (word_is(dead_letter->kind, "returned") || word_is(dead_letter->kind, "answer"))
+        word_print(to, " ", dead_letter->kind);
+    word_print(to, " ", dead_letter->message);
+    entity_text_print_fields(to, dead_letter->fields);
+    if (!word_is(dead_letter->from, "-")) word_print(to, " from ", dead_letter->from);
+    word_print(to, " to ", dead_letter->to);
+    word_print(to, ": ", dead_letter->why);
+}
+
+void json_word(struct json *json, const char *key, struct word word)
+{
+    json_bytes(json, key, (const uint8_t *)word.text, word.bytes);
+}
+
+void entity_line_json(struct json *json, const struct entity_line *entity)
+{
+    json_word(json, "address", entity->address);
+    json_word(json, "phase", entity->phase);
+    json_word(json, "condition", entity->condition);
+    json_number(json, "due_ns", entity->due_ns);
+    json_verbatim(json, "fields", entity->fields.text, entity->fields.bytes);
+}
+
+void job_line_json(struct json *json, const struct job_line *job)
+{
+    json_word(json, "job", job->id);
+    json_number(json, "attempt", job->attempt);
+    json_word(json, "address", job->address);
+    json_word(json, "message", job->message);
+    json_verbatim(json, "fields", job->fields.text, job->fields.bytes);
+}
+
+void dead_letter_line_json(struct json *json, const struct dead_letter_line *dead_letter)
+{
+    json_word(json, "dead_letter", dead_letter->id);
+    json_number(json, "count", dead_letter->count);
+    json_word(json, "kind", dead_letter->kind);
+    if (word_is(dead_letter->from, "-"))
+        json_null(json, "from");
+    else
+        json_word(json, "from", dead_letter->from);
+    json_word(json, "to", dead_letter->to);
+    json_word(json, "message", dead_letter->message);
+    json_verbatim(json, "fields", dead_letter->fields.text, dead_letter->fields.bytes);
+    json_number(json, "code", dead_letter->code);
+    json_word(json, "why", dead_letter->why);
+}

@@ -1,0 +1,89 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entity_text.h - translates between the entities' text (statemachine/entities/README.md) and the form for people:
+ *
+ *     order/42 place {"note":"a gift","items":[1,2]}          order/42 place note="a gift" items=1,2
+ *
+ * No layout is needed, because the machine also takes numbers and lists as strings. All text that is read here is untrusted.
+ * Thread: main. */
+#ifndef LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
+#define LOCKSTEP_CLI_COMMON_ENTITY_TEXT_H
+
+#include "cli/common/output.h"
+#include "statemachine/entities/json.h"
+
+#define WORD_WHOLE(word) (int)(word).bytes, (word).text /* for "%.*s" */
+
+/* --- commands --- */
+
+/* Make a command from the words of a shell: plain words, then NAME=VALUE for each field, or a JSON object.
+ * Returns text from malloc, or NULL after writing the reason to `why`. */
+char *entity_text_from_words(const char *const *words, int count, char why[WHY_BYTES]);
+/* The same for a line. A value with blanks is written as a JSON string. */
+char *entity_text_from_line(const char *line, char why[WHY_BYTES]);
+
+/* --- replies and events; the words point into the text that was read --- */
+
+struct entity_line {
+    struct word address, phase;
+    struct word condition; /* running, stopped or ended */
+    uint64_t due_ns;       /* 0 = no timer */
+    struct word fields;    /* a JSON object */
+};
+
+struct dead_letter_line {
+    struct word id, kind, from, to, why;
+    struct word message, fields; /* an answer that has not this form is all in `message`, and the fields are {} */
+    uint64_t count, code;
+};
+
+struct job_line {
+    struct word id, address, message, fields;
+    uint64_t attempt;
+};
+
+/* A line of `.jobs`. */
+struct listed_job {
+    struct job_line job;
+    struct word state, why;
+    uint64_t since_ns;
+};
+
+/* Split the first line off `rest`, without its newline. Returns false if nothing is left. */
+bool entity_text_next_line(struct word *rest, struct word *ret_line);
+
+/* These return false if the text has another form. */
+bool entity_line_read(struct word line, struct entity_line *ret);
+bool entity_line_read_event(struct word name, struct word content, struct entity_line *ret);
+bool dead_letter_line_read(struct word line, struct dead_letter_line *ret);
+bool job_line_read(struct word line, struct job_line *ret);
+bool listed_job_read(struct word line, struct listed_job *ret);
+/* A word, and perhaps fields: the reply `open {"balance":70}`. Missing fields are read as {}. */
+bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields);
+/* A number in an object such as {"next":7}. */
+bool entity_text_read_number(struct word fields, const char *name, uint64_t *ret);
+
+/* --- printing; no function ends the line --- */
+
+/* The two largest units of a time, rounded up to a second: 14m48s. */
+struct span_text {
+    char text[48];
+};
+struct span_text entity_text_span(uint64_t ns);
+
+/* Print " NAME=VALUE" for each field. entity_text_from_line() reads that back. */
+void entity_text_print_fields(FILE *to, struct word fields);
+/* order/42  placed  customer=7 cents=1999  timer in 14m48s
+ * now_ns  the time since 1970 from which the timer is counted */
+void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns);
+/* job 3-1766740000000 of order/42: charge cents=1999 */
+void job_line_print(FILE *to, const struct job_line *job);
+/* dead letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
+void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter);
+
+/* These add fields to an open object. */
+void entity_line_json(struct json *json, const struct entity_line *entity);
+void job_line_json(struct json *json, const struct job_line *job);
+void dead_letter_line_json(struct json *json, const struct dead_letter_line *dead_letter);
+void json_word(struct json *json, const char *key, struct word word);
+
+#endif

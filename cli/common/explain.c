@@ -1,0 +1,267 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* explain.c - `lockstep explain`: what a problem, an error or an exit code means, and what to do. The texts of the
+ * problems are in the node's table (O3). */
+#include "cli/common/explain.h"
+
+#include <assert.h>
+#include <ctype.h>
+#include <string.h>
+
+#include "cli/common/cli.h"
+#include "cli/common/output.h"
+#include "cli/common/prose.h"
+#include "server/node/common/problems.h"
+
+#define CLIENT_RETRIES      "The client tries again until its deadline."
+#define SESSION_RESENDS     "With a session, the client sends the command again until its deadline, and it is applied once."
+#define CHECK_THE_STATE     "Check the state with a query before you send the command anew."
+#define CHECK_THE_ENDPOINTS "Check that a node runs, and that --to or LOCKSTEP_ENDPOINTS names its client address."
+
+static const struct error_text {
+    int error;
+    const char *meaning, *by_itself, *to_do;
+} error_texts[] = {
+    {LOCKSTEP_EFULL, "A queue, a limit of the node, or this client's quota is used up. The request was not taken.",
+     CLIENT_RETRIES,
+     "Send fewer requests at a time. 'lockstep top' shows the fullest queue, and 'lockstep top --clients' shows the "
+     "quotas."},
+    {LOCKSTEP_ENOTLEADER, "The request needs the leader, but reached another node. Nothing was changed.",
+     "The client goes to the leader that the node names.",
+     "Check that the client can reach the addresses in 'lockstep member list'."},
+    {LOCKSTEP_EUNAVAILABLE, "The node knows no leader, or is starting or stopping.", CLIENT_RETRIES,
+     "If this lasts, 'lockstep status' says what is missing."},
+    {LOCKSTEP_EINVAL, "The request is malformed, the cluster's state forbids it, or the node's build does not know it.",
+     "", "Correct the request. The message says what is wrong."},
+    {LOCKSTEP_ECORRUPT, "Stored or received bytes are not those that were written.",
+     "A running node fetches a corrupt log entry or snapshot from another member.",
+     "Run 'lockstep log verify' on the stopped node's directory, and check its disk. If the node cannot start, empty "
+     "its directory and run 'lockstep member replace'."},
+    {LOCKSTEP_EIO, "The operating system could not read, write or flush.",
+     "A node ends after a failed flush, because a second flush would prove nothing.",
+     "Read the kernel's log, repair the disk, and start again."},
+    {LOCKSTEP_ENOSPC, "A file system has no space for a write.", "A running node goes on when there is space again.",
+     "Free space, but delete no file of a data directory."},
+    {LOCKSTEP_ENOMEM, "The operating system refused memory or address space.", "",
+     "Raise the memory limit of the process, or lower the sizes in the configuration file."},
+    {LOCKSTEP_ETOOBIG, "A command, query or reply is larger than its limit.", "",
+     "Split the request, or ask for less."},
+    {LOCKSTEP_ELAPPED,
+     "A reader of the node's shared memory was so slow that newer log entries took the place of unread entries.",
+     "Followers and 'lockstep tail' go on from the log, and miss nothing.",
+     "If this happens often, make the reader faster or the ring larger."},
+    {LOCKSTEP_EGONE, "The node no longer keeps the commands or events at this position.", "",
+     "Read the state anew, and follow from its position."},
+    {LOCKSTEP_EVERSION, "A file or a message has a format that this build cannot read.", "",
+     "Use the build that wrote it, or a newer build."},
+    {LOCKSTEP_EFOREIGN,
+     "A directory, a position or a peer belongs to another cluster or member. A cluster gets a new id by 'recover' and "
+     "by 'backup restore'.",
+     "", "Check the directory and the addresses. After a new id, forget old positions and read the state anew."},
+    {LOCKSTEP_ELOCKED, "Another process, usually a running node, holds the data directory.",
+     "The lock ends with that process.", "Stop that node first, or choose another directory."},
+    {LOCKSTEP_EUNKNOWN,
+     "The leader or the connection was lost after the command was sent. The command may have been applied, or may be "
+     "applied later.",
+     SESSION_RESENDS, CHECK_THE_STATE},
+    {LOCKSTEP_ETIMEDOUT, "No answer came before the deadline. A command that was sent may still be applied.",
+     SESSION_RESENDS, "Run 'lockstep status', or raise --timeout. Check the state before you send the command anew."},
+    {LOCKSTEP_ENOTFOUND, "The member, file, session or cluster id does not exist, or no longer exists.",
+     "The client opens a new session for commands that were certainly not applied.",
+     "Check the name. If a session has ended, check the state for its unanswered commands."},
+    {LOCKSTEP_EUNREACHABLE, "No endpoint took a connection. The message has the reason for each endpoint.", "",
+     CHECK_THE_ENDPOINTS},
+    {LOCKSTEP_EPROTO, "The answer is not what a lockstep node sends.", "",
+     "Check that the address is a node's client port, and that any proxy passes gRPC."},
+    {LOCKSTEP_ECLOSED, "The client, stream or connection was closed before the operation ended.", "",
+     "Wait for all answers before you close. A command that was sent may have been applied."},
+    {LOCKSTEP_EABI, "The file is not a machine that this build can load.", "",
+     "Build the machine with this version's header, and run 'lockstep machine check' on it."},
+    {LOCKSTEP_EEXIST, "The file, member or state that the request would create is there already.", "",
+     "Choose another name, unless this is the result that you wanted."},
+    {LOCKSTEP_EWINDOW,
+     "The command's seq is so old that the session has forgotten it. This copy was not applied, but an earlier copy "
+     "may have been.",
+     "", "Repair the client: it must not send a seq before all commands a whole window earlier are answered."},
+    {LOCKSTEP_EREPLIED, "The command was sent again. The first copy was applied, and its reply has been dropped since.",
+     "", "Do not send the command again. Use a query to read its result."},
+    {LOCKSTEP_ESKIPPED, "The command is in the log, but the machine crashed or hung at it.",
+     "Every replica leaves the command out and goes on.",
+     "Read the reason in 'lockstep machine skipped', repair the machine, and run 'lockstep machine upgrade'."},
+    {LOCKSTEP_EQUARANTINED, "An equal command was skipped lately, so this copy was not appended.",
+     "The quarantine ends after a minute.",
+     "Stop sending this command until the machine is repaired. 'lockstep machine skipped' has the reason."},
+    {LOCKSTEP_EMACHINE, "The machine crashed or hung in this query.",
+     "The node starts its machine again, and refuses the same query for a minute.",
+     "Repair the machine. The node's log has the reason."},
+    {LOCKSTEP_EDENIED, "The client lacks the permission for this request, or it has sent code in plain text over TCP.",
+     "",
+     "Add the permission that the message names to the client's line under [access], in each node's configuration "
+     "file."},
+    {LOCKSTEP_EHANDSHAKE, "One side does not trust the other side's certificate, or only one side uses TLS.", "",
+     "Give --ca, --certificate and --key. 'lockstep cert show' prints the names and dates in a certificate."},
+};
+
+static const struct exit_text {
+    const char *name, *summary, *meaning, *to_do;
+} exit_texts[] = {
+    [EXIT_OK] =
+        {"ok", "success",
+         "The command did what was asked. 'lockstep status' also ends so if a cluster with a leader has problems.",
+         "Nothing. A script finds the cluster health in 'lockstep status -o json'."},
+    [EXIT_FAILED] = {"failed", "failed", "The command failed for a reason that has no exit code of its own.",
+                     "Read the message on standard error."},
+    [EXIT_USAGE] = {"usage", "wrong command line or configuration",
+                    "An argument or a setting is wrong, so nothing was tried.",
+                    "Correct what the message names. 'lockstep help COMMAND' shows the arguments."},
+    [EXIT_NOT_READY] = {"not-ready", "no leader, or no space for the request",
+                        "A node answers, but has no leader, is starting or stopping, or is full. Nothing was changed.",
+                        "Try again. If this lasts, 'lockstep status' says what is missing."},
+    [EXIT_UNREACHABLE] = {"unreachable", "no endpoint could be reached",
+                          "No endpoint took a connection, or every TLS handshake failed.", CHECK_THE_ENDPOINTS},
+    [EXIT_REFUSED] = {"refused", "refused by the machine or the cluster",
+                      "The machine refused the command, or the cluster's state or the client's permissions forbid it.",
+                      "Remove the cause that the message names before you try again."},
+    [EXIT_UNKNOWN] = {"unknown", "the outcome is unknown",
+                      "The request was sent, but no answer came. It may have been applied, or may be applied later.",
+                      CHECK_THE_STATE},
+    [EXIT_DIVERGED] = {"diverged", "corrupt data, or nodes with different states",
+                       "A checksum does not match, or two replicas have different hashes at the same log entry.",
+                       "See 'lockstep explain ECORRUPT' and 'lockstep explain state_differs'."},
+};
+
+#define PLUS_ONE(...) +1
+enum {
+    ERROR_CODES = LOCKSTEP_ERRORS(PLUS_ONE),
+    EXIT_CODES = sizeof exit_texts / sizeof *exit_texts,
+    ALL_CODES = PROBLEM_CODES + ERROR_CODES + EXIT_CODES,
+};
+static_assert(sizeof error_texts / sizeof *error_texts == ERROR_CODES, "a row for each error");
+
+static const struct {
+    const char *name, *heading;
+} kinds[] = {
+    [EXPLAIN_PROBLEM] = {"problem", "Problems of a cluster:"},
+    [EXPLAIN_ERROR] = {"error", "Errors of a request:"},
+    [EXPLAIN_EXIT] = {"exit", "Exit codes:"},
+};
+
+const char *explain_exit_name(int exit_code)
+{
+    return exit_texts[exit_code].name;
+}
+
+bool explanation_at(int index, struct explanation *ret)
+{
+    if (index < PROBLEM_CODES) {
+        const struct problem_kind *p = &problem_kinds[index];
+        *ret = (struct explanation){
+            EXPLAIN_PROBLEM, p->code,     problem_level_names[p->level], 0, p->sentence, p->meaning,
+            p->to_do,        p->by_itself};
+    } else if (index < PROBLEM_CODES + ERROR_CODES) {
+        const struct error_text *e = &error_texts[index - PROBLEM_CODES];
+        int exit_code = e->error == LOCKSTEP_EUNKNOWN ? EXIT_UNKNOWN : cli_error_exit(e->error);
+        *ret = (struct explanation){
+            EXPLAIN_ERROR, cli_error_name(e->error), "", exit_code, lockstep_error_text(e->error), e->meaning, e->to_do,
+            e->by_itself};
+    } else if (index < ALL_CODES) {
+        int exit_code = index - PROBLEM_CODES - ERROR_CODES;
+        const struct exit_text *x = &exit_texts[exit_code];
+        *ret = (struct explanation){EXPLAIN_EXIT, x->name, "", exit_code, x->summary, x->meaning, x->to_do, ""};
+    }
+    return index < ALL_CODES;
+}
+
+static void explain_json(const struct explanation *e)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_text(&json, "code", e->code);
+    json_text(&json, "kind", kinds[e->kind].name);
+    if (e->kind == EXPLAIN_PROBLEM)
+        json_text(&json, "level", e->level);
+    else
+        json_signed(&json, "exit_code", e->exit_code);
+    json_text(&json, "summary", e->summary);
+    json_text(&json, "meaning", e->meaning);
+    json_text(&json, "by_itself", e->by_itself);
+    json_text(&json, "to_do", e->to_do);
+    json_end(&json);
+}
+
+static void explain_section(const char *heading, const char *text)
+{
+    if (text[0] == 0) return;
+    printf("\n%s\n", heading);
+    prose_print_beside("", 2, text);
+}
+
+static void explain_print(const struct explanation *e)
+{
+    if (e->kind == EXPLAIN_PROBLEM) printf("%s: a problem of level %s\n", e->code, e->level);
+    if (e->kind == EXPLAIN_ERROR) printf("%s: an error, usually with exit code %d\n", e->code, e->exit_code);
+    if (e->kind == EXPLAIN_EXIT) printf("%s: exit code %d\n", e->code, e->exit_code);
+    explain_section("What it means", e->meaning);
+    explain_section("What happens by itself", e->by_itself);
+    explain_section("What to do", e->to_do);
+}
+
+static void explain_list(void)
+{
+    struct explanation e, previous = {0};
+    for (int i = 0; explanation_at(i, &e); previous = e, i++) {
+        char label[64];
+        if (i == 0 || e.kind != previous.kind) printf("%s%s\n", i > 0 ? "\n" : "", kinds[e.kind].heading);
+        if (e.kind == EXPLAIN_EXIT)
+            snprintf(label, sizeof label, "  %d %s", e.exit_code, e.code);
+        else
+            snprintf(label, sizeof label, "  %s", e.code);
+        prose_print_beside(label, 20, e.summary);
+    }
+    printf("\n'lockstep explain CODE' says more.\n");
+}
+
+static bool explanation_has_name(const struct explanation *e, const char *word)
+{
+    return strcasecmp(word, e->code) == 0 || (e->kind == EXPLAIN_EXIT && word[0] == '0' + e->exit_code && word[1] == 0);
+}
+
+static int explain_unknown(const struct cli *cli, const char *word)
+{
+    const char *codes[ALL_CODES];
+    char advice[128] = "'lockstep explain' lists the codes";
+    struct explanation e;
+    for (int i = 0; explanation_at(i, &e); i++) codes[i] = e.code;
+    int nearest = cli_nearest(word, codes, ALL_CODES);
+    if (nearest >= 0) snprintf(advice, sizeof advice, "did you mean '%s'?", codes[nearest]);
+    return cli_fail(cli, EXIT_USAGE, "explain", advice, "there is no code '%.40s'", word);
+}
+
+static int explain_run(struct cli *cli)
+{
+    struct explanation e;
+    if (cli->word_count == 0) {
+        if (!cli->json) explain_list();
+        for (int i = 0; cli->json && explanation_at(i, &e); i++) explain_json(&e);
+        return EXIT_OK;
+    }
+    const char *word = cli->words[0];
+    if (strncmp(word, "LOCKSTEP_", strlen("LOCKSTEP_")) == 0) word += strlen("LOCKSTEP_");
+    int found = 0; /* a problem and an exit code may have the same name */
+    for (int i = 0; explanation_at(i, &e); i++) {
+        if (!explanation_has_name(&e, word)) continue;
+        if (found++ > 0 && !cli->json) putchar('\n');
+        (cli->json ? explain_json : explain_print)(&e);
+    }
+    return found > 0 ? EXIT_OK : explain_unknown(cli, word);
+}
+
+const struct command command_explain = {
+    .name = "explain",
+    .words = "[CODE]",
+    .words_max = 1,
+    .text = "say what a problem, error or exit code means",
+    .details = "CODE is a problem such as disk_full, an error such as EFULL, or an exit code such as 3. Without CODE, "
+               "lists all\n"
+               "codes. Needs no cluster.\n",
+    .run = explain_run,
+};

@@ -1,0 +1,365 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* output.c - see output.h. */
+#include "cli/common/output.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/assert.h"
+#include "base/text.h"
+#include "lockstep/client.h"
+#include "proto/json.h"
+
+/* --- UTF-8 --- */
+
+bool is_utf8(const uint8_t *bytes, size_t count)
+{
+    const uint8_t *end = bytes + count;
+    while (bytes < end) {
+        size_t n = text_utf8_bytes(bytes, (size_t)(end - bytes));
+        if (n == 0) return false;
+        bytes += n;
+    }
+    return true;
+}
+
+/* --- JSON --- */
+
+struct json json_to(FILE *to)
+{
+    return (struct json){.to = to};
+}
+
+static void write_string(FILE *to, const uint8_t *bytes, size_t count)
+{
+    fputc('"', to);
+    const uint8_t *end = bytes + count;
+    char character[JSON_CHARACTER_BYTES_MAX];
+    while (bytes < end) fwrite(character, 1, json_escape(&bytes, end, character), to);
+    fputc('"', to);
+}
+
+static void json_value_begin(struct json *json, const char *key)
+{
+    if (json->comma) fputs(", ", json->to);
+    json->comma = true;
+    if (key == NULL) return;
+    write_string(json->to, (const uint8_t *)key, strlen(key));
+    fputs(": ", json->to);
+}
+
+static void open_with(struct json *json, const char *key, char opener, char closer)
+{
+    lk_assert(json->depth < (int)sizeof json->closers);
+    json_value_begin(json, key);
+    fputc(opener, json->to);
+    json->closers[json->depth++] = closer;
+    json->comma = false;
+}
+
+void json_object(struct json *json, const char *key)
+{
+    open_with(json, key, '{', '}');
+}
+
+void json_array(struct json *json, const char *key)
+{
+    open_with(json, key, '[', ']');
+}
+
+void json_end(struct json *json)
+{
+    lk_assert(json->depth > 0);
+    fputc(json->closers[--json->depth], json->to);
+    json->comma = true;
+    if (json->depth > 0) return;
+    json->comma = false;
+    fputc('\n', json->to);
+    fflush(json->to);
+}
+
+void json_text(struct json *json, const char *key, const char *text)
+{
+    json_value_begin(json, key);
+    write_string(json->to, (const uint8_t *)text, strlen(text));
+}
+
+void json_number(struct json *json, const char *key, uint64_t value)
+{
+    json_value_begin(json, key);
+    fprintf(json->to, "%" PRIu64, value);
+}
+
+void json_signed(struct json *json, const char *key, int64_t value)
+{
+    json_value_begin(json, key);
+    fprintf(json->to, "%" PRId64, value);
+}
+
+void json_decimal(struct json *json, const char *key, double value, int digits)
+{
+    json_value_begin(json, key);
+    fprintf(json->to, "%.*f", digits, value);
+}
+
+void json_bool(struct json *json, const char *key, bool value)
+{
+    json_value_begin(json, key);
+    fputs(value ? "true" : "false", json->to);
+}
+
+void json_null(struct json *json, const char *key)
+{
+    json_value_begin(json, key);
+    fputs("null", json->to);
+}
+
+void json_verbatim(struct json *json, const char *key, const char *value, size_t bytes)
+{
+    json_value_begin(json, key);
+    fwrite(value, 1, bytes, json->to);
+}
+
+void json_id(struct json *json, const char *key, uint64_t id)
+{
+    char text[20];
+    snprintf(text, sizeof text, "%016" PRIx64, id);
+    json_text(json, key, text);
+}
+
+static void write_base64(FILE *to, const uint8_t *bytes, size_t count)
+{
+    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    fputc('"', to);
+    for (size_t i = 0; i < count; i += 3) {
+        size_t left = count - i;
+        uint32_t three = (uint32_t)bytes[i] << 16;
+        if (left > 1) three |= (uint32_t)bytes[i + 1] << 8;
+        if (left > 2) three |= bytes[i + 2];
+        fputc(digits[three >> 18], to);
+        fputc(digits[three >> 12 & 63], to);
+        fputc(left > 1 ? digits[three >> 6 & 63] : '=', to);
+        fputc(left > 2 ? digits[three & 63] : '=', to);
+    }
+    fputc('"', to);
+}
+
+void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t count)
+{
+    if (is_utf8(bytes, count)) {
+        json_value_begin(json, key);
+        write_string(json->to, bytes, count);
+        return;
+    }
+    char name[64];
+    snprintf(name, sizeof name, "%s_base64", key);
+    json_value_begin(json, name);
+    write_base64(json->to, bytes, count);
+}
+
+void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t count)
+{
+    if (count == 0)
+        json_null(json, key);
+    else
+        json_text(json, key, show_hex(bytes, count));
+}
+
+/* --- tables --- */
+
+void table_row(struct table *table)
+{
+    lk_assert(table->rows < TABLE_ROWS_MAX);
+    table->rows++;
+}
+
+void table_cell(struct table *table, const char *format, ...)
+{
+    lk_assert(table->rows > 0);
+    int column = 0;
+    while (column < table->columns && table->cells[table->rows - 1][column][0] != 0) column++;
+    lk_assert(column < table->columns);
+    char *cell = table->cells[table->rows - 1][column];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(cell, TABLE_CELL_BYTES_MAX, format, arguments);
+    va_end(arguments);
+    /* An empty cell would be filled by the next value, and look like a mistake. */
+    if (cell[0] == 0) memcpy(cell, "-", 2);
+}
+
+void table_begin(struct table *table, const char *headings)
+{
+    memset(table, 0, sizeof *table);
+    table_row(table);
+    for (int bytes; (bytes = (int)strcspn(headings, "|")) > 0; headings += bytes + (headings[bytes] == '|')) {
+        lk_assert(table->columns < TABLE_COLUMNS_MAX);
+        table->columns++;
+        table_cell(table, "%.*s", bytes, headings);
+    }
+}
+
+static int table_column_width(const struct table *table, int column)
+{
+    size_t width = 0;
+    for (int row = 0; row < table->rows; row++) width = MAX(width, strlen(table->cells[row][column]));
+    return (int)width;
+}
+
+int table_width(const struct table *table)
+{
+    int width = 2 * (table->columns - 1);
+    for (int column = 0; column < table->columns; column++) width += table_column_width(table, column);
+    return width;
+}
+
+void table_drop_column(struct table *table, int column)
+{
+    table->columns--;
+    for (int row = 0; row < table->rows; row++)
+        memmove(&table->cells[row][column], &table->cells[row][column + 1],
+                (size_t)(table->columns - column) * TABLE_CELL_BYTES_MAX);
+}
+
+void table_shorten(struct table *table, int column, int width)
+{
+    int capacity = table_column_width(table, column) + width - table_width(table);
+    size_t kept = (size_t)MAX(capacity, 8), head = (kept - 2) / 2, tail = kept - 2 - head;
+    for (int row = 0; row < table->rows; row++) {
+        char *cell = table->cells[row][column];
+        if (strlen(cell) <= kept) continue;
+        memset(cell + head, '.', 2);
+        memmove(cell + head + 2, cell + strlen(cell) - tail, tail + 1);
+    }
+}
+
+void table_print(const struct table *table, FILE *to)
+{
+    for (int row = 0; row < table->rows; row++) {
+        int column = 0;
+        for (; column + 1 < table->columns && table->cells[row][column + 1][0] != 0; column++)
+            fprintf(to, "%-*s  ", table_column_width(table, column), table->cells[row][column]);
+        fprintf(to, "%s\n", table->cells[row][column]);
+    }
+}
+
+void table_print_blocks(const struct table *table, FILE *to)
+{
+    for (int row = 1; row < table->rows; row++) {
+        if (row > 1) fputc('\n', to);
+        for (int column = 0; column < table->columns; column++)
+            fprintf(to, "%-9s %s\n", table->cells[0][column], table->cells[row][column]);
+    }
+}
+
+/* --- numbers --- */
+
+enum { SHOWN = 16, SHOWN_BYTES = 40 };
+
+static char *next_shown(void)
+{
+    static char shown[SHOWN][SHOWN_BYTES];
+    static int next;
+    return shown[next++ % SHOWN];
+}
+
+const char *show_count(uint64_t value)
+{
+    char digits[24];
+    int count = snprintf(digits, sizeof digits, "%" PRIu64, value);
+    char *shown = next_shown(), *at = shown;
+    for (int i = 0; i < count; i++) {
+        if (i > 0 && (count - i) % 3 == 0) *at++ = ',';
+        *at++ = digits[i];
+    }
+    *at = 0;
+    return shown;
+}
+
+/* Print a value with three significant digits. */
+static void show_scaled(char *shown, double value, const char *unit)
+{
+    int digits = value < 9.995 ? 2 : value < 99.95 ? 1 : 0;
+    snprintf(shown, SHOWN_BYTES, "%.*f %s", digits, value, unit);
+}
+
+const char *show_duration(uint64_t ns)
+{
+    char *shown = next_shown();
+    if (ns < 1000)
+        snprintf(shown, SHOWN_BYTES, "%" PRIu64 " ns", ns);
+    else if (ns < 999500)
+        show_scaled(shown, (double)ns / 1e3, "us");
+    else if (ns < 999500000)
+        show_scaled(shown, (double)ns / 1e6, "ms");
+    else
+        show_scaled(shown, (double)ns / 1e9, "s");
+    return shown;
+}
+
+const char *show_bytes(uint64_t bytes)
+{
+    static const char *const units[] = {"B", "KiB", "MiB", "GiB", "TiB"};
+    char *shown = next_shown();
+    double value = (double)bytes;
+    size_t unit = 0;
+    while (value >= 1023.5 && unit + 1 < sizeof units / sizeof units[0]) {
+        value /= 1024;
+        unit++;
+    }
+    if (unit == 0)
+        snprintf(shown, SHOWN_BYTES, "%" PRIu64 " B", bytes);
+    else
+        show_scaled(shown, value, units[unit]);
+    return shown;
+}
+
+const char *show_hex(const uint8_t *bytes, size_t count)
+{
+    char *shown = next_shown();
+    lk_assert(count * 2 < SHOWN_BYTES);
+    shown[0] = 0;
+    for (size_t i = 0; i < count; i++) snprintf(shown + 2 * i, 3, "%02x", bytes[i]);
+    return shown;
+}
+
+const char *show_command_kind(uint32_t kind)
+{
+    switch (kind) {
+    case LOCKSTEP_COMMAND_MACHINE: return "machine";
+    case LOCKSTEP_COMMAND_SESSION_OPEN: return "session open";
+    case LOCKSTEP_COMMAND_SESSION_KEEP: return "session keep";
+    case LOCKSTEP_COMMAND_SESSION_CLOSE: return "session close";
+    case LOCKSTEP_COMMAND_TICK:
+    case LOCKSTEP_COMMAND_TICK_AFTER_SKIP: return "tick";
+    default: return "unknown";
+    }
+}
+
+/* The size of the character at `at` if a terminal may get the character unchanged, else 0. */
+static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
+{
+    if (*at >= 0x20 && *at < 0x7f) return 1;
+    size_t n = text_utf8_bytes(at, (size_t)(end - at));
+    if (n == 2 && at[0] == 0xc2 && at[1] < 0xa0)
+        return 0; /* U+0080 to U+009F are control characters too; some begin escape sequences */
+    return n > 1 || *at == '\n' || *at == '\t' ? n : 0;
+}
+
+void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)
+{
+    if (!terminal) {
+        fwrite(bytes, 1, count, to);
+        return;
+    }
+    const uint8_t *end = bytes + count;
+    while (bytes < end) {
+        const uint8_t *at = bytes;
+        for (size_t n; at < end && (n = plain_bytes(at, end)) > 0;) at += n;
+        fwrite(bytes, 1, (size_t)(at - bytes), to); /* write all unchanged bytes at once */
+        if (at < end) fprintf(to, "\\x%02x", *at++);
+        bytes = at;
+    }
+}

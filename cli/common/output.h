@@ -1,0 +1,80 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* output.h - printing: JSON for programs, tables and rounded numbers for people.
+ * Thread: main. Writes to standard output unless a function names another file. */
+#ifndef LOCKSTEP_CLI_COMMON_OUTPUT_H
+#define LOCKSTEP_CLI_COMMON_OUTPUT_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+
+/* --- JSON: each value on its own line; commas and the final newline are written automatically --- */
+
+struct json {
+    FILE *to;
+    int depth;
+    bool comma;
+    char closers[16];
+};
+
+struct json json_to(FILE *to);
+/* key  the field's name; NULL for the outermost value and in arrays. The same for all functions below. */
+void json_object(struct json *json, const char *key);
+void json_array(struct json *json, const char *key);
+/* Close the innermost object or array. Closing the outermost ends the line and flushes. */
+void json_end(struct json *json);
+void json_text(struct json *json, const char *key, const char *text);
+void json_number(struct json *json, const char *key, uint64_t value);
+void json_signed(struct json *json, const char *key, int64_t value);
+void json_decimal(struct json *json, const char *key, double value, int digits);
+void json_bool(struct json *json, const char *key, bool value);
+void json_null(struct json *json, const char *key);
+/* A value that is JSON already. */
+void json_verbatim(struct json *json, const char *key, const char *value, size_t bytes);
+/* A 64-bit id as text of 16 hex digits: a JSON number cannot hold 64 bits exactly. */
+void json_id(struct json *json, const char *key, uint64_t id);
+/* Bytes as text if they are UTF-8, else as base64 in the field KEY_base64. */
+void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t count);
+/* Bytes in hex; null if count is 0. */
+void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t count);
+
+/* --- tables: columns as wide as their widest cell --- */
+
+enum { TABLE_COLUMNS_MAX = 16, TABLE_ROWS_MAX = 32, TABLE_CELL_BYTES_MAX = 272 };
+
+struct table {
+    int columns, rows; /* the first row is the heading */
+    char cells[TABLE_ROWS_MAX][TABLE_COLUMNS_MAX][TABLE_CELL_BYTES_MAX];
+};
+
+/* Clear the table, and fill its first row from a text such as "NODE|ROLE". */
+void table_begin(struct table *table, const char *headings);
+void table_row(struct table *table);
+/* Add a cell to the last row. */
+void table_cell(struct table *table, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* A row may have fewer cells than the table has columns. */
+void table_print(const struct table *table, FILE *to);
+/* Print each cell on its own line, after its heading. */
+void table_print_blocks(const struct table *table, FILE *to);
+int table_width(const struct table *table);
+void table_drop_column(struct table *table, int column);
+/* Put ".." for the middle of a column's long cells, so that the table fits this width. Each keeps 8 bytes or more. */
+void table_shorten(struct table *table, int column, int width);
+
+/* --- numbers for people; the result is in one of a few static buffers, used in turn --- */
+
+const char *show_count(uint64_t value);                   /* 1,234,567 */
+const char *show_duration(uint64_t ns);                   /* 280 us, 12.3 ms, 4.56 s */
+const char *show_bytes(uint64_t bytes);                   /* 64 B, 1.5 MiB */
+const char *show_hex(const uint8_t *bytes, size_t count); /* at most 16 bytes */
+
+/* The name of a command's kind, as in the log. */
+const char *show_command_kind(uint32_t kind);
+
+/* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
+void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);
+
+bool is_utf8(const uint8_t *bytes, size_t count);
+
+#endif

@@ -1,0 +1,443 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backup.c - `lockstep backup create | verify | restore`: writes all that a cluster has committed to a file, and
+ * starts a new cluster from that file. */
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "cli/data/backup_client.h"
+#include "cli/data/backup_replay.h"
+#include "cli/kit/guest.h"
+#include "cli/data/offline.h"
+#include "lockstep/errors.h"
+
+/* Backups of versions without incarnations have the cluster id only in the bootstrap record. */
+static uint64_t backup_cluster_id(const struct backup_summary *s)
+{
+    uint64_t id = s->configuration.configuration.cluster_id;
+    return id != 0 ? id : s->head.bootstrap.cluster_id;
+}
+
+static void backup_summary_show(const struct cli *cli, struct json *json, const char *file,
+                                const struct backup_summary *s)
+{
+    const struct backup_head *head = &s->head;
+    const struct configuration *members = &s->configuration.configuration;
+    if (cli->json) {
+        json_text(json, "file", file);
+        json_number(json, "format", head->version);
+        json_number(json, "made_ns", head->made_ns);
+        json_text(json, "node", head->node);
+        json_id(json, "member_id", head->member_id);
+        json_text(json, "cluster", head->bootstrap.cluster);
+        json_id(json, "cluster_id", backup_cluster_id(s));
+        json_text(json, "machine", head->bootstrap.machine);
+        json_text(json, "durability", offline_level_name(head->bootstrap.configuration.level));
+        json_number(json, "snapshot", head->snapshot.base.index);
+        json_number(json, "snapshot_bytes", head->snapshot.bytes);
+        json_number(json, "last", head->last);
+        json_number(json, "last_position", s->base.next_position - 1);
+        json_number(json, "last_term", s->base.term);
+        json_number(json, "last_time_ns", s->base.time_ns);
+        json_number(json, "entries", s->entries);
+        json_number(json, "bytes", s->bytes);
+        offline_machine(json, members, &s->versions);
+        json_array(json, "members");
+        for (uint32_t i = 0; i < members->member_count; i++) json_text(json, NULL, members->members[i].name);
+        json_end(json);
+        return;
+    }
+    printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->bootstrap.cluster, backup_cluster_id(s),
+           head->bootstrap.machine);
+    printf("made      %s, from %s\n", offline_time(head->made_ns), head->node);
+    printf("holds     all committed log entries up to %" PRIu64 ", position %" PRIu64 ", %s\n", head->last,
+           s->base.next_position - 1, offline_time(s->base.time_ns));
+    if (head->snapshot.base.index != 0)
+        printf("          a snapshot of entry %" PRIu64 ", %s, and the %" PRIu64 " entries after it\n",
+               head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->entries);
+    else
+        printf("          the whole log, %" PRIu64 " entries\n", s->entries);
+    offline_machine(NULL, members, &s->versions);
+    printf("members  ");
+    for (uint32_t i = 0; i < members->member_count; i++) printf(" %s", members->members[i].name);
+    printf("\nsize      %s\n", show_bytes(s->bytes));
+}
+
+/* --- create ----------------------------------------------------------------------------------------------------------- */
+
+enum { CREATE_TO, CREATE_ONLINE, CREATE_STALE, CREATE_JOURNAL, CREATE_MARK };
+
+/* The mark is always a new file, so that root follows no link in a directory of the node's user. */
+static bool backup_mark(const char *directory)
+{
+    char path[4096 + sizeof BACKUP_MARK];
+    snprintf(path, sizeof path, "%s/" BACKUP_MARK, directory);
+    if (unlink(path) != 0 && errno != ENOENT) return false;
+    int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0644);
+    return fd >= 0 && close(fd) == 0;
+}
+
+static int create_offline(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret)
+{
+    struct inspection *inspection;
+    char why[BACKUP_WHY_BYTES];
+    int code = offline_open(cli, cli->words[0], cli->values[CREATE_JOURNAL], &inspection);
+    if (code == EXIT_REFUSED)
+        fputs("  or leave the directory out: the backup is then made of the running cluster\n", stderr);
+    if (code != EXIT_OK) return code;
+    int rc = backup_create(inspection, target, cli_wall_ns(), ret, why, sizeof why);
+    inspect_close(inspection);
+    if (rc != 0) return offline_fail(cli, rc, why);
+    if (cli->values[CREATE_MARK] == NULL || backup_mark(cli->words[0])) return EXIT_OK;
+    return cli_fail(cli, EXIT_FAILED, cli->words[0], "make the directory writable, or leave --mark out",
+                    "the backup is complete, but its mark cannot be written: %s", strerror(errno));
+}
+
+static int create_online(const struct cli *cli, const struct backup_target *target, struct backup_summary *ret)
+{
+    struct backup_link link;
+    char why[BACKUP_WHY_BYTES];
+    int code = backup_link_open(&link, cli, isatty(STDERR_FILENO));
+    if (code != EXIT_OK) return code;
+    struct backup_fetch fetch = {.client = &link.face, .why = why, .why_capacity = sizeof why};
+    int rc = backup_fetch_create(&fetch, cli->values[CREATE_STALE] != NULL, target, ret);
+    backup_link_close(&link);
+    if (rc == LOCKSTEP_EUNAVAILABLE && fetch.cluster_id == 0 && cli->values[CREATE_STALE] == NULL)
+        return cli_fail(cli, EXIT_NOT_READY, cli->command->name,
+                        "see 'lockstep status'; --stale takes what a member knows to be committed", "%s", why);
+    return rc == 0 ? EXIT_OK : backup_link_fail(&link, rc, why);
+}
+
+static char unfinished_path[STORAGE_PATH_BYTES_MAX];
+
+static void create_on_signal(int number)
+{
+    unlink(unfinished_path);
+    signal(number, SIG_DFL);
+    raise(number);
+}
+
+static int create_run(struct cli *cli)
+{
+    static struct backup_summary summary;
+    const char *path = cli->values[CREATE_TO], *what = cli->command->name;
+    bool is_offline = cli->word_count > 0;
+    if (path == NULL) return cli_fail(cli, EXIT_USAGE, what, "give --to FILE", "--to is missing");
+    if (is_offline && (cli->to != NULL || cli->values[CREATE_ONLINE] != NULL || cli->values[CREATE_STALE] != NULL))
+        return cli_fail(cli, EXIT_USAGE, what, "leave the directory out",
+                        "--online, --from and --stale are for a running cluster");
+    if (!is_offline && (cli->values[CREATE_JOURNAL] != NULL || cli->values[CREATE_MARK] != NULL))
+        return cli_fail(cli, EXIT_USAGE, what, "name its directory", "--journal and --mark are for a stopped node");
+    const char *colon = strrchr(path, ':');
+    uint64_t port;
+    if (colon != NULL && strchr(path, '/') == NULL && text_parse_u64(colon + 1, &port))
+        return cli_fail(cli, EXIT_USAGE, what,
+                        "name the members with --from; for such a file, write ./ before its name",
+                        "--to names the backup's file, but '%.60s' looks like an address", path);
+    struct backup_target target = {disk_posix(), path, NULL};
+    if (strcmp(path, "-") == 0) {
+        if (cli->terminal)
+            return cli_fail(cli, EXIT_USAGE, what, "add a pipe, or name a file",
+                            "a backup is not written to a terminal");
+        /* From here on, all that is printed goes to standard error. */
+        target = (struct backup_target){NULL, "standard output", fdopen(fcntl(STDOUT_FILENO, F_DUPFD_CLOEXEC, 3), "w")};
+        if (target.stream == NULL || dup2(STDERR_FILENO, STDOUT_FILENO) < 0)
+            return cli_fail(cli, EXIT_FAILED, what, "name a file", "standard output cannot be used: %s",
+                            strerror(errno));
+    }
+    if (target.stream == NULL &&
+        snprintf(unfinished_path, sizeof unfinished_path, "%s.new", path) < (int)sizeof unfinished_path) {
+        signal(SIGINT, create_on_signal);
+        signal(SIGTERM, create_on_signal);
+    }
+    int code = (is_offline ? create_offline : create_online)(cli, &target, &summary);
+    if (target.stream != NULL && fclose(target.stream) != 0 && code == EXIT_OK)
+        code = cli_fail(cli, EXIT_FAILED, what, "check the disk", "standard output cannot be written: %s",
+                        strerror(errno));
+    if (code != EXIT_OK) return code;
+    struct json json = json_to(stdout);
+    if (cli->json) json_object(&json, NULL);
+    backup_summary_show(cli, &json, target.path, &summary);
+    if (cli->json) json_end(&json);
+    return EXIT_OK;
+}
+
+/* --- the backup that a command reads ------------------------------------------------------------------------------------ */
+
+#define UNTIL_FLAG "until", "POSITION|TIME", "the last command to keep; a time is written as 2031-05-17T09:30:00Z"
+
+static int backup_until_read(const struct cli *cli, int flag, struct backup_until *ret)
+{
+    const char *text = cli->values[flag];
+    *ret = (struct backup_until){BACKUP_UNTIL_END, 0};
+    if (text == NULL) return EXIT_OK;
+    ret->kind = text_parse_u64(text, &ret->value) ? BACKUP_UNTIL_POSITION : BACKUP_UNTIL_TIME;
+    if (ret->kind == BACKUP_UNTIL_POSITION) return EXIT_OK;
+    if (text_parse_time(text, &ret->value)) {
+        const char *dot = strchr(text, '.');
+        if (dot != NULL && strspn(dot + 1, "0123456789") == 3)
+            ret->value += 999999; /* printed times are rounded down */
+        return EXIT_OK;
+    }
+    return cli_fail(cli, EXIT_USAGE, "--until",
+                    "give a position, or a time with its zone: 2031-05-17T09:30:00Z or 2031-05-17T11:30:00+02:00",
+                    "'%.60s' is neither a position nor a time", text);
+}
+
+/* A backup is read more than once, so standard input goes to a temporary file without a name. Returns the path; NULL
+ * after writing the error. */
+static const char *backup_input_path(const struct cli *cli)
+{
+    static char path[STORAGE_PATH_BYTES_MAX], bytes[1 << 16];
+    const char *folder = getenv("TMPDIR") != NULL ? getenv("TMPDIR") : "/var/tmp";
+    if (strcmp(cli->words[0], "-") != 0) return cli->words[0];
+    snprintf(path, sizeof path, "%s/lockstep-backup-XXXXXX", folder);
+    int fd = mkostemp(path, O_CLOEXEC);
+    ssize_t count = fd >= 0 && unlink(path) == 0 ? 1 : -1;
+    while (count > 0 && (count = read(STDIN_FILENO, bytes, sizeof bytes)) > 0) {
+        errno = ENOSPC; /* the cause of a short write */
+        if (write(fd, bytes, (size_t)count) != count) count = -1;
+    }
+    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
+    if (count == 0) return path;
+    (void)cli_fail(cli, EXIT_FAILED, cli->command->name, "set TMPDIR to a folder with space for the backup",
+                   "standard input cannot be copied to %s: %s", folder, strerror(errno));
+    return NULL;
+}
+
+static int backup_open_input(const struct cli *cli, const char *path, struct backup_until until,
+                             struct backup_plan *plan, char why[BACKUP_WHY_BYTES])
+{
+    int rc = backup_plan_open(plan, disk_posix(), path, until, why, BACKUP_WHY_BYTES);
+    if (rc != 0 && path != cli->words[0] && strncmp(why, path, strlen(path)) == 0) {
+        char rest[BACKUP_WHY_BYTES];
+        snprintf(rest, sizeof rest, "%s", why + strlen(path));
+        (void)text_fail(rc, why, BACKUP_WHY_BYTES, "standard input%s", rest);
+    }
+    if (rc == 0 && plan->avoided[0] != 0) cli_complain(cli->command->name, plan->avoided, "an older base is used");
+    for (char *rest = plan->doubts, *line; rc == 0 && (line = strsep(&rest, "\n"))[0] != 0;)
+        cli_complain(cli->command->name, line, NULL);
+    return rc;
+}
+
+/* --- verify ----------------------------------------------------------------------------------------------------------- */
+
+enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL };
+
+static void backup_replay_show(struct json *json, const struct backup_head *head, const struct backup_replay *replay)
+{
+    char hash[40] = "";
+    if (replay->hash.high != 0 || replay->hash.low != 0)
+        snprintf(hash, sizeof hash, "%016" PRIx64 "%016" PRIx64, replay->hash.high, replay->hash.low);
+    if (json != NULL) {
+        json_object(json, "restored");
+        json_bool(json, "hash_compared", replay->compared_hash);
+        json_number(json, "commands", replay->commands);
+        json_number(json, "skipped", replay->skipped);
+        json_number(json, "versions", replay->versions);
+        json_text(json, "state_hash", hash);
+        json_end(json);
+        return;
+    }
+    if (head->snapshot.base.index != 0)
+        printf("restored  the machine has read the whole snapshot, %s\n",
+               replay->compared_hash ? "and has the hash() that the snapshot names"
+                                     : "but no hash() could be compared");
+    printf("applied   %" PRIu64 " commands of the log, %" PRIu64 " of them skipped, by %u version%s%s%s\n",
+           replay->commands, replay->skipped, replay->versions, replay->versions == 1 ? "" : "s",
+           hash[0] != 0 ? "; final hash() " : "", hash);
+}
+
+/* Check the folders of all incarnations, or the one folder that was named. */
+static int backup_verify_folders(const char *path, char why[BACKUP_WHY_BYTES])
+{
+    struct buffer folders;
+    int rc = archive_folders(disk_posix(), path, &folders, why, BACKUP_WHY_BYTES);
+    for (size_t i = 0, count = ARCHIVE_COUNT(struct archive_folder, folders); rc == 0 && (i < count || i == 0); i++) {
+        struct archive archive;
+        archive_open(&archive, disk_posix(),
+                     count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : path);
+        rc = archive_load(&archive, why, BACKUP_WHY_BYTES);
+        if (rc == 0) rc = archive_verify(&archive, why, BACKUP_WHY_BYTES);
+        archive_close(&archive);
+    }
+    buffer_close(&folders);
+    return rc;
+}
+
+static int backup_verify_run(struct cli *cli)
+{
+    static struct backup_plan plan;
+    char why[BACKUP_WHY_BYTES];
+    bool restores = cli->values[VERIFY_RESTORE] != NULL;
+    struct backup_replay replay;
+    struct backup_until until;
+    uint64_t call_timeout_ns = LOCKSTEP_SECONDS(30);
+    if (cli_duration(cli, VERIFY_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &call_timeout_ns) != EXIT_OK ||
+        backup_until_read(cli, VERIFY_UNTIL, &until) != EXIT_OK)
+        return EXIT_USAGE;
+    const char *path = cli->words[0], *input = backup_input_path(cli);
+    if (input == NULL) return EXIT_FAILED;
+    int rc = backup_open_input(cli, input, until, &plan, why);
+    if (rc == 0 && plan.is_folder && until.kind == BACKUP_UNTIL_END) rc = backup_verify_folders(path, why);
+    if (rc == 0 && restores) rc = backup_replay(&plan, call_timeout_ns, &replay, why, sizeof why);
+    backup_plan_close(&plan);
+    if (rc != 0) {
+        if (!cli->json) return offline_fail(cli, rc, why);
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_text(&json, "error", cli_error_name(rc));
+        json_text(&json, "file", path);
+        json_number(&json, "offset", plan.offset);
+        json_text(&json, "text", why);
+        json_signed(&json, "exit", offline_exit_of(rc));
+        json_end(&json);
+        return offline_exit_of(rc);
+    }
+    struct json json = json_to(stdout);
+    if (cli->json) json_object(&json, NULL);
+    backup_summary_show(cli, &json, plan.is_folder ? plan.archive.folder.text : path, &plan.summary);
+    if (!cli->json)
+        printf("intact    every byte %swas checked\n", until.kind != BACKUP_UNTIL_END ? "that is needed " : "");
+    if (restores)
+        backup_replay_show(cli->json ? &json : NULL, &plan.summary.head, &replay);
+    else if (!cli->json)
+        printf("not tried whether the machine starts from it; --restore tries that, and runs the backup's code\n");
+    if (cli->json) json_end(&json);
+    return EXIT_OK;
+}
+
+/* --- restore ---------------------------------------------------------------------------------------------------------- */
+
+enum { RESTORE_CONFIG, RESTORE_NODE, RESTORE_UNTIL };
+
+static int restore_run(struct cli *cli)
+{
+    static struct server_options server;
+    static struct backup_plan plan;
+    const struct backup_summary *summary = &plan.summary;
+    struct backup_until until;
+    struct epoch_options options;
+    struct epoch_result result;
+    const char *config = cli->values[RESTORE_CONFIG] != NULL ? cli->values[RESTORE_CONFIG] : "lockstep.toml";
+    char why[BACKUP_WHY_BYTES];
+    int code = backup_until_read(cli, RESTORE_UNTIL, &until);
+    if (code == EXIT_OK) code = offline_epoch(cli, config, cli->values[RESTORE_NODE], &server, &options);
+    if (code != EXIT_OK) return code;
+    const char *input = backup_input_path(cli);
+    if (input == NULL) return EXIT_FAILED;
+    int rc = backup_open_input(cli, input, until, &plan, why);
+    const struct archive_path folder = plan.archive.folder;
+    if (rc == 0) rc = epoch_restore(&options, &plan, &result, why, sizeof why);
+    backup_plan_close(&plan);
+    if (rc != 0) return offline_fail(cli, rc, why);
+    struct json json = json_to(stdout);
+    if (cli->json) {
+        json_object(&json, NULL);
+        json_text(&json, "directory", options.storage.directory);
+        json_text(&json, "node", options.node);
+        json_id(&json, "member_id", result.member_id);
+        json_text(&json, "cluster", result.bootstrap.cluster);
+        json_id(&json, "cluster_id", result.configuration.configuration.cluster_id);
+        json_id(&json, "old_cluster_id", backup_cluster_id(summary));
+        json_number(&json, "last", result.last.index);
+        json_number(&json, "last_position", summary->base.next_position - 1);
+        json_number(&json, "last_time_ns", summary->base.time_ns);
+    } else {
+        printf("%s: restored from %s: all that was committed up to position %" PRIu64 ", %s\n",
+               options.storage.directory, plan.is_folder ? folder.text : cli->words[0], summary->base.next_position - 1,
+               offline_time(summary->base.time_ns));
+        printf("cluster %s begins again as %016" PRIx64 " (it was %016" PRIx64
+               "), with %s alone; members of the old one are refused\n",
+               result.bootstrap.cluster, result.configuration.configuration.cluster_id, backup_cluster_id(summary),
+               options.node);
+    }
+    offline_epoch_next(cli, &json, &server, config);
+    if (cli->json) json_end(&json);
+    return EXIT_OK;
+}
+
+static const struct cli_flag create_flags[] = {
+    [CREATE_TO] = {"to", "FILE", "the backup, a new file; - is standard output"},
+    [CREATE_ONLINE] = {"online", NULL, "of the running cluster, as always without DIR"},
+    [CREATE_STALE] = {"stale", NULL, "take what one member knows to be committed; needs no leader"},
+    [CREATE_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
+    [CREATE_MARK] = {"mark", NULL, "as an exception, write to DIR: the time, for `status` and the metrics"},
+    {NULL, NULL, NULL},
+};
+
+static const struct cli_flag verify_flags[] = {
+    [VERIFY_RESTORE] = {"restore", NULL, "also restore the snapshot and apply the log; runs the backup's code"},
+    [VERIFY_CALL_TIMEOUT] = {"call-timeout", "TIME", "with --restore: a longer call counts as hanging; default: 30s"},
+    [VERIFY_UNTIL] = {UNTIL_FLAG},
+    {NULL, NULL, NULL},
+};
+
+static const struct cli_flag restore_flags[] = {
+    [RESTORE_CONFIG] = {"config", "FILE", "of the new cluster; lockstep.toml if not given"},
+    [RESTORE_NODE] = {"node", "NAME", "its first node, whose data directory is made; default: LOCKSTEP_NODE"},
+    [RESTORE_UNTIL] = {UNTIL_FLAG},
+    {NULL, NULL, NULL},
+};
+
+const struct command command_backup_create = {
+    .name = "backup create",
+    .words = "[DIR]",
+    .words_max = 1,
+    .text = "put all that a cluster has committed into one file",
+    .details =
+        "The backup has every command that was acknowledged before it began: snapshot, log and the machine's files,\n"
+        "with checksums. Any member serves it, and the cluster works meanwhile. Needs the permission \"backup\". The\n"
+        "file appears when it is complete and durable.\n"
+        "With DIR, the backup is made from the data directory of a stopped node. Nothing in DIR is written.\n"
+        "Exit: 3 no leader; 5 DIR is in use, or the file is there; 7 DIR is corrupt.\n\n"
+        "  lockstep backup create --from 10.0.0.2:7401 --to demo.backup\n"
+        "  lockstep backup create --to - | gpg --encrypt -r ops >demo.backup.gpg\n",
+    .talks = true,
+    .reads_from = true,
+    .timeout = "10s for each request",
+    .flags = create_flags,
+    .run = create_run,
+};
+
+const struct command command_backup_verify = {
+    .name = "backup verify",
+    .words = "FILE|DIR",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "check every byte of a backup, and say what it holds",
+    .details =
+        "DIR is the folder of a continuous backup; - is standard input.\n"
+        "With --restore, the machine in the backup runs in a child process, with your rights and with the memory\n"
+        "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log\n"
+        "with its upgrades and skipped commands. Nothing is written.\n"
+        "Exit: 7 corrupt, with the place, or the machine fails; 1 of another version, or it cannot be read.\n\n"
+        "  lockstep backup verify --restore /backup/demo-2026-11-21\n",
+    .flags = verify_flags,
+    .run = backup_verify_run,
+};
+
+const struct command command_backup_restore = {
+    .name = "backup restore",
+    .words = "FILE|DIR",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "begin a cluster again from a backup, with one node",
+    .details = "Makes the node's data directory, which must be new or empty. The cluster gets a new id, so that no "
+               "node of the old\n"
+               "one is listened to any more; the others are added to it with empty directories.\n"
+               "DIR is the folder of a continuous backup; - is standard input. --until goes back to before a mistake:\n"
+               "'lockstep tail' shows positions, and 'lockstep backup list' what can be reached.\n"
+               "Exit: 5 the directory holds a node's files, or that point is not in the backup; 7 the backup is\n"
+               "corrupt. Nothing was made then.\n\n"
+               "  lockstep backup restore demo.backup --config lockstep.toml --node n1\n"
+               "  lockstep backup restore /backup --node n1 --until 2031-05-17T09:30:00Z\n",
+    .flags = restore_flags,
+    .run = restore_run,
+};

@@ -1,0 +1,122 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backup_client.c - see backup_client.h. */
+#include "cli/data/backup_client.h"
+
+#include <poll.h>
+
+#include "base/text.h"
+#include "cli/data/offline.h"
+#include "client/call.h"
+
+enum { BUSY_PAUSE_MS = 100, BAR_COLUMNS = 30, BAR_PAUSE_NS = 100000000 };
+
+static void link_say(struct backup_link *link, const char *what, uint64_t done, uint64_t total, const char *amount)
+{
+    char bar[BAR_COLUMNS + 1] = "";
+    if (link->face.progress == NULL || (done != total && cli_now_ns() < link->shown_ns + BAR_PAUSE_NS)) return;
+    double ratio = total > 0 ? (double)done / (double)total : 0;
+    for (int i = 0; i < BAR_COLUMNS; i++) bar[i] = i < ratio * BAR_COLUMNS ? '#' : '.';
+    fprintf(stderr, "\r\033[K%-8s [%s] %3.0f%% %s", what, bar, 100 * ratio, amount);
+    link->shown_ns = cli_now_ns();
+}
+
+static void link_progress(void *context, const struct backup_summary *summary, uint64_t snapshot_bytes)
+{
+    char amount[48] = "";
+    const struct storage_snapshot *snapshot = &summary->head.snapshot;
+    uint64_t total = summary->head.last - snapshot->base.index;
+    if (summary->entries == 0) {
+        text_append(amount, sizeof amount, "of %s", show_bytes(snapshot->bytes));
+        link_say(context, "snapshot", snapshot_bytes, snapshot->bytes, amount);
+    } else {
+        text_append(amount, sizeof amount, "of %s entries", show_count(total));
+        link_say(context, "log", summary->entries, total, amount);
+    }
+}
+
+static int link_call(struct backup_link *link, const Lockstep__V1__BackupRequest *request, char *why,
+                     size_t why_capacity)
+{
+    struct admin_failure failure;
+    if (link->meanwhile != NULL && !link->meanwhile(link->context))
+        return text_fail(LOCKSTEP_ECLOSED, why, why_capacity, "stopped");
+    admin_free(link->response);
+    link->response = admin_ask(link->is_quiet || link->shown_ns != 0 ? NULL : link->cli, link->client, RPC_BACKUP,
+                               &request->base, &lockstep__v1__backup_response__descriptor, &failure);
+    link->has_failed = link->response == NULL;
+    if (link->has_failed) return text_fail(failure.error, why, why_capacity, "%s", failure.text);
+    for (size_t i = 0; i < link->response->n_members && i < LOCKSTEP_MEMBERS_MAX; i++)
+        client_endpoint_learn(link->client, link->response->members[i]);
+    return 0;
+}
+
+static int link_ask(void *context, const struct backup_request *request, struct backup_answer *ret, char *why,
+                    size_t why_capacity)
+{
+    struct backup_link *link = context;
+    struct version_id id = request->sha256;
+    Lockstep__V1__BackupRequest message = LOCKSTEP__V1__BACKUP_REQUEST__INIT;
+    message.part = (Lockstep__V1__BackupPart)request->part;
+    message.continuous = request->is_continuous;
+    message.stale = request->is_stale;
+    message.cluster_id = request->cluster_id;
+    message.index = request->index;
+    message.last = request->last;
+    message.offset = request->offset;
+    message.checksum = request->checksum;
+    message.age_ms = request->age_ms;
+    if (request->part == BACKUP_FILE) message.sha256 = (ProtobufCBinaryData){sizeof id.sha256, id.sha256};
+    bool is_gone = false;
+    for (uint32_t refusals = 0;;) {
+        int rc = link_call(link, &message, why, why_capacity);
+        if (rc != 0) return rc;
+        const Lockstep__V1__BackupResponse *r = link->response;
+        *ret =
+            (struct backup_answer){r->cluster_id, r->index, r->total_bytes, r->chunk_bytes, r->data.data, r->data.len};
+        /* A member of an earlier incarnation may still run. */
+        bool is_foreign = request->part != BACKUP_NEWEST && r->cluster_id != request->cluster_id;
+        is_gone |= r->gone && !is_foreign;
+        if (r->busy && !is_foreign) {
+            link_say(link, "waiting", 0, 1, "for the member's new snapshot");
+            (void)poll(NULL, 0, BUSY_PAUSE_MS);
+        } else if (!r->gone && !is_foreign) {
+            return 0;
+        } else if (++refusals >= client_endpoint_leave(link->client)) {
+            return is_gone ? LOCKSTEP_EGONE : 0;
+        }
+    }
+}
+
+static uint64_t link_now_ns(void *context)
+{
+    (void)context;
+    return cli_now_ns();
+}
+
+static uint64_t link_wall_ns(void *context)
+{
+    (void)context;
+    return cli_wall_ns();
+}
+
+int backup_link_open(struct backup_link *link, const struct cli *cli, bool shows_progress)
+{
+    *link = (struct backup_link){
+        .face = {link, link_ask, link_now_ns, link_wall_ns, shows_progress ? link_progress : NULL}, .cli = cli};
+    return cli_connect(cli, &link->client);
+}
+
+void backup_link_close(struct backup_link *link)
+{
+    if (link->shown_ns != 0) fputs("\r\033[K", stderr);
+    admin_free(link->response);
+    lockstep_client_close(link->client);
+}
+
+int backup_link_fail(const struct backup_link *link, int error, const char *why)
+{
+    struct admin_failure failure;
+    if (!link->has_failed) return offline_fail(link->cli, error, why);
+    admin_failure_set(&failure, error, why);
+    return admin_fail(link->cli, &failure);
+}

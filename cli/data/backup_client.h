@@ -1,0 +1,31 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backup_client.h - carries the requests of a backup (storage/backup_fetch.h) to a running cluster. Thread: main. */
+#ifndef LOCKSTEP_CLI_DATA_BACKUP_CLIENT_H
+#define LOCKSTEP_CLI_DATA_BACKUP_CLIENT_H
+
+#include "cli/common/admin.h"
+#include "storage/backup_fetch.h"
+
+enum { BACKUP_WHY_BYTES = 2048 };
+
+struct backup_link {
+    struct backup_client face;
+    /* Called before each request and while a member is busy. false: give the request up, with ECLOSED. May be NULL. */
+    bool (*meanwhile)(void *context);
+    void *context;
+    bool is_quiet; /* say nothing about a request that takes long */
+
+    const struct cli *cli;
+    struct lockstep_client *client;
+    Lockstep__V1__BackupResponse *response; /* the newest */
+    bool has_failed;                        /* the newest request has */
+    uint64_t shown_ns;                      /* when the progress bar was drawn; 0 = it is not on the screen */
+};
+
+/* shows_progress  draw a bar on standard error. Returns EXIT_OK, or the exit code after writing the error. */
+int backup_link_open(struct backup_link *link, const struct cli *cli, bool shows_progress);
+void backup_link_close(struct backup_link *link); /* also takes a zeroed link */
+/* Write the error of a backup that has used this link. Returns the exit code. */
+int backup_link_fail(const struct backup_link *link, int error, const char *why);
+
+#endif

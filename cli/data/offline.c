@@ -1,0 +1,223 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* offline.c - see offline.h.
+ * LMDB does not check its own pages. A corrupt page that points outside the file ends the process by a signal; a
+ * signal handler prints an error and exits with 7. */
+#include "cli/data/offline.h"
+
+#include <inttypes.h>
+#include <signal.h>
+#include <sys/random.h>
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "storage/advice.h"
+
+#define BAD_PAGE "data.mdb: corrupt: one of its inner pages points out of the file"
+
+static bool signals_json;
+
+static void on_bad_page(int number)
+{
+    static const char text[] = "lockstep: " BAD_PAGE TEXT_ADVICE_BREAK ADVICE_LOST "\n";
+    static const char json[] = "{\"error\": \"ECORRUPT\", \"text\": \"" BAD_PAGE "; " ADVICE_LOST "\", \"exit\": 7}\n";
+    (void)number;
+    (void)!write(STDERR_FILENO, text, sizeof text - 1);
+    if (signals_json) (void)!write(STDOUT_FILENO, json, sizeof json - 1);
+    _exit(EXIT_DIVERGED);
+}
+
+int offline_exit_of(int error)
+{
+    switch (error) {
+    case 0: return EXIT_OK;
+    case LOCKSTEP_ECORRUPT: return EXIT_DIVERGED;
+    case LOCKSTEP_ELOCKED:
+    case LOCKSTEP_EEXIST:
+    case LOCKSTEP_EGONE:
+    case LOCKSTEP_EFOREIGN: return EXIT_REFUSED;
+    case LOCKSTEP_ENOTFOUND:
+    case LOCKSTEP_EINVAL: return EXIT_USAGE;
+    default: return EXIT_FAILED;
+    }
+}
+
+int offline_fail(const struct cli *cli, int error, const char *why)
+{
+    return cli_fail(cli, offline_exit_of(error), cli->command->name, "", "%s", why);
+}
+
+int offline_open(const struct cli *cli, const char *directory, const char *journal, struct inspection **ret)
+{
+    const struct sigaction action = {.sa_handler = on_bad_page, .sa_flags = (int)SA_RESETHAND};
+    const struct inspect_options options = {
+        .directory = directory, .journal_directory = journal, .disk = disk_posix(), .kv = kv_lmdb()};
+    char why[2048];
+    signals_json = cli->json;
+    (void)sigaction(SIGBUS, &action, NULL);
+    (void)sigaction(SIGSEGV, &action, NULL);
+    int rc = inspect_open(&options, ret, why, sizeof why);
+    return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
+}
+
+int offline_issues(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json)
+{
+    size_t count;
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
+    int code = EXIT_OK;
+    if (cli->json) json_array(json, "issues");
+    for (size_t i = 0; i < count; i++) {
+        const struct inspect_issue *f = &issues[i];
+        if (about != NULL && strncmp(f->file, about, strlen(about)) != 0) continue;
+        int now = f->error == LOCKSTEP_EFOREIGN ? EXIT_DIVERGED : offline_exit_of(f->error);
+        if (code != EXIT_DIVERGED) code = now;
+        if (cli->json) {
+            json_object(json, NULL);
+            json_text(json, "error", cli_error_name(f->error));
+            json_text(json, "file", f->file);
+            if (f->offset != UINT64_MAX)
+                json_number(json, "offset", f->offset);
+            else
+                json_null(json, "offset");
+            if (f->index != 0)
+                json_number(json, "index", f->index);
+            else
+                json_null(json, "index");
+            json_text(json, "text", f->text);
+            json_end(json);
+        } else {
+            char place[4096] = "";
+            text_append(place, sizeof place, "%s: %s", cli->command->name, f->file);
+            if (f->offset != UINT64_MAX && f->offset != 0)
+                text_append(place, sizeof place, " at byte %" PRIu64, f->offset);
+            cli_complain(place, f->text, NULL);
+        }
+    }
+    if (cli->json) json_end(json);
+    return code;
+}
+
+void offline_version_json(struct json *json, const char *key, const struct machine_version *version)
+{
+    json_object(json, key);
+    json_text(json, "text", version->text);
+    json_text(json, "sha256", version_hex(&version->id).text);
+    json_end(json);
+}
+
+void offline_machine(struct json *json, const struct configuration *committed, const struct version_needs *needs)
+{
+    const struct machine_record *record = &committed->machine;
+    if (json != NULL) json_number(json, "format_level", committed->format_level);
+    if (json != NULL) {
+        offline_version_json(json, "version", &record->active);
+        json_number(json, "version_from", record->active_from);
+        json_number(json, "skipped", record->skipped_count);
+        json_array(json, "versions_needed");
+        for (unsigned i = 0; i < needs->count; i++) offline_version_json(json, NULL, &needs->of[i].version);
+        json_end(json);
+    } else {
+        printf("version   %s (%.12s), from position %" PRIu64 " on\n", record->active.text,
+               version_hex(&record->active.id).text, record->active_from);
+        for (const struct version_need *need = needs->of; need < needs->of + needs->count; need++)
+            if (!version_same(&need->version.id, &record->active.id))
+                printf("          %s (%.12s), for earlier commands\n", need->version.text,
+                       version_hex(&need->version.id).text);
+        if (record->skipped_count > 0)
+            printf("skipped   %" PRIu64 " command%s that failed, the last at position %" PRIu64 "\n",
+                   record->skipped_count, record->skipped_count == 1 ? "" : "s", record->skipped[0].position);
+    }
+}
+
+int offline_epoch(const struct cli *cli, const char *config, const char *node, struct server_options *server,
+                  struct epoch_options *ret)
+{
+    char why[SERVER_WHY_BYTES_MAX];
+    const char *what = cli->command->name;
+    uint64_t random[2];
+    int rc = server_options_read(config, node, NULL, 0, server, why);
+    if (rc != 0) return cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, what, "", "%s", why);
+    if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random || random[0] == 0 || random[1] == 0)
+        return cli_fail(cli, EXIT_FAILED, what, "run it again", "the system gives no random numbers");
+    server_epoch_options(server, random[0], random[1], ret);
+    return EXIT_OK;
+}
+
+void offline_epoch_next(const struct cli *cli, struct json *json, const struct server_options *server,
+                        const char *config)
+{
+    const struct node_options *o = &server->node;
+    const struct node_member_options *self = &o->members[o->self];
+    if (cli->json)
+        json_array(json, "next");
+    else
+        printf("next, in this order:\n");
+    for (uint32_t i = 0; i <= o->member_count; i++) {
+        char line[1024];
+        if (i == 0) {
+            snprintf(line, sizeof line, "lockstep serve --config %s --node %s", config, self->name);
+        } else if (i - 1 != o->self) {
+            const struct node_member_options *m = &o->members[i - 1];
+            snprintf(line, sizeof line, "lockstep member add %s --client %s --peer %s --to %s", m->name, m->client,
+                     m->peer, self->client);
+        } else {
+            continue;
+        }
+        if (cli->json)
+            json_text(json, NULL, line);
+        else
+            printf("  %s%s\n", line, i > 1 || (i == 1 && o->self != 0) ? "   # started with an empty directory" : "");
+    }
+    if (cli->json) json_end(json);
+}
+
+const char *offline_level_name(uint32_t level)
+{
+    switch (level) {
+    case DURABILITY_LEVEL_FSYNC: return "fsync";
+    case DURABILITY_LEVEL_OS: return "os";
+    case DURABILITY_LEVEL_MEMORY: return "memory";
+    default: return "unknown";
+    }
+}
+
+const char *offline_role_name(uint8_t role)
+{
+    switch (role) {
+    case CONFIGURATION_VOTER: return "voter";
+    case CONFIGURATION_LEARNER: return "learner";
+    case CONFIGURATION_INCOMING: return "incoming";
+    case CONFIGURATION_OUTGOING: return "outgoing";
+    case CONFIGURATION_LEAVING: return "leaving";
+    default: return "unknown";
+    }
+}
+
+const char *offline_entry_type_name(uint16_t type)
+{
+    switch (type) {
+    case ENTRY_COMMANDS: return "commands";
+    case ENTRY_TERM: return "term";
+    case ENTRY_SNAPSHOT: return "snapshot";
+    case ENTRY_SILENCE: return "silence";
+    case ENTRY_CONFIGURATION: return "configuration";
+    default: return "unknown";
+    }
+}
+
+const char *offline_time(uint64_t time_ns)
+{
+    static char buffers[4][40];
+    static unsigned next;
+    char *to = buffers[next++ % 4];
+    time_t seconds = (time_t)(time_ns / 1000000000u);
+    struct tm parts;
+    char date[32];
+    if (time_ns == 0 || gmtime_r(&seconds, &parts) == NULL) return "-";
+    strftime(date, sizeof date, "%Y-%m-%dT%H:%M:%S", &parts);
+    snprintf(to, sizeof buffers[0], "%s.%03uZ", date, (unsigned)(time_ns / 1000000 % 1000));
+    return to;
+}

@@ -1,0 +1,53 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* offline.h - shared by the commands that read the data directory of a stopped node.
+ * Thread: main. Writes nothing to the directory. */
+#ifndef LOCKSTEP_CLI_DATA_OFFLINE_H
+#define LOCKSTEP_CLI_DATA_OFFLINE_H
+
+#include "cli/common/cli.h"
+#include "cli/common/output.h"
+#include "server/server.h"
+#include "storage/epoch.h"
+#include "storage/inspect.h"
+
+#define OFFLINE_JOURNAL_FLAG "journal", "DIR", "the folder of its journal, if the configuration names a journal_dir"
+#define OFFLINE_DETAILS                                                                                                \
+    "DIR is a node's data directory; the node is stopped. Nothing in it is written.\n"                                 \
+    "Exit: 5 in use by a running node, 7 corrupt, with each place; 1 of a newer version, or it cannot be read.\n"
+
+/* Open a data directory. journal  its folder; NULL = in the data directory. ret  EXIT_OK, or the exit code after
+ * writing the error */
+int offline_open(const struct cli *cli, const char *directory, const char *journal, struct inspection **ret);
+/* The exit code that belongs to an error of storage/. */
+int offline_exit_of(int error);
+/* Write an error of storage/ that needs no special text. ret  its exit code */
+int offline_fail(const struct cli *cli, int error, const char *why);
+
+/* Print the corruption that was found: lines on standard error for people, an array for programs.
+ * about  only files whose names begin with this text; NULL = all
+ * ret  the exit code; EXIT_OK if nothing is corrupt */
+int offline_issues(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json);
+
+/* Fill the options for beginning a new epoch on the node named by --config and --node: sizes and addresses from the
+ * configuration, new random ids.
+ * ret  points into *ret_server. Returns EXIT_OK, or the exit code after writing the error */
+int offline_epoch(const struct cli *cli, const char *config, const char *node, struct server_options *ret_server,
+                  struct epoch_options *ret);
+/* Print the commands that come next: start the node, admit the others. */
+void offline_epoch_next(const struct cli *cli, struct json *json, const struct server_options *server,
+                        const char *config);
+
+/* Print the format level, the active version, the count of skipped commands, and the versions whose files are needed.
+ * json  NULL = print for people */
+void offline_machine(struct json *json, const struct configuration *committed, const struct version_needs *needs);
+/* Write a version as an object with its text and its SHA-256. */
+void offline_version_json(struct json *json, const char *key, const struct machine_version *version);
+
+/* Names for numbers in files. */
+const char *offline_level_name(uint32_t level);
+const char *offline_role_name(uint8_t role);
+const char *offline_entry_type_name(uint16_t type);
+/* A log entry's time as UTC text, in one of a few static buffers used in turn. */
+const char *offline_time(uint64_t time_ns);
+
+#endif

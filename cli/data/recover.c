@@ -1,0 +1,194 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* recover.c - `lockstep recover`: after a majority is lost for good, a surviving node goes on alone with its own
+ * data. This file works on the directory of a stopped node; recover_online.c on a running node. First
+ * the plan is printed, with what may be lost. Nothing is changed until the user has given the cluster's name. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "cli/data/offline.h"
+#include "cli/data/recover.h"
+#include "lockstep/errors.h"
+
+enum { CONFIG, NODE, CONFIRM, ONLINE };
+
+struct plan {
+    const char *directory;
+    struct inspect_view view;
+    struct entry_header last; /* index 0: the log has no entries after its base */
+};
+
+static void members_lost(const struct plan *plan, char *to, size_t capacity)
+{
+    const struct configuration *c = &plan->view.configuration.configuration;
+    size_t used = 0;
+    to[0] = 0;
+    for (uint32_t i = 0; i < c->member_count && used + 1 < capacity; i++) {
+        if (c->members[i].id == plan->view.identity.member_id) continue;
+        int n = snprintf(to + used, capacity - used, "%s%s", used == 0 ? "" : ", ", c->members[i].name);
+        used += n > 0 ? (size_t)n : 0;
+    }
+}
+
+static void recover_plan_show(const struct plan *plan)
+{
+    const struct inspect_view *v = &plan->view;
+    char lost[1024];
+    members_lost(plan, lost, sizeof lost);
+    printf("plan: cluster %s goes on with %s alone, from %s\n", v->identity.bootstrap.cluster, v->identity.name,
+           plan->directory);
+    printf("  it leaves behind    %s: their directories are refused from then on\n", lost[0] != 0 ? lost : "nobody");
+    printf("  it has              all up to log entry %" PRIu64 " of term %" PRIu64 ", %s\n", v->last,
+           plan->last.index != 0 ? plan->last.term : v->table.base.term,
+           offline_time(plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns));
+    if (v->last > v->commit)
+        printf("  it cannot know      whether entries %" PRIu64 "..%" PRIu64
+               " were committed: they count from then on, also where a client was\n"
+               "                      told that their outcome is unknown\n",
+               v->commit + 1, v->last);
+    printf("  what may be lost    every entry after %" PRIu64
+           " that the others had committed without this node, acknowledged to\n"
+           "                      clients or not; nobody can tell from here whether there are any\n",
+           v->last);
+    if (v->power_lost)
+        printf("                      This host went down, and at durability \"%s\" the newest entries were in its "
+               "memory\n"
+               "                      alone: the log ends where its journal cannot be read\n",
+               offline_level_name(v->identity.bootstrap.configuration.level));
+    printf(
+        "better, if it can be done\n%s"
+        "  recover another survivor: run 'lockstep log inspect' on each, and compare the last entry; the one with the\n"
+        "  highest term has the most, and among those the one with the highest number\n",
+        v->power_lost ? "" : "  start a majority of the members again: nothing is lost then\n");
+}
+
+static void recover_plan_json(struct json *json, const struct plan *plan)
+{
+    const struct inspect_view *v = &plan->view;
+    const struct configuration *c = &v->configuration.configuration;
+    json_text(json, "directory", plan->directory);
+    json_text(json, "node", v->identity.name);
+    json_text(json, "cluster", v->identity.bootstrap.cluster);
+    json_id(json, "cluster_id", c->cluster_id);
+    json_number(json, "last", v->last);
+    json_number(json, "last_term", plan->last.index != 0 ? plan->last.term : v->table.base.term);
+    json_number(json, "last_time_ns", plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns);
+    json_number(json, "commit", v->commit);
+    json_bool(json, "power_lost", v->power_lost);
+    json_array(json, "left_behind");
+    for (uint32_t i = 0; i < c->member_count; i++)
+        if (c->members[i].id != v->identity.member_id) json_text(json, NULL, c->members[i].name);
+    json_end(json);
+}
+
+int recover_confirm(const struct cli *cli, const char *cluster)
+{
+    return cli_confirm(cli, CONFIRM, cluster);
+}
+
+/* Read the directory. Refuses a directory that cannot be read completely. */
+static int recover_look(const struct cli *cli, const struct epoch_options *options, struct plan *ret)
+{
+    const char *word = options->storage.directory;
+    struct inspection *inspection;
+    int code = offline_open(cli, word, options->storage.journal_directory, &inspection);
+    if (code != EXIT_OK) return code;
+    size_t count;
+    (void)inspect_issues(inspection, &count);
+    *ret = (struct plan){.directory = options->storage.directory, .view = *inspect_view(inspection)};
+    if (count > ret->view.power_lost) /* a loss of power also counts as an issue, but is no corruption */
+        code = cli_fail(cli, EXIT_DIVERGED, "recover",
+                        "'lockstep log verify' says where; recover another survivor, or restore a backup",
+                        "%s is corrupt", word);
+    else if (!ret->view.has_tail || ret->view.identity.state != IDENTITY_COMPLETE)
+        code = cli_fail(cli, EXIT_REFUSED, "recover", "start it as it is", "%s was never part of a cluster", word);
+    else if (ret->view.last >= ret->view.first) {
+        const uint8_t *entry;
+        int rc = inspect_entry(inspection, ret->view.last, &entry, &ret->last, NULL, NULL);
+        if (rc != 0) code = offline_fail(cli, rc, "the last log entry cannot be read");
+    }
+    inspect_close(inspection);
+    return code;
+}
+
+static int recover_run(struct cli *cli)
+{
+    static struct server_options server;
+    static struct plan plan;
+    struct epoch_options options;
+    struct epoch_result result;
+    const char *config = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
+    char why[1024];
+    if (cli->values[ONLINE] != NULL && (cli->values[CONFIG] != NULL || cli->values[NODE] != NULL))
+        return cli_fail(cli, EXIT_USAGE, "recover", "leave them out: --to names the node", "%s",
+                        "--config and --node are of a node that is stopped");
+    if (cli->values[ONLINE] != NULL) return recover_online(cli);
+    if (cli->to != NULL)
+        return cli_fail(cli, EXIT_USAGE, "recover", "to ask a running node, give --online too",
+                        "--to is of a node that runs");
+    int code = offline_epoch(cli, config, cli->values[NODE], &server, &options);
+    if (code == EXIT_OK) code = recover_look(cli, &options, &plan);
+    if (code != EXIT_OK) return code;
+    if (strcmp(plan.view.identity.bootstrap.cluster, options.cluster) != 0)
+        return cli_fail(cli, EXIT_REFUSED, "recover", "give the file of its own cluster",
+                        "%s belongs to cluster \"%s\", %s says \"%s\"", plan.directory,
+                        plan.view.identity.bootstrap.cluster, config, options.cluster);
+    struct json json = json_to(stdout);
+    if (cli->json) {
+        json_object(&json, NULL);
+        json_text(&json, "step", "plan");
+        recover_plan_json(&json, &plan);
+        json_end(&json);
+    } else {
+        recover_plan_show(&plan);
+    }
+    code = recover_confirm(cli, plan.view.identity.bootstrap.cluster);
+    if (code != EXIT_OK) return code;
+    int rc = epoch_recover(&options, &result, why, sizeof why);
+    if (rc != 0) return offline_fail(cli, rc, why);
+    if (cli->json) {
+        json_object(&json, NULL);
+        json_text(&json, "step", "done");
+        json_id(&json, "cluster_id", result.configuration.configuration.cluster_id);
+        json_number(&json, "last", result.last.index);
+        json_number(&json, "term", result.last.term);
+    } else {
+        printf("done: cluster %s is %016" PRIx64 " from now on, with %s alone\n", result.bootstrap.cluster,
+               result.configuration.configuration.cluster_id, options.node);
+    }
+    offline_epoch_next(cli, &json, &server, config);
+    if (cli->json) json_end(&json);
+    return EXIT_OK;
+}
+
+static const struct cli_flag flags[] = {
+    [CONFIG] = {"config", "FILE", "the cluster's file; lockstep.toml if not given"},
+    [NODE] = {"node", "NAME", "the survivor, on whose host this runs; default: LOCKSTEP_NODE"},
+    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it"},
+    [ONLINE] = {"online", NULL, "the survivor runs: it is asked at --to, and keeps running"},
+    {NULL, NULL, NULL},
+};
+
+const struct command command_recover = {
+    .name = "recover",
+    .words = "",
+    .text = "a majority is lost for good: go on with this node alone",
+    .details =
+        "Prints its plan and what may be lost, and asks for the cluster's name before it changes anything. Every node "
+        "of the\n"
+        "cluster that still runs has to be stopped. The cluster gets a new id: no other member's directory is taken\n"
+        "again; the others are added with empty ones. If interrupted, it can be run again.\n"
+        "With --online the survivor that runs at --to does it: it closes, makes itself the only member, and opens\n"
+        "again, in a moment; clients have to connect anew.\n"
+        "Exit: 5 not confirmed, in use by a running node, or, online, a majority is heard; 7 the directory is "
+        "corrupt:\n"
+        "nothing was changed. 6: it was begun, and is not known to be done.\n\n"
+        "  lockstep recover --config lockstep.toml --node n2\n"
+        "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"
+        "  lockstep recover --online --to 10.0.0.2:7401\n",
+    .talks = true,
+    .timeout = "60s",
+    .flags = flags,
+    .run = recover_run,
+};

@@ -1,0 +1,13 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* recover.h - shared by the two ways to recover: from a stopped node's directory, and on a running node. */
+#ifndef LOCKSTEP_CLI_DATA_RECOVER_H
+#define LOCKSTEP_CLI_DATA_RECOVER_H
+
+#include "cli/common/cli.h"
+
+/* Get the cluster's name from --confirm, or ask the user to type the name. ret  EXIT_OK: the name was right; else the
+ * exit code after writing the error */
+int recover_confirm(const struct cli *cli, const char *cluster);
+int recover_online(const struct cli *cli);
+
+#endif

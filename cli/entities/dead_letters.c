@@ -1,0 +1,250 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* dead_letters.c - `lockstep dead-letters`: prints the dead letters, sends them again, or drops them. */
+#include <inttypes.h>
+
+#include "base/buffer.h"
+#include "base/text.h"
+#include "cli/entities/entity_client.h"
+#include "lockstep/entity.h"
+#include "lockstep/machine.h"
+
+enum { AGAIN, DROP, CONFIRM };
+static const struct cli_flag flags[] = {
+    [AGAIN] = {"again", "ID|all", "send this dead letter again, or all; it stays if it fails again"},
+    [DROP] = {"drop", "ID|all", "delete this dead letter, or all"},
+    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop all without a question"},
+    {NULL, NULL, NULL},
+};
+
+static bool dead_letters_print_line(struct entity_list *list, struct word line)
+{
+    struct dead_letter_line dead_letter;
+    if (!dead_letter_line_read(line, &dead_letter)) return false;
+    if (list->entities->cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        dead_letter_line_json(&json, &dead_letter);
+        json_end(&json);
+    } else {
+        dead_letter_line_print(stdout, &dead_letter);
+        putchar('\n');
+    }
+    return true;
+}
+
+static int dead_letters_print(struct entity_client *entities, void *context)
+{
+    struct entity_list list = {.entities = entities, .query = ".dead-letters", .visit = dead_letters_print_line};
+    (void)context;
+    int rc = entity_list_read(&list);
+    if (rc == EXIT_OK && list.count == 0 && !entities->cli->json) fputs("no dead letters\n", stderr);
+    return rc;
+}
+
+/* --- all dead letters --- */
+
+enum { BATCH_COMMANDS_MAX = 256 };
+
+struct listed_dead_letter {
+    char id[24];
+    uint64_t count, settled; /* copies */
+    bool is_timer;           /* one `.again` settles all copies */
+    bool has_failed;
+};
+
+/* The dead letters at the beginning. Later ones are left alone, so the work ends even if it causes new dead letters. */
+struct listed_dead_letters {
+    struct buffer dead_letters; /* of struct listed_dead_letter */
+    uint64_t count, settled;    /* copies */
+    bool is_full;
+};
+
+static bool dead_letters_list_line(struct entity_list *list, struct word line)
+{
+    struct listed_dead_letters *all = list->context;
+    struct dead_letter_line dead_letter;
+    if (!dead_letter_line_read(line, &dead_letter)) return false;
+    struct listed_dead_letter item = {.count = dead_letter.count, .is_timer = word_is(dead_letter.kind, "timer")};
+    snprintf(item.id, sizeof item.id, "%.*s", WORD_WHOLE(dead_letter.id));
+    all->is_full |= !buffer_append(&all->dead_letters, &item, sizeof item);
+    all->count += dead_letter.count;
+    return true;
+}
+
+/* The commands of one round trip. */
+struct dead_letters_batch {
+    struct entity_client *entities;
+    struct listed_dead_letters *all;
+    int flag, exit_code;
+    struct lockstep_stream *stream;
+    uint32_t count; /* 0 again when the answer has come */
+    struct dead_letter_command {
+        struct listed_dead_letter *listed;
+        uint64_t copies;
+        char text[64];
+    } commands[BATCH_COMMANDS_MAX];
+    struct lockstep_proposal proposals[BATCH_COMMANDS_MAX];
+};
+
+/* A dead letter that fails again is passed over, also if it breaks the machine. Any other error ends the work. */
+static void dead_letters_take_result(struct dead_letters_batch *batch, const struct dead_letter_command *command,
+                                     const struct lockstep_result *result)
+{
+    int error = result->error;
+    if (error == 0 && result->code == 0) {
+        command->listed->settled += command->copies;
+        batch->all->settled += command->copies;
+    } else if (error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EQUARANTINED) {
+        if (batch->exit_code == EXIT_OK)
+            batch->exit_code = cli_fail_result(batch->entities->cli, "dead-letters", result);
+    } else if (!command->listed->has_failed) {
+        command->listed->has_failed = true;
+        fprintf(stderr, "lockstep: dead letter %s: %s", command->listed->id, error != 0 ? result->text : "");
+        if (error == 0) show_reply(stderr, true, result->reply, result->reply_bytes);
+        fputc('\n', stderr);
+    }
+}
+
+static void dead_letters_answered(void *context, uint64_t tag, const struct lockstep_result *results, uint32_t count)
+{
+    struct dead_letters_batch *batch = context;
+    (void)tag;
+    for (uint32_t i = 0; i < count; i++) dead_letters_take_result(batch, &batch->commands[i], &results[i]);
+    batch->count = 0;
+}
+
+/* Send the batch, and wait for its answer. */
+static void dead_letters_flush(struct dead_letters_batch *batch)
+{
+    const struct cli *cli = batch->entities->cli;
+    struct lockstep_client *client = batch->entities->client;
+    uint64_t end_ns =
+        cli_now_ns() + LOCKSTEP_MILLISECONDS(cli->timeout_ms != 0 ? cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT);
+    bool is_sent = false;
+    while (batch->count > 0 && batch->exit_code == EXIT_OK) {
+        is_sent = is_sent || lockstep_stream_send(batch->stream, batch->proposals, batch->count, 0) == 0;
+        if ((!is_sent && cli_now_ns() > end_ns) || lockstep_client_poll(client, 100) != 0)
+            batch->exit_code = cli_fail(cli, EXIT_NOT_READY, "dead-letters", "'lockstep status' says what is missing",
+                                        "no leader takes the commands: %s", lockstep_client_trouble(client));
+    }
+}
+
+/* All copies of a dead letter go before the next one. One more is sent than have passed, so that a dead letter that fails is not tried
+ * thousands of times. */
+static void dead_letters_add_commands(struct dead_letters_batch *batch, struct listed_dead_letter *listed)
+{
+    const uint64_t step = batch->flag == DROP || listed->is_timer ? listed->count : 1;
+    for (uint64_t sent = 0; sent < listed->count; sent += step) {
+        if (batch->count == BATCH_COMMANDS_MAX || sent > 2 * listed->settled) dead_letters_flush(batch);
+        if (batch->exit_code != EXIT_OK || listed->has_failed) return;
+        struct dead_letter_command *command = &batch->commands[batch->count];
+        *command = (struct dead_letter_command){.listed = listed, .copies = step};
+        text_append(command->text, sizeof command->text, ".%s %s", flags[batch->flag].name, listed->id);
+        if (batch->flag == DROP) text_append(command->text, sizeof command->text, " {\"count\":%" PRIu64 "}", step);
+        batch->proposals[batch->count++] = (struct lockstep_proposal){
+            .command = command->text, .command_bytes = strlen(command->text), .entity = LOCKSTEP_ENTITY_OPERATOR};
+    }
+}
+
+static int dead_letters_settle_listed(struct entity_client *entities, int flag, struct listed_dead_letters *all)
+{
+    static struct dead_letters_batch batch;
+    batch = (struct dead_letters_batch){.entities = entities, .all = all, .flag = flag};
+    const struct lockstep_stream_options options = {.size = sizeof options,
+                                                    .commands_max = BATCH_COMMANDS_MAX,
+                                                    .deadline_ms = entities->cli->timeout_ms,
+                                                    .context = &batch,
+                                                    .answered = dead_letters_answered};
+    if (lockstep_stream_open(entities->client, &options, &batch.stream) != 0)
+        return cli_fail(entities->cli, EXIT_FAILED, "dead-letters", "", "out of memory");
+    struct listed_dead_letter *items = (void *)all->dead_letters.memory;
+    for (size_t i = 0; i < buffer_count(&all->dead_letters) / sizeof *items; i++)
+        dead_letters_add_commands(&batch, &items[i]);
+    dead_letters_flush(&batch);
+    lockstep_stream_close(batch.stream);
+    return batch.exit_code;
+}
+
+static void dead_letters_print_settled(const struct cli *cli, int flag, const struct listed_dead_letters *all)
+{
+    const char *outcome = flag == AGAIN ? "handled" : "dropped";
+    if (cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_text(&json, "outcome", outcome);
+        json_number(&json, "count", all->settled);
+        json_number(&json, "left", all->count - all->settled);
+        json_end(&json);
+    } else {
+        printf("dead letters %s: %s of %s\n", outcome, show_count(all->settled), show_count(all->count));
+    }
+}
+
+static int dead_letters_settle_all(struct entity_client *entities, void *context)
+{
+    const struct cli *cli = entities->cli;
+    int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
+    struct listed_dead_letters all = {.count = 0};
+    struct entity_list list = {
+        .entities = entities, .query = ".dead-letters", .visit = dead_letters_list_line, .context = &all};
+    (void)context;
+    buffer_open(&all.dead_letters, SIZE_MAX / 4);
+    int rc = entity_list_read(&list);
+    if (rc == EXIT_OK && all.is_full) rc = cli_fail(cli, EXIT_FAILED, "dead-letters", "", "out of memory");
+    if (rc == EXIT_OK && flag == DROP && all.count > 0)
+        rc = entity_confirm_drop(entities, CONFIRM, all.count, "dead letters");
+    if (rc == EXIT_OK && all.count > 0) rc = dead_letters_settle_listed(entities, flag, &all);
+    buffer_close(&all.dead_letters);
+    if (rc != EXIT_OK) return rc;
+    dead_letters_print_settled(cli, flag, &all);
+    return all.settled == all.count ? EXIT_OK : EXIT_REFUSED;
+}
+
+/* --- one dead letter --- */
+
+static int dead_letters_settle(struct entity_client *entities, void *context)
+{
+    const struct cli *cli = entities->cli;
+    int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
+    const char *id = cli->values[flag];
+    (void)context;
+    int rc = entity_call(entities, ENTITY_OPERATION, "dead-letters", ".%s %s", flags[flag].name, id);
+    if (rc != EXIT_OK) return rc;
+    if (cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_text(&json, "dead_letter", id);
+        json_text(&json, "outcome", flag == AGAIN ? "handled" : "dropped");
+        if (flag == AGAIN) json_word(&json, "phase", entities->reply);
+        json_end(&json);
+    } else if (flag == AGAIN) {
+        printf("dead letter %s was handled; its entity is %.*s\n", id, WORD_WHOLE(entities->reply));
+    } else {
+        printf("dead letter %s was dropped\n", id);
+    }
+    return EXIT_OK;
+}
+
+static int dead_letters_run(struct cli *cli)
+{
+    bool again = cli->values[AGAIN] != NULL, drop = cli->values[DROP] != NULL;
+    if (again && drop)
+        return cli_fail(cli, EXIT_USAGE, "dead-letters", "give one of them", "--again and --drop exclude each other");
+    if (!again && !drop) return entity_client_run(cli, dead_letters_print, NULL);
+    bool is_all = strcmp(cli->values[again ? AGAIN : DROP], "all") == 0;
+    return entity_client_run(cli, is_all ? dead_letters_settle_all : dead_letters_settle, NULL);
+}
+
+const struct command command_dead_letters = {
+    .name = "dead-letters",
+    .words = "",
+    .text = "list, resend or drop messages that no entity could handle",
+    .details =
+        "Prints each dead letter with its reason, oldest first. Equal ones are counted. A dead letter stays until you\n"
+        "settle it: remove the cause, for example by an upgrade, and then use --again. --again ID sends one of the\n"
+        "counted copies, and --drop ID deletes all copies.\n"
+        "Exit: 5 where there is no such dead letter, a message fails again, or nobody has confirmed --drop all.\n",
+    .talks = true,
+    .flags = flags,
+    .run = dead_letters_run,
+};

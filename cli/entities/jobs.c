@@ -1,0 +1,288 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* jobs.c - `lockstep jobs`: prints queues and their jobs, retries or drops failed jobs, and configures a queue. */
+#include <inttypes.h>
+
+#include "cli/entities/entity_client.h"
+#include "lockstep/entity.h"
+
+enum { FAILED, RETRY, DROP, CONFIRM, ATTEMPTS, BACKOFF, BACKOFF_MAX };
+static const struct cli_flag flags[] = {
+    [FAILED] = {"failed", NULL, "the queue's failed jobs instead of its open jobs"},
+    [RETRY] = {"retry", "ID|QUEUE", "offer this failed job, or all failed jobs of this queue, to the workers again"},
+    [DROP] = {"drop", "ID|QUEUE", "delete this job, or all failed jobs of this queue"},
+    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop many jobs without a question"},
+    [ATTEMPTS] = {"attempts", "N", "set how often a job of the queue is tried; 20 at first"},
+    [BACKOFF] = {"backoff", "TIME", "set the pause after the first failure, which then doubles; 1s at first"},
+    [BACKOFF_MAX] = {"backoff-max", "TIME", "set the longest pause; 5m at first"},
+    {NULL, NULL, NULL},
+};
+
+#define QUEUE_ROW "%-16.*s %9s %9s %9s %7s %8s  %s\n"
+
+/* --- queues --- */
+
+struct queue_line {
+    struct word name;
+    uint64_t jobs, waiting, failed, oldest_ns, attempts, backoff_ms, backoff_max_ms;
+};
+
+static bool queue_line_read(struct word name, struct word fields, struct queue_line *ret)
+{
+    ret->name = name;
+    return entity_text_read_number(fields, "jobs", &ret->jobs) &&
+           entity_text_read_number(fields, "waiting", &ret->waiting) &&
+           entity_text_read_number(fields, "failed", &ret->failed) &&
+           entity_text_read_number(fields, "oldest_ns", &ret->oldest_ns) &&
+           entity_text_read_number(fields, "attempts", &ret->attempts) &&
+           entity_text_read_number(fields, "backoff_ms", &ret->backoff_ms) &&
+           entity_text_read_number(fields, "backoff_max_ms", &ret->backoff_max_ms);
+}
+
+static void queue_line_json(const struct queue_line *queue)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_word(&json, "queue", queue->name);
+    json_number(&json, "jobs", queue->jobs);
+    json_number(&json, "waiting", queue->waiting);
+    json_number(&json, "failed", queue->failed);
+    json_number(&json, "oldest_ns", queue->oldest_ns);
+    json_number(&json, "attempts", queue->attempts);
+    json_number(&json, "backoff_ms", queue->backoff_ms);
+    json_number(&json, "backoff_max_ms", queue->backoff_max_ms);
+    json_end(&json);
+}
+
+static struct span_text jobs_show_pause(uint64_t ms)
+{
+    struct span_text shown = entity_text_span(LOCKSTEP_MILLISECONDS(ms));
+    if (ms % 1000 != 0) snprintf(shown.text, sizeof shown.text, "%" PRIu64 "ms", ms);
+    return shown;
+}
+
+static struct span_text jobs_show_age(uint64_t since_ns)
+{
+    uint64_t now_ns = cli_wall_ns();
+    return entity_text_span(now_ns > since_ns ? now_ns - since_ns : 0);
+}
+
+static void queue_line_print(const struct cli *cli, const struct queue_line *queue, bool is_first)
+{
+    char backoff[2 * sizeof(struct span_text) + 4];
+    if (cli->json) {
+        queue_line_json(queue);
+        return;
+    }
+    if (is_first)
+        printf(QUEUE_ROW, WORD_WHOLE(word_of("QUEUE")), "OPEN", "WAITING", "FAILED", "OLDEST", "ATTEMPTS", "BACKOFF");
+    snprintf(backoff, sizeof backoff, "%s to %s", jobs_show_pause(queue->backoff_ms).text,
+             jobs_show_pause(queue->backoff_max_ms).text);
+    printf(QUEUE_ROW, WORD_WHOLE(queue->name), show_count(queue->jobs), show_count(queue->waiting),
+           show_count(queue->failed), queue->jobs > 0 ? jobs_show_age(queue->oldest_ns).text : "-",
+           show_count(queue->attempts), backoff);
+}
+
+static bool jobs_visit_queue(struct entity_list *list, struct word line)
+{
+    struct queue_line queue;
+    struct word name = word_split(&line, ' ');
+    if (!queue_line_read(name, line, &queue)) return false;
+    queue_line_print(list->entities->cli, &queue, list->count == 0);
+    return true;
+}
+
+static int jobs_list_queues(struct entity_client *entities, void *context)
+{
+    struct entity_list list = {.entities = entities, .query = ".queues", .visit = jobs_visit_queue};
+    (void)context;
+    int rc = entity_list_read(&list);
+    if (rc == EXIT_OK && list.count == 0 && !entities->cli->json) fputs("no queue has jobs\n", stderr);
+    return rc;
+}
+
+/* 0 = the setting stays as it is. */
+struct queue_settings {
+    uint64_t attempts, backoff_ns, backoff_max_ns;
+};
+
+static int jobs_configure_queue(struct entity_client *entities, void *context)
+{
+    const struct queue_settings *settings = context;
+    const char *name = entities->cli->words[0];
+    struct queue_line queue;
+    int rc = entity_call(entities, ENTITY_OPERATION, "jobs",
+                         ".configure %s {\"attempts\":%" PRIu64 ",\"backoff_ms\":%" PRIu64
+                         ",\"backoff_max_ms\":%" PRIu64 "}",
+                         name, settings->attempts, settings->backoff_ns / LOCKSTEP_MILLISECONDS(1),
+                         settings->backoff_max_ns / LOCKSTEP_MILLISECONDS(1));
+    if (rc != EXIT_OK) return rc;
+    if (!queue_line_read(word_of(name), entities->reply, &queue)) return entity_fail_reply(entities);
+    queue_line_print(entities->cli, &queue, true);
+    return EXIT_OK;
+}
+
+/* --- the jobs of a queue --- */
+
+static bool jobs_visit_job(struct entity_list *list, struct word line)
+{
+    struct listed_job job;
+    if (!listed_job_read(line, &job)) return false;
+    if (list->entities->cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        job_line_json(&json, &job.job);
+        json_word(&json, "state", job.state);
+        json_number(&json, "since_ns", job.since_ns);
+        json_word(&json, "why", job.why);
+        json_end(&json);
+        return true;
+    }
+    job_line_print(stdout, &job.job);
+    if (word_is(job.state, "failed"))
+        printf("  failed %s ago", jobs_show_age(job.since_ns).text);
+    else
+        printf("  open for %s, %.*s", jobs_show_age(job.since_ns).text, WORD_WHOLE(job.state));
+    if (job.job.attempt > 0) printf(", attempt %" PRIu64, job.job.attempt);
+    if (job.why.bytes > 0) fputs(": ", stdout);
+    show_reply(stdout, true, (const uint8_t *)job.why.text, job.why.bytes);
+    putchar('\n');
+    return true;
+}
+
+/* Returns the exit code. */
+static int jobs_count_failed(struct entity_client *entities, const char *queue, uint64_t *ret)
+{
+    int rc = entity_call(entities, ENTITY_QUERY, "jobs", ".queue %s", queue);
+    return rc != EXIT_OK || entity_text_read_number(entities->reply, "failed", ret) ? rc : entity_fail_reply(entities);
+}
+
+static int jobs_list_queue(struct entity_client *entities, void *context)
+{
+    const struct cli *cli = entities->cli;
+    const char *queue = cli->words[0];
+    bool lists_failed = cli->values[FAILED] != NULL;
+    char query[2 * LOCKSTEP_WORD_BYTES];
+    uint64_t failed = 0;
+    (void)context;
+    snprintf(query, sizeof query, ".jobs %s", queue);
+    struct entity_list list = {
+        .entities = entities, .query = query, .fields = lists_failed ? ",\"failed\":1" : NULL, .visit = jobs_visit_job};
+    int rc = entity_list_read(&list);
+    if (rc != EXIT_OK || cli->json) return rc;
+    fflush(stdout);
+    if (list.count == 0) fprintf(stderr, "the queue %s has no %s jobs\n", queue, lists_failed ? "failed" : "open");
+    if (!lists_failed) rc = jobs_count_failed(entities, queue, &failed);
+    if (failed > 0) fprintf(stderr, "failed jobs: %s; see 'lockstep jobs %s --failed'\n", show_count(failed), queue);
+    return rc;
+}
+
+/* --- retrying and dropping --- */
+
+static bool jobs_is_id(const char *text)
+{
+    return text[strspn(text, "0123456789-")] == 0 && strchr(text, '-') != NULL;
+}
+
+static void jobs_print_settled(const struct cli *cli, int flag, uint64_t count, uint64_t left)
+{
+    const char *target = cli->values[flag], *outcome = flag == RETRY ? "offered again" : "dropped";
+    if (cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_text(&json, jobs_is_id(target) ? "job" : "queue", target);
+        json_text(&json, "outcome", flag == RETRY ? "retried" : "dropped");
+        json_number(&json, "count", count);
+        json_number(&json, "failed", left);
+        json_end(&json);
+    } else if (jobs_is_id(target)) {
+        printf("job %s was %s\n", target, outcome);
+    } else if (count == 0) {
+        printf("the queue %s has no failed jobs\n", target);
+    } else {
+        printf("%s failed %s of %s %s %s\n", show_count(count), count == 1 ? "job" : "jobs", target,
+               count == 1 ? "was" : "were", outcome);
+    }
+}
+
+/* A command takes only the oldest failed jobs. The number at the beginning ends the loop, because jobs may fail again
+ * as fast as they are retried, and nobody has confirmed that later jobs are dropped. */
+static int jobs_settle(struct entity_client *entities, void *context)
+{
+    const struct cli *cli = entities->cli;
+    int flag = *(const int *)context;
+    const char *target = cli->values[flag];
+    uint64_t wanted = 1, count = 0;
+    int rc = jobs_is_id(target) ? EXIT_OK : jobs_count_failed(entities, target, &wanted);
+    if (rc == EXIT_OK && flag == DROP && !jobs_is_id(target) && wanted > 0)
+        rc = entity_confirm_drop(entities, CONFIRM, wanted, "failed jobs");
+    uint64_t left = wanted;
+    for (uint64_t settled = 1; rc == EXIT_OK && settled > 0 && left > 0 && count < wanted; count += settled) {
+        rc = entity_call(entities, ENTITY_OPERATION, "jobs", "%s %s {\"count\":%" PRIu64 "}",
+                         flag == RETRY ? ".retry" : ".discard", target, wanted - count);
+        if (rc == EXIT_OK && !(entity_text_read_number(entities->reply, "count", &settled) &&
+                               entity_text_read_number(entities->reply, "left", &left)))
+            rc = entity_fail_reply(entities);
+    }
+    if (rc == EXIT_OK) jobs_print_settled(cli, flag, count, left);
+    return rc;
+}
+
+/* --- arguments --- */
+
+static int jobs_run_settle(const struct cli *cli, int flag)
+{
+    const char *target = cli->values[flag];
+    if (cli->word_count > 0)
+        return cli_fail(cli, EXIT_USAGE, "jobs", "give the queue as the flag's value", "--%s takes no further word",
+                        flags[flag].name);
+    if (!jobs_is_id(target) && !name_is_valid(target))
+        return cli_fail(cli, EXIT_USAGE, "jobs", "'lockstep jobs' lists the queues", "'%.60s' is no job and no queue",
+                        target);
+    return entity_client_run(cli, jobs_settle, &flag);
+}
+
+static int jobs_run_configure(const struct cli *cli)
+{
+    const uint64_t min_ns = LOCKSTEP_MILLISECONDS(1), max_ns = LOCKSTEP_HOURS(24);
+    struct queue_settings settings = {0};
+    int rc = cli_number(cli, ATTEMPTS, 1, UINT32_MAX, &settings.attempts);
+    if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF, min_ns, max_ns, &settings.backoff_ns);
+    if (rc == EXIT_OK) rc = cli_duration(cli, BACKOFF_MAX, min_ns, max_ns, &settings.backoff_max_ns);
+    return rc == EXIT_OK ? entity_client_run(cli, jobs_configure_queue, &settings) : rc;
+}
+
+static int jobs_command_run(struct cli *cli)
+{
+    const char *const *values = cli->values;
+    bool configures = values[ATTEMPTS] != NULL || values[BACKOFF] != NULL || values[BACKOFF_MAX] != NULL;
+    if (configures + (values[FAILED] != NULL) + (values[RETRY] != NULL) + (values[DROP] != NULL) > 1)
+        return cli_fail(cli, EXIT_USAGE, "jobs", "give one of them",
+                        "--failed, --retry, --drop and the settings exclude each other");
+    if (values[RETRY] != NULL || values[DROP] != NULL)
+        return jobs_run_settle(cli, values[RETRY] != NULL ? RETRY : DROP);
+    if (cli->word_count == 0 && (configures || values[FAILED] != NULL))
+        return cli_fail(cli, EXIT_USAGE, "jobs", "'lockstep jobs' lists the queues", "QUEUE is missing");
+    if (cli->word_count == 0) return entity_client_run(cli, jobs_list_queues, NULL);
+    if (!name_is_valid(cli->words[0]))
+        return cli_fail(cli, EXIT_USAGE, "jobs", "a name has " NAME_FORM, "'%.60s' is no queue", cli->words[0]);
+    return configures ? jobs_run_configure(cli) : entity_client_run(cli, jobs_list_queue, NULL);
+}
+
+const struct command command_jobs = {
+    .name = "jobs",
+    .words = "[QUEUE]",
+    .words_max = 1,
+    .text = "queues and their jobs; retry or drop failed jobs",
+    .details =
+        "  lockstep jobs\n"
+        "  lockstep jobs payments --failed\n"
+        "  lockstep jobs --retry payments\n"
+        "  lockstep jobs payments --attempts 100 --backoff-max 1h\n"
+        "Without a word, prints all queues. With a queue, prints its open jobs, oldest first. A job that has used\n"
+        "up its attempts, and that no rule takes back, stays as a failed job until you retry or drop it. A retried\n"
+        "job keeps its id, and has all its attempts again.\n"
+        "Exit: 5 where there is no such job, or nobody has confirmed --drop QUEUE.\n",
+    .talks = true,
+    .flags = flags,
+    .run = jobs_command_run,
+};

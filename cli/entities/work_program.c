@@ -1,0 +1,142 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* work_program.c - see work_program.h. */
+#include "cli/entities/work_program.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+enum { SHELL_CANNOT_RUN = 126, SHELL_NOT_FOUND = 127 };
+
+/* --- in the child --- */
+
+static bool program_export(const char *prefix, struct word name, struct word value)
+{
+    char *variable; /* becomes part of the environment */
+    return asprintf(&variable, "%s%.*s=%.*s", prefix, WORD_WHOLE(name), WORD_WHOLE(value)) >= 0 &&
+           putenv(variable) == 0;
+}
+
+/* A text is exported without quotes and escapes, and a list without brackets. */
+static bool program_export_field(struct word name, struct word value)
+{
+    char text[LOCKSTEP_RECORD_BYTES_MAX];
+    struct scan scan = scan_of(value.text, value.bytes, NULL);
+    if (scan_string(&scan, text, sizeof text))
+        value = word_of(text);
+    else if (value.bytes >= 2 && value.text[0] == '[')
+        value = (struct word){value.text + 1, value.bytes - 2};
+    return program_export("FIELD_", name, value);
+}
+
+static bool program_export_job(const struct job_line *job)
+{
+    char attempt[24], why[WHY_BYTES];
+    struct scan scan = scan_of(job->fields.text, job->fields.bytes, why);
+    for (struct word name, value; scan_any_field(&scan, &name, &value);)
+        if (!program_export_field(name, value)) return false;
+    snprintf(attempt, sizeof attempt, "%" PRIu64, job->attempt);
+    return program_export("JOB_", word_of("ID"), job->id) &&
+           program_export("JOB_", word_of("ATTEMPT"), word_of(attempt)) &&
+           program_export("JOB_", word_of("ENTITY"), job->address) &&
+           program_export("JOB_", word_of("MESSAGE"), job->message) &&
+           program_export("JOB_", word_of("FIELDS"), job->fields);
+}
+
+/* The input is a file in memory, so nobody waits for a program that does not read. */
+static bool program_write_input(const struct job_line *job)
+{
+    int fd = memfd_create("job", MFD_CLOEXEC);
+    FILE *input = fd >= 0 ? fdopen(fd, "w") : NULL;
+    if (input == NULL) return false;
+    fprintf(input, "%.*s", WORD_WHOLE(job->message));
+    entity_text_print_fields(input, job->fields);
+    fputc('\n', input);
+    return fflush(input) == 0 && lseek(fd, 0, SEEK_SET) == 0 && dup2(fd, STDIN_FILENO) >= 0;
+}
+
+static _Noreturn void program_become(const char *command, const struct job_line *job, int output_fd, pid_t parent)
+{
+    sigset_t none;
+    sigemptyset(&none);
+    if (setpgid(0, 0) == 0 && prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && getppid() == parent &&
+        signal(SIGPIPE, SIG_DFL) != SIG_ERR && sigprocmask(SIG_SETMASK, &none, NULL) == 0 &&
+        dup2(output_fd, STDOUT_FILENO) >= 0 && program_write_input(job) && program_export_job(job))
+        execl("/bin/sh", "sh", "-c", command, (char *)NULL);
+    perror("lockstep: work: /bin/sh");
+    _exit(SHELL_CANNOT_RUN);
+}
+
+/* --- in the worker --- */
+
+static void program_close_output(struct work_program *program)
+{
+    if (program->output_fd >= 0) close(program->output_fd);
+    program->output_fd = -1;
+}
+
+void work_program_start(struct work_program *program, const char *command, const struct job_line *job)
+{
+    int ends[2] = {-1, -1};
+    pid_t parent = getpid();
+    pid_t pid = pipe2(ends, O_CLOEXEC) == 0 && fcntl(ends[0], F_SETFL, O_NONBLOCK) == 0 ? fork() : -1;
+    if (pid == 0) program_become(command, job, ends[1], parent);
+    *program = (struct work_program){.pid = pid > 0 ? pid : 0, .output_fd = ends[0]};
+    if (pid > 0) {
+        (void)setpgid(pid, pid); /* also here, so that the group exists before a kill */
+    } else {
+        why_say(program->failure, "no process could be started: %s", strerror(errno));
+        program->advice = "lower --parallel, or allow more processes and open files";
+        program_close_output(program);
+    }
+    if (ends[1] >= 0) close(ends[1]);
+}
+
+void work_program_kill(struct work_program *program, const char *why)
+{
+    if (program->failure[0] == 0) why_say(program->failure, "%s", why);
+    if (program->pid != 0) (void)kill(-program->pid, SIGKILL);
+    program_close_output(program);
+}
+
+/* Output beyond the longest answer is thrown away. The program goes on, because it may be halfway through its job. */
+static void program_read_output(struct work_program *program)
+{
+    char excess[65536];
+    while (program->output_fd >= 0) {
+        size_t capacity = LINE_BYTES_MAX - program->output_bytes;
+        ssize_t bytes = capacity > 0 ? read(program->output_fd, program->output + program->output_bytes, capacity)
+                                     : read(program->output_fd, excess, sizeof excess);
+        if (bytes < 0) return;
+        if (bytes == 0) program_close_output(program);
+        if (capacity == 0) {
+            program->is_truncated |= bytes > 0;
+            return; /* an endless output must not keep the worker here */
+        }
+        program->output_bytes += (size_t)bytes;
+    }
+}
+
+void work_program_advance(struct work_program *program)
+{
+    int status = 0;
+    if (program->pid == 0) return;
+    if (waitpid(program->pid, &status, WNOHANG) == program->pid) program->pid = 0;
+    program_read_output(program);
+    if (program->pid != 0) return;
+    program_close_output(program);
+    if (program->failure[0] != 0) return;
+    if (WIFSIGNALED(status)) {
+        why_say(program->failure, "the program was ended by signal %d", WTERMSIG(status));
+    } else if (WEXITSTATUS(status) != 0) {
+        why_say(program->failure, "the program ended with exit code %d", WEXITSTATUS(status));
+        if (WEXITSTATUS(status) == SHELL_CANNOT_RUN || WEXITSTATUS(status) == SHELL_NOT_FOUND)
+            program->advice = "check its path and its permissions";
+    }
+}

@@ -1,0 +1,212 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* complete.c - `lockstep complete`: the words that a shell offers for the Tab key. The scripts in completion/ call it.
+ * A person is waiting at a prompt, so nothing here prints an error, and an alarm ends every wait. */
+#include <ctype.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/config.h"
+#include "base/text.h"
+#include "cli/common/explain.h"
+#include "cli/help/help.h"
+#include "cli/common/output.h"
+#include "server/server.h"
+
+enum { COMPLETE_ASK_MS = 700, COMPLETE_ALARM_S = 2 };
+
+struct completion {
+    const char *const *words; /* the finished words */
+    int count;
+    const char *begun; /* the word under the cursor */
+    struct json *json; /* NULL = a word a line */
+};
+
+/* Offer the text up to its first blank or '|'. */
+static void completion_offer(const struct completion *c, const char *dashes, const char *text)
+{
+    char word[128];
+    snprintf(word, sizeof word, "%s%.*s", dashes, (int)strcspn(text, " |"), text);
+    /* A name from a node or a file must mean nothing to a shell. */
+    if (!text_is_name(word + strlen(dashes)) || strncmp(word, c->begun, strlen(c->begun)) != 0) return;
+    if (c->json != NULL)
+        json_text(c->json, NULL, word);
+    else
+        puts(word);
+}
+
+/* The value that the line gives to a flag, or `otherwise`. */
+static const char *completion_given(const struct completion *c, const char *flag, const char *otherwise)
+{
+    size_t bytes = strlen(flag);
+    for (int i = 0; i < c->count; i++) {
+        const char *word = c->words[i];
+        if (strncmp(word, "--", 2) != 0 || strncmp(word + 2, flag, bytes) != 0) continue;
+        if (word[2 + bytes] == '=') return word + 3 + bytes;
+        if (word[2 + bytes] == 0 && i + 1 < c->count) return c->words[i + 1];
+    }
+    return otherwise;
+}
+
+/* The rest of a command's name after the first `count` words. NULL: the name begins with other words. */
+static const char *completion_rest(const struct completion *c, int count, const char *name)
+{
+    for (int i = 0; i < count; i++) {
+        size_t bytes = strcspn(name, " ");
+        if (bytes == 0 || strlen(c->words[i]) != bytes || strncmp(c->words[i], name, bytes) != 0) return NULL;
+        name += bytes + (name[bytes] == ' ');
+    }
+    return name;
+}
+
+/* --- the kinds of words --- */
+
+/* The commands of a noun are next to each other in the table. */
+static void complete_commands(const struct completion *c)
+{
+    const char *previous = "";
+    for (int i = 0; cli_commands[i] != NULL; i++) {
+        const char *rest = completion_rest(c, c->count, cli_commands[i]->name);
+        if (rest == NULL || strncmp(rest, previous, strcspn(rest, " ") + 1) == 0) continue;
+        completion_offer(c, "", rest);
+        previous = rest;
+    }
+}
+
+static void complete_codes(const struct completion *c)
+{
+    struct explanation e;
+    for (int i = 0; explanation_at(i, &e); i++) completion_offer(c, "", e.code);
+}
+
+static void complete_nodes_of_file(const struct completion *c)
+{
+    struct config *config;
+    struct config_error error;
+    if (config_read(completion_given(c, "config", "lockstep.toml"), &config, &error) != 0) return;
+    const struct config_value *nodes = config_find(config_root(config), "node");
+    if (nodes != NULL && nodes->type == CONFIG_TABLE)
+        for (const struct config_value *node = nodes->as.children.first; node != NULL; node = node->next)
+            completion_offer(c, "", node->key);
+    config_close(config);
+}
+
+static void complete_members(const struct completion *c)
+{
+    static struct lockstep_status status; /* large */
+    const struct lockstep_client_options options = {.size = sizeof options,
+                                                    .endpoints = completion_given(c, "to", NULL)};
+    struct lockstep_client *client;
+    struct lockstep_result result;
+    char why[1024];
+    for (const struct cli_tls_flag *flag = cli_tls_flags; flag < cli_tls_flags + CLI_TLS_FLAGS; flag++) {
+        const char *path = completion_given(c, flag->name, NULL);
+        if (path != NULL) setenv(flag->variable, path, 1);
+    }
+    if (lockstep_client_open(&options, &client, why, sizeof why) != 0) return;
+    if (lockstep_status_wait(client, COMPLETE_ASK_MS, &result, &status) == 0)
+        for (uint32_t i = 0; i < status.member_count; i++) completion_offer(c, "", status.members[i].name);
+    lockstep_client_close(client);
+}
+
+static void complete_flags(const struct completion *c, const struct command *command)
+{
+    struct server_setting setting;
+    for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++)
+        completion_offer(c, "--", flag->name);
+    completion_offer(c, "--", "help");
+    for (unsigned i = 0; command->overrides && server_setting_describe(i, &setting); i++)
+        if (strchr(setting.key, '.') != NULL) completion_offer(c, "--", setting.key);
+}
+
+/* A value's name in small letters lists the choices: "json|table". */
+static void complete_value(const struct completion *c, const struct cli_flag *flag)
+{
+    if (strcmp(flag->name, "node") == 0) complete_nodes_of_file(c);
+    for (const char *at = flag->value; *at != 0; at++)
+        if ((at == flag->value || at[-1] == '|') && islower((unsigned char)*at)) completion_offer(c, "", at);
+}
+
+static const struct {
+    const char *command;
+    void (*complete)(const struct completion *c);
+} arguments[] = {
+    {"help", complete_commands},           {"explain", complete_codes},          {"cert node", complete_nodes_of_file},
+    {"leader transfer", complete_members}, {"member promote", complete_members}, {"member remove", complete_members},
+    {"member replace", complete_members},  {"member move", complete_members},
+};
+
+/* --- the line --- */
+
+/* The flag whose value is being typed, or NULL. */
+static const struct cli_flag *completion_open_flag(const struct completion *c, const struct command *command)
+{
+    const char *last = c->count > 0 ? c->words[c->count - 1] : "";
+    if (strcmp(last, "-o") == 0) last = "--output";
+    if (strncmp(last, "--", 2) != 0) return NULL;
+    for (const struct cli_flag *flag = help_flags(command); flag->name != NULL; flag++)
+        if (flag->value != NULL && strcmp(flag->name, last + 2) == 0) return flag;
+    return NULL;
+}
+
+/* Take the command's name off the words. NULL: the words name no command yet. */
+static const struct command *completion_take_command(struct completion *c)
+{
+    for (int i = 0; cli_commands[i] != NULL; i++) {
+        int count = strchr(cli_commands[i]->name, ' ') != NULL ? 2 : 1;
+        if (count > c->count || completion_rest(c, count, cli_commands[i]->name) == NULL) continue;
+        c->words += count;
+        c->count -= count;
+        return cli_commands[i];
+    }
+    return NULL;
+}
+
+static void complete_line(struct completion *c)
+{
+    const struct command *command = completion_take_command(c);
+    const struct cli_flag *flag = command != NULL ? completion_open_flag(c, command) : NULL;
+    if (command == NULL)
+        complete_commands(c);
+    else if (flag != NULL)
+        complete_value(c, flag);
+    else if (c->begun[0] == '-' || command->words_max == 0)
+        complete_flags(c, command);
+    else
+        for (size_t i = 0; i < sizeof arguments / sizeof arguments[0]; i++)
+            if (strcmp(arguments[i].command, command->name) == 0) arguments[i].complete(c);
+}
+
+static void complete_on_alarm(int number)
+{
+    (void)number;
+    _exit(EXIT_OK);
+}
+
+static int complete_run(struct cli *cli)
+{
+    struct json json = json_to(stdout);
+    struct completion c = {.words = cli->words, .count = cli->word_count, .json = cli->json ? &json : NULL};
+    c.begun = c.count > 0 ? c.words[--c.count] : "";
+    signal(SIGALRM, complete_on_alarm);
+    alarm(COMPLETE_ALARM_S);
+    if (cli->json) json_array(&json, NULL);
+    complete_line(&c);
+    alarm(0);
+    if (cli->json) json_end(&json);
+    return EXIT_OK;
+}
+
+const struct command command_complete = {
+    .name = "complete",
+    .words = "-- [WORD...]",
+    .words_max = INT32_MAX,
+    .text = "the words that the Tab key offers in bash, zsh and fish",
+    .details =
+        "Prints the commands, flags, members or problem codes that begin with the last word. Asks the cluster for\n"
+        "the names of members. Ends within 2 s, and prints no errors.\n"
+        "  lockstep complete -- member re\n"
+        "  lockstep complete -- member remove --to 10.0.0.1:7401 ''\n",
+    .run = complete_run,
+};

@@ -1,0 +1,227 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* help.c - `lockstep help` and `lockstep version`. The texts about commands come from the table of commands. */
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/common/cli.h"
+#include "cli/help/help.h"
+#include "cli/common/output.h"
+#include "cli/common/prose.h"
+
+#ifndef LOCKSTEP_VERSION
+#error "the build says which version this is"
+#endif
+
+enum { COMMAND_TEXT_COLUMN = 20, FLAG_TEXT_COLUMN = 26 };
+
+const struct cli_flag *help_flags(const struct command *command)
+{
+    static char timeout[128];
+    const struct cli_flag talking[] = {
+        {cli_endpoints_flag(command), "HOST:PORT,...",
+         "members to ask; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401"},
+        {"timeout", "TIME", timeout},
+        {"ca", "FILE", "connect with TLS, and trust this CA; default: LOCKSTEP_CA"},
+        {"certificate", "FILE", "this client's certificate; default: LOCKSTEP_CERTIFICATE"},
+        {"key", "FILE", "the certificate's key; default: LOCKSTEP_KEY"},
+        {"crl", "FILE", "refuse nodes that this list revokes; default: LOCKSTEP_CRL"},
+        {"node-uris", "URI,...", "a node must have one of these; default: LOCKSTEP_NODE_URIS"},
+    };
+    static struct cli_flag flags[CLI_FLAGS_MAX + sizeof talking / sizeof talking[0] + 2];
+    size_t count = 0;
+    snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; default: %s",
+             command->timeout != NULL ? command->timeout : "10s");
+    for (; command->flags != NULL && command->flags[count].name != NULL; count++) flags[count] = command->flags[count];
+    for (size_t i = 0; command->talks && i < sizeof talking / sizeof talking[0]; i++) flags[count++] = talking[i];
+    flags[count++] = (struct cli_flag){"output", "json|table", "or -o: for programs, or for people (the default)"};
+    flags[count] = (struct cli_flag){NULL, NULL, NULL};
+    return flags;
+}
+
+static void print_flags(const struct cli_flag *flags)
+{
+    for (; flags->name != NULL; flags++) {
+        char left[64];
+        snprintf(left, sizeof left, "  --%s%s%s", flags->name, flags->value != NULL ? " " : "",
+                 flags->value != NULL ? flags->value : "");
+        prose_print_beside(left, FLAG_TEXT_COLUMN, flags->text);
+    }
+}
+
+static void flags_json(struct json *json, const struct cli_flag *flags)
+{
+    for (; flags->name != NULL; flags++) {
+        json_object(json, NULL);
+        json_text(json, "name", flags->name);
+        if (flags->value != NULL)
+            json_text(json, "value", flags->value);
+        else
+            json_null(json, "value");
+        json_text(json, "text", flags->text);
+        json_end(json);
+    }
+}
+
+static void command_json(struct json *json, const struct command *command)
+{
+    json_object(json, NULL);
+    json_text(json, "name", command->name);
+    json_text(json, "words", command->words);
+    json_text(json, "text", command->text);
+    json_array(json, "flags");
+    flags_json(json, help_flags(command));
+    json_end(json);
+    json_end(json);
+}
+
+static void print_command(const struct command *command)
+{
+    char left[64];
+    snprintf(left, sizeof left, "  %s", command->name);
+    prose_print_beside(left, COMMAND_TEXT_COLUMN, command->text);
+}
+
+static void help_all(void)
+{
+    printf("lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes.\n\n"
+           "usage: lockstep COMMAND [FLAGS] [WORDS]\n");
+    for (int i = 0; cli_commands[i] != NULL; i++) print_command(cli_commands[i]);
+    printf("\nA cluster on this host, to try it: lockstep local\n"
+           "Every command takes -o json. 'lockstep help COMMAND' says more.\n"
+           "Exit: 0 ok, 1 failed, 2 usage, 3 not ready, 4 unreachable, 5 refused,\n"
+           "6 outcome unknown, 7 corruption or divergence.\n");
+}
+
+void cli_help(const struct cli *cli, const struct command *command)
+{
+    if (cli->json) {
+        struct json json = json_to(stdout);
+        if (command != NULL) {
+            command_json(&json, command);
+            return;
+        }
+        json_array(&json, NULL);
+        for (int i = 0; cli_commands[i] != NULL; i++) command_json(&json, cli_commands[i]);
+        json_end(&json);
+        return;
+    }
+    if (command == NULL) {
+        help_all();
+        return;
+    }
+    char title[256];
+    snprintf(title, sizeof title, "%s - %s", command->name, command->text);
+    prose_print_beside("", 0, title);
+    printf("\nusage: lockstep %s [FLAGS]%s%s\n", command->name, command->words[0] != 0 ? " " : "", command->words);
+    print_flags(help_flags(command));
+    if (command->overrides)
+        prose_print_beside("  --TABLE.KEY VALUE", FLAG_TEXT_COLUMN,
+                           "a setting that overrides the file, such as --limits.ring 32MiB");
+    prose_print(command->details);
+}
+
+bool cli_help_group(const struct cli *cli, const char *word)
+{
+    struct json json;
+    size_t bytes = strlen(word);
+    int count = 0;
+    for (int i = 0; cli_commands[i] != NULL; i++) {
+        const struct command *command = cli_commands[i];
+        if (strncmp(command->name, word, bytes) != 0 || command->name[bytes] != ' ') continue;
+        if (count++ == 0) {
+            json = json_to(stdout);
+            if (cli->json)
+                json_array(&json, NULL);
+            else
+                printf("usage: lockstep %s COMMAND [FLAGS] [WORDS]\n", word);
+        }
+        if (cli->json)
+            command_json(&json, command);
+        else
+            print_command(command);
+    }
+    if (count > 0 && cli->json) json_end(&json);
+    if (count > 0 && !cli->json) printf("\n'lockstep help %s COMMAND' says more.\n", word);
+    return count > 0;
+}
+
+enum { HELP_MAN };
+static const struct cli_flag own_flags[] = {
+    [HELP_MAN] = {"man", NULL, "print the manual page of lockstep or of lockstep.toml"},
+    {NULL, NULL, NULL},
+};
+
+static int help_manual(const struct cli *cli)
+{
+    const char *page = cli->word_count > 0 ? cli->words[0] : "lockstep";
+    if (cli->json) return cli_fail(cli, EXIT_USAGE, "help", "leave out --man or -o json", "a manual page is not JSON");
+    if (strcmp(page, "lockstep") == 0)
+        manual_print_program();
+    else if (strcmp(page, "lockstep.toml") == 0)
+        manual_print_file();
+    else
+        return cli_fail(cli, EXIT_USAGE, "help", "the pages are lockstep and lockstep.toml",
+                        "there is no manual page '%.60s'", page);
+    return EXIT_OK;
+}
+
+static int help_run(struct cli *cli)
+{
+    if (cli->values[HELP_MAN] != NULL) return help_manual(cli);
+    if (cli->word_count == 0) {
+        cli_help(cli, NULL);
+        return EXIT_OK;
+    }
+    if (cli->word_count == 1 && strcmp(cli->words[0], "settings") == 0) {
+        if (cli->json)
+            return cli_fail(cli, EXIT_USAGE, "help", "use 'lockstep config show -o json'",
+                            "the list of settings is not JSON");
+        manual_print_settings(false);
+        return EXIT_OK;
+    }
+    if (cli->word_count == 1 && cli_help_group(cli, cli->words[0])) return EXIT_OK;
+    char name[128];
+    snprintf(name, sizeof name, "%.60s%s%.60s", cli->words[0], cli->word_count > 1 ? " " : "",
+             cli->word_count > 1 ? cli->words[1] : "");
+    const char *names[CLI_COMMANDS_MAX];
+    int count = 0;
+    for (; cli_commands[count] != NULL; count++) {
+        names[count] = cli_commands[count]->name;
+        if (strcmp(names[count], name) == 0) {
+            cli_help(cli, cli_commands[count]);
+            return EXIT_OK;
+        }
+    }
+    int nearest = cli_nearest(name, names, count);
+    if (nearest >= 0)
+        return cli_fail(cli, EXIT_USAGE, "help", "", "there is no command '%s'; did you mean '%s'?", name,
+                        names[nearest]);
+    return cli_fail(cli, EXIT_USAGE, "help", "'lockstep help' lists all", "there is no command '%s'", name);
+}
+
+static int version_run(struct cli *cli)
+{
+    if (!cli->json) {
+        printf("lockstep %s\n", LOCKSTEP_VERSION);
+        return EXIT_OK;
+    }
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_text(&json, "version", LOCKSTEP_VERSION);
+    json_end(&json);
+    return EXIT_OK;
+}
+
+const struct command command_help = {
+    .name = "help",
+    .words = "[COMMAND]",
+    .words_max = 2,
+    .text = "list all commands, or explain one",
+    .details = "  lockstep help member\n"
+               "  lockstep help member add\n"
+               "  lockstep help settings\n"
+               "  lockstep help --man lockstep.toml | man -l -\n",
+    .flags = own_flags,
+    .run = help_run,
+};
+const struct command command_version = {.name = "version", .words = "", .text = "the version", .run = version_run};

@@ -1,0 +1,210 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* manual.c - `lockstep help --man`: the manual pages, made from the tables of commands, problems and settings. The
+ * pages have no date, so that every build gives the same bytes. */
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/common/explain.h"
+#include "cli/help/help.h"
+#include "cli/common/prose.h"
+#include "server/server.h"
+
+/* --- roff --- */
+
+/* Dashes and quotes are escaped, or a formatter may print other characters, which no shell understands. */
+static void roff_lines(const char *text, size_t bytes)
+{
+    for (size_t i = 0; i < bytes; i++) {
+        if (text[i] == '.' && (i == 0 || text[i - 1] == '\n')) printf("\\&");
+        switch (text[i]) {
+        case '\\': printf("\\e"); break;
+        case '-': printf("\\-"); break;
+        case '\'': printf("\\(aq"); break;
+        case '"': printf("\\(dq"); break;
+        case '`': printf("\\(ga"); break;
+        default: putchar(text[i]);
+        }
+    }
+    putchar('\n');
+}
+
+/* Print markup as it is, and then a text up to the end of the line. */
+static void roff_put(const char *markup, const char *text)
+{
+    fputs(markup, stdout);
+    roff_lines(text, strlen(text));
+}
+
+static void roff_paragraphs(const char *text)
+{
+    for (struct paragraph paragraph; prose_next(&text, &paragraph);) {
+        printf(".PP\n%s", paragraph.is_example ? ".EX\n" : "");
+        roff_lines(paragraph.text, paragraph.bytes);
+        if (paragraph.is_example) puts(".EE\n.nh"); /* .EE turns hyphenation on again */
+    }
+}
+
+static void roff_section(const char *title, const char *text)
+{
+    roff_put(".SH ", title);
+    roff_paragraphs(text);
+}
+
+/* value  NULL = none */
+static void roff_item(const char *name, const char *value, const char *text)
+{
+    char tag[256];
+    snprintf(tag, sizeof tag, "%s%s%s", name, value != NULL ? " " : "", value != NULL ? value : "");
+    roff_put(".TP\n.B ", tag);
+    roff_put("", text);
+}
+
+static void roff_begin(const char *title, const char *summary)
+{
+    printf(".TH %s \"\" \"lockstep " LOCKSTEP_VERSION "\"\n.nh\n.ad l\n", title);
+    roff_put(".SH NAME\n", summary);
+}
+
+/* --- lockstep(1) --- */
+
+static void manual_flags(const struct cli_flag *flags)
+{
+    for (; flags != NULL && flags->name != NULL; flags++) {
+        char name[64];
+        snprintf(name, sizeof name, "--%s", flags->name);
+        roff_item(name, flags->value, flags->text);
+    }
+}
+
+static void manual_command(const struct command *command)
+{
+    char usage[128];
+    snprintf(usage, sizeof usage, "lockstep %s %s", command->name, command->words);
+    roff_put(".SS ", usage);
+    roff_put("", command->text);
+    manual_flags(command->flags);
+    if (command->overrides)
+        roff_item("--TABLE.KEY", "VALUE", "a setting that overrides the file; see lockstep.toml(5)");
+    if (command->timeout != NULL) {
+        roff_item("--timeout", "TIME", "the default is");
+        roff_put("", command->timeout);
+    }
+    roff_paragraphs(command->details);
+}
+
+static void manual_explanations(enum explanation_kind kind)
+{
+    struct explanation e;
+    for (int i = 0; explanation_at(i, &e); i++) {
+        if (e.kind != kind) continue;
+        printf(".TP\n.B ");
+        if (kind == EXPLAIN_EXIT) printf("%d ", e.exit_code);
+        roff_put("", e.code);
+        roff_put("", e.meaning);
+        if (e.by_itself[0] != 0) roff_put(".br\n.I What happens by itself:\n", e.by_itself);
+        roff_put(".br\n.I What to do:\n", e.to_do);
+    }
+}
+
+void manual_print_program(void)
+{
+    roff_begin("LOCKSTEP 1", "lockstep - run and operate a replicated state machine");
+    roff_section("SYNOPSIS", "lockstep COMMAND [FLAGS] [WORDS]");
+    roff_section("DESCRIPTION",
+                 "lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes. The same program is "
+                 "the server, the client and the operator's tool. 'lockstep local' starts a cluster on this computer.\n"
+                 "An error has two lines on standard error: what went wrong, and what to do.");
+    roff_section("OPTIONS", "Flags come after the command; -- ends them. Every command takes --help and --output. "
+                            "The commands that talk to a cluster take all of these:");
+    manual_flags(help_flags(&(struct command){.talks = true}));
+    roff_section("COMMANDS", NULL);
+    for (int i = 0; cli_commands[i] != NULL; i++) manual_command(cli_commands[i]);
+    roff_section("EXIT STATUS", NULL);
+    manual_explanations(EXPLAIN_EXIT);
+    roff_section("PROBLEMS", "'lockstep status', the page and the metrics name problems by these codes.");
+    manual_explanations(EXPLAIN_PROBLEM);
+    roff_section("ERRORS", "With -o json, the error of a request has one of these names.");
+    manual_explanations(EXPLAIN_ERROR);
+    roff_section("SEE ALSO", "lockstep.toml(5)");
+}
+
+/* --- lockstep.toml(5) --- */
+
+static void manual_table(bool is_roff, const char *name, size_t bytes)
+{
+    printf(is_roff ? ".SS [%.*s]\n" : "\n[%.*s]\n", (int)bytes, name);
+}
+
+/* value, range  "" = none */
+static void manual_key(bool is_roff, const char *key, const char *value, const char *text, const char *range)
+{
+    char line[256];
+    snprintf(line, sizeof line, "%s%s%s", key, value[0] != 0 ? " = " : "", value);
+    if (is_roff) {
+        roff_item(line, NULL, text);
+        if (range[0] != 0) roff_put(".br\nValues: ", range);
+        return;
+    }
+    printf("  %s\n", line);
+    prose_print_beside("", 6, text);
+    if (range[0] != 0) printf("      Values: %s\n", range);
+}
+
+void manual_print_settings(bool is_roff)
+{
+    static const char intro[] = "Each key is shown with its default. These keys come before the first table:";
+    struct server_setting setting, previous = {.key = ""};
+    if (is_roff)
+        roff_section("SETTINGS", intro);
+    else
+        puts(intro);
+    for (unsigned i = 0; server_setting_describe(i, &setting); i++, previous = setting) {
+        const char *dot = strchr(setting.key, '.'), *key = dot != NULL ? dot + 1 : setting.key;
+        if (dot != NULL && strncmp(setting.key, previous.key, (size_t)(key - setting.key)) != 0)
+            manual_table(is_roff, setting.key, (size_t)(dot - setting.key));
+        if (setting.is_of_node && !previous.is_of_node) {
+            manual_table(is_roff, "node.NAME", strlen("node.NAME"));
+            manual_key(is_roff, "client", "", "The HOST:PORT at which clients reach the node. Required.", "");
+            manual_key(is_roff, "peer", "", "The HOST:PORT at which the other members reach the node. Required.", "");
+        }
+        manual_key(is_roff, key, setting.default_value, setting.text, setting.range);
+    }
+    manual_table(is_roff, "access", strlen("access"));
+    manual_key(
+        is_roff, "NAME", "",
+        "The permissions of the client whose certificate has this name, as a list such as [\"read\", \"write\"]. "
+        "Choose from monitor, read, write, tail, operate, recover, backup, deploy, read:TYPE, write:TYPE and "
+        "work:QUEUE. No permission includes another, and a client that is not listed has none. Needs [tls]. "
+        "There is no flag or variable for this table.",
+        "");
+    manual_table(is_roff, "access.NAME", strlen("access.NAME"));
+    manual_key(is_roff, "permissions", "", "The same list, for a client that also has a certificate_name.", "");
+    manual_key(is_roff, "certificate_name", "",
+               "The name that an external CA writes into this client's certificate, in place of the lockstep:// URI: "
+               "URI:, DNS: or CN: followed by the whole name, such as \"URI:spiffe://example.org/billing\", or a list "
+               "of such names. [node.NAME] takes this key, too. Changes apply without a restart.",
+               "");
+}
+
+void manual_print_file(void)
+{
+    roff_begin("LOCKSTEP.TOML 5", "lockstep.toml - the configuration of a lockstep cluster");
+    roff_section(
+        "DESCRIPTION",
+        "All nodes of a cluster use the same file, written in TOML. The file has a table [node.NAME] "
+        "for each of 1 to 16 nodes, and each node is started with its own --node NAME. "
+        "Paths are relative to the file. Sizes and durations are strings with a unit: B, KiB, MiB, GiB, TiB; "
+        "ns, us, ms, s, m, h, d.\n"
+        "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
+        "file. A running node reads certificates and [access] again; other changes need a restart.\n"
+        "'lockstep config check' checks a file, and 'lockstep config show' prints each value with its origin.");
+    manual_print_settings(true);
+    roff_section("EXAMPLE", "  cluster = \"demo\"\n"
+                            "  machine = \"kv\"\n"
+                            "\n"
+                            "  [node.n1]\n"
+                            "  client = \"127.0.0.1:7401\"\n"
+                            "  peer = \"127.0.0.1:7501\"\n"
+                            "  data = \"n1\"\n");
+    roff_section("SEE ALSO", "lockstep(1)");
+}

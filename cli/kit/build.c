@@ -1,0 +1,158 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* build.c - `machine build`: unpacks the embedded files into a temporary folder, and lets
+ * statemachine/sandbox/build.sh call the compilers. The result replaces an older file only if a node could load the result.
+ * Thread: main. */
+#include <errno.h>
+#include <limits.h>
+#include <signal.h>
+#include <spawn.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "cli/common/cli.h"
+#include "cli/kit/embedded.h"
+#include "cli/local/local_cluster.h"
+#include "cli/common/output.h"
+#include "statemachine/confinement.h"
+#include "statemachine/plugin.h"
+
+enum { FLAG_NATIVE, FLAG_OUT, FLAG_FLAGS };
+enum { SOURCES_MAX = 256, PATH_BYTES = PATH_MAX + 64 };
+
+#define BUILD_FAIL(cli, code, ...) cli_fail(cli, code, "machine build", "", __VA_ARGS__)
+
+static bool build_write(const char *path, const void *bytes, size_t count)
+{
+    FILE *file = fopen(path, "wxe");
+    if (file == NULL) return false;
+    bool is_written = fwrite(bytes, 1, count, file) == count;
+    return fclose(file) == 0 && is_written;
+}
+
+static int build_unpack(const struct cli *cli, const char *folder)
+{
+    char path[PATH_BYTES];
+    for (const struct embedded_file *file = embedded_build_files; file->name != NULL; file++) {
+        snprintf(path, sizeof path, "%s/%s", folder, file->folder);
+        (void)mkdir(path, 0700);
+        snprintf(path, sizeof path, "%s/%s/%s", folder, file->folder, file->name);
+        if (!build_write(path, file->text, strlen(file->text)))
+            return BUILD_FAIL(cli, EXIT_FAILED, "%s: %s; set TMPDIR to another folder", path, strerror(errno));
+    }
+    return EXIT_OK;
+}
+
+/* Report the sentence that a failed build.sh has left. */
+static int build_explain(const struct cli *cli, const char *folder, int status)
+{
+    char path[PATH_BYTES], why[1024];
+    snprintf(path, sizeof path, "%s/why", folder);
+    FILE *file = fopen(path, "re");
+    bool has_reason = file != NULL && fgets(why, sizeof why, file) != NULL;
+    if (file != NULL) (void)fclose(file);
+    if (has_reason) return BUILD_FAIL(cli, EXIT_USAGE, "%s", why);
+    if (WIFSIGNALED(status)) return BUILD_FAIL(cli, EXIT_FAILED, "interrupted");
+    return BUILD_FAIL(cli, EXIT_FAILED, "the compiler has failed; see its messages above");
+}
+
+static int build_compile(const struct cli *cli, const char *folder)
+{
+    char script[PATH_BYTES];
+    snprintf(script, sizeof script, "%s/sandbox/build.sh", folder);
+    const char *argv[5 + SOURCES_MAX + 1] = {"sh", script, folder,
+                                             cli->values[FLAG_NATIVE] != NULL ? "native" : "sandbox",
+                                             cli->values[FLAG_FLAGS] != NULL ? cli->values[FLAG_FLAGS] : ""};
+    memcpy(argv + 5, cli->words, (size_t)cli->word_count * sizeof *argv);
+    pid_t pid;
+    int status = -1, error = posix_spawn(&pid, "/bin/sh", NULL, NULL, (char *const *)argv, environ);
+    if (error != 0) return BUILD_FAIL(cli, EXIT_FAILED, "/bin/sh cannot be started: %s", strerror(error));
+    (void)signal(SIGINT, SIG_IGN); /* Ctrl-C ends the compilers, and this process removes the folder */
+    while (waitpid(pid, &status, 0) < 0 && errno == EINTR) continue;
+    (void)signal(SIGINT, SIG_DFL);
+    return status == 0 ? EXIT_OK : build_explain(cli, folder, status);
+}
+
+static void build_print(const struct cli *cli, const char *out, const struct plugin_file *plugin)
+{
+    struct version_hex id = version_hex(&plugin->file.id);
+    bool is_sandboxed = cli->values[FLAG_NATIVE] == NULL;
+    if (!cli->json) {
+        printf("built %s: %s %s (%.12s), %s\n", out, plugin->name, plugin->version, id.text,
+               is_sandboxed ? "in the sandbox" : "native");
+        return;
+    }
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_text(&json, "file", out);
+    json_text(&json, "machine", plugin->name);
+    json_text(&json, "version", plugin->version);
+    json_text(&json, "sha256", id.text);
+    json_bool(&json, "sandbox", is_sandboxed);
+    json_end(&json);
+}
+
+/* Check the result as a node would, and put the result into its place. */
+static int build_deliver(const struct cli *cli, const char *folder, const char *out)
+{
+    char path[PATH_BYTES], why[PATH_BYTES + 1024];
+    struct plugin_file plugin;
+    snprintf(path, sizeof path, "%s/machine.so", folder);
+    if (plugin_describe(path, confinement_is_wanted(), &plugin, why, sizeof why) != 0) {
+        const char *named = strstr(why, path); /* the temporary path means nothing to the user */
+        return BUILD_FAIL(cli, EXIT_USAGE, "%s%s", named != NULL ? out : "",
+                          named != NULL ? named + strlen(path) : why);
+    }
+    int code = EXIT_OK;
+    snprintf(path, sizeof path, "%s.%d", out, (int)getpid());
+    if (build_write(path, plugin.file.bytes, plugin.file.count) && rename(path, out) == 0) {
+        build_print(cli, out, &plugin);
+    } else {
+        code = BUILD_FAIL(cli, EXIT_FAILED, "%s cannot be written: %s; name another file with --out", out,
+                          strerror(errno));
+        (void)unlink(path);
+    }
+    free((void *)plugin.file.bytes);
+    return code;
+}
+
+static int machine_build_run(struct cli *cli)
+{
+    char folder[PATH_MAX], default_out[PATH_MAX], why[CLUSTER_WHY_BYTES_MAX];
+    const char *name = basename(cli->words[0]), *ending = strrchr(name, '.');
+    snprintf(default_out, sizeof default_out, "%.*s.so", ending != NULL ? (int)(ending - name) : NAME_MAX, name);
+    const char *out = cli->values[FLAG_OUT] != NULL ? cli->values[FLAG_OUT] : default_out;
+    ending = strrchr(out, '.');
+    if (ending == NULL || strcmp(ending, ".so") != 0)
+        return BUILD_FAIL(cli, EXIT_USAGE, "--out needs a name that ends in .so");
+    if (cluster_temporary(NULL, "build", folder, sizeof folder, why) != 0)
+        return BUILD_FAIL(cli, EXIT_FAILED, "%s cannot be made; set TMPDIR to another folder", folder);
+    int code = build_unpack(cli, folder);
+    if (code == EXIT_OK) code = build_compile(cli, folder);
+    if (code == EXIT_OK) code = build_deliver(cli, folder, out);
+    cluster_remove(folder);
+    return code;
+}
+
+static const struct cli_flag build_flags[] = {
+    [FLAG_NATIVE] = {"native", NULL, "build without the sandbox: for a debugger, and for a machine of machine.h"},
+    [FLAG_OUT] = {"out", "FILE.so", "the result (default: the first source's name with .so, in this folder)"},
+    [FLAG_FLAGS] = {"flags", "TEXT", "more flags for the compiler, such as \"-Iinclude -DLIMIT=5\""},
+    {0},
+};
+
+const struct command command_machine_build = {
+    .name = "machine build",
+    .words = "SOURCE...",
+    .words_min = 1,
+    .words_max = SOURCES_MAX,
+    .text = "compile entities or a machine to a .so file",
+    .details =
+        "Sources are C (.c), C++ (.cpp, .cc) or Rust (.rs). lockstep's headers are part of this program.\n"
+        "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one message.\n"
+        "The same sources and compilers give the same bytes. Nodes need no compiler to run the result.\n",
+    .flags = build_flags,
+    .run = machine_build_run,
+};

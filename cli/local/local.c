@@ -1,0 +1,278 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* local.c - `lockstep local`: a cluster of real processes on this host, in the foreground.
+ * Thread: main. A node that ends is started again after 2 s, unless its exit code says that a restart cannot help (2
+ * or 7). On Ctrl-C or SIGTERM, every node gets SIGTERM and time to stop in order. */
+#include <inttypes.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/signalfd.h>
+#include <unistd.h>
+
+#include "cli/common/admin.h"
+#include "cli/local/local_cluster.h"
+#include "cli/common/output.h"
+#include "statemachine/confinement.h"
+#include "statemachine/plugin.h"
+
+enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };
+
+enum { NODES, DIR, MACHINE, SUBSTITUTE_FOR, PORT, DURABILITY, TLS, NO_RESTART };
+static const struct cli_flag flags[] = {
+    [NODES] = {"nodes", "N", "how many, 1 to 16; 3 if not given"},
+    [DIR] = {"dir", "DIR", "where data and logs live; ./lockstep-data if not given"},
+    [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; kv if not given"},
+    [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
+                        "run the configured file in place of this broken version, also for old commands"},
+    [PORT] = {"port", "BASE",
+              "the first client port; 7401 if not given. Peers are 100 above; with --tls, pages 200 above"},
+    [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},
+    [TLS] = {"tls", NULL, "require TLS; makes a CA, the nodes' certificates, and the client admin"},
+    [NO_RESTART] = {"no-restart", NULL, "do not start a node again that died"},
+    {NULL, NULL, NULL},
+};
+
+static void event(const struct cli *cli, const char *what, const struct cluster_node *node)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_text(&json, "event", what);
+    json_text(&json, "node", node->name);
+    if (node->pid != 0) {
+        json_number(&json, "pid", (uint64_t)node->pid);
+        json_text(&json, "client", node->client);
+        json_text(&json, "peer", node->peer);
+        json_text(&json, "log", node->log);
+    } else {
+        json_signed(&json, "exit_code", node->exit_code);
+    }
+    json_end(&json);
+    (void)cli;
+}
+
+static int local_start_node(const struct cli *cli, struct local_cluster *cluster, uint32_t at)
+{
+    int rc = cluster_start(cluster, at);
+    struct cluster_node *node = &cluster->nodes[at];
+    if (rc != 0) return cli_fail(cli, EXIT_FAILED, node->name, "", "cannot be started: %s", lockstep_error_text(rc));
+    if (cli->json)
+        event(cli, "started", node);
+    else
+        printf("  %-4s %-16s pid %-8d log %s\n", node->name, node->client, (int)node->pid, node->log);
+    return EXIT_OK;
+}
+
+/* Print a line if the configured file is not the active version. */
+static void print_inactive_file(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader)
+{
+    struct lockstep_client_options options = {
+        .size = sizeof options, .endpoints = cluster->nodes[leader].client, .deadline_ms = LOCAL_ASK_MS};
+    struct lockstep_client *client;
+    struct admin_failure failure;
+    if (lockstep_client_open(&options, &client, NULL, 0) != 0) return;
+    Lockstep__V1__DescribeMachineRequest request = LOCKSTEP__V1__DESCRIBE_MACHINE_REQUEST__INIT;
+    Lockstep__V1__DescribeMachineResponse *d =
+        admin_ask(cli, client, RPC_DESCRIBE_MACHINE, &request.base,
+                  &lockstep__v1__describe_machine_response__descriptor, &failure);
+    lockstep_client_close(client);
+    for (size_t i = 0; d != NULL && i < d->n_members; i++) {
+        ProtobufCBinaryData file = d->members[i]->configured_sha256;
+        if (strcmp(d->members[i]->name, d->name) != 0 || file.len == 0 || file.len != d->active_sha256.len) continue;
+        if (memcmp(file.data, d->active_sha256.data, file.len) == 0) continue;
+        printf("%s is not the active version, %s %s is; 'lockstep machine upgrade --configured' switches to the file\n",
+               cluster->machine, d->machine, d->active_version);
+    }
+    admin_free(d);
+}
+
+/* Suggest commands that fit the machine. */
+static void print_first_commands(const struct cli *cli, const struct local_cluster *cluster)
+{
+    struct plugin_file plugin;
+    char why[CLUSTER_WHY_BYTES_MAX];
+    if (strcmp(cluster->machine, "kv") == 0)
+        printf("  %s propose put colour blue\n  %s query get colour\n", cli->program, cli->program);
+    fflush(stdout); /* plugin_describe() copies this process */
+    if (cluster->machine[0] != '/' ||
+        plugin_describe(cluster->machine, confinement_is_wanted(), &plugin, why, sizeof why) != 0)
+        return;
+    if (plugin.example[0] != 0) printf("  %s ask %s\n  %s list\n", cli->program, plugin.example, cli->program);
+    free(plugin.file.bytes);
+}
+
+static void print_tls_export(void)
+{
+    printf("  export");
+    for (int i = 0; i < CLI_TLS_LOCAL_FILES; i++) {
+        printf(" %s='", cli_tls_flags[i].variable);
+        for (const char *at = getenv(cli_tls_flags[i].variable); *at != 0; at++) {
+            if (*at == '\'') printf("'\\'"); /* the shell reads '\'' as a quote */
+            putchar(*at);
+        }
+        putchar('\'');
+    }
+    putchar('\n');
+}
+
+static void print_ready(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader, uint64_t took_ns)
+{
+    /* The page of a follower, because the user is invited to kill the leader. */
+    const struct cluster_page page = cluster_page_of(cluster, (leader + 1) % cluster->count);
+    if (cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_text(&json, "event", "writable");
+        json_text(&json, "leader", cluster->nodes[leader].name);
+        json_text(&json, "endpoints", cluster->endpoints);
+        json_text(&json, "page", page.url);
+        for (int i = 0; cluster->tls && i < CLI_TLS_LOCAL_FILES; i++)
+            json_text(&json, cli_tls_flags[i].name, getenv(cli_tls_flags[i].variable));
+        json_decimal(&json, "seconds", (double)took_ns / 1e9, 3);
+        json_end(&json);
+        return;
+    }
+    printf("writable after %s: %s leads\n\n", show_duration(took_ns), cluster->nodes[leader].name);
+    printf("Watch the cluster in a browser:\n  %s\n\nTry, in another terminal:\n", page.url);
+    if (strcmp(cluster->nodes[0].client, "127.0.0.1:7401") != 0)
+        printf("  export LOCKSTEP_ENDPOINTS=%s\n", cluster->endpoints);
+    if (cluster->tls) print_tls_export();
+    printf("  %s status\n", cli->program);
+    print_first_commands(cli, cluster);
+    printf("  kill -9 %d        # %s leads: another one takes over\n", (int)cluster->nodes[leader].pid,
+           cluster->nodes[leader].name);
+    printf("Ctrl-C stops all nodes; the data stay in %s\n", cluster->directory);
+    fflush(stdout);
+}
+
+static void print_end(const struct cli *cli, const struct local_cluster *cluster, uint32_t at, const char *next)
+{
+    const struct cluster_node *node = &cluster->nodes[at];
+    if (cli->json) {
+        event(cli, "ended", node);
+        return;
+    }
+    char words[512];
+    cluster_last_words(cluster, at, words, sizeof words);
+    if (node->exit_code < 0)
+        printf("%s was ended by signal %d%s\n", node->name, -node->exit_code, next);
+    else
+        printf("%s ended with exit code %d%s: %s\n", node->name, node->exit_code, next, words);
+    fflush(stdout);
+}
+
+/* Whether a restart would fail in the same way: the user has to correct the configuration or the data. */
+static bool is_hopeless(const struct cluster_node *node)
+{
+    return node->exit_code == EXIT_USAGE || node->exit_code == EXIT_DIVERGED;
+}
+
+static int local_watch(const struct cli *cli, struct local_cluster *cluster, int signals)
+{
+    bool restart = cli->values[NO_RESTART] == NULL;
+    bool is_due[CLUSTER_NODES_MAX] = {false}; /* to be started again */
+    for (;;) {
+        struct pollfd fd = {.fd = signals, .events = POLLIN};
+        (void)poll(&fd, 1, 100);
+        struct signalfd_siginfo info;
+        while (read(signals, &info, sizeof info) == (ssize_t)sizeof info)
+            if (info.ssi_signo != SIGCHLD) return EXIT_OK;
+        for (int gone = cluster_reap(cluster); gone >= 0; gone = cluster_reap(cluster)) {
+            /* A node that exits with 0 was stopped by the user or removed from the cluster: leave it stopped. */
+            bool in_order = cluster->nodes[gone].exit_code == EXIT_OK;
+            is_due[gone] = restart && !in_order && !is_hopeless(&cluster->nodes[gone]);
+            print_end(cli, cluster, (uint32_t)gone, is_due[gone] ? ", starts again in 2 s" : ", stays down");
+        }
+        uint32_t alive = 0;
+        for (uint32_t i = 0; i < cluster->count; i++) {
+            if (is_due[i] && cli_now_ns() >= cluster->nodes[i].ended_ns + CLUSTER_RESTART_MS * 1000000ull) {
+                is_due[i] = false;
+                int rc = local_start_node(cli, cluster, i);
+                if (rc != EXIT_OK) return rc;
+                fflush(stdout);
+            }
+            if (is_due[i] || cluster->nodes[i].pid != 0) alive++;
+        }
+        if (alive == 0) return cli_fail(cli, EXIT_FAILED, "local", "their logs say why", "no node runs any more");
+    }
+}
+
+/* If a node failed because of its configuration or data, its exit code is that of the command. */
+static int local_exit_code(const struct local_cluster *cluster)
+{
+    for (uint32_t i = 0; i < cluster->count; i++)
+        if (cluster->nodes[i].pid == 0 && is_hopeless(&cluster->nodes[i])) return cluster->nodes[i].exit_code;
+    return EXIT_FAILED;
+}
+
+static int run_cluster(const struct cli *cli, struct local_cluster *cluster, int signals)
+{
+    if (!cli->json)
+        printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", cluster->count,
+               cluster->count == 1 ? "node" : "nodes", cluster->machine, cluster->directory,
+               cluster->was_there ? ", going on with the data that are there" : "");
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        int rc = local_start_node(cli, cluster, i);
+        if (rc != EXIT_OK) return rc;
+    }
+    fflush(stdout);
+    uint64_t began_ns = cli_now_ns();
+    char why[CLUSTER_WHY_BYTES_MAX];
+    uint32_t leader;
+    int rc = cluster_wait_writable(cluster, LOCAL_WRITABLE_MS, &leader, why);
+    if (rc == LOCKSTEP_ETIMEDOUT && cluster_interrupted()) return EXIT_OK;
+    if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
+    if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
+    uint64_t took_ns = cli_now_ns() - began_ns;
+    if (cluster->was_there && cluster->substitute_for == NULL && !cli->json) print_inactive_file(cli, cluster, leader);
+    print_ready(cli, cluster, leader, took_ns);
+    return local_watch(cli, cluster, signals);
+}
+
+static int local_run(struct cli *cli)
+{
+    uint64_t nodes = 0, port = 0;
+    int rc = cli_number(cli, NODES, 1, CLUSTER_NODES_MAX, &nodes);
+    if (rc == EXIT_OK) rc = cli_number(cli, PORT, 1024, 65535 - CLUSTER_MONITOR_PORTS - CLUSTER_NODES_MAX, &port);
+    if (rc != EXIT_OK) return rc;
+    struct cluster_options options = {
+        .directory = cli->values[DIR] != NULL ? cli->values[DIR] : "./lockstep-data",
+        .name = "local",
+        .nodes = (uint32_t)nodes,
+        .machine = cli->values[MACHINE],
+        .substitute_for = cli->values[SUBSTITUTE_FOR],
+        .durability = cli->values[DURABILITY],
+        .port = (uint32_t)port,
+        .tls = cli->values[TLS] != NULL,
+    };
+    static struct local_cluster cluster; /* large */
+    char why[CLUSTER_WHY_BYTES_MAX];
+    rc = cluster_open(&options, &cluster, why);
+    if (rc == LOCKSTEP_EINVAL || rc == LOCKSTEP_EEXIST) return cli_fail(cli, EXIT_USAGE, "local", "", "%s", why);
+    if (rc != 0) return cli_fail(cli, EXIT_FAILED, "local", "", "%s", why);
+
+    int signals = cli_signals_open();
+    if (signals < 0) return cli_fail(cli, EXIT_FAILED, "local", "", "signalfd refused");
+    rc = run_cluster(cli, &cluster, signals);
+    if (!cli->json) printf("stopping %s\n", cluster.count == 1 ? "the node" : "all nodes");
+    fflush(stdout);
+    int stopped = cluster_stop(&cluster, -1, LOCAL_STOP_MS);
+    close(signals);
+    if (rc == EXIT_OK && stopped == LOCKSTEP_ETIMEDOUT)
+        rc = cli_fail(cli, EXIT_FAILED, "local", "look into the logs", "a node did not stop in time and was killed");
+    return rc;
+}
+
+const struct command command_local = {
+    .name = "local",
+    .words = "",
+    .text = "a cluster of real processes on this host, to try things",
+    .details =
+        "Goes on with the data of an existing directory. A node that dies is started again after 2 s; all die with\n"
+        "this process. The directory's lockstep.toml is an ordinary one.\n"
+        "Started again with a rebuilt machine file, the cluster upgrades by itself; old commands keep their effects.\n"
+        "Exit: 2 where a port is in use, or the directory has another cluster than the flags say.\n",
+    .flags = flags,
+    .run = local_run,
+};

@@ -1,0 +1,672 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* local_cluster.c - see cluster.h. The configuration file is an ordinary one: `lockstep serve --config` with this file
+ * runs the same node. */
+#include "cli/local/local_cluster.h"
+
+#include <arpa/inet.h>
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <ftw.h>
+#include <inttypes.h>
+#include <limits.h>
+#include <netinet/in.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/assert.h"
+#include "base/config.h"
+#include "base/text.h"
+#include "cli/common/cli.h"
+#include "proto/certificate.h"
+#include "statemachine/plugin.h"
+
+enum { PORT_DEFAULT = 7401, PORT_ANY_FIRST = 10000, PORT_ANY_LAST = 14500, NODES_DEFAULT = 3 };
+
+static volatile sig_atomic_t interrupted;
+
+static void on_signal(int number)
+{
+    (void)number;
+    interrupted = 1;
+}
+
+void cluster_catch_signals(void)
+{
+    const struct sigaction action = {.sa_handler = on_signal};
+    static const int numbers[] = {SIGINT, SIGTERM, SIGHUP};
+    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++) (void)sigaction(numbers[i], &action, NULL);
+}
+
+bool cluster_interrupted(void)
+{
+    sigset_t pending; /* for callers that block the signals and read them from a descriptor */
+    if (interrupted != 0) return true;
+    return sigpending(&pending) == 0 && (sigismember(&pending, SIGINT) == 1 || sigismember(&pending, SIGTERM) == 1 ||
+                                         sigismember(&pending, SIGHUP) == 1);
+}
+
+static void text_to(char *to, size_t capacity, const char *format, ...) __attribute__((format(printf, 3, 4)));
+static void text_to(char *to, size_t capacity, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(to, capacity, format, arguments);
+    va_end(arguments);
+}
+
+#define COMPLAIN(...) text_to(why, CLUSTER_WHY_BYTES_MAX, __VA_ARGS__)
+
+/* --- ports --- */
+
+static bool port_is_free(uint32_t port)
+{
+    struct sockaddr_in address = {
+        .sin_family = AF_INET, .sin_port = htons((uint16_t)port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (fd < 0) return false;
+    int on = 1;
+    /* As the server does: a port in TIME_WAIT is free. */
+    (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
+    bool is_free = bind(fd, (struct sockaddr *)&address, sizeof address) == 0;
+    close(fd);
+    return is_free;
+}
+
+static uint32_t any_ports(uint32_t nodes)
+{
+    uint32_t span = PORT_ANY_LAST - PORT_ANY_FIRST;
+    uint32_t begin = (uint32_t)getpid() * 211 % span; /* commands that run at the same time begin at different ports */
+    for (uint32_t tried = 0; tried < span; tried += 7) {
+        uint32_t port = PORT_ANY_FIRST + (begin + tried) % span;
+        uint32_t i = 0;
+        while (i < nodes && port_is_free(port + i) && port_is_free(port + CLUSTER_PEER_PORTS + i) &&
+               port_is_free(port + CLUSTER_MONITOR_PORTS + i))
+            i++;
+        if (i == nodes) return port;
+    }
+    return 0;
+}
+
+static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        const char *const addresses[] = {cluster->nodes[i].client, cluster->nodes[i].peer, cluster->nodes[i].monitor};
+        for (int k = 0; k < 3; k++) {
+            const char *colon = strrchr(addresses[k], ':');
+            if (colon == NULL || port_is_free((uint32_t)strtoul(colon + 1, NULL, 10))) continue;
+            COMPLAIN("%s of %s: the port is in use by another process; %s", addresses[k], cluster->nodes[i].name,
+                     cluster->was_there ? "end that process first: it may be this very cluster"
+                                        : "choose others with --port");
+            return LOCKSTEP_EEXIST;
+        }
+    }
+    return 0;
+}
+
+/* --- TLS --- */
+
+/* Make the CA unless it exists, and make or renew the certificates of the nodes and of the client admin. */
+static int cluster_certify(const struct local_cluster *cluster, const char *name, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    char folder[sizeof cluster->directory + 8];
+    text_to(folder, sizeof folder, "%s/tls", cluster->directory);
+    int rc = certificate_make(&(struct certificate_request){.folder = folder, .kind = HOLDER_CA, .cluster = name}, why);
+    if (rc != 0 && rc != LOCKSTEP_EEXIST) return rc;
+    struct certificate_request request = {.folder = folder, .kind = HOLDER_CLIENT, .name = "admin"};
+    rc = certificate_make(&request, why);
+    request.kind = HOLDER_NODE;
+    for (uint32_t i = 0; rc == 0 && i < cluster->count; i++) {
+        request.name = cluster->nodes[i].name;
+        rc = certificate_make(&request, why);
+    }
+    return rc;
+}
+
+/* The inherited variables may be meant for another cluster. */
+static int cluster_set_variables(const struct local_cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    char directory[PATH_MAX], path[PATH_MAX + 32];
+    bool good = realpath(cluster->directory, directory) != NULL;
+    for (const struct cli_tls_flag *flag = cli_tls_flags; good && flag < cli_tls_flags + CLI_TLS_FLAGS; flag++) {
+        bool is_set = cluster->tls && flag->local_file != NULL;
+        if (is_set) text_to(path, sizeof path, "%s/tls/%s", directory, flag->local_file);
+        good = (is_set ? setenv(flag->variable, path, 1) : unsetenv(flag->variable)) == 0;
+    }
+    if (!good) COMPLAIN("directory %s: %s", cluster->directory, strerror(errno));
+    return good ? 0 : LOCKSTEP_EIO;
+}
+
+/* --- the file --- */
+
+static void write_quoted(FILE *file, const char *text)
+{
+    fputc('"', file);
+    for (; *text != 0; text++) {
+        if (*text == '"' || *text == '\\') fputc('\\', file);
+        fputc(*text, file);
+    }
+    fputc('"', file);
+}
+
+static int write_config(const struct local_cluster *cluster, const struct cluster_options *options,
+                        char why[CLUSTER_WHY_BYTES_MAX])
+{
+    /* Write to another name and rename the file when complete. */
+    char path[sizeof cluster->config + 8];
+    snprintf(path, sizeof path, "%s.new", cluster->config);
+    FILE *file = fopen(path, "we");
+    if (file == NULL) goto fail;
+    fputs("# The same file for every node: lockstep serve --config THIS --node NAME\ncluster = ", file);
+    write_quoted(file, options->name);
+    fputs("\nmachine = ", file);
+    write_quoted(file, cluster->machine);
+    fprintf(file, "\ndurability = \"%s\"\n", options->durability != NULL ? options->durability : "fsync");
+    if (options->snapshot_after != NULL)
+        fprintf(file, "\n[storage]\nsnapshot_after = \"%s\"\n", options->snapshot_after);
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        const struct cluster_node *node = &cluster->nodes[i];
+        fprintf(file, "\n[node.%s]\nclient = \"%s\"\npeer = \"%s\"\ndata = \"%s\"\n", node->name, node->client,
+                node->peer, node->name);
+        if (node->monitor[0] != 0) fprintf(file, "listen_monitor = \"%s\"\n", node->monitor);
+    }
+    if (cluster->tls)
+        fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", "
+              "\"backup\", \"deploy\"]\n",
+              file);
+    bool written = ferror(file) == 0;
+    if (fclose(file) == 0 && written && rename(path, cluster->config) == 0) return 0;
+fail:
+    COMPLAIN("%s: cannot be written: %s", path, strerror(errno));
+    return LOCKSTEP_EIO;
+}
+
+/* Store the machine's name or absolute path: the configuration file is in another directory. */
+static int set_machine(struct local_cluster *cluster, const char *machine, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    size_t bytes = strlen(machine);
+    bool is_path = strchr(machine, '/') != NULL || (bytes > 3 && strcmp(machine + bytes - 3, ".so") == 0);
+    /* Look for the plug-in here as the nodes will, to get a single error and not an error from each node. */
+    if (!is_path) {
+        char found[4096];
+        snprintf(cluster->machine, sizeof cluster->machine, "%s", machine);
+        return plugin_find(machine, ".", found, sizeof found, why, CLUSTER_WHY_BYTES_MAX) == 0 ? 0 : LOCKSTEP_EINVAL;
+    }
+    char *path = realpath(machine, NULL);
+    if (path == NULL) {
+        COMPLAIN("machine %s: %s; build it first, or give the name of one that is shipped", machine, strerror(errno));
+        return LOCKSTEP_EINVAL;
+    }
+    snprintf(cluster->machine, sizeof cluster->machine, "%s", path);
+    free(path);
+    return 0;
+}
+
+static void set_node(struct local_cluster *cluster, uint32_t at, const char *name, const char *client, const char *peer,
+                     const char *monitor)
+{
+    struct cluster_node *node = &cluster->nodes[at];
+    snprintf(node->name, sizeof node->name, "%s", name);
+    snprintf(node->client, sizeof node->client, "%s", client);
+    snprintf(node->peer, sizeof node->peer, "%s", peer);
+    snprintf(node->monitor, sizeof node->monitor, "%s", monitor != NULL ? monitor : "");
+    text_to(node->log, sizeof node->log, "%s/%s.log", cluster->directory, node->name);
+}
+
+static int make_config(struct local_cluster *cluster, const struct cluster_options *options,
+                       char why[CLUSTER_WHY_BYTES_MAX])
+{
+    cluster->count = options->nodes != 0 ? options->nodes : NODES_DEFAULT;
+    cluster->tls = options->tls;
+    if (options->durability != NULL && strcmp(options->durability, "fsync") != 0 &&
+        strcmp(options->durability, "os") != 0 && strcmp(options->durability, "memory") != 0) {
+        COMPLAIN("durability is \"%s\"; write \"fsync\", \"os\" or \"memory\"", options->durability);
+        return LOCKSTEP_EINVAL;
+    }
+    int rc = set_machine(cluster, options->machine != NULL ? options->machine : "kv", why);
+    if (rc != 0) return rc;
+    uint32_t port = options->port != 0 ? options->port : PORT_DEFAULT;
+    if (options->any_port) port = any_ports(cluster->count);
+    if (port == 0) {
+        COMPLAIN("ports: none are free from %d to %d", PORT_ANY_FIRST, PORT_ANY_LAST);
+        return LOCKSTEP_EEXIST;
+    }
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        char name[8], client[32], peer[32], monitor[32];
+        snprintf(name, sizeof name, "n%" PRIu32, (i + 1) % 100);
+        snprintf(client, sizeof client, "127.0.0.1:%" PRIu32, port + i);
+        snprintf(peer, sizeof peer, "127.0.0.1:%" PRIu32, port + CLUSTER_PEER_PORTS + i);
+        snprintf(monitor, sizeof monitor, "127.0.0.1:%" PRIu32, port + CLUSTER_MONITOR_PORTS + i);
+        set_node(cluster, i, name, client, peer, cluster->tls ? monitor : NULL);
+    }
+    rc = check_ports(cluster, why);
+    if (rc == 0 && cluster->tls) rc = cluster_certify(cluster, options->name, why);
+    return rc != 0 ? rc : write_config(cluster, options, why);
+}
+
+static const char *text_of(const struct config_value *table, const char *key)
+{
+    const struct config_value *value = table != NULL ? config_find(table, key) : NULL;
+    return value != NULL && value->type == CONFIG_STRING ? value->as.string.text : NULL;
+}
+
+/* Read the nodes from the existing file. `serve` checks the other settings. */
+static int read_nodes(struct local_cluster *cluster, const struct config *config, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    const struct config_value *nodes = config_find(config_root(config), "node");
+    const char *machine = text_of(config_root(config), "machine");
+    snprintf(cluster->machine, sizeof cluster->machine, "%s", machine != NULL ? machine : "");
+    cluster->tls = config_find(config_root(config), "tls") != NULL;
+    const struct config_value *node = nodes != NULL && nodes->type == CONFIG_TABLE ? nodes->as.children.first : NULL;
+    for (; node != NULL && cluster->count < CLUSTER_NODES_MAX; node = node->next) {
+        const char *client = node->type == CONFIG_TABLE ? text_of(node, "client") : NULL;
+        const char *peer = node->type == CONFIG_TABLE ? text_of(node, "peer") : NULL;
+        if (client == NULL || peer == NULL || strlen(node->key) >= sizeof cluster->nodes[0].name ||
+            strchr(client, ':') == NULL || strchr(peer, ':') == NULL) {
+            COMPLAIN("%s: node '%.60s' is not one that 'local' made; start it with 'serve'", cluster->config,
+                     node->key);
+            return LOCKSTEP_EINVAL;
+        }
+        set_node(cluster, cluster->count++, node->key, client, peer, text_of(node, "listen_monitor"));
+    }
+    if (cluster->count > 0) return 0;
+    COMPLAIN("%s: names no nodes; give another directory", cluster->config);
+    return LOCKSTEP_EINVAL;
+}
+
+static int check_agrees(const struct local_cluster *cluster, const struct cluster_options *options,
+                        char why[CLUSTER_WHY_BYTES_MAX])
+{
+    if (options->nodes != 0 && options->nodes != cluster->count) {
+        COMPLAIN("%s has %" PRIu32 " nodes, --nodes says %" PRIu32 "; omit the flag, or give another directory",
+                 cluster->directory, cluster->count, options->nodes);
+        return LOCKSTEP_EINVAL;
+    }
+    if (options->tls && !cluster->tls) {
+        COMPLAIN("%s was made without --tls; omit the flag, or give another directory", cluster->directory);
+        return LOCKSTEP_EINVAL;
+    }
+    char first[32];
+    snprintf(first, sizeof first, "127.0.0.1:%" PRIu32, options->port);
+    if (options->port != 0 && strcmp(first, cluster->nodes[0].client) != 0) {
+        COMPLAIN("%s begins at %s, --port says %" PRIu32 "; omit the flag, or give another directory",
+                 cluster->directory, cluster->nodes[0].client, options->port);
+        return LOCKSTEP_EINVAL;
+    }
+    if (options->machine == NULL) return 0;
+    static struct local_cluster asked; /* too large for the stack */
+    int rc = set_machine(&asked, options->machine, why);
+    if (rc != 0) return rc;
+    if (strcmp(asked.machine, cluster->machine) == 0) return 0;
+    COMPLAIN("%s runs the machine %.200s, --machine says %.200s; omit the flag and change the version with "
+             "'lockstep machine upgrade', or give another directory",
+             cluster->directory, cluster->machine, asked.machine);
+    return LOCKSTEP_EINVAL;
+}
+
+int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    memset(ret, 0, sizeof *ret);
+    ret->substitute_for = options->substitute_for;
+    bool made = mkdir(options->directory, 0777) == 0;
+    if (!made && errno != EEXIST) {
+        COMPLAIN("directory %s: %s; name another one with --dir", options->directory, strerror(errno));
+        return LOCKSTEP_EINVAL;
+    }
+    snprintf(ret->directory, sizeof ret->directory, "%.4000s", options->directory);
+    text_to(ret->config, sizeof ret->config, "%s/lockstep.toml", ret->directory);
+    ret->was_there = access(ret->config, F_OK) == 0;
+    int rc;
+    if (ret->was_there) {
+        struct config *config;
+        struct config_error error;
+        rc = config_read(ret->config, &config, &error);
+        if (rc != 0) {
+            COMPLAIN("%s", error.text);
+            return LOCKSTEP_EINVAL;
+        }
+        rc = read_nodes(ret, config, why);
+        config_close(config);
+        if (rc == 0) rc = check_agrees(ret, options, why);
+        if (rc == 0) rc = check_ports(ret, why);
+    } else {
+        rc = make_config(ret, options, why);
+    }
+    if (rc == 0) rc = cluster_set_variables(ret, why);
+    char *at = ret->endpoints; /* has space for all endpoints */
+    for (uint32_t i = 0; rc == 0 && i < ret->count; i++) {
+        if (i > 0) *at++ = ',';
+        at = stpcpy(at, ret->nodes[i].client);
+    }
+    if (rc != 0 && made) rmdir(options->directory); /* after an error, no new directory is left */
+    return rc;
+}
+
+struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_t node)
+{
+    struct cluster_page page;
+    if (cluster->nodes[node].monitor[0] != 0)
+        text_to(page.url, sizeof page.url, "http://%s/", cluster->nodes[node].monitor);
+    else
+        text_to(page.url, sizeof page.url, "%s://%s/", cluster->tls ? "https" : "http", cluster->nodes[node].client);
+    return page;
+}
+
+/* --- processes --- */
+
+/* Whether no node of the cluster has a log. Only then may a node found the cluster: an empty directory is not a lost
+ * one. */
+static bool is_new(const struct local_cluster *cluster)
+{
+    char path[sizeof cluster->directory + 32];
+    uint32_t i = 0;
+    do text_to(path, sizeof path, "%s/%s/data.mdb", cluster->directory, cluster->nodes[i].name);
+    while (access(path, F_OK) != 0 && ++i < cluster->count);
+    return i == cluster->count;
+}
+
+static void become_node(const struct local_cluster *cluster, const struct cluster_node *node, pid_t parent)
+{
+    char program[4096];
+    ssize_t bytes = readlink("/proc/self/exe", program, sizeof program - 1);
+    if (bytes <= 0) _exit(127);
+    program[bytes] = 0;
+    setpgid(0, 0);
+    prctl(PR_SET_PDEATHSIG, SIGKILL);    /* works however the parent dies; a node survives SIGKILL without loss */
+    if (getppid() != parent) _exit(127); /* the parent died before prctl() */
+    sigset_t none;
+    sigemptyset(&none);
+    sigprocmask(SIG_SETMASK, &none, NULL);
+    int in = open("/dev/null", O_RDONLY), out = open(node->log, O_WRONLY | O_CREAT | O_APPEND, 0666);
+    if (in < 0 || out < 0) _exit(127);
+    dup2(in, 0);
+    dup2(out, 1);
+    dup2(out, 2);
+    if (in > 2) close(in);
+    if (out > 2) close(out);
+    const char *words[10] = {"lockstep", "serve", "--config", cluster->config, "--node", node->name};
+    size_t count = 6;
+    if (is_new(cluster)) {
+        words[count++] = "--bootstrap";
+        /* No earlier cluster can belong to a configuration file that this process has just written. */
+        if (!cluster->was_there) setenv("LOCKSTEP_RAFT_BOOTSTRAP_WAIT", "0s", 0);
+    }
+    if (cluster->substitute_for != NULL) {
+        words[count++] = "--substitute-for";
+        words[count++] = cluster->substitute_for;
+    }
+    execv(program, (char *const *)words);
+    dprintf(2, "lockstep: %s: cannot be run: %s" TEXT_ADVICE_BREAK "was it replaced since 'local' began?\n", program,
+            strerror(errno));
+    _exit(127);
+}
+
+int cluster_start(struct local_cluster *cluster, uint32_t at)
+{
+    struct cluster_node *node = &cluster->nodes[at];
+    lk_assert(node->pid == 0);
+    pid_t parent = getpid();
+    pid_t pid = fork();
+    if (pid < 0) return LOCKSTEP_EIO;
+    if (pid == 0) become_node(cluster, node, parent);
+    node->pid = pid;
+    node->starts++;
+    node->started_ns = cli_now_ns();
+    return 0;
+}
+
+static void node_process_ended(struct cluster_node *node, int status)
+{
+    node->pid = 0;
+    node->ended_ns = cli_now_ns();
+    node->exit_code = WIFSIGNALED(status) ? -WTERMSIG(status) : WEXITSTATUS(status);
+}
+
+int cluster_reap(struct local_cluster *cluster)
+{
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        struct cluster_node *node = &cluster->nodes[i];
+        int status;
+        if (node->pid == 0 || waitpid(node->pid, &status, WNOHANG) != node->pid) continue;
+        node_process_ended(node, status);
+        return (int)i;
+    }
+    return -1;
+}
+
+void cluster_kill(struct local_cluster *cluster, uint32_t at)
+{
+    struct cluster_node *node = &cluster->nodes[at];
+    int status;
+    if (node->pid == 0) return;
+    kill(node->pid, SIGKILL);
+    while (waitpid(node->pid, &status, 0) < 0 && errno == EINTR) {
+    }
+    node_process_ended(node, status);
+}
+
+int cluster_stop(struct local_cluster *cluster, int which, uint32_t timeout_ms)
+{
+    uint64_t until_ns = cli_now_ns() + timeout_ms * 1000000ull;
+    int rc = 0;
+    bool told[CLUSTER_NODES_MAX] = {false};
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        if (cluster->nodes[i].pid == 0 || (which >= 0 && (int)i != which)) continue;
+        kill(cluster->nodes[i].pid, SIGTERM);
+        told[i] = true;
+    }
+    for (uint32_t i = 0; i < cluster->count; i++) {
+        struct cluster_node *node = &cluster->nodes[i];
+        if (!told[i]) continue;
+        int status;
+        while (node->pid != 0) {
+            if (waitpid(node->pid, &status, WNOHANG) == node->pid) {
+                node_process_ended(node, status);
+                if (node->exit_code != 0 && rc == 0) rc = LOCKSTEP_EIO;
+            } else if (cli_now_ns() > until_ns) {
+                cluster_kill(cluster, i);
+                rc = LOCKSTEP_ETIMEDOUT;
+            } else {
+                (void)poll(NULL, 0, 5);
+            }
+        }
+    }
+    return rc;
+}
+
+int cluster_find(const struct local_cluster *cluster, const char *name_or_client)
+{
+    for (uint32_t i = 0; i < cluster->count; i++)
+        if (strcmp(cluster->nodes[i].name, name_or_client) == 0 ||
+            strcmp(cluster->nodes[i].client, name_or_client) == 0)
+            return (int)i;
+    return -1;
+}
+
+void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t capacity)
+{
+    char tail[2048];
+    ssize_t bytes = 0;
+    int fd = open(cluster->nodes[node].log, O_RDONLY | O_CLOEXEC);
+    if (fd >= 0) {
+        off_t size = lseek(fd, 0, SEEK_END);
+        bytes = pread(fd, tail, sizeof tail - 1, size > (off_t)sizeof tail ? size - (off_t)sizeof tail + 1 : 0);
+        close(fd);
+    }
+    if (bytes < 0) bytes = 0;
+    while (bytes > 0 && tail[bytes - 1] == '\n') bytes--;
+    tail[bytes] = 0;
+    char *newline = strrchr(tail, '\n');
+    const char *advice = "";
+    if (newline != NULL && strncmp(newline, TEXT_ADVICE_BREAK, strlen(TEXT_ADVICE_BREAK)) == 0) {
+        advice = newline + strlen(TEXT_ADVICE_BREAK);
+        *newline = 0;
+        newline = strrchr(tail, '\n');
+    }
+    snprintf(ret, capacity, "%s", newline != NULL ? newline + 1 : tail);
+    if (advice[0] != 0) text_append(ret, capacity, "; %s", advice);
+}
+
+/* --- waiting until the cluster takes commands --- */
+
+struct writable {
+    struct local_cluster *cluster;
+    int leader; /* -1 = none */
+    int error;  /* not 0: this process cannot talk to the nodes, and waiting is useless */
+    char *why;
+};
+
+static void cluster_status_came(void *context, const struct lockstep_result *result,
+                                const struct lockstep_status *status)
+{
+    struct writable *writable = context;
+    if (result->error == LOCKSTEP_EHANDSHAKE || result->error == LOCKSTEP_EDENIED) {
+        writable->error = result->error;
+        text_to(writable->why, CLUSTER_WHY_BYTES_MAX, "%s", result->text);
+    }
+    if (result->error != 0 || strcmp(status->role, "leader") != 0) return;
+    /* The last entry of a leader is of its own term, so the leader has committed an entry of its term. */
+    if (status->last_index == 0 || status->commit_index < status->last_index) return;
+    writable->leader = cluster_find(writable->cluster, status->name);
+}
+
+/* Ask each node with its own client: a client with all endpoints would ask only one of them. */
+static struct writable cluster_ask_all(struct local_cluster *cluster, struct lockstep_client **clients, char *why)
+{
+    struct writable writable = {.cluster = cluster, .leader = -1, .why = why};
+    for (uint32_t i = 0; writable.error == 0 && i < cluster->count; i++) {
+        if (clients[i] == NULL) {
+            struct lockstep_client_options options = {.size = sizeof options, .endpoints = cluster->nodes[i].client};
+            writable.error = lockstep_client_open(&options, &clients[i], why, CLUSTER_WHY_BYTES_MAX);
+            if (writable.error != 0) break;
+        }
+        if (lockstep_status(clients[i], 300, cluster_status_came, &writable) != 0) continue;
+        while (lockstep_client_running(clients[i]) > 0)
+            if (lockstep_client_poll(clients[i], -1) != 0) break;
+    }
+    return writable;
+}
+
+int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
+                          char why[CLUSTER_WHY_BYTES_MAX])
+{
+    struct lockstep_client *clients[CLUSTER_NODES_MAX] = {NULL};
+    uint64_t until_ns = cli_now_ns() + timeout_ms * 1000000ull;
+    int rc = LOCKSTEP_ETIMEDOUT;
+    COMPLAIN("no leader within %" PRIu32 " s; the nodes' logs are in %s", timeout_ms / 1000, cluster->directory);
+    while (rc == LOCKSTEP_ETIMEDOUT && cli_now_ns() < until_ns && !cluster_interrupted()) {
+        int gone = cluster_reap(cluster);
+        if (gone >= 0) {
+            char words[600];
+            cluster_last_words(cluster, (uint32_t)gone, words, sizeof words);
+            COMPLAIN("%s ended with exit code %d: %s", cluster->nodes[gone].name, cluster->nodes[gone].exit_code,
+                     words);
+            rc = LOCKSTEP_EIO;
+            break;
+        }
+        struct writable writable = cluster_ask_all(cluster, clients, why);
+        if (writable.error != 0) {
+            rc = LOCKSTEP_EIO;
+        } else if (writable.leader >= 0) {
+            *ret_leader = (uint32_t)writable.leader;
+            rc = 0;
+        } else {
+            (void)poll(NULL, 0, 10);
+        }
+    }
+    for (uint32_t i = 0; i < cluster->count; i++) lockstep_client_close(clients[i]);
+    return rc;
+}
+
+/* --- processor time and memory --- */
+
+struct process_use {
+    pid_t pid, parent;
+    uint64_t ticks, pages; /* user and system time; resident memory */
+};
+
+/* Read /proc/NAME/stat. false = there is no such process. */
+static bool process_use_read(const char *name, struct process_use *ret)
+{
+    char path[300], text[1024];
+    snprintf(path, sizeof path, "/proc/%s/stat", name);
+    FILE *file = fopen(path, "re");
+    if (file == NULL) return false;
+    size_t bytes = fread(text, 1, sizeof text - 1, file);
+    fclose(file);
+    text[bytes] = 0;
+    const char *at = strrchr(text, ')'); /* the process name may contain any character */
+    uint64_t system = 0;
+    if (at == NULL || sscanf(at + 1,
+                             " %*c %d %*d %*d %*d %*d %*u %*u %*u %*u %*u %" SCNu64 " %" SCNu64
+                             " %*d %*d %*d %*d %*d %*d %*u %*u %" SCNu64,
+                             &ret->parent, &ret->ticks, &system, &ret->pages) != 4)
+        return false;
+    ret->pid = (pid_t)strtol(text, NULL, 10);
+    ret->ticks += system;
+    return true;
+}
+
+/* The sum over the nodes and their machines' processes. Shared pages count once for each process. */
+static struct process_use cluster_use(const struct local_cluster *cluster)
+{
+    struct process_use sum = {0}, use;
+    DIR *all = opendir("/proc");
+    if (all == NULL) return sum;
+    for (const struct dirent *entry; (entry = readdir(all)) != NULL;) {
+        if (!process_use_read(entry->d_name, &use)) continue;
+        for (const struct cluster_node *node = cluster->nodes; node < cluster->nodes + cluster->count; node++) {
+            if (node->pid == 0 || (node->pid != use.pid && node->pid != use.parent)) continue;
+            sum.ticks += use.ticks;
+            sum.pages += use.pages;
+        }
+    }
+    closedir(all);
+    return sum;
+}
+
+uint64_t cluster_cpu_ns(const struct local_cluster *cluster)
+{
+    return cluster_use(cluster).ticks * (1000000000u / (uint64_t)sysconf(_SC_CLK_TCK));
+}
+
+uint64_t cluster_resident_bytes(const struct local_cluster *cluster)
+{
+    return cluster_use(cluster).pages * (uint64_t)sysconf(_SC_PAGESIZE);
+}
+
+/* --- temporary directories --- */
+
+int cluster_temporary(const char *parent, const char *what, char *ret, size_t capacity, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    if (parent == NULL) parent = getenv("TMPDIR");
+    if (parent == NULL || parent[0] == 0) parent = "/var/tmp";
+    snprintf(ret, capacity, "%.3900s/lockstep-%s-XXXXXX", parent, what);
+    if (mkdtemp(ret) != NULL) return 0;
+    COMPLAIN("directory %s: %s; name another one with --dir", ret, strerror(errno));
+    return LOCKSTEP_EIO;
+}
+
+static int remove_one(const char *path, const struct stat *info, int type, struct FTW *walk)
+{
+    (void)info;
+    (void)type;
+    (void)walk;
+    (void)remove(path);
+    return 0;
+}
+
+void cluster_remove(const char *directory)
+{
+    lk_assert(strstr(directory, "/lockstep-") != NULL);
+    (void)nftw(directory, remove_one, 16, FTW_DEPTH | FTW_PHYS | FTW_MOUNT);
+}

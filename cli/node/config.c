@@ -1,0 +1,409 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* config.c - `lockstep config check` and `config show`. The checks call the functions that a start calls, where those
+ * change nothing. A node may run or start meanwhile, so no check takes a lock, listens, or creates a file with a name. */
+#include <errno.h>
+#include <libgen.h>
+#include <linux/magic.h>
+#include <netdb.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/vfs.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/buffer.h"
+#include "base/text.h"
+#include "cli/common/output.h"
+#include "cli/common/prose.h"
+#include "cli/node/serve.h"
+#include "server/credentials.h"
+#include "server/folders.h"
+#include "transport/tcp.h"
+
+enum { CHECK_FLUSHES = 100, CHECK_FLUSH_MS_MAX = 100, CHECK_TEXT_COLUMN = 23 };
+
+/* With a warning the node starts, but probably not as its operator wants. */
+enum check_result { CHECK_OK, CHECK_WARNING, CHECK_FAILED, CHECK_SKIPPED };
+
+struct checker {
+    struct server_options options; /* with node.plugin, if the machine is good */
+    struct plugin_file plugin;
+    char journal_place[4096]; /* an existing folder on the journal's disk; "" = the directories are not good */
+    char text[2048];          /* of the current check: a finding, or "problem; advice" */
+};
+
+__attribute__((format(printf, 3, 4))) static enum check_result checker_say(struct checker *c, enum check_result result,
+                                                                           const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(c->text, sizeof c->text, format, arguments);
+    va_end(arguments);
+    return result;
+}
+
+static enum check_result config_check_file(struct checker *c)
+{
+    const struct node_options *o = &c->options.node;
+    return checker_say(c, CHECK_OK, "%s: node %s of cluster %s", c->options.config_path, o->members[o->self].name,
+                       o->cluster);
+}
+
+static enum check_result config_check_machine(struct checker *c)
+{
+    struct server_options *o = &c->options;
+    char path[4096];
+    int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, c->text, sizeof c->text);
+    if (rc == 0) rc = folders_check_plugin(o, path, c->text, sizeof c->text);
+    if (rc == 0) rc = plugin_describe(path, o->confines, &c->plugin, c->text, sizeof c->text);
+    if (rc != 0) return CHECK_FAILED;
+    o->node.plugin = &c->plugin;
+    return checker_say(c, CHECK_OK, "%s %s (%.12s)", c->plugin.name, c->plugin.version,
+                       version_hex(&c->plugin.file.id).text);
+}
+
+/* --- addresses --- */
+
+/* Whether a process holds the directory's lock. Trying the lock could make a start at that moment fail, so this asks
+ * the kernel's list. The device is not compared, because btrfs and overlayfs show another device there. */
+static bool directory_is_in_use(const char *directory)
+{
+    char path[4096 + 8], line[256];
+    struct stat about;
+    uintmax_t inode;
+    bool found = false;
+    snprintf(path, sizeof path, "%s/lock", directory);
+    FILE *locks = stat(path, &about) == 0 ? fopen("/proc/locks", "re") : NULL;
+    if (locks == NULL) return false;
+    while (!found && fgets(line, sizeof line, locks) != NULL)
+        found = sscanf(line, "%*u: FLOCK %*s %*s %*d %*x:%*x:%ju", &inode) == 1 && inode == about.st_ino;
+    fclose(locks);
+    return found;
+}
+
+/* ret  for freeaddrinfo(); NULL: the reason is in c->text */
+static struct addrinfo *checker_resolve(struct checker *c, const char *address)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
+    struct addrinfo *found;
+    char host[256], port[8];
+    int error = tcp_address_split(address, host, port) ? getaddrinfo(host, port, &hints, &found) : EAI_NONAME;
+    if (error == 0) return found;
+    snprintf(c->text, sizeof c->text, "%s cannot be resolved: %s; check the name and the name service", address,
+             gai_strerror(error));
+    return NULL;
+}
+
+/* A socket with SO_REUSEADDR that does not listen keeps no node from the address. ret  0, or errno */
+static int address_try_bind(const struct addrinfo *address)
+{
+    int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0), on = 1;
+    if (fd < 0) return errno;
+    (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
+    int error = bind(fd, address->ai_addr, address->ai_addrlen) == 0 ? 0 : errno;
+    close(fd);
+    return error;
+}
+
+/* Whether two addresses would take the same port, as 127.0.0.1:7401 and localhost:7401 or 0.0.0.0:7401 do. */
+static bool checker_addresses_collide(struct checker *c, const char *one, const char *other)
+{
+    if (strcmp(strrchr(one, ':'), strrchr(other, ':')) != 0) return false;
+    struct addrinfo *a = checker_resolve(c, one), *b = checker_resolve(c, other);
+    bool collide =
+        a != NULL && b != NULL && a->ai_family == b->ai_family &&
+        (tcp_address_is_any(one) || tcp_address_is_any(other) || memcmp(a->ai_addr, b->ai_addr, a->ai_addrlen) == 0);
+    if (a != NULL) freeaddrinfo(a);
+    if (b != NULL) freeaddrinfo(b);
+    return collide;
+}
+
+static enum check_result config_check_addresses(struct checker *c)
+{
+    const struct server_options *o = &c->options;
+    const char *const own[] = {o->listen_client, o->listen_peer, o->listen_monitor};
+    bool runs = directory_is_in_use(o->node.data_directory);
+    for (size_t i = 0; i < sizeof own / sizeof own[0] && own[i][0] != 0; i++) {
+        for (size_t k = 0; k < i; k++)
+            if (checker_addresses_collide(c, own[k], own[i]))
+                return checker_say(c, CHECK_FAILED, "%s and %s are the same port; give each its own number", own[k],
+                                   own[i]);
+        struct addrinfo *found = checker_resolve(c, own[i]);
+        if (found == NULL) return CHECK_FAILED;
+        int error = address_try_bind(found);
+        freeaddrinfo(found);
+        if (error != 0 && !(error == EADDRINUSE && runs))
+            return checker_say(c, CHECK_FAILED,
+                               "%s cannot be bound: %s; name a free port and an address of this computer", own[i],
+                               strerror(error));
+        text_append(c->text, sizeof c->text, "%s%s %s", i > 0 ? ", " : "", own[i],
+                    error == 0 ? "is free" : "is in use");
+    }
+    if (runs) text_append(c->text, sizeof c->text, " (the node runs)");
+    for (uint32_t i = 0; i < 2 * o->node.member_count; i++) {
+        const struct node_member_options *member = &o->node.members[i / 2];
+        struct addrinfo *found = checker_resolve(c, i % 2 == 0 ? member->peer : member->client);
+        if (found == NULL) return CHECK_WARNING; /* the name may appear when that member starts */
+        freeaddrinfo(found);
+    }
+    return CHECK_OK;
+}
+
+/* --- directories and disk --- */
+
+/* Whether the node can use the folder, or make it.
+ * ret_place  the folder if it exists, else the folder above */
+static bool checker_find_place(struct checker *c, const char *folder, char ret_place[4096])
+{
+    char copy[4096], inside[4096 + 2];
+    bool is_missing = access(folder, F_OK) != 0 && errno == ENOENT;
+    snprintf(copy, sizeof copy, "%s", folder);
+    snprintf(ret_place, 4096, "%s", is_missing ? dirname(copy) : folder);
+    snprintf(inside, sizeof inside, "%s/.", ret_place);
+    if (folder_check_owner(folder, c->text, sizeof c->text) != 0) return false;
+    if (folder_check_mount(folder, c->text, sizeof c->text) != 0) return false;
+    if (access(inside, W_OK) == 0) return true;
+    checker_say(c, CHECK_FAILED, "%s cannot be written: %s; make it a folder that the node's user may write", ret_place,
+                strerror(errno));
+    return false;
+}
+
+static bool folder_has(const char *folder, const char *name)
+{
+    char path[4096 + 16];
+    snprintf(path, sizeof path, "%s/%s", folder, name);
+    return access(path, F_OK) == 0;
+}
+
+static const char *journal_folder(const struct node_options *o)
+{
+    return o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory;
+}
+
+/* Whether a member's files are there, and its ring is large enough (R10). The log is not read, so the ring is compared
+ * with the members' agreement at the time when this member came. */
+static bool checker_fits_member(struct checker *c, const struct identity *identity)
+{
+    const struct node_options *o = &c->options.node;
+    const struct configuration *first =
+        identity->joined.index != 0 ? &identity->joined.configuration : &identity->bootstrap.configuration;
+    uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
+    if (!folder_has(o->data_directory, "data.mdb"))
+        checker_say(c, CHECK_FAILED,
+                    "%s has no data.mdb; unless the node is in its first start, see what 'lockstep log verify' says",
+                    o->data_directory);
+    else if (!folder_has(journal_folder(o), "journal"))
+        checker_say(c, CHECK_FAILED,
+                    "there is no journal in %s; mount its disk, or stop the node and move its journal there",
+                    journal_folder(o));
+    else if (o->ring_bytes < ring_bytes_min)
+        checker_say(c, CHECK_FAILED, "the members agreed on rings of at least %s; raise limits.ring again",
+                    text_write_bytes(ring_bytes_min).text);
+    else
+        return true;
+    return false;
+}
+
+static enum check_result config_check_directory(struct checker *c)
+{
+    static struct identity identity; /* large */
+    const struct node_options *o = &c->options.node;
+    char place[4096];
+    if (!checker_find_place(c, o->data_directory, place)) return CHECK_FAILED;
+    if (o->journal_directory[0] != 0 && !checker_find_place(c, o->journal_directory, place)) return CHECK_FAILED;
+    memcpy(c->journal_place, place, sizeof place);
+    int rc = folders_check_writers(&c->options, c->text, sizeof c->text);
+    if (rc == 0)
+        rc = identity_peek(disk_posix(), o->data_directory, o->members[o->self].name, &identity, c->text,
+                           sizeof c->text);
+    if (rc != 0) return CHECK_FAILED;
+    if (identity.state == IDENTITY_FRESH) return checker_say(c, CHECK_OK, "%s has no data yet", o->data_directory);
+    if (o->plugin != NULL && node_check_bootstrap(o, &identity.bootstrap, c->text, sizeof c->text) != 0)
+        return CHECK_FAILED;
+    if (identity.state == IDENTITY_COMPLETE && !identity.has_old_files && !checker_fits_member(c, &identity))
+        return CHECK_FAILED;
+    return checker_say(c, CHECK_OK, "%s belongs to %s of cluster %s", o->data_directory, identity.name,
+                       identity.bootstrap.cluster);
+}
+
+static enum check_result config_check_disk(struct checker *c)
+{
+    const struct node_options *o = &c->options.node;
+    uint64_t took_ns[CHECK_FLUSHES];
+    struct statfs disk;
+    if (statfs(c->journal_place, &disk) != 0) return checker_say(c, CHECK_SKIPPED, "needs the directory");
+    uint64_t free_bytes = disk.f_bavail * (uint64_t)disk.f_frsize;
+    if (free_bytes < o->journal_bytes && !folder_has(journal_folder(o), "journal"))
+        return checker_say(c, CHECK_FAILED,
+                           "%s are free, and the journal needs %s; free space, or lower storage.journal",
+                           show_bytes(free_bytes), show_bytes(o->journal_bytes));
+    if (disk.f_type == TMPFS_MAGIC && o->level == DURABILITY_LEVEL_FSYNC)
+        return checker_say(c, CHECK_WARNING,
+                           "%s is in memory (tmpfs), so a flush keeps nothing; choose a folder on a disk",
+                           c->journal_place);
+    int error = folder_time_flushes(c->journal_place, took_ns, CHECK_FLUSHES);
+    if (error != 0)
+        return checker_say(c, CHECK_FAILED, "a file in %s cannot be written: %s; check the disk", c->journal_place,
+                           strerror(error));
+    uint64_t p99_ns = took_ns[CHECK_FLUSHES * 99 / 100 - 1];
+    bool is_slow = p99_ns > CHECK_FLUSH_MS_MAX * UINT64_C(1000000) && o->level == DURABILITY_LEVEL_FSYNC;
+    return checker_say(c, is_slow ? CHECK_WARNING : CHECK_OK, "%s free, %d flushes: median %s, p99 %s%s",
+                       show_bytes(free_bytes), CHECK_FLUSHES, show_duration(took_ns[CHECK_FLUSHES / 2]),
+                       show_duration(p99_ns),
+                       is_slow ? "; every command waits for a flush: see what else uses this disk" : "");
+}
+
+/* --- certificates --- */
+
+static enum check_result config_check_certificates(struct checker *c)
+{
+    struct credentials *credentials = NULL;
+    if (credentials_open(&c->options, &credentials, c->text, sizeof c->text) != 0) return CHECK_FAILED;
+    if (credentials == NULL && c->options.insecure)
+        return checker_say(c, CHECK_WARNING,
+                           "none, so anybody who reaches the node controls the cluster; see 'lockstep help cert ca'");
+    if (credentials == NULL) return checker_say(c, CHECK_OK, "none are needed on loopback addresses");
+    const struct tls_policy *tls = credentials_policy(credentials);
+    bool is_near = time(NULL) >= tls->warn_s || time(NULL) >= tls->ca_warn_s;
+    bool ca_ends_first = is_near ? tls->ca_warn_s < tls->warn_s : tls->ca_expires_s < tls->expires_s;
+    int64_t ends_s = ca_ends_first ? tls->ca_expires_s : tls->expires_s;
+    credentials_close(credentials);
+    if (!is_near) return checker_say(c, CHECK_OK, "valid until %s", certificate_date(ends_s).text);
+    return checker_say(c, CHECK_WARNING, "valid only until %s; see 'lockstep help cert %s'",
+                       certificate_date(ends_s).text, ca_ends_first ? "ca" : "node");
+}
+
+/* --- config check --- */
+
+/* The machine comes before the certificates: its file runs in a copy of this process, which must hold no key. */
+static const struct {
+    const char *name;
+    enum check_result (*run)(struct checker *c);
+} checks[] = {
+    {"file", config_check_file},
+    {"machine", config_check_machine},
+    {"addresses", config_check_addresses},
+    {"directory", config_check_directory},
+    {"certificates", config_check_certificates},
+    {"disk", config_check_disk},
+};
+
+/* json  NULL = for people */
+static void config_check_print(struct json *json, const char *name, enum check_result result, char *text)
+{
+    static const char *const results[] = {"ok", "warning", "failed", "skipped"};
+    const struct text_error parts = text_split_error(text);
+    text[parts.problem_bytes] = 0;
+    if (json != NULL) {
+        json_object(json, name);
+        json_text(json, "result", results[result]);
+        json_text(json, "text", text);
+        json_text(json, "advice", parts.advice);
+        json_end(json);
+    } else {
+        char label[CHECK_TEXT_COLUMN];
+        snprintf(label, sizeof label, "%-12s  %s", name, results[result]);
+        prose_print_beside(label, CHECK_TEXT_COLUMN, text);
+        if (parts.advice[0] != 0) prose_print_beside("", CHECK_TEXT_COLUMN + 2, parts.advice);
+    }
+    fflush(stdout); /* the next check may fork, or take long */
+}
+
+static int config_check_run(struct cli *cli)
+{
+    static struct checker c; /* large */
+    struct json json = json_to(stdout);
+    int code = serve_options_read(cli, &c.options);
+    if (code != EXIT_OK) return code;
+    if (cli->json) json_object(&json, NULL);
+    for (size_t i = 0; i < sizeof checks / sizeof checks[0]; i++) {
+        c.text[0] = 0;
+        enum check_result result = checks[i].run(&c);
+        config_check_print(cli->json ? &json : NULL, checks[i].name, result, c.text);
+        if (result == CHECK_FAILED) code = EXIT_USAGE;
+    }
+    free(c.plugin.file.bytes);
+    if (!cli->json) return code;
+    json_signed(&json, "exit", code);
+    json_end(&json);
+    return code;
+}
+
+/* --- config show --- */
+
+static void config_value_json(void *json, const char *key, const char *value, const char *origin)
+{
+    json_object(json, key);
+    json_text(json, "value", value);
+    json_text(json, "origin", origin);
+    json_end(json);
+}
+
+static void config_show_json(const struct server_options *options, const struct access *access)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_text(&json, "file", options->config_path);
+    json_text(&json, "node", options->node.members[options->node.self].name);
+    json_object(&json, "settings");
+    server_values_visit(options, access, config_value_json, &json);
+    json_end(&json);
+    json_end(&json);
+}
+
+static void config_show_table(const struct server_options *options, const struct access *access)
+{
+    struct buffer table;
+    buffer_open(&table, 4 * CONFIG_BYTES_MAX);
+    server_value_print(&table, "SETTING", "VALUE", "ORIGIN");
+    server_values_visit(options, access, server_value_print, &table);
+    fwrite(buffer_bytes(&table), 1, buffer_count(&table), stdout);
+    buffer_close(&table);
+}
+
+static int config_show_run(struct cli *cli)
+{
+    static struct server_options options; /* large */
+    struct access access = {0};
+    struct config *config = NULL;
+    struct config_error error = {"out of memory"};
+    int code = serve_options_read(cli, &options);
+    if (code != EXIT_OK) return code;
+    if (config_read(options.config_path, &config, &error) != 0 || access_read(&access, config, &error) != 0)
+        code = cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", error.text);
+    else if (cli->json)
+        config_show_json(&options, &access);
+    else
+        config_show_table(&options, &access);
+    access_close(&access);
+    config_close(config);
+    return code;
+}
+
+static const struct cli_flag flags[] = {SERVE_FLAGS, {NULL, NULL, NULL}};
+
+const struct command command_config_check = {
+    .name = "config check",
+    .words = "",
+    .text = "try what a node needs to start, and change nothing",
+    .details = "Tries the file, the machine, the addresses, the directory, the certificates, and 100 flushes on the\n"
+               "journal's disk. Run it on the node's computer, as the node's user. The node may be running.\n"
+               "Exit: 0 also with warnings; 2 where a check has failed.\n"
+               "  lockstep config check --config /etc/lockstep/lockstep.toml --node n1\n",
+    .overrides = true,
+    .flags = flags,
+    .run = config_check_run,
+};
+
+const struct command command_config_show = {
+    .name = "config show",
+    .words = "",
+    .text = "each setting of a node, and where its value comes from",
+    .details = "Shows what 'lockstep serve' would use with the same flags and environment. The origin is a flag, a\n"
+               "variable, a line of the file, or the default. 'lockstep help settings' explains them all.\n",
+    .overrides = true,
+    .flags = flags,
+    .run = config_show_run,
+};

@@ -1,0 +1,69 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* serve.c - `lockstep serve`: runs a node in the foreground until SIGTERM. */
+#include "cli/node/serve.h"
+
+#include <stdio.h>
+#include <string.h>
+
+enum { SUBSTITUTE_DIGITS_MIN = 12 };
+enum { BOOTSTRAP = SERVE_FLAG_COUNT, SUBSTITUTE_FOR };
+static const struct cli_flag flags[] = {
+    SERVE_FLAGS,
+    [BOOTSTRAP] = {"bootstrap", NULL, "the cluster is new, and this node may found it; for its first start alone"},
+    [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
+                        "run the configured file in place of this broken version, also for old commands"},
+    {NULL, NULL, NULL},
+};
+
+int serve_options_read(const struct cli *cli, struct server_options *ret)
+{
+    struct server_override overrides[CLI_OVERRIDES_MAX + 3];
+    size_t count = 0;
+    for (int i = SERVE_CLUSTER; i <= SERVE_DURABILITY; i++)
+        if (cli->values[i] != NULL) overrides[count++] = (struct server_override){flags[i].name, cli->values[i]};
+    for (int i = 0; i < cli->override_count; i++)
+        overrides[count++] = (struct server_override){cli->overrides[i].key, cli->overrides[i].value};
+    const char *config = cli->values[SERVE_CONFIG] != NULL ? cli->values[SERVE_CONFIG] : "lockstep.toml";
+    char why[SERVER_WHY_BYTES_MAX];
+    int rc = server_options_read(config, cli->values[SERVE_NODE], overrides, count, ret, why);
+    if (rc == 0) return EXIT_OK;
+    /* A service manager tries again after EXIT_FAILED, and by then the file may have come. */
+    bool may_pass = rc == LOCKSTEP_ENOMEM || (rc == LOCKSTEP_EIO && cli->command == &command_serve);
+    return cli_fail(cli, may_pass ? EXIT_FAILED : EXIT_USAGE, cli->command->name, "", "%s", why);
+}
+
+static int serve_run(struct cli *cli)
+{
+    static struct server_options options; /* large */
+    int code = serve_options_read(cli, &options);
+    if (code != EXIT_OK) return code;
+    options.node.bootstrap = cli->values[BOOTSTRAP] != NULL;
+    const char *broken = cli->values[SUBSTITUTE_FOR];
+    if (broken != NULL &&
+        (strlen(broken) < SUBSTITUTE_DIGITS_MIN || strspn(broken, "0123456789abcdef") != strlen(broken)))
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep machine versions' shows the active version",
+                        "--substitute-for needs at least %d digits of a SHA-256", SUBSTITUTE_DIGITS_MIN);
+    if (broken != NULL) snprintf(options.node.substitute_for, sizeof options.node.substitute_for, "%s", broken);
+    return server_run(&options);
+}
+
+const struct command command_serve = {
+    .name = "serve",
+    .words = "",
+    .text = "run one node in the foreground",
+    .details =
+        "Log lines go to standard error. SIGTERM hands leadership over, finishes what runs and exits 0.\n"
+        "Certificates and [access] are read again when their files change, and on SIGHUP.\n"
+        "Settings: flags beat the environment (LOCKSTEP_LIMITS_RING=32MiB), which beats the file.\n"
+        "A cluster is bootstrapped once, when all nodes of the file run. Where the file lists one node, --bootstrap on "
+        "its\n"
+        "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"
+        "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
+        "Use --substitute-for only for a file that gives every old command the same effect, reply and hash.\n"
+        "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are corrupt; 1 where a "
+        "later\n"
+        "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",
+    .overrides = true,
+    .flags = flags,
+    .run = serve_run,
+};
