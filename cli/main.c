@@ -11,7 +11,7 @@
 
 #include "base/text.h"
 #include "cli/common/cli.h"
-#include "cli/kit/guest.h"
+#include "cli/kit/child_process.h"
 #include "server/machine_process.h"
 
 #define COMMAND(name) &name,

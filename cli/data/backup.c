@@ -13,7 +13,7 @@
 #include "base/text.h"
 #include "cli/data/backup_client.h"
 #include "cli/data/backup_replay.h"
-#include "cli/kit/guest.h"
+#include "cli/kit/child_process.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 

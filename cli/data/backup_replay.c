@@ -6,7 +6,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-#include "cli/kit/guest.h"
+#include "cli/kit/child_process.h"
 #include "lockstep/errors.h"
 #include "storage/compress.h"
 

@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_CLI_KIT_CHECK_H
 #define LOCKSTEP_CLI_KIT_CHECK_H
 
-#include "cli/kit/guest.h"
+#include "cli/kit/child_process.h"
 #include "statemachine/plugin.h"
 
 /* Print a line for each remark; or, if json is not NULL, add the array "remarks". Returns the number of errors. */

@@ -2,7 +2,7 @@
 /* graph.c - `machine graph`: the phases and rules of entities, in Graphviz's language. Names need no escapes (NAME_FORM).
  * Thread: main. */
 #include "base/text.h"
-#include "cli/kit/guest.h"
+#include "cli/kit/child_process.h"
 
 static const struct {
     const char *name, *label, *style;

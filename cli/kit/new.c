@@ -6,7 +6,7 @@
 
 #include "cli/common/cli.h"
 #include "cli/kit/embedded.h"
-#include "cli/kit/parcel.h"
+#include "cli/kit/message.h"
 
 enum { FLAG_PLAIN };
 enum { STARTER_FILES_MAX = 2, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };

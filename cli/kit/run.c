@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "cli/kit/player.h"
+#include "cli/kit/script_runner.h"
 
 enum { FLAG_CALL_TIMEOUT };
 enum { TICKS_PER_LINE = 100000 };

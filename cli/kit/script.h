@@ -5,7 +5,7 @@
 #define LOCKSTEP_CLI_KIT_SCRIPT_H
 
 #include "base/random.h"
-#include "cli/kit/player.h"
+#include "cli/kit/script_runner.h"
 
 struct script_line {
     char *text;

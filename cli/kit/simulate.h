@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_CLI_KIT_SIMULATE_H
 #define LOCKSTEP_CLI_KIT_SIMULATE_H
 
-#include "cli/kit/player.h"
+#include "cli/kit/script_runner.h"
 
 /* Simulate clusters whose clients send the commands and queries of the player's history. The simulator prints to standard
  * error. Returns NULL, or the reason for a failure. */

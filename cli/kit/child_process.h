@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* guest.h - a machine in a process of its own, under the runner that nodes use. guest.c takes the node's end of the channel.
+/* child_process.h - a machine in a process of its own, under the runner that nodes use. child_process.c takes the node's end of the channel.
  * The two processes take turns, so the kit decides where a batch ends and when a snapshot is written.
  * No code of the machine runs in the kit's process, so a crash or an endless loop only fails a call. Each guest is a newly
  * executed program, with addresses and static variables of its own.
  * Thread: main. A guest dies with the kit. */
-#ifndef LOCKSTEP_CLI_KIT_GUEST_H
-#define LOCKSTEP_CLI_KIT_GUEST_H
+#ifndef LOCKSTEP_CLI_KIT_CHILD_PROCESS_H
+#define LOCKSTEP_CLI_KIT_CHILD_PROCESS_H
 
 #include <limits.h>
 #include <sys/types.h>
 
 #include "cli/common/cli.h"
-#include "cli/kit/parcel.h"
+#include "cli/kit/message.h"
 #include "lockstep/entity.h"
 #include "statemachine/plugin.h"
 #include "statemachine/runner.h"
@@ -147,7 +147,7 @@ bool guest_list(struct guest *guest, const char *query, const char *fields, stru
 /* For entities: a member of the reply to `.usage`; 0 after a failure. */
 uint64_t guest_usage(struct guest *guest, const char *name);
 
-/* --- between guest.c and guest_process.c --- */
+/* --- between child_process.c and child_main.c --- */
 
 /* The kit sends an order as a byte. The process answers with a byte: 0 = done; 1 = it waits for a mailbox, and goes on at any
  * order. DESCRIBE writes struct subject_facts and each struct subject_rule as if they were a snapshot. */

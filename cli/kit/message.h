@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* parcel.h - how the kit keeps results and events in memory: a number and two strings of bytes. Any thread. */
-#ifndef LOCKSTEP_CLI_KIT_PARCEL_H
-#define LOCKSTEP_CLI_KIT_PARCEL_H
+/* message.h - how the kit keeps results and events in memory: a number and two strings of bytes. Any thread. */
+#ifndef LOCKSTEP_CLI_KIT_MESSAGE_H
+#define LOCKSTEP_CLI_KIT_MESSAGE_H
 
 #include "base/buffer.h"
 #include "cli/common/entity_text.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* player.c - see player.h. */
-#include "cli/kit/player.h"
+/* script_runner.c - see script_runner.h. */
+#include "cli/kit/script_runner.h"
 
 #include <ctype.h>
 #include <stdlib.h>

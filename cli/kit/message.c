@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* parcel.c - see parcel.h. */
-#include "cli/kit/parcel.h"
+/* message.c - see message.h. */
+#include "cli/kit/message.h"
 
 #include <stdarg.h>
 #include <stdio.h>

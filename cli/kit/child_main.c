@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* guest_process.c - a guest's process: loads the machine, and runs the runner at the kit's orders.
+/* child_main.c - a guest's process: loads the machine, and runs the runner at the kit's orders.
  * Thread: the only one; it also does the work of the runner's writer. The process ends when the kit kills it. */
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,7 +10,7 @@
 #include <unistd.h>
 
 #include "base/random.h"
-#include "cli/kit/guest.h"
+#include "cli/kit/child_process.h"
 #include "server/processes.h"
 #include "statemachine/confinement.h"
 #include "statemachine/entities/entities.h"

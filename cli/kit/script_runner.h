@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* player.h - plays the lines of a script on a guest. The player is leader, clock and worker in one: a line becomes commands,
+/* script_runner.h - plays the lines of a script on a guest. The player is leader, clock and worker in one: a line becomes commands,
  * ticks or a query, and each of those becomes an entry of the history, with the machine's result.
  * Thread: main. */
-#ifndef LOCKSTEP_CLI_KIT_PLAYER_H
-#define LOCKSTEP_CLI_KIT_PLAYER_H
+#ifndef LOCKSTEP_CLI_KIT_SCRIPT_RUNNER_H
+#define LOCKSTEP_CLI_KIT_SCRIPT_RUNNER_H
 
-#include "cli/kit/guest.h"
+#include "cli/kit/child_process.h"
 
 #define LINES_HELP                                                                                                     \
     "  COMMAND            for entities: ADDRESS MESSAGE NAME=VALUE...\n"                                               \

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* guest.c - see guest.h. */
-#include "cli/kit/guest.h"
+/* child_process.c - see child_process.h. */
+#include "cli/kit/child_process.h"
 
 #include <errno.h>
 #include <fcntl.h>
