@@ -247,7 +247,7 @@ static bool standard_descriptors_hold(void)
 int main(int argc, char **argv)
 {
     machine_process_main(argc, argv);
-    guest_process_main(argc, argv);
+    child_main(argc, argv);
     if (!standard_descriptors_hold()) {
         fputs("lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place" TEXT_ADVICE_BREAK
               "open all three\n",

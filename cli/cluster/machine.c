@@ -333,7 +333,7 @@ static int action_prepare(struct action *a, const char *word)
                         "%s is the machine %s, but cluster %s runs %s", path, a->plugin.name, a->node->cluster,
                         a->node->machine);
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
-    if (a->request.action == ACTION(UPGRADE) && path != NULL) remarks_warn(&a->plugin);
+    if (a->request.action == ACTION(UPGRADE) && path != NULL) lint_warn(&a->plugin);
     return is_id ? action_find_version(a, word) : EXIT_OK;
 }
 

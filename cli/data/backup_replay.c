@@ -24,10 +24,10 @@ struct replay {
     struct log_point start;
     uint64_t skipped_count;
     struct buffer versions, skips, files; /* of struct replay_version, skipped_command and version_file */
-    /* The version number `next - 1` runs in `guest`. During an upgrade, two guests run. */
+    /* The version number `next - 1` runs in `child`. During an upgrade, two child processes run. */
     size_t next;
-    struct subject subjects[2];
-    struct guest guests[2], *guest;
+    struct machine_under_test machines[2];
+    struct child_process children[2], *child;
     struct expand *stream;   /* of the snapshot */
     uint64_t skipped_before; /* commands up to the snapshot; a machine change may skip several */
     int error;
@@ -93,39 +93,39 @@ static int replay_plan_file(void *context, const struct version_file *file)
 
 /* --- the second reading: the machine runs --- */
 
-static int replay_check(struct replay *r, const struct guest *guest)
+static int replay_check(struct replay *r, const struct child_process *child)
 {
     char place[48] = "does not start";
-    if (guest->pid != 0) return 0;
-    if (guest->status.started)
-        snprintf(place, sizeof place, "fails after command %" PRIu64, guest->status.applied_position);
-    snprintf(r->why, sizeof r->why, "version %s of the machine %s: %s", guest->subject->facts.version, place,
-             guest->failure);
-    return r->error = guest->status.call.kind == CALL_LOAD ? LOCKSTEP_EABI : LOCKSTEP_ECORRUPT;
+    if (child->pid != 0) return 0;
+    if (child->status.started)
+        snprintf(place, sizeof place, "fails after command %" PRIu64, child->status.applied_position);
+    snprintf(r->why, sizeof r->why, "version %s of the machine %s: %s", child->machine->info.version, place,
+             child->failure);
+    return r->error = child->status.call.kind == CALL_LOAD ? LOCKSTEP_EABI : LOCKSTEP_ECORRUPT;
 }
 
 /* Start the next version. It waits for a snapshot of `writer` if setup.restores is set. */
 static int replay_start_version(struct replay *r, const struct machine_version *writer)
 {
     const struct replay_version *version = &ITEMS(struct replay_version, r->versions)[r->next];
-    struct subject *subject = &r->subjects[r->next % 2];
-    r->guest = &r->guests[r->next++ % 2];
-    *subject = (struct subject){.call_timeout_ns = r->call_timeout_ns};
-    snprintf(subject->path, sizeof subject->path, "%.12s", version_hex(&version->is.id).text);
-    memcpy(subject->facts.version, version->is.text, sizeof subject->facts.version);
+    struct machine_under_test *machine = &r->machines[r->next % 2];
+    r->child = &r->children[r->next++ % 2];
+    *machine = (struct machine_under_test){.call_timeout_ns = r->call_timeout_ns};
+    snprintf(machine->path, sizeof machine->path, "%.12s", version_hex(&version->is.id).text);
+    memcpy(machine->info.version, version->is.text, sizeof machine->info.version);
     for (size_t i = 0; i < ITEM_COUNT(struct version_file, r->files); i++)
         if (version_same(&ITEMS(struct version_file, r->files)[i].id, &version->is.id))
-            subject->file = ITEMS(struct version_file, r->files)[i];
-    if (subject->file.bytes == NULL) {
+            machine->file = ITEMS(struct version_file, r->files)[i];
+    if (machine->file.bytes == NULL) {
         snprintf(r->why, sizeof r->why, "the backup lacks the file of the machine's version %s", version->is.text);
         return r->error = LOCKSTEP_ECORRUPT;
     }
     r->setup.converts = !version_same(&writer->id, &version->is.id);
     r->setup.first_position = version->from.position;
     memcpy(r->setup.written_by, writer->text, sizeof r->setup.written_by);
-    if (guest_load(r->guest, subject, (struct guest_setup){.is_undisturbed = true}))
-        (void)guest_open(r->guest, r->setup);
-    return replay_check(r, r->guest);
+    if (child_process_load(r->child, machine, (struct child_setup){.is_unwrapped = true}))
+        (void)child_process_open(r->child, r->setup);
+    return replay_check(r, r->child);
 }
 
 static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
@@ -137,34 +137,34 @@ static int replay_on_chunk(void *context, const uint8_t *bytes, size_t count)
         struct compress_out out = {expanded, sizeof expanded, 0};
         int rc = expand_work(r->stream, &in, &out, &has_ended);
         if (rc != 0) return rc;
-        if (!guest_put_state(r->guest, expanded, out.done)) break;
+        if (!child_process_put_state(r->child, expanded, out.done)) break;
         is_full = out.done == out.capacity;
     }
-    return replay_check(r, r->guest);
+    return replay_check(r, r->child);
 }
 
 static int replay_on_snapshot_end(void *context)
 {
     struct replay *r = context;
-    (void)guest_end_state(r->guest);
-    r->result.compared_hash = (r->guest->channel.board->flags & RUNNER_HASH_COMPARED) != 0;
-    r->skipped_before = r->guest->status.skipped;
-    return replay_check(r, r->guest);
+    (void)child_process_end_state(r->child);
+    r->result.compared_hash = (r->child->channel.board->flags & RUNNER_HASH_COMPARED) != 0;
+    r->skipped_before = r->child->status.skipped;
+    return replay_check(r, r->child);
 }
 
 /* U3: the old version has reached its end, and its snapshot streams into the next version. */
 static int replay_upgrade(struct replay *r)
 {
-    struct guest *old = r->guest;
-    (void)(guest_work(old) && guest_freeze(old));
+    struct child_process *old = r->child;
+    (void)(child_process_work(old) && child_process_freeze(old));
     r->result.commands += old->status.commands;
     r->setup.restores = true;
     int rc = replay_check(r, old);
     if (rc == 0) rc = replay_start_version(r, &ITEMS(struct replay_version, r->versions)[r->next - 1].is);
-    if (rc == 0 && guest_write(old, r->guest)) (void)guest_end_state(r->guest);
+    if (rc == 0 && child_process_write(old, r->child)) (void)child_process_end_state(r->child);
     if (rc == 0) rc = replay_check(r, old);
-    guest_stop(old);
-    return rc == 0 ? replay_check(r, r->guest) : rc;
+    child_process_stop(old);
+    return rc == 0 ? replay_check(r, r->child) : rc;
 }
 
 static int replay_on_entry(void *context, const uint8_t *entry, const struct entry_header *header)
@@ -174,12 +174,12 @@ static int replay_on_entry(void *context, const uint8_t *entry, const struct ent
         const struct replay_version *next = &ITEMS(struct replay_version, r->versions)[r->next];
         bool ends = r->next < ITEM_COUNT(struct replay_version, r->versions) && next->from.index == header->index;
         if (ends) {
-            r->guest->channel.board->end_position = next->from.position;
-            r->guest->channel.board->end_index = next->from.index;
+            r->child->channel.board->end_position = next->from.position;
+            r->child->channel.board->end_index = next->from.index;
         }
-        (void)guest_put_entry(r->guest, entry, header, ITEMS(struct skipped_command, r->skips),
-                              ITEM_COUNT(struct skipped_command, r->skips));
-        int rc = ends ? replay_upgrade(r) : replay_check(r, r->guest);
+        (void)child_process_put_entry(r->child, entry, header, ITEMS(struct skipped_command, r->skips),
+                                      ITEM_COUNT(struct skipped_command, r->skips));
+        int rc = ends ? replay_upgrade(r) : replay_check(r, r->child);
         if (rc != 0 || !ends) return rc;
     }
 }
@@ -198,13 +198,13 @@ int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct b
     if (rc == 0) rc = backup_plan_read(backup, &plan, why, why_capacity);
     if (rc == 0) rc = replay_start_version(&r, &r.writer);
     if (rc == 0) rc = backup_plan_read(backup, &run, why, why_capacity);
-    if (rc == 0 && !guest_work(r.guest)) rc = replay_check(&r, r.guest);
+    if (rc == 0 && !child_process_work(r.child)) rc = replay_check(&r, r.child);
     if (rc == 0)
         *ret =
-            (struct backup_replay){r.result.compared_hash, r.result.commands + r.guest->status.commands,
-                                   r.guest->status.skipped - r.skipped_before, (unsigned)r.next, r.guest->state.hash};
+            (struct backup_replay){r.result.compared_hash, r.result.commands + r.child->status.commands,
+                                   r.child->status.skipped - r.skipped_before, (unsigned)r.next, r.child->state.hash};
     if (r.error != 0) snprintf(why, why_capacity, "%s", r.why);
-    for (size_t i = 0; i < 2; i++) guest_stop(&r.guests[i]);
+    for (size_t i = 0; i < 2; i++) child_process_stop(&r.children[i]);
     for (size_t i = 0; i < ITEM_COUNT(struct version_file, r.files); i++)
         free(ITEMS(struct version_file, r.files)[i].bytes);
     expand_close(r.stream);

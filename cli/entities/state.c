@@ -162,7 +162,7 @@ const struct command command_state_limits = {
     .text = "set how much work one command may cause",
     .details = "  lockstep state limits --messages 5000000\n"
                "Messages beyond --turns wait in the state, and the next ticks handle them. Messages beyond --messages\n"
-               "become dead letters, which ends a circle of messages.\n" STATE_EXIT,
+               "become dead letters, which ends a cycle of messages.\n" STATE_EXIT,
     .talks = true,
     .flags = limits_flags,
     .run = state_limits_run,

@@ -8,19 +8,19 @@
 
 #include "base/text.h"
 
-enum concern {
-    CONCERN_CLOCK,
-    CONCERN_RANDOM,
-    CONCERN_HOST,
-    CONCERN_THREADS,
-    CONCERN_FILES,
-    CONCERN_LIBRARY,
-    CONCERN_OUTPUT,
-    CONCERN_MATH,
-    CONCERN_STATICS,
-    CONCERN_SNAPSHOTS,
-    CONCERN_HASH,
-    CONCERNS
+enum hazard {
+    HAZARD_CLOCK,
+    HAZARD_RANDOM,
+    HAZARD_HOST,
+    HAZARD_THREADS,
+    HAZARD_FILES,
+    HAZARD_LIBRARY,
+    HAZARD_OUTPUT,
+    HAZARD_MATH,
+    HAZARD_STATICS,
+    HAZARD_SNAPSHOTS,
+    HAZARD_HASH,
+    HAZARDS
 };
 
 static const struct {
@@ -28,44 +28,44 @@ static const struct {
     bool is_error;
     const char *text, *advice;
     const char *functions; /* a * at the end stands for any rest */
-} concerns[] = {
-    [CONCERN_CLOCK] = {"clock", true, "uses a clock", "take the time from time_ns, and wait with a timer",
-                       "time times clock clock_gettime gettimeofday timespec_get getrusage sleep usleep nanosleep "
-                       "clock_nanosleep _ZNSt6chrono*"},
-    [CONCERN_RANDOM] = {"random", true, "uses the process's random numbers", "compute them from the position",
-                        "rand random drand48 lrand48 mrand48 getrandom getentropy arc4random* _ZNSt13random_device*"},
-    [CONCERN_HOST] =
+} hazards[] = {
+    [HAZARD_CLOCK] = {"clock", true, "uses a clock", "take the time from time_ns, and wait with a timer",
+                      "time times clock clock_gettime gettimeofday timespec_get getrusage sleep usleep nanosleep "
+                      "clock_nanosleep _ZNSt6chrono*"},
+    [HAZARD_RANDOM] = {"random", true, "uses the process's random numbers", "compute them from the position",
+                       "rand random drand48 lrand48 mrand48 getrandom getentropy arc4random* _ZNSt13random_device*"},
+    [HAZARD_HOST] =
         {"host", true, "depends on its computer", "send settings as commands",
          "getenv secure_getenv environ getpid gettid getuid gethostname uname setlocale localtime* mktime ctime*"},
-    [CONCERN_THREADS] = {"threads", true, "starts threads or processes", "do all work within lockstep's calls",
-                         "pthread_create thrd_create fork system popen posix_spawn* execl* execv* _ZNSt6thread*"},
-    [CONCERN_FILES] = {"files", true, "uses files or the network", "leave the world outside to a client or a worker",
-                       "open open64 openat* fopen* opendir stat stat64 access read pread* socket connect getaddrinfo "
-                       "dlopen _ZNSt13basic_filebuf*"},
-    [CONCERN_LIBRARY] = {"library", true, "needs a library that may differ between nodes",
-                         "link it statically; an upgrade refuses this file", ""},
-    [CONCERN_OUTPUT] = {"output", false, "prints", "every replica prints, and again at each restart",
-                        "printf vprintf fprintf vfprintf __printf_chk __fprintf_chk puts fputs putchar fwrite perror "
-                        "write syslog _ZSt4cout _ZSt4cerr"},
-    [CONCERN_MATH] = {"math", false, "uses libm, whose last bit depends on the processor",
-                      "use integers, or the sandbox",
-                      "sin* cos* tan* asin* acos* atan* exp expf expl exp2* exp10* expm1* log logf logl log2* log1* "
-                      "pow* cbrt* hypot* erf* lgamma* tgamma*"},
-    [CONCERN_STATICS] = {"statics", false, "has static variables, which no snapshot holds",
-                         "make them const, or a part of the state", ""},
-    [CONCERN_SNAPSHOTS] = {"snapshots", false, "lacks functions",
-                           "the log grows without end, and each start applies all of it", ""},
-    [CONCERN_HASH] = {"hash", false, "lacks a function", "replicas that differ are found only by their replies", ""},
+    [HAZARD_THREADS] = {"threads", true, "starts threads or processes", "do all work within lockstep's calls",
+                        "pthread_create thrd_create fork system popen posix_spawn* execl* execv* _ZNSt6thread*"},
+    [HAZARD_FILES] = {"files", true, "uses files or the network", "leave the world outside to a client or a worker",
+                      "open open64 openat* fopen* opendir stat stat64 access read pread* socket connect getaddrinfo "
+                      "dlopen _ZNSt13basic_filebuf*"},
+    [HAZARD_LIBRARY] = {"library", true, "needs a library that may differ between nodes",
+                        "link it statically; an upgrade refuses this file", ""},
+    [HAZARD_OUTPUT] = {"output", false, "prints", "every replica prints, and again at each restart",
+                       "printf vprintf fprintf vfprintf __printf_chk __fprintf_chk puts fputs putchar fwrite perror "
+                       "write syslog _ZSt4cout _ZSt4cerr"},
+    [HAZARD_MATH] = {"math", false, "uses libm, whose last bit depends on the processor",
+                     "use integers, or the sandbox",
+                     "sin* cos* tan* asin* acos* atan* exp expf expl exp2* exp10* expm1* log logf logl log2* log1* "
+                     "pow* cbrt* hypot* erf* lgamma* tgamma*"},
+    [HAZARD_STATICS] = {"statics", false, "has static variables, which no snapshot holds",
+                        "make them const, or a part of the state", ""},
+    [HAZARD_SNAPSHOTS] = {"snapshots", false, "lacks functions",
+                          "the log grows without end, and each start applies all of it", ""},
+    [HAZARD_HASH] = {"hash", false, "lacks a function", "replicas that differ are found only by their replies", ""},
 };
-static_assert(sizeof concerns / sizeof concerns[0] == CONCERNS, "each concern has a row");
+static_assert(sizeof hazards / sizeof hazards[0] == HAZARDS, "each hazard has a row");
 
 /* Variables that compilers add. */
 #define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV*"
 /* Only a sandbox has this symbol, and its other symbols are lockstep's own. */
 #define SANDBOX_SYMBOL "lockstep_sandbox_fault"
 
-struct remarks {
-    char symbols[CONCERNS][256]; /* "" = no remark */
+struct lint {
+    char symbols[HAZARDS][256]; /* "" = no diagnostic */
     bool is_sandboxed;
 };
 
@@ -79,10 +79,10 @@ static bool symbol_is_among(const char *symbol, const char *patterns)
     return false;
 }
 
-static void remarks_add(struct remarks *remarks, enum concern concern, const char *symbol)
+static void lint_add(struct lint *lint, enum hazard hazard, const char *symbol)
 {
-    char *list = remarks->symbols[concern];
-    text_append(list, sizeof remarks->symbols[0], "%s%s", list[0] != 0 ? ", " : "", symbol);
+    char *list = lint->symbols[hazard];
+    text_append(list, sizeof lint->symbols[0], "%s%s", list[0] != 0 ? ", " : "", symbol);
 }
 
 /* --- the file; all that lies outside of it reads as zero --- */
@@ -126,95 +126,93 @@ static bool elf_is_variable(const struct version_file *file, const Elf64_Sym *sy
     return symbol->st_size > 0 && symbol_is_among(section.text, ".data .bss .tdata .tbss");
 }
 
-static void remarks_read_symbols(struct remarks *remarks, const struct version_file *file, Elf64_Shdr table)
+static void lint_read_symbols(struct lint *lint, const struct version_file *file, Elf64_Shdr table)
 {
     Elf64_Sym symbol;
     for (uint64_t at = 0; at < table.sh_size && at < file->count; at += sizeof symbol) {
         elf_copy(file, table.sh_offset + at, &symbol, sizeof symbol);
         struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
-        remarks->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
+        lint->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
         if (table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol) &&
             !symbol_is_among(name.text, COMPILER_VARIABLES))
-            remarks_add(remarks, CONCERN_STATICS, name.text);
+            lint_add(lint, HAZARD_STATICS, name.text);
         if (table.sh_type != SHT_DYNSYM || symbol.st_shndx != SHN_UNDEF) continue;
-        for (enum concern concern = 0; concern < CONCERNS; concern++)
-            if (symbol_is_among(name.text, concerns[concern].functions)) remarks_add(remarks, concern, name.text);
+        for (enum hazard hazard = 0; hazard < HAZARDS; hazard++)
+            if (symbol_is_among(name.text, hazards[hazard].functions)) lint_add(lint, hazard, name.text);
     }
 }
 
-/* --- remarks --- */
+/* --- diagnostics --- */
 
-static struct remarks remarks_about_file(const struct version_file *file, bool has_snapshots, bool has_hash)
+static struct lint lint_file(const struct version_file *file, bool has_snapshots, bool has_hash)
 {
-    struct remarks remarks = {0};
+    struct lint lint = {0};
     for (uint32_t i = 0; i < elf_head(file).e_shnum; i++) {
         Elf64_Shdr section = elf_section(file, i);
-        if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM)
-            remarks_read_symbols(&remarks, file, section);
+        if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM) lint_read_symbols(&lint, file, section);
     }
-    if (remarks.is_sandboxed) memset(remarks.symbols, 0, sizeof remarks.symbols);
-    if (!has_snapshots) remarks_add(&remarks, CONCERN_SNAPSHOTS, "snapshot_begin, restore");
-    if (!has_hash) remarks_add(&remarks, CONCERN_HASH, "hash");
-    return remarks;
+    if (lint.is_sandboxed) memset(lint.symbols, 0, sizeof lint.symbols);
+    if (!has_snapshots) lint_add(&lint, HAZARD_SNAPSHOTS, "snapshot_begin, restore");
+    if (!has_hash) lint_add(&lint, HAZARD_HASH, "hash");
+    return lint;
 }
 
-static struct remarks remarks_about(const struct subject *subject)
+static struct lint lint_machine(const struct machine_under_test *machine)
 {
-    struct remarks remarks = remarks_about_file(&subject->file, subject->facts.has_snapshots, subject->facts.has_hash);
-    remarks_add(&remarks, CONCERN_LIBRARY, subject->facts.foreign_library);
-    return remarks;
+    struct lint lint = lint_file(&machine->file, machine->info.has_snapshots, machine->info.has_hash);
+    lint_add(&lint, HAZARD_LIBRARY, machine->info.foreign_library);
+    return lint;
 }
 
-void remarks_warn(const struct plugin_file *plugin)
+void lint_warn(const struct plugin_file *plugin)
 {
-    struct remarks remarks = remarks_about_file(&plugin->file, plugin->can_snapshot, plugin->has_hash);
-    for (enum concern i = 0; i < CONCERNS; i++)
-        if (remarks.symbols[i][0] != 0)
-            fprintf(stderr, "warning: the machine %s (%s); %s\n", concerns[i].text, remarks.symbols[i],
-                    concerns[i].advice);
+    struct lint lint = lint_file(&plugin->file, plugin->can_snapshot, plugin->has_hash);
+    for (enum hazard i = 0; i < HAZARDS; i++)
+        if (lint.symbols[i][0] != 0)
+            fprintf(stderr, "warning: the machine %s (%s); %s\n", hazards[i].text, lint.symbols[i], hazards[i].advice);
 }
 
-unsigned remarks_print(const struct subject *subject, struct json *json)
+unsigned lint_print(const struct machine_under_test *machine, struct json *json)
 {
-    struct remarks remarks = remarks_about(subject);
+    struct lint lint = lint_machine(machine);
     unsigned errors = 0;
-    if (json != NULL) json_array(json, "remarks");
-    for (enum concern i = 0; i < CONCERNS; i++) {
-        const char *level = concerns[i].is_error ? "error" : "warning";
-        if (remarks.symbols[i][0] == 0) continue;
-        errors += concerns[i].is_error;
+    if (json != NULL) json_array(json, "diagnostics");
+    for (enum hazard i = 0; i < HAZARDS; i++) {
+        const char *level = hazards[i].is_error ? "error" : "warning";
+        if (lint.symbols[i][0] == 0) continue;
+        errors += hazards[i].is_error;
         if (json == NULL) {
-            printf("%s: the machine %s (%s); %s\n", level, concerns[i].text, remarks.symbols[i], concerns[i].advice);
+            printf("%s: the machine %s (%s); %s\n", level, hazards[i].text, lint.symbols[i], hazards[i].advice);
             continue;
         }
         json_object(json, NULL);
-        json_text(json, "name", concerns[i].name);
+        json_text(json, "name", hazards[i].name);
         json_text(json, "level", level);
-        json_text(json, "symbols", remarks.symbols[i]);
-        json_text(json, "text", concerns[i].text);
-        json_text(json, "advice", concerns[i].advice);
+        json_text(json, "symbols", lint.symbols[i]);
+        json_text(json, "text", hazards[i].text);
+        json_text(json, "advice", hazards[i].advice);
         json_end(json);
     }
     if (json != NULL) json_end(json);
     return errors;
 }
 
-static int remarks_report(const struct cli *cli, const struct subject *subject)
+static int lint_report(const struct cli *cli, const struct machine_under_test *machine)
 {
-    const char *kind = subject->facts.type_count == 0        ? "plain machine"
-                       : remarks_about(subject).is_sandboxed ? "entities in the sandbox"
-                                                             : "native entities";
+    const char *kind = machine->info.type_count == 0        ? "plain machine"
+                       : lint_machine(machine).is_sandboxed ? "entities in the sandbox"
+                                                            : "native entities";
     struct json json = json_to(stdout);
     if (cli->json) json_object(&json, NULL);
-    unsigned errors = remarks_print(subject, cli->json ? &json : NULL);
+    unsigned errors = lint_print(machine, cli->json ? &json : NULL);
     int rc = errors == 0 ? EXIT_OK : EXIT_FAILED;
     if (!cli->json) {
-        printf("%s %s, %s: %u error%s\n", subject->facts.name, subject->facts.version, kind, errors,
+        printf("%s %s, %s: %u error%s\n", machine->info.name, machine->info.version, kind, errors,
                errors == 1 ? "" : "s");
         return rc;
     }
-    json_text(&json, "machine", subject->facts.name);
-    json_text(&json, "version", subject->facts.version);
+    json_text(&json, "machine", machine->info.name);
+    json_text(&json, "version", machine->info.version);
     json_text(&json, "kind", kind);
     json_signed(&json, "exit", rc);
     json_end(&json);
@@ -223,10 +221,10 @@ static int remarks_report(const struct cli *cli, const struct subject *subject)
 
 static int machine_check_run(struct cli *cli)
 {
-    struct subject subject;
-    int rc = subject_open(&subject, cli, cli->words[0]);
-    if (rc == EXIT_OK) rc = remarks_report(cli, &subject);
-    subject_close(&subject);
+    struct machine_under_test machine;
+    int rc = machine_under_test_open(&machine, cli, cli->words[0]);
+    if (rc == EXIT_OK) rc = lint_report(cli, &machine);
+    machine_under_test_close(&machine);
     return rc;
 }
 

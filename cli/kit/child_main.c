@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* child_main.c - a guest's process: loads the machine, and runs the runner at the kit's orders.
+/* child_main.c - the child's side of child_process.h: loads the machine, and calls the runner at the kit's request.
  * Thread: the only one; it also does the work of the runner's writer. The process ends when the kit kills it. */
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,14 +15,14 @@
 #include "statemachine/confinement.h"
 #include "statemachine/entities/entities.h"
 
-#define GUEST_MEMORY_BYTES (2ull << 30)
+#define CHILD_MEMORY_BYTES (2ull << 30)
 
 static struct {
     int socket;
-    const struct guest_page *page;
+    const struct child_page *page;
     struct channel_board *board;
     struct plugin plugin;
-    struct lockstep_machine disturbed; /* the plugin's table, with the functions below in between */
+    struct lockstep_machine wrapped; /* the plugin's table, with the functions below in between */
     struct runner *runner;
     struct lockstep_batch *batch; /* the runner's, during a call */
     struct lockstep_reader *reader;
@@ -30,22 +30,22 @@ static struct {
 
 static const struct lockstep_machine *const table = &self.plugin.machine;
 
-/* --- dirt: differences between processes that a correct machine does not notice --- */
+/* --- poisoning: differences between processes that a correct machine does not notice --- */
 
-__attribute__((noinline)) static void dirt_fill_stack(void)
+__attribute__((noinline)) static void poison_fill_stack(void)
 {
     char below[96 << 10]; /* the runner has a buffer of 64 KiB on the stack when it calls snapshot_write() */
-    memset(below, self.page->setup.dirt_seed != 0 ? 0x5a : 0, sizeof below);
+    memset(below, self.page->setup.poison_seed != 0 ? 0x5a : 0, sizeof below);
     __asm__ volatile("" : : "r"(below) : "memory"); /* the compiler must not drop the filling */
 }
 
 /* Leave holes in the heap, so that the machine's blocks lie in another order. */
-static void dirt_scatter_heap(void)
+static void poison_scatter_heap(void)
 {
     enum { BLOCKS = 512 };
     static void *blocks[BLOCKS];
     struct random random;
-    random_seed(&random, self.page->setup.dirt_seed);
+    random_seed(&random, self.page->setup.poison_seed);
     srand((unsigned)random_u64(&random));
     for (unsigned i = 0; i < 4 * BLOCKS; i++) {
         void **block = &blocks[random_below(&random, BLOCKS)];
@@ -57,7 +57,7 @@ static void dirt_scatter_heap(void)
 /* --- between the runner and the machine --- */
 
 /* The probes divide the same commands into different entries, so the machine gets the position as the index. */
-static const struct lockstep_command *disturb_next(struct lockstep_batch *batch)
+static const struct lockstep_command *wrap_next(struct lockstep_batch *batch)
 {
     static struct lockstep_command command;
     const struct lockstep_command *next = self.batch->next(self.batch);
@@ -65,181 +65,181 @@ static const struct lockstep_command *disturb_next(struct lockstep_batch *batch)
     if (next == NULL) return NULL;
     command = *next;
     command.index = command.position;
-    dirt_fill_stack();
+    poison_fill_stack();
     return &command;
 }
 
-static size_t disturb_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
+static size_t wrap_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
     (void)batch;
     return self.batch->peek(self.batch, ret, capacity);
 }
 
-static int disturb_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+static int wrap_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     self.batch = batch;
     if (entities_definition(table) != NULL) entities_mix(machine, self.page->setup.mix_seed);
-    dirt_fill_stack();
-    return table->apply(machine, &(struct lockstep_batch){batch->size, 0, disturb_next, disturb_peek}, replies);
+    poison_fill_stack();
+    return table->apply(machine, &(struct lockstep_batch){batch->size, 0, wrap_next, wrap_peek}, replies);
 }
 
-static int disturb_query(void *machine, uint64_t entity, const uint8_t *bytes, size_t count,
-                         struct lockstep_replies *replies)
+static int wrap_query(void *machine, uint64_t entity, const uint8_t *bytes, size_t count,
+                      struct lockstep_replies *replies)
 {
-    dirt_fill_stack();
+    poison_fill_stack();
     return table->query(machine, entity, bytes, count, replies);
 }
 
-static int disturb_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
+static int wrap_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     size_t most = self.page->setup.read_bytes_max;
     (void)reader;
     return self.reader->read(self.reader, to, most != 0 && most < capacity ? most : capacity, ret_count);
 }
 
-static void disturb_explain(struct lockstep_reader *reader, const char *why)
+static void wrap_explain(struct lockstep_reader *reader, const char *why)
 {
     (void)reader;
     self.reader->explain(self.reader, why);
 }
 
-static int disturb_restore(void *machine, struct lockstep_reader *reader)
+static int wrap_restore(void *machine, struct lockstep_reader *reader)
 {
     self.reader = reader;
-    dirt_fill_stack();
+    poison_fill_stack();
     return table->restore(machine,
-                          &(struct lockstep_reader){reader->size, 0, disturb_read, reader->version, disturb_explain});
+                          &(struct lockstep_reader){reader->size, 0, wrap_read, reader->version, wrap_explain});
 }
 
-/* --- the kit's orders --- */
+/* --- the kit's requests --- */
 
-/* Tell the kit whether the order is unfinished, and wait for the next order. */
-static enum guest_order guest_yield(bool has_more)
+/* Tell the kit whether the request is unfinished, and wait for the next request. */
+static enum child_request child_main_yield(bool has_more)
 {
     uint8_t byte = has_more;
     if (write(self.socket, &byte, 1) != 1 || read(self.socket, &byte, 1) != 1) _exit(0);
     return byte;
 }
 
-static void guest_on_wait(void *context, enum runner_thread thread)
+static void child_main_on_wait(void *context, enum runner_thread thread)
 {
     (void)context, (void)thread;
-    (void)guest_yield(true);
+    (void)child_main_yield(true);
 }
 
-static void guest_on_wake(void *context, enum runner_thread thread)
+static void child_main_on_wake(void *context, enum runner_thread thread)
 {
     (void)context, (void)thread;
 }
 
-static void guest_on_wake_node(void *context)
+static void child_main_on_wake_node(void *context)
 {
     (void)context;
 }
 
-_Noreturn static void guest_give_up(enum fault_cause cause, int error, const char *why)
+_Noreturn static void child_main_give_up(enum fault_cause cause, int error, const char *why)
 {
     channel_fail(self.board, cause, error, why);
     _exit(1);
 }
 
-static void guest_do_load(uint8_t *memory)
+static void child_main_do_load(uint8_t *memory)
 {
     char why[CHANNEL_TEXT_BYTES_MAX];
     const struct version_file file = {.bytes = memory + self.page->file_at, .count = self.page->file_bytes};
     channel_protect(self.board);
     if (confinement_is_wanted() && confinement_enter(why, sizeof why) != 0)
-        guest_give_up(CAUSE_FILE, LOCKSTEP_EIO, why);
+        child_main_give_up(CAUSE_FILE, LOCKSTEP_EIO, why);
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
-    if (rc != 0) guest_give_up(CAUSE_FILE, rc, why);
-    self.disturbed = *table;
-    if (self.page->setup.is_undisturbed) return;
-    self.disturbed.apply = disturb_apply;
-    if (table->query != NULL) self.disturbed.query = disturb_query;
-    if (table->restore != NULL) self.disturbed.restore = disturb_restore;
+    if (rc != 0) child_main_give_up(CAUSE_FILE, rc, why);
+    self.wrapped = *table;
+    if (self.page->setup.is_unwrapped) return;
+    self.wrapped.apply = wrap_apply;
+    if (table->query != NULL) self.wrapped.query = wrap_query;
+    if (table->restore != NULL) self.wrapped.restore = wrap_restore;
     /* A machine that allocates without end must not exhaust the author's computer. */
-    rlim_t bytes = process_memory_read(getpid()).data_bytes + GUEST_MEMORY_BYTES;
+    rlim_t bytes = process_memory_read(getpid()).data_bytes + CHILD_MEMORY_BYTES;
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
 }
 
-static void guest_do_work(void)
+static void child_main_do_work(void)
 {
     static const struct runner_env env = {
-        .wake_node = guest_on_wake_node, .wake = guest_on_wake, .wait = guest_on_wait};
+        .wake_node = child_main_on_wake_node, .wake = child_main_on_wake, .wait = child_main_on_wait};
     if (self.runner == NULL) {
-        int rc = runner_open(self.board, &self.disturbed, &env, &self.runner);
-        if (rc != 0) guest_give_up(CAUSE_PROCESS, rc, "");
-        if (self.page->setup.dirt_seed != 0) dirt_scatter_heap();
+        int rc = runner_open(self.board, &self.wrapped, &env, &self.runner);
+        if (rc != 0) child_main_give_up(CAUSE_PROCESS, rc, "");
+        if (self.page->setup.poison_seed != 0) poison_scatter_heap();
     }
-    do dirt_fill_stack();
+    do poison_fill_stack();
     while (runner_work(self.runner));
 }
 
-static void guest_describe_type(const struct lockstep_behaviour *behaviour, struct subject_facts *facts,
-                                struct buffer *rules)
+static void child_main_describe_type(const struct lockstep_behaviour *behaviour, struct machine_info *info,
+                                     struct buffer *rules)
 {
-    struct subject_type *type = &facts->types[facts->type_count];
+    struct type_info *type = &info->types[info->type_count];
     strcpy(type->name, behaviour->type);
     type->record = *behaviour->record;
     for (const char *const *phase = behaviour->phases; *phase != NULL; phase++)
         strcpy(type->phases[type->phase_count++], *phase);
     for (const struct lockstep_rule *rule = behaviour->rules; rule->kind != 0; rule++) {
-        struct subject_rule flat = {.type = facts->type_count,
-                                    .kind = rule->kind,
-                                    .phase = rule->phase,
-                                    .next = rule->next,
-                                    .after_ns = rule->after_ns};
+        struct rule_info flat = {.type = info->type_count,
+                                 .kind = rule->kind,
+                                 .phase = rule->phase,
+                                 .next = rule->next,
+                                 .after_ns = rule->after_ns};
         if (rule->message != NULL) flat.message = *rule->message;
         kit_append(rules, BYTES_OF(flat));
     }
-    facts->type_count++;
+    info->type_count++;
 }
 
-static void guest_do_describe(void)
+static void child_main_do_describe(void)
 {
     const struct lockstep_entities *entities = entities_definition(table);
-    struct subject_facts facts = {
+    struct machine_info info = {
         .has_query = table->query != NULL, .has_hash = table->hash != NULL, .has_snapshots = table->restore != NULL};
     struct buffer rules = {0};
-    static_assert(sizeof facts < 1 << 20, "the facts fit into a record");
+    static_assert(sizeof info < 1 << 20, "the description fits into a record");
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
-    strcpy(facts.name, table->name);
-    strcpy(facts.version, table->version);
+    strcpy(info.name, table->name);
+    strcpy(info.version, table->version);
     if (self.plugin.foreign_library != NULL)
-        snprintf(facts.foreign_library, sizeof facts.foreign_library, "%s", self.plugin.foreign_library);
+        snprintf(info.foreign_library, sizeof info.foreign_library, "%s", self.plugin.foreign_library);
     for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
-        guest_describe_type(entities->behaviours[i], &facts, &rules);
-    (void)mailbox_put(&state, RECORD_STATE, &facts, sizeof facts);
-    for (size_t i = 0; i < ITEM_COUNT(struct subject_rule, rules); i++)
-        while (!mailbox_put(&state, RECORD_STATE, &ITEMS(struct subject_rule, rules)[i], sizeof(struct subject_rule)))
-            (void)guest_yield(true);
+        child_main_describe_type(entities->behaviours[i], &info, &rules);
+    (void)mailbox_put(&state, RECORD_STATE, &info, sizeof info);
+    for (size_t i = 0; i < ITEM_COUNT(struct rule_info, rules); i++)
+        while (!mailbox_put(&state, RECORD_STATE, &ITEMS(struct rule_info, rules)[i], sizeof(struct rule_info)))
+            (void)child_main_yield(true);
     buffer_close(&rules);
 }
 
-void guest_process_main(int argc, char **argv)
+void child_main(int argc, char **argv)
 {
     struct stat about;
     uint8_t first;
-    if (argc != 3 || strcmp(argv[1], GUEST_PROCESS_FLAG) != 0) return;
+    if (argc != 3 || strcmp(argv[1], CHILD_MAIN_FLAG) != 0) return;
     int fd = (int)strtol(argv[2], NULL, 10);
     uint8_t *memory = fstat(fd, &about) == 0
                           ? mmap(NULL, (size_t)about.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0)
                           : MAP_FAILED;
     if (memory == MAP_FAILED || read(STDIN_FILENO, &first, 1) != 1) _exit(1);
     self.page = (const void *)memory;
-    self.board = (void *)(memory + GUEST_PAGE_BYTES);
+    self.board = (void *)(memory + CHILD_PAGE_BYTES);
     self.socket = dup2(STDIN_FILENO, STDERR_FILENO + 1);
     closefrom(self.socket + 1);
     (void)!freopen("/dev/null", "r", stdin);
     (void)setvbuf(stdout, NULL, _IONBF, 0);
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0}); /* shrinking repeats a crash many times */
-    for (enum guest_order order = first;; order = guest_yield(false)) {
-        dirt_fill_stack();
-        if (order == GUEST_LOAD) guest_do_load(memory);
-        if (order == GUEST_DESCRIBE) guest_do_describe();
-        if (order == GUEST_WRITE) runner_write(self.runner);
-        if (order == GUEST_WRITE || order == GUEST_WORK) guest_do_work();
-        if (order != GUEST_CLOSE) continue;
+    for (enum child_request request = first;; request = child_main_yield(false)) {
+        poison_fill_stack();
+        if (request == CHILD_LOAD) child_main_do_load(memory);
+        if (request == CHILD_DESCRIBE) child_main_do_describe();
+        if (request == CHILD_WRITE) runner_write(self.runner);
+        if (request == CHILD_WRITE || request == CHILD_WORK) child_main_do_work();
+        if (request != CHILD_CLOSE) continue;
         runner_close(self.runner);
         self.runner = NULL;
     }

@@ -13,26 +13,25 @@ static const struct {
     [LOCKSTEP_FAULT] = {"fault", "fault", " color=firebrick fontcolor=firebrick"},
 };
 
-static const char *graph_phase(const struct subject_type *type, uint32_t phase)
+static const char *graph_phase(const struct type_info *type, uint32_t phase)
 {
     return phase == LOCKSTEP_ANY ? "any phase" : type->phases[phase];
 }
 
-static uint32_t graph_target(const struct subject_rule *rule)
+static uint32_t graph_target(const struct rule_info *rule)
 {
     return rule->next == LOCKSTEP_SAME ? rule->phase : rule->next;
 }
 
-static bool graph_shares_arrow(const struct subject_rule *a, const struct subject_rule *b)
+static bool graph_shares_arrow(const struct rule_info *a, const struct rule_info *b)
 {
     return a->type == b->type && a->kind == b->kind && a->phase == b->phase && graph_target(a) == graph_target(b);
 }
 
 /* The first rule of an arrow prints the arrow, with a line for each of its rules. */
-static void graph_print_arrow(const struct subject_type *type, const struct subject_rule *rules, size_t count,
-                              size_t at)
+static void graph_print_arrow(const struct type_info *type, const struct rule_info *rules, size_t count, size_t at)
 {
-    const struct subject_rule *rule = &rules[at];
+    const struct rule_info *rule = &rules[at];
     for (size_t i = 0; i < at; i++)
         if (graph_shares_arrow(&rules[i], rule)) return;
     printf("    \"%s/%s\" -> \"%s/%s\" [label=\"", type->name, graph_phase(type, rule->phase), type->name,
@@ -45,11 +44,11 @@ static void graph_print_arrow(const struct subject_type *type, const struct subj
     printf("\"%s]\n", arrow_kinds[rule->kind].style);
 }
 
-static void graph_print_type(const struct subject *subject, uint32_t index)
+static void graph_print_type(const struct machine_under_test *machine, uint32_t index)
 {
-    const struct subject_type *type = &subject->facts.types[index];
-    const struct subject_rule *rules = ITEMS(struct subject_rule, subject->rules);
-    size_t count = ITEM_COUNT(struct subject_rule, subject->rules);
+    const struct type_info *type = &machine->info.types[index];
+    const struct rule_info *rules = ITEMS(struct rule_info, machine->rules);
+    size_t count = ITEM_COUNT(struct rule_info, machine->rules);
     bool has_any = false;
     printf("  subgraph cluster_%s {\n    label=\"%s\"\n", type->name, type->name);
     for (uint32_t i = 0; i < type->phase_count; i++)
@@ -64,23 +63,23 @@ static void graph_print_type(const struct subject *subject, uint32_t index)
     puts("  }");
 }
 
-static void graph_print(const struct subject *subject)
+static void graph_print(const struct machine_under_test *machine)
 {
     printf("digraph \"%s\" {\n"
            "  graph [rankdir=LR fontname=Helvetica labeljust=l color=gray]\n"
            "  node [shape=box style=rounded fontname=Helvetica]\n"
            "  edge [fontname=Helvetica fontsize=11]\n",
-           subject->facts.name);
-    for (uint32_t i = 0; i < subject->facts.type_count; i++) graph_print_type(subject, i);
+           machine->info.name);
+    for (uint32_t i = 0; i < machine->info.type_count; i++) graph_print_type(machine, i);
     puts("}");
 }
 
-static void graph_print_json(const struct subject *subject)
+static void graph_print_json(const struct machine_under_test *machine)
 {
     struct json json = json_to(stdout);
-    for (size_t i = 0; i < ITEM_COUNT(struct subject_rule, subject->rules); i++) {
-        const struct subject_rule *rule = &ITEMS(struct subject_rule, subject->rules)[i];
-        const struct subject_type *type = &subject->facts.types[rule->type];
+    for (size_t i = 0; i < ITEM_COUNT(struct rule_info, machine->rules); i++) {
+        const struct rule_info *rule = &ITEMS(struct rule_info, machine->rules)[i];
+        const struct type_info *type = &machine->info.types[rule->type];
         json_object(&json, NULL);
         json_text(&json, "type", type->name);
         json_text(&json, "phase", graph_phase(type, rule->phase));
@@ -94,12 +93,12 @@ static void graph_print_json(const struct subject *subject)
 
 static int graph_run(struct cli *cli)
 {
-    struct subject subject;
-    int rc = subject_open(&subject, cli, cli->words[0]);
-    if (rc == EXIT_OK && subject.facts.type_count == 0)
-        rc = cli_fail(cli, EXIT_USAGE, subject.path, "only entities have phases and rules", "this is a plain machine");
-    if (rc == EXIT_OK) (cli->json ? graph_print_json : graph_print)(&subject);
-    subject_close(&subject);
+    struct machine_under_test machine;
+    int rc = machine_under_test_open(&machine, cli, cli->words[0]);
+    if (rc == EXIT_OK && machine.info.type_count == 0)
+        rc = cli_fail(cli, EXIT_USAGE, machine.path, "only entities have phases and rules", "this is a plain machine");
+    if (rc == EXIT_OK) (cli->json ? graph_print_json : graph_print)(&machine);
+    machine_under_test_close(&machine);
     return rc;
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* limits.h - plays a script of entities with tiny limits, and checks through the machine's lists that no work is lost (Y27).
+/* limits.h - runs a script of entities with tiny limits, and checks through the machine's lists that no work is lost (Y27).
  * The results may differ from those without limits, so they are not compared. Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_LIMITS_H
 #define LOCKSTEP_CLI_KIT_LIMITS_H
@@ -13,12 +13,12 @@ struct limits_counts {
 };
 
 struct limits_failure {
-    size_t line_count; /* the lines that were played */
+    size_t line_count; /* the lines that were run */
     char text[1024];
 };
 
-/* Play the first lines of a script, and add to the counts. Returns false after filling *ret. */
-bool limits_hold(const struct subject *subject, const struct buffer *script, size_t line_count,
+/* Run the first lines of a script, and add to the counts. Returns false after filling *ret. */
+bool limits_hold(const struct machine_under_test *machine, const struct buffer *script, size_t line_count,
                  struct limits_counts *counts, struct limits_failure *ret);
 
 #endif

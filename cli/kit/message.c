@@ -12,7 +12,7 @@
 
 enum { KIT_BUFFER_BYTES_MAX = 1 << 30 };
 
-struct parcel_label {
+struct kit_message_header {
     int32_t number;
     uint32_t head_bytes, body_bytes;
 };
@@ -52,30 +52,31 @@ void kit_print(struct buffer *to, const char *format, ...)
     free(text);
 }
 
-void parcel_put(struct buffer *to, int32_t number, struct word head, struct word body)
+void kit_message_put(struct buffer *to, int32_t number, struct word head, struct word body)
 {
-    struct parcel_label label = {number, (uint32_t)head.bytes, (uint32_t)body.bytes};
-    kit_append(to, BYTES_OF(label));
+    struct kit_message_header header = {number, (uint32_t)head.bytes, (uint32_t)body.bytes};
+    kit_append(to, BYTES_OF(header));
     kit_append(to, head);
     kit_append(to, body);
 }
 
-bool parcel_take(struct word *from, struct parcel *ret)
+bool kit_message_take(struct word *from, struct kit_message *ret)
 {
-    struct parcel_label label;
-    if (from->bytes < sizeof label) return false;
-    memcpy(&label, from->text, sizeof label);
-    size_t bytes = sizeof label + label.head_bytes + label.body_bytes;
+    struct kit_message_header header;
+    if (from->bytes < sizeof header) return false;
+    memcpy(&header, from->text, sizeof header);
+    size_t bytes = sizeof header + header.head_bytes + header.body_bytes;
     if (from->bytes < bytes) return false;
-    const char *head = from->text + sizeof label;
-    *ret = (struct parcel){label.number, {head, label.head_bytes}, {head + label.head_bytes, label.body_bytes}};
+    const char *head = from->text + sizeof header;
+    *ret =
+        (struct kit_message){header.number, {head, header.head_bytes}, {head + header.head_bytes, header.body_bytes}};
     *from = (struct word){from->text + bytes, from->bytes - bytes};
     return true;
 }
 
-struct parcel parcel_first(struct word bytes)
+struct kit_message kit_message_first(struct word bytes)
 {
-    struct parcel first = {0, NO_BYTES, NO_BYTES};
-    (void)parcel_take(&bytes, &first);
+    struct kit_message first = {0, NO_BYTES, NO_BYTES};
+    (void)kit_message_take(&bytes, &first);
     return first;
 }

@@ -20,15 +20,15 @@ void kit_print(struct buffer *to, const char *format, ...) __attribute__((format
 #define ITEMS(type, buffer)      ((type *)(void *)(buffer).memory)
 #define ITEM_COUNT(type, buffer) (buffer_count(&(buffer)) / sizeof(type))
 
-struct parcel {
+struct kit_message {
     int32_t number;
     struct word head, body;
 };
 
-void parcel_put(struct buffer *to, int32_t number, struct word head, struct word body);
-/* Remove the first parcel from untrusted bytes. false = they do not begin with a whole parcel. */
-bool parcel_take(struct word *from, struct parcel *ret);
-/* The first parcel of the bytes, or an empty parcel. */
-struct parcel parcel_first(struct word bytes);
+void kit_message_put(struct buffer *to, int32_t number, struct word head, struct word body);
+/* Remove the first message from untrusted bytes. false = they do not begin with a whole message. */
+bool kit_message_take(struct word *from, struct kit_message *ret);
+/* The first message of the bytes, or an empty message. */
+struct kit_message kit_message_first(struct word bytes);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* probes.c - see probes.h. The table is at the end. A function that returns false has filled the finding. */
+/* probes.c - see probes.h. The table is at the end. A function that returns false has filled the violation. */
 #include "cli/kit/probes.h"
 
 #include <inttypes.h>
@@ -11,7 +11,7 @@ enum { SAMPLES_MAX = 8, FROZEN_ENTRIES = 16, EXCERPT_BYTES_BEFORE = 60 };
 
 struct entry_origin {
     size_t line_count;
-    uint64_t dice;
+    uint64_t draw;
 };
 
 struct rerun {
@@ -19,11 +19,11 @@ struct rerun {
     const struct entry *entries;
     const struct entry_origin *origins;
     size_t count;
-    const struct subject *recorded, *subject;
-    struct guest guest;
-    struct guest_setup setup;
+    const struct machine_under_test *recorded, *machine;
+    struct child_process child;
+    struct child_setup setup;
     struct buffer snapshot;
-    struct finding *finding;
+    struct violation *violation;
     bool has_other_timer_order; /* from then on the versions may differ with good reason */
 };
 
@@ -32,27 +32,27 @@ static void recording_mark(struct recording *recording, uint64_t seed)
 {
     struct random random;
     random_seed(&random, seed);
-    while (ITEM_COUNT(struct entry_origin, recording->origins) < ITEM_COUNT(struct entry, recording->player.history)) {
+    while (ITEM_COUNT(struct entry_origin, recording->origins) < ITEM_COUNT(struct entry, recording->runner.history)) {
         struct entry_origin origin = {recording->line_count, random_u64(&random)};
         kit_append(&recording->origins, BYTES_OF(origin));
     }
 }
 
-void recording_open(struct recording *recording, const struct subject *subject, const struct buffer *script)
+void recording_open(struct recording *recording, const struct machine_under_test *machine, const struct buffer *script)
 {
     *recording = (struct recording){.script = script};
-    bool is_alive = player_open_test(&recording->player, subject);
+    bool is_alive = script_runner_open_test(&recording->runner, machine);
     recording_mark(recording, 0);
-    while (is_alive && !recording->player.has_circle && recording->line_count < SCRIPT_COUNT(*script)) {
+    while (is_alive && !recording->runner.has_cycle && recording->line_count < SCRIPT_COUNT(*script)) {
         const struct script_line *line = &SCRIPT_LINES(*script)[recording->line_count++];
-        is_alive = player_play(&recording->player, line->text);
+        is_alive = script_runner_run_line(&recording->runner, line->text);
         recording_mark(recording, line->seed);
     }
 }
 
 void recording_close(struct recording *recording)
 {
-    player_close(&recording->player);
+    script_runner_close(&recording->runner);
     buffer_close(&recording->origins);
 }
 
@@ -60,8 +60,9 @@ void recording_close(struct recording *recording)
 
 static bool rerun_report(struct rerun *r, size_t at, const char *text)
 {
-    *r->finding = (struct finding){.line_count = at < r->count ? r->origins[at].line_count : r->recording->line_count};
-    snprintf(r->finding->text, sizeof r->finding->text, "%s", text);
+    *r->violation =
+        (struct violation){.line_count = at < r->count ? r->origins[at].line_count : r->recording->line_count};
+    snprintf(r->violation->text, sizeof r->violation->text, "%s", text);
     return false;
 }
 
@@ -86,18 +87,18 @@ static bool rerun_expect(struct rerun *r, size_t at, const char *text, struct wo
     if (word_equal(expected, found)) return true;
     while (same < expected.bytes && same < found.bytes && expected.text[same] == found.text[same]) same++;
     rerun_report(r, at, text);
-    excerpt_write(r->finding->expected, sizeof r->finding->expected, expected, same);
-    excerpt_write(r->finding->found, sizeof r->finding->found, found, same);
+    excerpt_write(r->violation->expected, sizeof r->violation->expected, expected, same);
+    excerpt_write(r->violation->found, sizeof r->violation->found, found, same);
     return false;
 }
 
 /* --- comparing --- */
 
-static struct word result_format(struct buffer *to, struct parcel result)
+static struct word result_format(struct buffer *to, struct kit_message result)
 {
     if (result.number != 0) kit_print(to, "refused (code %d): ", result.number);
     kit_append(to, result.head);
-    for (struct parcel event; parcel_take(&result.body, &event);) {
+    for (struct kit_message event; kit_message_take(&result.body, &event);) {
         const struct word parts[] = {word_of("\n"), event.head, word_of(" "), event.body};
         for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) kit_append(to, parts[i]);
     }
@@ -105,25 +106,25 @@ static struct word result_format(struct buffer *to, struct parcel result)
 }
 
 /* Whether each type of the old version has the same fields in the new version. */
-static bool subject_keeps_records(const struct subject_facts *old, const struct subject_facts *new)
+static bool versions_share_records(const struct machine_info *old, const struct machine_info *new)
 {
-    for (const struct subject_type *a = old->types; a < old->types + old->type_count; a++)
-        for (const struct subject_type *b = new->types; b < new->types + new->type_count; b++)
+    for (const struct type_info *a = old->types; a < old->types + old->type_count; a++)
+        for (const struct type_info *b = new->types; b < new->types + new->type_count; b++)
             if (strcmp(a->name, b->name) == 0 && !layout_equal(&a->record, &b->record)) return false;
     return true;
 }
 
 /* Leave out the differences that an added field or rule makes by itself: records as text, and lockstep's own refusals,
  * which list the rules. */
-static void result_blur(const struct rerun *r, size_t at, struct parcel *result, struct buffer *scratch)
+static void result_mask(const struct rerun *r, size_t at, struct kit_message *result, struct buffer *scratch)
 {
-    bool keeps_records = subject_keeps_records(&r->recorded->facts, &r->subject->facts);
+    bool keeps_records = versions_share_records(&r->recorded->info, &r->machine->info);
     struct word payload = word_of_buffer(&r->entries[at].payload);
     if (result->number >= LOCKSTEP_NO_RULE || r->entries[at].kind == ENTRY_QUERY ||
         word_is(word_split(&payload, ' '), ".done"))
         result->head = NO_BYTES;
-    for (struct parcel event; keeps_records && parcel_take(&result->body, &event);)
-        parcel_put(scratch, 0, event.head, word_split(&event.body, '\t')); /* without the reason of a dead letter */
+    for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);)
+        kit_message_put(scratch, 0, event.head, word_split(&event.body, '\t')); /* without the reason of a dead letter */
     result->body = word_of_buffer(scratch);
 }
 
@@ -132,26 +133,26 @@ static bool events_are_reordered(struct word these, struct word those)
 {
     uint32_t balance = 0;
     bool differs = false;
-    for (struct parcel a, b; parcel_take(&these, &a);) {
-        if (!parcel_take(&those, &b)) return false;
+    for (struct kit_message a, b; kit_message_take(&these, &a);) {
+        if (!kit_message_take(&those, &b)) return false;
         differs |= !word_equal(a.head, b.head);
         balance += crc32c(a.head.text, a.head.bytes) - crc32c(b.head.text, b.head.bytes);
     }
     return differs && balance == 0 && those.bytes == 0;
 }
 
-static bool rerun_compare_result(struct rerun *r, size_t at, struct parcel found)
+static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message found)
 {
-    struct parcel expected = entry_result(&r->entries[at]);
+    struct kit_message expected = entry_result(&r->entries[at]);
     struct buffer buffers[4] = {0};
-    if (r->guest.subject != r->recorded && r->recorded->facts.type_count > 0) {
+    if (r->child.machine != r->recorded && r->recorded->info.type_count > 0) {
         /* Y12: the order of timers with equal times depends on the sizes of the records */
         r->has_other_timer_order |= r->entries[at].kind == LOCKSTEP_TICK &&
-                                    !subject_keeps_records(&r->recorded->facts, &r->subject->facts) &&
+                                    !versions_share_records(&r->recorded->info, &r->machine->info) &&
                                     events_are_reordered(expected.body, found.body);
         if (r->has_other_timer_order) return true;
-        result_blur(r, at, &expected, &buffers[0]);
-        result_blur(r, at, &found, &buffers[1]);
+        result_mask(r, at, &expected, &buffers[0]);
+        result_mask(r, at, &found, &buffers[1]);
     }
     bool has_same_reply = expected.number == found.number && word_equal(expected.head, found.head);
     if (!has_same_reply) expected.body = found.body = NO_BYTES;
@@ -162,7 +163,7 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct parcel found
 }
 
 /* All due times up to the next nanosecond mean "at once". */
-static struct word guest_state_format(char to[128], const struct guest_state *state, uint64_t now_ns)
+static struct word child_state_format(char to[128], const struct child_state *state, uint64_t now_ns)
 {
     snprintf(to, 128, "hash %016" PRIx64 "%016" PRIx64 "\ndue_ns %" PRIu64, state->hash.high, state->hash.low,
              state->due_ns > now_ns ? state->due_ns : now_ns + 1);
@@ -174,37 +175,37 @@ static bool rerun_compare_state(struct rerun *r, size_t at)
 {
     const struct entry *entry = &r->entries[at];
     char expected[128], found[128];
-    return r->guest.subject != r->recorded ||
-           rerun_expect(r, at, "the state differs", guest_state_format(expected, &entry->state, entry->stamp.time_ns),
-                        guest_state_format(found, &r->guest.state, entry->stamp.time_ns));
+    return r->child.machine != r->recorded ||
+           rerun_expect(r, at, "the state differs", child_state_format(expected, &entry->state, entry->stamp.time_ns),
+                        child_state_format(found, &r->child.state, entry->stamp.time_ns));
 }
 
-/* --- the steps of probes; `at` is the entry that a finding names --- */
+/* --- the steps of probes; `at` is the entry that a violation names --- */
 
 static bool rerun_check(struct rerun *r, size_t at, bool has_worked)
 {
-    return has_worked || rerun_report(r, at, r->guest.failure);
+    return has_worked || rerun_report(r, at, r->child.failure);
 }
 
-static bool rerun_start(struct rerun *r, size_t at, const struct subject *subject)
+static bool rerun_start(struct rerun *r, size_t at, const struct machine_under_test *machine)
 {
-    return rerun_check(r, at, guest_start(&r->guest, subject, r->setup));
+    return rerun_check(r, at, child_process_start(&r->child, machine, r->setup));
 }
 
 static bool rerun_send(struct rerun *r, size_t first, size_t end)
 {
-    return rerun_check(r, end - 1, entries_send(&r->guest, &r->entries[first], end - first));
+    return rerun_check(r, end - 1, entries_send(&r->child, &r->entries[first], end - first));
 }
 
 /* Make a single call for these entries, and compare. */
 static bool rerun_together(struct rerun *r, size_t first, size_t end)
 {
     if (!rerun_send(r, first, end)) return false;
-    struct word results = r->guest.answer;
+    struct word results = r->child.answer;
     for (size_t at = first; at < end; at++) {
-        struct parcel result = parcel_first(NO_BYTES);
+        struct kit_message result = kit_message_first(NO_BYTES);
         if (at > first && r->entries[at].kind == ENTRY_QUERY) continue;
-        (void)parcel_take(&results, &result);
+        (void)kit_message_take(&results, &result);
         if (!rerun_compare_result(r, at, result)) return false;
     }
     return rerun_compare_state(r, end - 1);
@@ -219,32 +220,32 @@ static bool rerun_singly(struct rerun *r, size_t first, size_t end)
 /* Write the frozen state, and restore it into an empty machine of the version under test. */
 static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
 {
-    const struct subject *writer = r->guest.subject;
-    if (!rerun_check(r, at, guest_write(&r->guest, NULL))) return false;
+    const struct machine_under_test *writer = r->child.machine;
+    if (!rerun_check(r, at, child_process_write(&r->child, NULL))) return false;
     buffer_clear(&r->snapshot);
-    kit_append(&r->snapshot, r->guest.answer);
+    kit_append(&r->snapshot, r->child.answer);
     return rerun_check(r, at,
-                       (!changes_process || guest_load(&r->guest, r->subject, r->setup)) &&
-                           guest_restore(&r->guest, writer, word_of_buffer(&r->snapshot)));
+                       (!changes_process || child_process_load(&r->child, r->machine, r->setup)) &&
+                           child_process_restore(&r->child, writer, word_of_buffer(&r->snapshot)));
 }
 
-/* Snapshots follow the entries with the lowest dice. Such an entry is still among the lowest in a shorter script. */
-static bool rerun_is_sampled(const struct rerun *r, size_t at, unsigned samples)
+/* Snapshots follow the entries with the lowest draws. Such an entry is still among the lowest in a shorter script. */
+static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapshots)
 {
     unsigned lower = 0;
-    for (size_t i = 0; i < r->count && lower < samples; i++) lower += r->origins[i].dice < r->origins[at].dice;
-    return lower < samples;
+    for (size_t i = 0; i < r->count && lower < snapshots; i++) lower += r->origins[i].draw < r->origins[at].draw;
+    return lower < snapshots;
 }
 
 /* frozen_entries  are applied between freezing and writing, and again after the restore */
-static bool rerun_with_snapshots(struct rerun *r, unsigned samples, size_t frozen_entries, bool changes_process)
+static bool rerun_with_snapshots(struct rerun *r, unsigned snapshots, size_t frozen_entries, bool changes_process)
 {
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_singly(r, at, at + 1);
-        if (!passes || !rerun_is_sampled(r, at, samples)) continue;
+        if (!passes || !rerun_has_snapshot(r, at, snapshots)) continue;
         size_t end = at + frozen_entries < r->count ? at + frozen_entries + 1 : r->count;
-        passes = rerun_check(r, at, guest_freeze(&r->guest)) && rerun_singly(r, at + 1, end) &&
+        passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_singly(r, at + 1, end) &&
                  rerun_move(r, at, changes_process) && rerun_compare_state(r, at);
     }
     return passes;
@@ -253,15 +254,15 @@ static bool rerun_with_snapshots(struct rerun *r, unsigned samples, size_t froze
 /* Some queries stay, because only they show the state of a machine without hash(). */
 static bool rerun_omits(const struct rerun *r, size_t at)
 {
-    return r->entries[at].kind == ENTRY_QUERY && at + 1 < r->count && r->origins[at].dice % 4 != 0;
+    return r->entries[at].kind == ENTRY_QUERY && at + 1 < r->count && r->origins[at].draw % 4 != 0;
 }
 
-static bool rerun_report_fault(struct rerun *r, size_t at, const char *type, struct parcel result)
+static bool rerun_report_fault(struct rerun *r, size_t at, const char *type, struct kit_message result)
 {
     struct word why = result.number == LOCKSTEP_FAULTED ? result.head : word_of("its message went back to the sender");
     struct dead_letter_line dead_letter;
     char text[2 * WHY_BYTES];
-    for (struct parcel event; result.number == 0 && parcel_take(&result.body, &event);)
+    for (struct kit_message event; result.number == 0 && kit_message_take(&result.body, &event);)
         if (dead_letter_line_read(event.body, &dead_letter) && dead_letter.code == LOCKSTEP_FAULTED)
             why = dead_letter.why;
     snprintf(text, sizeof text, "a handler of %s has a fault: %.*s", type, WORD_WHOLE(why));
@@ -272,8 +273,8 @@ static bool rerun_report_fault(struct rerun *r, size_t at, const char *type, str
 
 static bool probe_crashes(struct rerun *r)
 {
-    const struct guest *guest = &r->recording->player.guest;
-    return guest->pid != 0 || rerun_report(r, r->count, guest->failure);
+    const struct child_process *child = &r->recording->runner.child;
+    return child->pid != 0 || rerun_report(r, r->count, child->failure);
 }
 
 static bool probe_faults(struct rerun *r)
@@ -290,7 +291,7 @@ static bool probe_addresses(struct rerun *r)
         struct word events = entry_result(&r->entries[at]).body;
         struct dead_letter_line dead_letter;
         char text[2 * WHY_BYTES];
-        for (struct parcel event; parcel_take(&events, &event);) {
+        for (struct kit_message event; kit_message_take(&events, &event);) {
             if (!word_is(event.head, ".dead-letter") || !dead_letter_line_read(event.body, &dead_letter)) continue;
             if (dead_letter.code != LOCKSTEP_MALFORMED || word_is(dead_letter.from, "-")) continue;
             snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_WHOLE(dead_letter.from),
@@ -301,12 +302,12 @@ static bool probe_addresses(struct rerun *r)
     return true;
 }
 
-static bool probe_circles(struct rerun *r)
+static bool probe_cycles(struct rerun *r)
 {
-    for (size_t at = 0; r->recording->player.has_circle && at < r->count; at++) {
+    for (size_t at = 0; r->recording->runner.has_cycle && at < r->count; at++) {
         struct dead_letter_line dead_letter;
         char text[3 * WHY_BYTES];
-        if (!entry_find_circle(&r->entries[at], &dead_letter)) continue;
+        if (!entry_find_cycle(&r->entries[at], &dead_letter)) continue;
         snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_WHOLE(dead_letter.from),
                  WORD_WHOLE(dead_letter.message), WORD_WHOLE(dead_letter.to), WORD_WHOLE(dead_letter.why));
         return rerun_report(r, at, text);
@@ -316,18 +317,18 @@ static bool probe_circles(struct rerun *r)
 
 static bool probe_again(struct rerun *r)
 {
-    return rerun_start(r, 0, r->subject) && rerun_singly(r, 0, r->count);
+    return rerun_start(r, 0, r->machine) && rerun_singly(r, 0, r->count);
 }
 
-static bool probe_dirt(struct rerun *r)
+static bool probe_poison(struct rerun *r)
 {
-    r->setup.dirt_seed = r->count > 0 ? r->origins[r->count - 1].dice | 1 : 1;
+    r->setup.poison_seed = r->count > 0 ? r->origins[r->count - 1].draw | 1 : 1;
     return probe_again(r);
 }
 
 static bool probe_queries(struct rerun *r)
 {
-    bool passes = rerun_start(r, 0, r->subject);
+    bool passes = rerun_start(r, 0, r->machine);
     for (size_t at = 0; passes && at < r->count; at++)
         passes = (r->entries[at].kind != ENTRY_QUERY || rerun_compare_state(r, at)) &&
                  (rerun_omits(r, at) || rerun_singly(r, at, at + 1));
@@ -336,10 +337,10 @@ static bool probe_queries(struct rerun *r)
 
 static bool probe_batches(struct rerun *r)
 {
-    bool passes = rerun_start(r, 0, r->subject);
+    bool passes = rerun_start(r, 0, r->machine);
     for (size_t first = 0, end; passes && first < r->count; first = end) {
         for (end = first + 1; end < r->count && r->entries[first].kind != ENTRY_QUERY; end++)
-            if (r->entries[end].kind == ENTRY_QUERY ? !rerun_omits(r, end) : r->origins[end].dice % 32 == 0) break;
+            if (r->entries[end].kind == ENTRY_QUERY ? !rerun_omits(r, end) : r->origins[end].draw % 32 == 0) break;
         passes = rerun_together(r, first, end);
     }
     return passes;
@@ -369,24 +370,24 @@ static bool probe_frozen(struct rerun *r)
 /* Add the lines of all entities to the buffer. While messages wait, the entities are not final, and may differ. */
 static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_waiting)
 {
-    *has_waiting |= guest_usage(&r->guest, "waiting_messages") > 0;
-    return rerun_check(r, at, guest_list(&r->guest, ".list", "", to));
+    *has_waiting |= child_process_usage(&r->child, "waiting_messages") > 0;
+    return rerun_check(r, at, child_process_list(&r->child, ".list", "", to));
 }
 
 /* Y7. Another order gives jobs and dead letters other ids, which is no mistake. So at a different hash only the entities are
- * compared, and a guest with the default order takes over, because later commands name those ids. */
+ * compared, and a child process with the default order takes over, because later commands name those ids. */
 static bool probe_order(struct rerun *r)
 {
     struct buffer mixed = {0}, in_order = {0};
     unsigned comparisons = 0;
-    bool passes = rerun_start(r, 0, r->subject);
+    bool passes = rerun_start(r, 0, r->machine);
     for (size_t at = 0; passes && at < r->count && comparisons < SAMPLES_MAX; at++) {
-        r->guest.page->setup.mix_seed = r->origins[at].dice;
+        r->child.page->setup.mix_seed = r->origins[at].draw;
         passes = rerun_send(r, at, at + 1);
-        if (!passes || word_equal(BYTES_OF(r->guest.state.hash), BYTES_OF(r->entries[at].state.hash))) continue;
+        if (!passes || word_equal(BYTES_OF(r->child.state.hash), BYTES_OF(r->entries[at].state.hash))) continue;
         comparisons++;
         bool has_waiting = false;
-        passes = rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->subject) &&
+        passes = rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->machine) &&
                  rerun_singly(r, 0, at + 1) && rerun_list(r, at, &in_order, &has_waiting) &&
                  (has_waiting ||
                   rerun_expect(r, at, "an entity differs", word_of_buffer(&in_order), word_of_buffer(&mixed)));
@@ -402,9 +403,9 @@ static bool probe_limits(struct rerun *r)
     struct limits_counts ignored = {0},
                          *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
     struct limits_failure failure;
-    if (limits_hold(r->subject, recording->script, recording->line_count, counts, &failure)) return true;
+    if (limits_hold(r->machine, recording->script, recording->line_count, counts, &failure)) return true;
     rerun_report(r, r->count, failure.text);
-    r->finding->line_count = failure.line_count;
+    r->violation->line_count = failure.line_count;
     return false;
 }
 
@@ -414,8 +415,8 @@ static bool probe_upgrade(struct rerun *r)
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_send(r, at, at + 1);
-        if (passes && rerun_is_sampled(r, at, 1))
-            passes = rerun_check(r, at, guest_freeze(&r->guest)) && rerun_move(r, at, true);
+        if (passes && rerun_has_snapshot(r, at, 1))
+            passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_move(r, at, true);
     }
     return passes;
 }
@@ -435,11 +436,11 @@ const struct probe probes[] = {
      NEEDS_ENTITIES, probe_faults},
     {"addresses", "every message between entities", "Check the type and the message in LOCKSTEP_TELL.", NEEDS_ENTITIES,
      probe_addresses},
-    {"circles", "the messages of each command and timer come to an end",
+    {"cycles", "the messages of each command and timer come to an end",
      "Entities probably answer each other without end. In a cluster, that takes 1,000,000 turns and leaves dead "
      "dead letters.\n"
-     "If so many messages are intended, add --skip circles.",
-     NEEDS_ENTITIES, probe_circles},
+     "If so many messages are intended, add --skip cycles.",
+     NEEDS_ENTITIES, probe_cycles},
     {"processes", "in a second process",
      "The machine is not deterministic. It probably uses an address, a clock or random numbers.\n"
      "Take the time from time_ns, and seed random numbers with the position.",
@@ -447,7 +448,7 @@ const struct probe probes[] = {
     {"processes", "with other bytes in unused memory",
      "The machine probably reads memory that it has not written: a variable without a value, padding, a freed block,\n"
      "or the byte after a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
-     0, probe_dirt},
+     0, probe_poison},
     {"queries", "with fewer queries",
      "A query changes the state. Each replica gets other queries, so query() must only read.",
      NEEDS_PLAIN | NEEDS_QUERY, probe_queries},
@@ -477,7 +478,7 @@ const struct probe probes[] = {
      NEEDS_ENTITIES, probe_order},
     {"limits", "with a turn a tick, a small quota and one attempt for a job",
      "After a large command, messages wait while other commands and timers come first. A job can fail, and come back.\n"
-     "A handler must bear both. 'lockstep machine run' has the default limits, so it may not show this failure.",
+     "A handler must tolerate both. 'lockstep machine run' has the default limits, so it may not show this failure.",
      NEEDS_ENTITIES, probe_limits},
     {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
      NEEDS_OLD | NEEDS_SNAPSHOTS, probe_upgrade},
@@ -490,26 +491,26 @@ const struct probe probes[] = {
     {0},
 };
 
-bool probe_fits(const struct probe *probe, const struct subject *recorded)
+bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded)
 {
-    unsigned offers = NEEDS_OLD | (recorded->facts.type_count > 0 ? NEEDS_ENTITIES : NEEDS_PLAIN);
-    if (recorded->facts.has_query) offers |= NEEDS_QUERY;
-    if (recorded->facts.has_snapshots) offers |= NEEDS_SNAPSHOTS;
+    unsigned offers = NEEDS_OLD | (recorded->info.type_count > 0 ? NEEDS_ENTITIES : NEEDS_PLAIN);
+    if (recorded->info.has_query) offers |= NEEDS_QUERY;
+    if (recorded->info.has_snapshots) offers |= NEEDS_SNAPSHOTS;
     return (probe->needs & ~offers) == 0;
 }
 
-bool probe_finds(const struct probe *probe, const struct recording *recording, const struct subject *subject,
-                 struct finding *ret)
+bool probe_finds(const struct probe *probe, const struct recording *recording, const struct machine_under_test *machine,
+                 struct violation *ret)
 {
     struct rerun r = {.recording = recording,
-                      .entries = ITEMS(struct entry, recording->player.history),
+                      .entries = ITEMS(struct entry, recording->runner.history),
                       .origins = ITEMS(struct entry_origin, recording->origins),
-                      .count = ITEM_COUNT(struct entry, recording->player.history),
-                      .recorded = recording->player.subject,
-                      .subject = subject,
-                      .finding = ret};
+                      .count = ITEM_COUNT(struct entry, recording->runner.history),
+                      .recorded = recording->runner.machine,
+                      .machine = machine,
+                      .violation = ret};
     bool passes = probe->passes(&r);
-    guest_stop(&r.guest);
+    child_process_stop(&r.child);
     buffer_close(&r.snapshot);
     return !passes;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* probes.h - the questions that `machine test` asks about a script.
- * The script is played once in the plainest way: a command for each batch, and no snapshot. That is the recording. A probe
- * gives the recorded commands to another guest, under a single changed condition. So a difference names its own cause.
+/* probes.h - the checks that `machine test` makes with a script.
+ * The script is run once in the simplest way: a command for each batch, and no snapshot. That is the recording. A probe
+ * gives the recorded commands to another child process, under a single changed condition. So a difference names its own cause.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_PROBES_H
 #define LOCKSTEP_CLI_KIT_PROBES_H
@@ -9,17 +9,17 @@
 #include "cli/kit/limits.h"
 
 struct recording {
-    struct player player;
+    struct script_runner runner;
     const struct buffer *script;
     struct limits_counts *limits_counts; /* the probe `limits` adds to these; NULL = nobody counts */
     struct buffer origins;               /* for each entry of the history: its line and its random choices */
-    size_t line_count; /* the lines that were played, including a line at which the machine failed or had a circle */
+    size_t line_count; /* the lines that were run, including a line at which the machine failed or had a cycle */
 };
 
-void recording_open(struct recording *recording, const struct subject *subject, const struct buffer *script);
+void recording_open(struct recording *recording, const struct machine_under_test *machine, const struct buffer *script);
 void recording_close(struct recording *recording);
 
-struct finding {
+struct violation {
     size_t line_count; /* the lines up to the difference */
     char text[1024];
     char expected[256], found[256]; /* both are "" if the machine failed instead */
@@ -46,9 +46,9 @@ struct probe {
 extern const struct probe probes[];
 
 /* Whether the machine of the recording has the functions that the probe needs. */
-bool probe_fits(const struct probe *probe, const struct subject *recorded);
-/* subject  the version under test. *ret is set only if the probe finds a mistake. */
-bool probe_finds(const struct probe *probe, const struct recording *recording, const struct subject *subject,
-                 struct finding *ret);
+bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded);
+/* machine  the version under test. *ret is set only if the probe finds a mistake. */
+bool probe_finds(const struct probe *probe, const struct recording *recording, const struct machine_under_test *machine,
+                 struct violation *ret);
 
 #endif

@@ -56,7 +56,7 @@ static void prompt_print_entities(struct word verb, struct word line, uint64_t n
     putchar('\n');
 }
 
-static void prompt_print_event(struct parcel event, bool has_entities, uint64_t now_ns)
+static void prompt_print_event(struct kit_message event, bool has_entities, uint64_t now_ns)
 {
     struct entity_line entity;
     struct dead_letter_line dead_letter;
@@ -83,11 +83,11 @@ static bool prompt_is_list_end(struct word line)
 
 static void prompt_print_entry(const struct entry *entry, bool has_entities)
 {
-    struct parcel result = entry_result(entry);
+    struct kit_message result = entry_result(entry);
     struct word payload = word_of_buffer(&entry->payload), verb = word_split(&payload, ' ');
     if (entry->kind >= LOCKSTEP_TICK) {
-        printf("tick at %s\n", text_write_duration(entry->stamp.time_ns - PLAYER_START_NS).text);
-    } else if (result.number == GUEST_UNANSWERED) {
+        printf("tick at %s\n", text_write_duration(entry->stamp.time_ns - SCRIPT_START_NS).text);
+    } else if (result.number == CHILD_UNANSWERED) {
         puts("the machine does not answer this query");
     } else if (result.number == 0 && result.head.bytes == 0) {
         puts(has_entities && word_is(verb, ".take") ? "no job waits" : "ok");
@@ -100,13 +100,13 @@ static void prompt_print_entry(const struct entry *entry, bool has_entities)
         prompt_print_bytes(result.head);
         putchar('\n');
     }
-    for (struct parcel event; parcel_take(&result.body, &event);)
+    for (struct kit_message event; kit_message_take(&result.body, &event);)
         prompt_print_event(event, has_entities, entry->stamp.time_ns);
 }
 
 static void prompt_print_json(const struct entry *entry, uint64_t line_number)
 {
-    struct parcel result = entry_result(entry);
+    struct kit_message result = entry_result(entry);
     struct json json = json_to(stdout);
     json_object(&json, NULL);
     json_number(&json, "line", line_number);
@@ -116,7 +116,7 @@ static void prompt_print_json(const struct entry *entry, uint64_t line_number)
     json_signed(&json, "code", result.number);
     json_word(&json, "reply", result.head);
     json_array(&json, "events");
-    for (struct parcel event; parcel_take(&result.body, &event);) {
+    for (struct kit_message event; kit_message_take(&result.body, &event);) {
         json_object(&json, NULL);
         json_word(&json, "name", event.head);
         json_word(&json, "content", event.body);
@@ -127,68 +127,68 @@ static void prompt_print_json(const struct entry *entry, uint64_t line_number)
 }
 
 /* Returns the exit code that the line deserves. */
-static int prompt_play(const struct cli *cli, struct player *player, const char *line, unsigned number)
+static int prompt_run_line(const struct cli *cli, struct script_runner *runner, const char *line, unsigned number)
 {
     char where[32], why[WHY_BYTES];
-    size_t shown = ITEM_COUNT(struct entry, player->history);
+    size_t shown = ITEM_COUNT(struct entry, runner->history);
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors and the machine's own output come after their line */
-    if (!line_check(player->subject, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
-    player->ticks_left = TICKS_PER_LINE;
-    bool is_alive = player_play(player, line);
-    for (; shown < ITEM_COUNT(struct entry, player->history); shown++) {
-        const struct entry *entry = &ITEMS(struct entry, player->history)[shown];
+    if (!line_check(runner->machine, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
+    runner->ticks_left = TICKS_PER_LINE;
+    bool is_alive = script_runner_run_line(runner, line);
+    for (; shown < ITEM_COUNT(struct entry, runner->history); shown++) {
+        const struct entry *entry = &ITEMS(struct entry, runner->history)[shown];
         if (cli->json)
             prompt_print_json(entry, number);
         else
-            prompt_print_entry(entry, player->subject->facts.type_count > 0);
+            prompt_print_entry(entry, runner->machine->info.type_count > 0);
     }
     fflush(stdout);
     if (is_alive) return EXIT_OK;
     (void)cli_fail(cli, EXIT_FAILED, where, "the machine starts again without that call", "%s%s",
-                   player->has_tick_failed ? "in a tick, " : "", player->guest.failure);
-    (void)player_revive(player);
+                   runner->has_tick_failed ? "in a tick, " : "", runner->child.failure);
+    (void)script_runner_restart(runner);
     return EXIT_FAILED;
 }
 
-static int prompt_loop(const struct cli *cli, const struct subject *subject, FILE *input)
+static int prompt_loop(const struct cli *cli, const struct machine_under_test *machine, FILE *input)
 {
     bool is_typed = isatty(fileno(input)) == 1;
-    struct player player;
+    struct script_runner runner;
     char *scratch = NULL;
     int rc = EXIT_OK;
-    if (player_open(&player, subject) && is_typed)
-        fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s", subject->facts.name,
-                subject->facts.version, LINES_HELP);
-    for (unsigned number = 1; player.guest.pid != 0 && !ferror(stdout); number++) {
+    if (script_runner_open(&runner, machine) && is_typed)
+        fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s", machine->info.name,
+                machine->info.version, LINES_HELP);
+    for (unsigned number = 1; runner.child.pid != 0 && !ferror(stdout); number++) {
         if (is_typed) fputs("> ", stderr);
         const char *line = line_read(input, &scratch);
         if (line == NULL) break;
         if (line[0] == 0) continue;
         if (!is_typed && !cli->json) printf("> %s\n", line);
-        int line_rc = prompt_play(cli, &player, line, number);
+        int line_rc = prompt_run_line(cli, &runner, line, number);
         if (rc == EXIT_OK && !is_typed) rc = line_rc;
     }
     if (ferror(input)) rc = cli_fail(cli, EXIT_USAGE, "the lines", "", "cannot be read: %s", strerror(errno));
     if (is_typed) fputc('\n', stderr);
-    if (player.guest.pid == 0)
-        rc = cli_fail(cli, EXIT_FAILED, subject->path, "", "does not start: %s", player.guest.failure);
+    if (runner.child.pid == 0)
+        rc = cli_fail(cli, EXIT_FAILED, machine->path, "", "does not start: %s", runner.child.failure);
     free(scratch);
-    player_close(&player);
+    script_runner_close(&runner);
     return rc;
 }
 
 static int prompt_run(struct cli *cli)
 {
-    struct subject subject;
+    struct machine_under_test machine;
     FILE *input = cli->word_count > 1 && strcmp(cli->words[1], "-") != 0 ? fopen(cli->words[1], "re") : stdin;
     if (input == NULL) return cli_fail(cli, EXIT_USAGE, cli->words[1], "", "cannot be read: %s", strerror(errno));
-    int rc = subject_open(&subject, cli, cli->words[0]);
-    subject.is_heard = true;
+    int rc = machine_under_test_open(&machine, cli, cli->words[0]);
+    machine.shows_output = true;
     if (rc == EXIT_OK)
-        rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &subject.call_timeout_ns);
-    if (rc == EXIT_OK) rc = prompt_loop(cli, &subject, input);
-    subject_close(&subject);
+        rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &machine.call_timeout_ns);
+    if (rc == EXIT_OK) rc = prompt_loop(cli, &machine, input);
+    machine_under_test_close(&machine);
     if (input != stdin) fclose(input);
     return rc;
 }

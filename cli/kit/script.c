@@ -45,17 +45,18 @@ static struct buffer pattern_fill(const char *pattern, struct random *random, si
     return text;
 }
 
-static bool pattern_check(const struct subject *subject, const char *pattern, char *why)
+static bool pattern_check(const struct machine_under_test *machine, const char *pattern, char *why)
 {
     struct buffer sample = {0};
     struct random random;
     random_seed(&random, 0);
-    bool is_right = line_check(subject, script_add(&sample, pattern_fill(pattern, &random, 1), 0), why);
+    bool is_right = line_check(machine, script_add(&sample, pattern_fill(pattern, &random, 1), 0), why);
     script_close(&sample);
     return is_right;
 }
 
-int script_read(struct buffer *patterns, const struct cli *cli, const struct subject *subject, const char *path)
+int script_read(struct buffer *patterns, const struct cli *cli, const struct machine_under_test *machine,
+                const char *path)
 {
     char *scratch = NULL, *line, why[WHY_BYTES];
     int rc = EXIT_OK;
@@ -65,7 +66,7 @@ int script_read(struct buffer *patterns, const struct cli *cli, const struct sub
         struct buffer text = {0};
         if (line[0] == 0) continue;
         kit_append(&text, word_of(line));
-        if (!pattern_check(subject, script_add(patterns, text, 0), why))
+        if (!pattern_check(machine, script_add(patterns, text, 0), why))
             rc = cli_fail(cli, EXIT_USAGE, path, "", "line %u: %s", number, why);
     }
     if (SCRIPT_COUNT(*patterns) == 0)
@@ -97,24 +98,24 @@ void script_draw(struct buffer *script, const struct buffer *patterns, struct ra
 
 /* --- from rules --- */
 
-enum { QUEUES_MAX = 16, KEYS_AT_A_TIME = 3, LINES_PER_KEY = 20, INVENTED_ITEMS_MAX = 256 };
+enum { QUEUES_MAX = 16, KEYS_AT_A_TIME = 3, LINES_PER_KEY = 20, GENERATED_ITEMS_MAX = 256 };
 
-struct inventor {
-    const struct subject *subject;
+struct generator {
+    const struct machine_under_test *machine;
     struct random *random;
-    struct player scout;
+    struct script_runner runner;
     struct buffer line;
     uint64_t first_key; /* a few keys meet often; the keys move on, because entities come to rest in a last phase */
     char queues[QUEUES_MAX][LOCKSTEP_WORD_BYTES];
     size_t queue_count, entries_seen;
 };
 
-bool subject_locate(const struct subject *subject, const struct entity_line *entity, uint32_t *ret_type,
-                    uint32_t *ret_phase)
+bool machine_under_test_locate(const struct machine_under_test *machine, const struct entity_line *entity,
+                               uint32_t *ret_type, uint32_t *ret_phase)
 {
     struct word key = entity->address, name = word_split(&key, '/');
-    for (uint32_t t = 0; t < subject->facts.type_count; t++) {
-        const struct subject_type *type = &subject->facts.types[t];
+    for (uint32_t t = 0; t < machine->info.type_count; t++) {
+        const struct type_info *type = &machine->info.types[t];
         for (uint32_t phase = 0; word_is(name, type->name) && phase < type->phase_count; phase++) {
             if (!word_is(entity->phase, type->phases[phase])) continue;
             *ret_type = t;
@@ -125,121 +126,122 @@ bool subject_locate(const struct subject *subject, const struct entity_line *ent
     return false;
 }
 
-static uint64_t invent_key(struct inventor *in)
+static uint64_t generate_key(struct generator *g)
 {
-    return in->first_key + random_below(in->random, KEYS_AT_A_TIME);
+    return g->first_key + random_below(g->random, KEYS_AT_A_TIME);
 }
 
 /* Many numbers are keys, because a field often names another entity. Some are the limits of their type. */
-static void invent_number(struct inventor *in, const struct lockstep_field *field)
+static void generate_number(struct generator *g, const struct lockstep_field *field)
 {
-    bool is_signed = field->kind == LOCKSTEP_SIGNED, is_negative = is_signed && random_chance(in->random, 1, 5);
+    bool is_signed = field->kind == LOCKSTEP_SIGNED, is_negative = is_signed && random_chance(g->random, 1, 5);
     uint64_t limit = (UINT64_MAX >> (64 - 8 * field->item_bytes + is_signed)) + is_negative;
-    uint64_t choice = random_below(in->random, 20);
-    uint64_t number = choice < 10   ? invent_key(in)
-                      : choice < 19 ? random_between(in->random, 1, choice < 16 ? 100 : 10000)
+    uint64_t choice = random_below(g->random, 20);
+    uint64_t number = choice < 10   ? generate_key(g)
+                      : choice < 19 ? random_between(g->random, 1, choice < 16 ? 100 : 10000)
                                     : limit;
-    kit_print(&in->line, "%s%" PRIu64, is_negative ? "-" : "", number < limit ? number : limit);
+    kit_print(&g->line, "%s%" PRIu64, is_negative ? "-" : "", number < limit ? number : limit);
 }
 
-static void invent_text(struct inventor *in, uint32_t bytes_max)
+static void generate_text(struct generator *g, uint32_t bytes_max)
 {
     char key[24];
-    snprintf(key, sizeof key, "%" PRIu64, invent_key(in));
-    if (bytes_max > INVENTED_ITEMS_MAX || random_chance(in->random, 9, 10))
-        kit_print(&in->line, "%.*s", (int)bytes_max, key);
+    snprintf(key, sizeof key, "%" PRIu64, generate_key(g));
+    if (bytes_max > GENERATED_ITEMS_MAX || random_chance(g->random, 9, 10))
+        kit_print(&g->line, "%.*s", (int)bytes_max, key);
     else
-        for (uint32_t i = 0; i < bytes_max; i++) kit_append(&in->line, word_of("x"));
+        for (uint32_t i = 0; i < bytes_max; i++) kit_append(&g->line, word_of("x"));
 }
 
-static void invent_field(struct inventor *in, const struct lockstep_field *field)
+static void generate_field(struct generator *g, const struct lockstep_field *field)
 {
     uint32_t capacity = field->bytes / field->item_bytes;
-    if (random_chance(in->random, 1, 10)) return; /* the field is 0 */
-    kit_print(&in->line, " %s=", field->name);
+    if (random_chance(g->random, 1, 10)) return; /* the field is 0 */
+    kit_print(&g->line, " %s=", field->name);
     if (field->kind == LOCKSTEP_TEXT) {
-        invent_text(in, capacity - 1);
+        generate_text(g, capacity - 1);
         return;
     }
-    uint64_t count = random_chance(in->random, 1, 10) ? INVENTED_ITEMS_MAX : random_between(in->random, 1, 3);
+    uint64_t count = random_chance(g->random, 1, 10) ? GENERATED_ITEMS_MAX : random_between(g->random, 1, 3);
     for (uint32_t i = 0; i < count && i < capacity; i++) {
-        if (i > 0) kit_append(&in->line, word_of(","));
-        invent_number(in, field);
+        if (i > 0) kit_append(&g->line, word_of(","));
+        generate_number(g, field);
     }
 }
 
 /* A message that the type takes in this phase, or in any phase for LOCKSTEP_ANY. NULL = there is none. */
-static const struct lockstep_layout *invent_choose(struct inventor *in, uint32_t type, uint32_t phase)
+static const struct lockstep_layout *generate_choice(struct generator *g, uint32_t type, uint32_t phase)
 {
     const struct lockstep_layout *chosen = NULL;
-    for (size_t i = 0, fitting = 0; i < ITEM_COUNT(struct subject_rule, in->subject->rules); i++) {
-        const struct subject_rule *rule = &ITEMS(struct subject_rule, in->subject->rules)[i];
+    for (size_t i = 0, fitting = 0; i < ITEM_COUNT(struct rule_info, g->machine->rules); i++) {
+        const struct rule_info *rule = &ITEMS(struct rule_info, g->machine->rules)[i];
         bool fits = rule->type == type && rule->kind == LOCKSTEP_MESSAGE &&
                     (rule->phase == phase || rule->phase == LOCKSTEP_ANY || phase == LOCKSTEP_ANY);
-        if (fits && random_chance(in->random, 1, ++fitting)) chosen = &rule->message;
+        if (fits && random_chance(g->random, 1, ++fitting)) chosen = &rule->message;
     }
     return chosen;
 }
 
 /* A line about an entity: mostly a message, sometimes a worker's answer or a query. */
-static void invent_message(struct inventor *in)
+static void generate_message(struct generator *g)
 {
-    uint32_t type = (uint32_t)random_below(in->random, in->subject->facts.type_count), phase = 0;
+    uint32_t type = (uint32_t)random_below(g->random, g->machine->info.type_count), phase = 0;
     char address[2 * LOCKSTEP_WORD_BYTES];
     struct entity_line entity;
-    snprintf(address, sizeof address, "%s/%" PRIu64, in->subject->facts.types[type].name, invent_key(in));
-    bool exists = guest_query(&in->scout.guest, word_of(address)) &&
-                  entity_line_read(parcel_first(in->scout.guest.answer).head, &entity) &&
-                  subject_locate(in->subject, &entity, &type, &phase);
+    snprintf(address, sizeof address, "%s/%" PRIu64, g->machine->info.types[type].name, generate_key(g));
+    bool exists = child_process_query(&g->runner.child, word_of(address)) &&
+                  entity_line_read(kit_message_first(g->runner.child.answer).head, &entity) &&
+                  machine_under_test_locate(g->machine, &entity, &type, &phase);
     const struct lockstep_layout *message =
-        invent_choose(in, type, random_chance(in->random, 1, 10) ? LOCKSTEP_ANY : phase);
+        generate_choice(g, type, random_chance(g->random, 1, 10) ? LOCKSTEP_ANY : phase);
     if (exists && word_is(entity.condition, "stopped")) {
-        kit_print(&in->line, "! %s .resume", address);
-    } else if (message == NULL || random_chance(in->random, 1, 20)) {
-        kit_print(&in->line, "? %s", address);
+        kit_print(&g->line, "! %s .resume", address);
+    } else if (message == NULL || random_chance(g->random, 1, 20)) {
+        kit_print(&g->line, "? %s", address);
     } else {
-        if (exists && in->queue_count > 0 && random_chance(in->random, 1, 5))
-            snprintf(address, sizeof address, ".work %s", in->queues[random_below(in->random, in->queue_count)]);
-        kit_print(&in->line, "%s %s", address, message->name);
-        for (uint32_t i = 0; i < message->field_count; i++) invent_field(in, &message->fields[i]);
+        if (exists && g->queue_count > 0 && random_chance(g->random, 1, 5))
+            snprintf(address, sizeof address, ".work %s", g->queues[random_below(g->random, g->queue_count)]);
+        kit_print(&g->line, "%s %s", address, message->name);
+        for (uint32_t i = 0; i < message->field_count; i++) generate_field(g, &message->fields[i]);
     }
 }
 
 /* Go half of the way to the next timer, all of the way, or far beyond. */
-static void invent_pause(struct inventor *in)
+static void generate_pause(struct generator *g)
 {
-    uint64_t left_ms = (in->scout.guest.state.due_ns - in->scout.now.time_ns - 1) / LOCKSTEP_MILLISECONDS(1) + 1;
+    uint64_t left_ms = (g->runner.child.state.due_ns - g->runner.now.time_ns - 1) / LOCKSTEP_MILLISECONDS(1) + 1;
     if (LOCKSTEP_SECONDS(left_ms / 1000) > LOCKSTEP_HOURS(24 * 400)) left_ms = 2000; /* no timer is in sight */
-    uint64_t halves = (const uint64_t[]){1, 2, 2, 6}[random_below(in->random, 4)];
-    kit_print(&in->line, "%s %s", halves > 2 ? "++" : "+",
+    uint64_t halves = (const uint64_t[]){1, 2, 2, 6}[random_below(g->random, 4)];
+    kit_print(&g->line, "%s %s", halves > 2 ? "++" : "+",
               text_write_duration(LOCKSTEP_MILLISECONDS(left_ms * halves / 2)).text);
 }
 
 /* No rule names a queue, so the names come from events. */
-static void invent_learn_queues(struct inventor *in)
+static void generator_learn_queues(struct generator *g)
 {
-    for (; in->entries_seen < ITEM_COUNT(struct entry, in->scout.history); in->entries_seen++) {
-        struct word events = entry_result(&ITEMS(struct entry, in->scout.history)[in->entries_seen]).body;
-        for (struct parcel event; parcel_take(&events, &event);) {
+    for (; g->entries_seen < ITEM_COUNT(struct entry, g->runner.history); g->entries_seen++) {
+        struct word events = entry_result(&ITEMS(struct entry, g->runner.history)[g->entries_seen]).body;
+        for (struct kit_message event; kit_message_take(&events, &event);) {
             size_t i = 0;
             if (!word_is(word_split(&event.head, '/'), ".queue")) continue;
-            while (i < in->queue_count && !word_is(event.head, in->queues[i])) i++;
-            if (i == in->queue_count && i < QUEUES_MAX)
-                text_printable(in->queues[in->queue_count++], LOCKSTEP_WORD_BYTES, event.head.text, event.head.bytes);
+            while (i < g->queue_count && !word_is(event.head, g->queues[i])) i++;
+            if (i == g->queue_count && i < QUEUES_MAX)
+                text_printable(g->queues[g->queue_count++], LOCKSTEP_WORD_BYTES, event.head.text, event.head.bytes);
         }
     }
 }
 
-void script_invent(struct buffer *script, const struct subject *subject, struct random *random, size_t count)
+void script_generate(struct buffer *script, const struct machine_under_test *machine, struct random *random,
+                     size_t count)
 {
-    struct inventor in = {.subject = subject, .random = random};
-    bool is_alive = player_open_test(&in.scout, subject);
-    for (size_t i = 0; is_alive && !in.scout.has_circle && i < count; i++) {
-        in.first_key = 1 + i / LINES_PER_KEY;
-        in.line = (struct buffer){0};
-        (random_chance(random, 1, 10) ? invent_pause : invent_message)(&in);
-        is_alive = player_play(&in.scout, script_add(script, in.line, random_u64(random)));
-        invent_learn_queues(&in);
+    struct generator g = {.machine = machine, .random = random};
+    bool is_alive = script_runner_open_test(&g.runner, machine);
+    for (size_t i = 0; is_alive && !g.runner.has_cycle && i < count; i++) {
+        g.first_key = 1 + i / LINES_PER_KEY;
+        g.line = (struct buffer){0};
+        (random_chance(random, 1, 10) ? generate_pause : generate_message)(&g);
+        is_alive = script_runner_run_line(&g.runner, script_add(script, g.line, random_u64(random)));
+        generator_learn_queues(&g);
     }
-    player_close(&in.scout);
+    script_runner_close(&g.runner);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* script.h - the lines of a test: drawn from an author's file, or invented from the rules of entities.
+/* script.h - the lines of a test: drawn from an author's file, or generated from the rules of entities.
  * A script is a buffer of struct script_line. Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_SCRIPT_H
 #define LOCKSTEP_CLI_KIT_SCRIPT_H
@@ -18,20 +18,22 @@ struct script_line {
 
 /* Read and check an author's file. Its lines are patterns: {1..9} stands for a number, and {id} for an unused number.
  * ret  EXIT_OK, or EXIT_USAGE after writing the error */
-int script_read(struct buffer *patterns, const struct cli *cli, const struct subject *subject, const char *path);
+int script_read(struct buffer *patterns, const struct cli *cli, const struct machine_under_test *machine,
+                const char *path);
 
 /* Add a line for each pattern, in their order. */
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random);
 /* Add lines from patterns that are chosen at random. Some lines are truncated, as a wrong client may send them. */
 void script_draw(struct buffer *script, const struct buffer *patterns, struct random *random, size_t count);
-/* Add messages, workers' answers, queries and pauses. They are played on a guest meanwhile, so that most messages fit
- * the phase of their entity. If the machine fails or has a circle, the script ends with that line. */
-void script_invent(struct buffer *script, const struct subject *subject, struct random *random, size_t count);
+/* Add messages, workers' answers, queries and pauses. They are run in a child process meanwhile, so that most messages fit
+ * the phase of their entity. If the machine fails or has a cycle, the script ends with that line. */
+void script_generate(struct buffer *script, const struct machine_under_test *machine, struct random *random,
+                     size_t count);
 
 void script_close(struct buffer *script);
 
-/* The type and phase of an entity's line, as indexes. false = the subject has no such type or phase. */
-bool subject_locate(const struct subject *subject, const struct entity_line *entity, uint32_t *ret_type,
-                    uint32_t *ret_phase);
+/* The type and phase of an entity's line, as indexes. false = the machine has no such type or phase. */
+bool machine_under_test_locate(const struct machine_under_test *machine, const struct entity_line *entity,
+                               uint32_t *ret_type, uint32_t *ret_phase);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* script_runner.h - plays the lines of a script on a guest. The player is leader, clock and worker in one: a line becomes commands,
+/* script_runner.h - runs the lines of a script in a child process. The script runner acts as leader, clock and worker: a line becomes commands,
  * ticks or a query, and each of those becomes an entry of the history, with the machine's result.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_SCRIPT_RUNNER_H
@@ -18,53 +18,53 @@
     "  % 01 ff            bytes in hexadecimal, as a command or after ?\n"                                             \
     "  # a comment\n"
 
-#define PLAYER_START_NS LOCKSTEP_SECONDS(1735689600) /* 2025-01-01 00:00 UTC */
+#define SCRIPT_START_NS LOCKSTEP_SECONDS(1735689600) /* 2025-01-01 00:00 UTC */
 enum { ENTRY_QUERY = -1 };
 
 struct entry {
     int32_t kind;    /* enum lockstep_kind, or ENTRY_QUERY */
     uint64_t entity; /* 0, or LOCKSTEP_ENTITY_OPERATOR */
     char client[COMMAND_CLIENT_BYTES_MAX];
-    struct guest_stamp stamp;
+    struct child_stamp stamp;
     struct buffer payload, result;
-    struct guest_state state;
+    struct child_state state;
 };
 
-struct player {
-    const struct subject *subject;
-    struct guest guest;
+struct script_runner {
+    const struct machine_under_test *machine;
+    struct child_process child;
     struct buffer history; /* of struct entry; a call that failed has no entry */
-    struct guest_stamp now;
-    char client[COMMAND_CLIENT_BYTES_MAX]; /* of the line that is being played */
+    struct child_stamp now;
+    char client[COMMAND_CLIENT_BYTES_MAX]; /* of the line that is being run */
     uint64_t tick_ns;                      /* of the last tick */
     uint32_t ticks_left;                   /* at 0, `+` jumps like `++`: a short period must not make a line endless */
     bool has_tick_failed;
     bool leaves_waiting; /* false: after each line, ticks deliver the waiting messages, as in a quiet cluster */
-    bool has_circle;     /* a command or a timer has caused too many messages (Y5) */
+    bool has_cycle;      /* a command or a timer has caused too many messages (Y5) */
 };
 
-/* These return false if the machine has failed; player->guest.failure says how. */
-bool player_open(struct player *player, const struct subject *subject);
-/* For `machine test`: a circle of messages ends sooner than in a cluster. */
-bool player_open_test(struct player *player, const struct subject *subject);
+/* These return false if the machine has failed; runner->child.failure says how. */
+bool script_runner_open(struct script_runner *runner, const struct machine_under_test *machine);
+/* For `machine test`: a cycle of messages ends sooner than in a cluster. */
+bool script_runner_open_test(struct script_runner *runner, const struct machine_under_test *machine);
 /* A line that does not pass line_check() does nothing. */
-bool player_play(struct player *player, const char *line);
+bool script_runner_run_line(struct script_runner *runner, const char *line);
 /* Start again after a failure, and apply the history. So the failed command is skipped, as in a cluster (X5). */
-bool player_revive(struct player *player);
-void player_close(struct player *player);
+bool script_runner_restart(struct script_runner *runner);
+void script_runner_close(struct script_runner *runner);
 /* Whether messages of entities wait for a tick that is due. */
-bool player_has_waiting(struct player *player);
+bool script_runner_has_waiting(struct script_runner *runner);
 
 /* Read a line into *scratch, which the caller frees. Returns the line without the blanks around it, "" for a comment, and
  * NULL at the end of the file. */
 char *line_read(FILE *file, char **scratch);
-bool line_check(const struct subject *subject, const char *line, char why[WHY_BYTES]);
+bool line_check(const struct machine_under_test *machine, const char *line, char why[WHY_BYTES]);
 
-/* Give a guest a single query, or a batch: the commands among these entries. */
-bool entries_send(struct guest *guest, const struct entry *first, size_t count);
+/* Give a child process a single query, or a batch: the commands among these entries. */
+bool entries_send(struct child_process *child, const struct entry *first, size_t count);
 /* The code, the reply as head, and the events as body. */
-struct parcel entry_result(const struct entry *entry);
-/* Find a dead letter that has ended a circle. */
-bool entry_find_circle(const struct entry *entry, struct dead_letter_line *ret);
+struct kit_message entry_result(const struct entry *entry);
+/* Find a dead letter that has ended a cycle. */
+bool entry_find_cycle(const struct entry *entry, struct dead_letter_line *ret);
 
 #endif

@@ -15,12 +15,12 @@
 enum { ARGUMENT_BYTES = PATH_MAX + 64, NOT_EXECUTED = 127 };
 
 /* Write the file of a flag such as "--commands=PATH". Returns whether the file has lines. A binary payload cannot be a line. */
-static bool simulator_write(const struct player *player, int32_t kind, const char *flag)
+static bool simulator_write(const struct script_runner *runner, int32_t kind, const char *flag)
 {
     FILE *file = fopen(strchr(flag, '=') + 1, "we");
     bool has_lines = false;
-    for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct entry, player->history); i++) {
-        const struct entry *entry = &ITEMS(struct entry, player->history)[i];
+    for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct entry, runner->history); i++) {
+        const struct entry *entry = &ITEMS(struct entry, runner->history)[i];
         struct word line = word_of_buffer(&entry->payload);
         if (entry->kind == kind && memchr(line.text, 0, line.bytes) == NULL &&
             memchr(line.text, '\n', line.bytes) == NULL)
@@ -45,11 +45,11 @@ _Noreturn static void simulator_execute(const char **arguments)
     _exit(NOT_EXECUTED);
 }
 
-const char *simulator_run(const struct player *player, uint64_t first_seed, uint64_t seeds)
+const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds)
 {
     char folder[PATH_MAX], why[CLUSTER_WHY_BYTES_MAX], first[48], count[48], commands[ARGUMENT_BYTES],
         queries[ARGUMENT_BYTES];
-    const char *arguments[8] = {"lockstep-sim", "--machine", player->subject->path, first, count},
+    const char *arguments[8] = {"lockstep-sim", "--machine", runner->machine->path, first, count},
                **end = &arguments[5];
     int status = -1;
     if (cluster_temporary(NULL, "test", folder, sizeof folder, why) != 0)
@@ -58,8 +58,8 @@ const char *simulator_run(const struct player *player, uint64_t first_seed, uint
     snprintf(count, sizeof count, "--seeds=%" PRIu64, seeds);
     snprintf(commands, sizeof commands, "--commands=%s/commands", folder);
     snprintf(queries, sizeof queries, "--queries=%s/queries", folder);
-    if (simulator_write(player, LOCKSTEP_FROM_CLIENT, commands)) *end++ = commands;
-    if (simulator_write(player, ENTRY_QUERY, queries)) *end = queries;
+    if (simulator_write(runner, LOCKSTEP_FROM_CLIENT, commands)) *end++ = commands;
+    if (simulator_write(runner, ENTRY_QUERY, queries)) *end = queries;
     pid_t pid = fork();
     if (pid == 0) simulator_execute(arguments);
     while (pid > 0 && waitpid(pid, &status, 0) < 0 && errno == EINTR) continue;

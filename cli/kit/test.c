@@ -11,11 +11,11 @@
 
 enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED };
 #define SKIP_NAMES                                                                                                     \
-    "faults, addresses, circles, processes, queries, batches, snapshots, order, limits, upgrade, answers, symbols"
+    "faults, addresses, cycles, processes, queries, batches, snapshots, order, limits, upgrade, answers, symbols"
 
-struct exam {
+struct machine_test {
     const struct cli *cli;
-    struct subject subject, old;
+    struct machine_under_test machine, old;
     uint64_t seed, rounds, length, simulations;
     uint32_t wanted, wanted_old; /* a bit for each probe, by the version that is recorded for it */
     bool skips_symbols;
@@ -32,9 +32,9 @@ struct exam {
 
 /* --- arguments --- */
 
-static int exam_choose_probes(struct exam *exam)
+static int test_choose_probes(struct machine_test *test)
 {
-    const struct cli *cli = exam->cli;
+    const struct cli *cli = test->cli;
     uint32_t skipped = 0;
     for (struct word rest = word_of(cli->values[FLAG_SKIP] != NULL ? cli->values[FLAG_SKIP] : ""); rest.bytes > 0;) {
         struct word name = word_split(&rest, ',');
@@ -44,140 +44,141 @@ static int exam_choose_probes(struct exam *exam)
         if (named == 0 && !word_is(name, "symbols"))
             return cli_fail(cli, EXIT_USAGE, "--skip", "choose from " SKIP_NAMES, "'%.*s' cannot be skipped",
                             WORD_SHOWN(name));
-        exam->skips_symbols |= named == 0;
+        test->skips_symbols |= named == 0;
         skipped |= named;
     }
     for (unsigned i = 0; probes[i].name != NULL; i++) {
         bool needs_old = (probes[i].needs & NEEDS_OLD) != 0;
         uint32_t bit = 1u << i & ~skipped;
-        if (!needs_old && probe_fits(&probes[i], &exam->subject)) exam->wanted |= bit;
-        if (needs_old && cli->values[FLAG_FROM] != NULL && probe_fits(&probes[i], &exam->old)) exam->wanted_old |= bit;
+        if (!needs_old && probe_fits(&probes[i], &test->machine)) test->wanted |= bit;
+        if (needs_old && cli->values[FLAG_FROM] != NULL && probe_fits(&probes[i], &test->old)) test->wanted_old |= bit;
     }
     return EXIT_OK;
 }
 
-static int exam_open_old(struct exam *exam, const char *name)
+static int test_open_old(struct machine_test *test, const char *name)
 {
-    const struct subject_facts *old = &exam->old.facts, *new = &exam->subject.facts;
-    int rc = subject_open(&exam->old, exam->cli, name);
-    exam->old.call_timeout_ns = exam->subject.call_timeout_ns;
+    const struct machine_info *old = &test->old.info, *new = &test->machine.info;
+    int rc = machine_under_test_open(&test->old, test->cli, name);
+    test->old.call_timeout_ns = test->machine.call_timeout_ns;
     if (rc != EXIT_OK || (strcmp(old->name, new->name) == 0 && (old->type_count > 0) == (new->type_count > 0)))
         return rc;
-    return cli_fail(exam->cli, EXIT_USAGE, name, "both files must have the same machine's name and kind",
+    return cli_fail(test->cli, EXIT_USAGE, name, "both files must have the same machine's name and kind",
                     "this is no version of `%s`", new->name);
 }
 
-static int exam_open(struct exam *exam, const struct cli *cli)
+static int test_open(struct machine_test *test, const struct cli *cli)
 {
     uint32_t seed = 1;
     (void)!getrandom(&seed, sizeof seed, 0);
-    *exam = (struct exam){.cli = cli, .seed = seed, .rounds = 20, .length = 200};
-    int rc = subject_open(&exam->subject, cli, cli->words[0]);
-    if (rc == EXIT_OK) rc = cli_number(cli, FLAG_SEED, 0, UINT32_MAX, &exam->seed);
-    if (rc == EXIT_OK) rc = cli_number(cli, FLAG_ROUNDS, 1, 1000000, &exam->rounds);
-    if (rc == EXIT_OK) rc = cli_number(cli, FLAG_LENGTH, 1, 100000, &exam->length);
-    if (rc == EXIT_OK) rc = cli_number(cli, FLAG_SIMULATE, 1, 1000000, &exam->simulations);
+    *test = (struct machine_test){.cli = cli, .seed = seed, .rounds = 20, .length = 200};
+    int rc = machine_under_test_open(&test->machine, cli, cli->words[0]);
+    if (rc == EXIT_OK) rc = cli_number(cli, FLAG_SEED, 0, UINT32_MAX, &test->seed);
+    if (rc == EXIT_OK) rc = cli_number(cli, FLAG_ROUNDS, 1, 1000000, &test->rounds);
+    if (rc == EXIT_OK) rc = cli_number(cli, FLAG_LENGTH, 1, 100000, &test->length);
+    if (rc == EXIT_OK) rc = cli_number(cli, FLAG_SIMULATE, 1, 1000000, &test->simulations);
     if (rc == EXIT_OK)
         rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX,
-                          &exam->subject.call_timeout_ns);
-    if (rc == EXIT_OK && cli->values[FLAG_FROM] != NULL) rc = exam_open_old(exam, cli->values[FLAG_FROM]);
-    if (rc == EXIT_OK) rc = exam_choose_probes(exam);
-    if (rc == EXIT_OK && cli->word_count > 1) rc = script_read(&exam->patterns, cli, &exam->subject, cli->words[1]);
-    if (rc == EXIT_OK && cli->word_count == 1 && exam->subject.facts.type_count == 0)
+                          &test->machine.call_timeout_ns);
+    if (rc == EXIT_OK && cli->values[FLAG_FROM] != NULL) rc = test_open_old(test, cli->values[FLAG_FROM]);
+    if (rc == EXIT_OK) rc = test_choose_probes(test);
+    if (rc == EXIT_OK && cli->word_count > 1) rc = script_read(&test->patterns, cli, &test->machine, cli->words[1]);
+    if (rc == EXIT_OK && cli->word_count == 1 && test->machine.info.type_count == 0)
         rc = cli_fail(cli, EXIT_USAGE, cli->words[0],
                       "also name a file with a command on each line, such as 'add {1..9}'",
                       "the commands of a plain machine cannot be guessed");
-    random_seed(&exam->random, exam->seed);
+    random_seed(&test->random, test->seed);
     return rc;
 }
 
-static void exam_close(struct exam *exam)
+static void test_close(struct machine_test *test)
 {
-    buffer_close(&exam->first_dead_letter);
-    buffer_close(&exam->failure.lines);
-    script_close(&exam->script);
-    script_close(&exam->patterns);
-    subject_close(&exam->old);
-    subject_close(&exam->subject);
+    buffer_close(&test->first_dead_letter);
+    buffer_close(&test->failure.lines);
+    script_close(&test->script);
+    script_close(&test->patterns);
+    machine_under_test_close(&test->old);
+    machine_under_test_close(&test->machine);
 }
 
 /* --- rounds --- */
 
-static void exam_record(struct exam *exam, const struct subject *recorded, bool keeps_order, struct recording *ret)
+static void test_record(struct machine_test *test, const struct machine_under_test *recorded, bool keeps_order,
+                        struct recording *ret)
 {
-    script_close(&exam->script);
-    if (SCRIPT_COUNT(exam->patterns) == 0)
-        script_invent(&exam->script, recorded, &exam->random, exam->length);
+    script_close(&test->script);
+    if (SCRIPT_COUNT(test->patterns) == 0)
+        script_generate(&test->script, recorded, &test->random, test->length);
     else if (keeps_order)
-        script_follow(&exam->script, &exam->patterns, &exam->random);
+        script_follow(&test->script, &test->patterns, &test->random);
     else
-        script_draw(&exam->script, &exam->patterns, &exam->random, exam->length);
-    recording_open(ret, recorded, &exam->script);
+        script_draw(&test->script, &test->patterns, &test->random, test->length);
+    recording_open(ret, recorded, &test->script);
 }
 
-/* An invented answer often does not fit its job. That says nothing about the machine. */
-static bool exam_counts_dead_letter(const struct exam *exam, struct parcel event)
+/* A generated answer often does not fit its job. That says nothing about the machine. */
+static bool test_counts_dead_letter(const struct machine_test *test, struct kit_message event)
 {
     struct dead_letter_line dead_letter;
     return word_is(event.head, ".dead-letter") && dead_letter_line_read(event.body, &dead_letter) &&
-           (SCRIPT_COUNT(exam->patterns) > 0 || !word_is(dead_letter.kind, "answer"));
+           (SCRIPT_COUNT(test->patterns) > 0 || !word_is(dead_letter.kind, "answer"));
 }
 
 /* These numbers tell the author how much a passed test is worth. */
-static void exam_count(struct exam *exam, const struct entry *entry)
+static void test_count(struct machine_test *test, const struct entry *entry)
 {
-    struct parcel result = entry_result(entry);
+    struct kit_message result = entry_result(entry);
     struct entity_line entity;
     uint32_t type, phase;
-    exam->commands += entry->kind == LOCKSTEP_FROM_CLIENT;
-    exam->refusals += entry->kind == LOCKSTEP_FROM_CLIENT && result.number != 0;
-    exam->ticks += entry->kind == LOCKSTEP_TICK;
-    exam->queries += entry->kind == ENTRY_QUERY;
-    for (struct parcel event; parcel_take(&result.body, &event);) {
-        if (exam_counts_dead_letter(exam, event) && exam->dead_letters++ == 0)
-            kit_append(&exam->first_dead_letter, event.body);
+    test->commands += entry->kind == LOCKSTEP_FROM_CLIENT;
+    test->refusals += entry->kind == LOCKSTEP_FROM_CLIENT && result.number != 0;
+    test->ticks += entry->kind == LOCKSTEP_TICK;
+    test->queries += entry->kind == ENTRY_QUERY;
+    for (struct kit_message event; kit_message_take(&result.body, &event);) {
+        if (test_counts_dead_letter(test, event) && test->dead_letters++ == 0)
+            kit_append(&test->first_dead_letter, event.body);
         if (entity_line_read_event(event.head, event.body, &entity) &&
-            subject_locate(&exam->subject, &entity, &type, &phase))
-            exam->phases_seen[type] |= UINT64_C(1) << phase;
+            machine_under_test_locate(&test->machine, &entity, &type, &phase))
+            test->phases_seen[type] |= UINT64_C(1) << phase;
     }
 }
 
-static void exam_rounds(struct exam *exam, struct subject *recorded, uint32_t wanted)
+static void test_rounds(struct machine_test *test, struct machine_under_test *recorded, uint32_t wanted)
 {
-    struct failure *failure = &exam->failure;
-    for (uint64_t round = 0; wanted != 0 && failure->probe == NULL && round < exam->rounds; round++) {
+    struct failure *failure = &test->failure;
+    for (uint64_t round = 0; wanted != 0 && failure->probe == NULL && round < test->rounds; round++) {
         struct recording recording;
-        exam_record(exam, recorded, round % 2 == 0, &recording);
-        recording.limits_counts = &exam->limits;
+        test_record(test, recorded, round % 2 == 0, &recording);
+        recording.limits_counts = &test->limits;
         /* With entities, the first entry is the kit's own. */
-        for (size_t i = recorded->facts.type_count > 0; i < ITEM_COUNT(struct entry, recording.player.history); i++)
-            exam_count(exam, &ITEMS(struct entry, recording.player.history)[i]);
+        for (size_t i = recorded->info.type_count > 0; i < ITEM_COUNT(struct entry, recording.runner.history); i++)
+            test_count(test, &ITEMS(struct entry, recording.runner.history)[i]);
         for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
-            if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], &recording, &exam->subject, &failure->finding))
+            if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], &recording, &test->machine, &failure->violation))
                 failure->probe = &probes[i];
         recording_close(&recording);
         if (failure->probe == NULL) continue;
-        kit_append(&failure->lines, word_of_buffer(&exam->script));
-        failure_shrink(failure, recorded, &exam->subject, wanted);
+        kit_append(&failure->lines, word_of_buffer(&test->script));
+        failure_shrink(failure, recorded, &test->machine, wanted);
     }
 }
 
-static void exam_simulate(struct exam *exam)
+static void test_simulate(struct machine_test *test)
 {
     struct recording recording;
-    exam_record(exam, &exam->subject, false, &recording);
-    exam->simulator_failure = simulator_run(&recording.player, exam->seed, exam->simulations);
+    test_record(test, &test->machine, false, &recording);
+    test->simulator_failure = simulator_run(&recording.runner, test->seed, test->simulations);
     recording_close(&recording);
 }
 
 /* --- the report --- */
 
-static void exam_print_unreached(const struct exam *exam, struct json *json)
+static void test_print_unreached(const struct machine_test *test, struct json *json)
 {
-    for (uint32_t t = 0; t < exam->subject.facts.type_count; t++) {
-        const struct subject_type *type = &exam->subject.facts.types[t];
+    for (uint32_t t = 0; t < test->machine.info.type_count; t++) {
+        const struct type_info *type = &test->machine.info.types[t];
         for (uint32_t phase = 1; phase < type->phase_count; phase++) {
-            if ((exam->phases_seen[t] >> phase & 1) != 0) continue;
+            if ((test->phases_seen[t] >> phase & 1) != 0) continue;
             if (json == NULL) {
                 printf("warning: no %s reached the phase %s; test that with a file of commands\n", type->name,
                        type->phases[phase]);
@@ -191,22 +192,22 @@ static void exam_print_unreached(const struct exam *exam, struct json *json)
     }
 }
 
-static void exam_print_failure(const struct exam *exam)
+static void test_print_failure(const struct machine_test *test)
 {
-    const struct failure *f = &exam->failure;
+    const struct failure *f = &test->failure;
     printf("FAILED  %s: %s\n\n", f->probe->name, f->probe->condition);
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) printf("    %s\n", SCRIPT_LINES(f->lines)[i].text);
-    if (f->finding.line_count == 0)
-        printf("At the start, %s\n", f->finding.text);
+    if (f->violation.line_count == 0)
+        printf("At the start, %s\n", f->violation.text);
     else
-        printf("\nAt line %zu, %s\n", f->finding.line_count, f->finding.text);
-    if (f->finding.expected[0] != 0)
-        printf("    expected  %s\n    found     %s\n", f->finding.expected, f->finding.found);
+        printf("\nAt line %zu, %s\n", f->violation.line_count, f->violation.text);
+    if (f->violation.expected[0] != 0)
+        printf("    expected  %s\n    found     %s\n", f->violation.expected, f->violation.found);
     printf("%s\n'lockstep machine run' takes these lines. To repeat this test, add --seed %" PRIu64 "\n",
-           f->probe->advice, exam->seed);
+           f->probe->advice, test->seed);
 }
 
-static void exam_print_limits(const struct limits_counts *c)
+static void test_print_limits(const struct limits_counts *c)
 {
     if (c->caused == 0) return;
     printf("with tiny limits, none of %s messages and jobs was lost: ", show_count(c->caused));
@@ -216,29 +217,29 @@ static void exam_print_limits(const struct limits_counts *c)
            show_count(c->lines_with_waiting), show_count(c->refusals));
 }
 
-static void exam_print_success(const struct exam *exam)
+static void test_print_success(const struct machine_test *test)
 {
     for (unsigned i = 0; probes[i].name != NULL; i++)
-        if (((exam->wanted | exam->wanted_old) >> i & 1) != 0)
+        if (((test->wanted | test->wanted_old) >> i & 1) != 0)
             printf("ok  %-10s %s\n", probes[i].name, probes[i].condition);
-    if (exam->simulator_failure != NULL)
-        printf("FAILED  simulator: %s\n", exam->simulator_failure);
-    else if (exam->simulations > 0)
-        printf("ok  %-10s in %" PRIu64 " clusters with faults\n", "simulator", exam->simulations);
-    printf("%s commands (%s refused), ", show_count(exam->commands), show_count(exam->refusals));
-    printf("%s ticks, %s queries\n", show_count(exam->ticks), show_count(exam->queries));
-    exam_print_limits(&exam->limits);
-    if (exam->refusals == exam->commands) puts("warning: the machine accepted no command, so this test shows little");
+    if (test->simulator_failure != NULL)
+        printf("FAILED  simulator: %s\n", test->simulator_failure);
+    else if (test->simulations > 0)
+        printf("ok  %-10s in %" PRIu64 " clusters with faults\n", "simulator", test->simulations);
+    printf("%s commands (%s refused), ", show_count(test->commands), show_count(test->refusals));
+    printf("%s ticks, %s queries\n", show_count(test->ticks), show_count(test->queries));
+    test_print_limits(&test->limits);
+    if (test->refusals == test->commands) puts("warning: the machine accepted no command, so this test shows little");
     struct dead_letter_line dead_letter;
-    if (dead_letter_line_read(word_of_buffer(&exam->first_dead_letter), &dead_letter)) {
-        printf("warning: %s dead letters, such as ", show_count(exam->dead_letters));
+    if (dead_letter_line_read(word_of_buffer(&test->first_dead_letter), &dead_letter)) {
+        printf("warning: %s dead letters, such as ", show_count(test->dead_letters));
         dead_letter_line_print(stdout, &dead_letter);
         putchar('\n');
     }
-    exam_print_unreached(exam, NULL);
+    test_print_unreached(test, NULL);
 }
 
-static void exam_json_failure(const struct failure *f, struct json *json)
+static void test_json_failure(const struct failure *f, struct json *json)
 {
     json_object(json, "failure");
     json_text(json, "probe", f->probe->name);
@@ -246,15 +247,15 @@ static void exam_json_failure(const struct failure *f, struct json *json)
     json_array(json, "lines");
     for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) json_text(json, NULL, SCRIPT_LINES(f->lines)[i].text);
     json_end(json);
-    json_number(json, "line", f->finding.line_count);
-    json_text(json, "text", f->finding.text);
-    json_text(json, "expected", f->finding.expected);
-    json_text(json, "found", f->finding.found);
+    json_number(json, "line", f->violation.line_count);
+    json_text(json, "text", f->violation.text);
+    json_text(json, "expected", f->violation.expected);
+    json_text(json, "found", f->violation.found);
     json_text(json, "advice", f->probe->advice);
     json_end(json);
 }
 
-static void exam_json_limits(const struct limits_counts *c, struct json *json)
+static void test_json_limits(const struct limits_counts *c, struct json *json)
 {
     json_object(json, "limits");
     json_number(json, "caused", c->caused);
@@ -267,33 +268,33 @@ static void exam_json_limits(const struct limits_counts *c, struct json *json)
     json_end(json);
 }
 
-static void exam_json(const struct exam *exam, struct json *json)
+static void test_json(const struct machine_test *test, struct json *json)
 {
     json_object(json, NULL);
-    json_number(json, "seed", exam->seed);
-    json_number(json, "commands", exam->commands);
-    json_number(json, "refused", exam->refusals);
-    json_number(json, "ticks", exam->ticks);
-    json_number(json, "queries", exam->queries);
-    json_number(json, "dead_letters", exam->dead_letters);
-    if (exam->subject.facts.type_count > 0) exam_json_limits(&exam->limits, json);
+    json_number(json, "seed", test->seed);
+    json_number(json, "commands", test->commands);
+    json_number(json, "refused", test->refusals);
+    json_number(json, "ticks", test->ticks);
+    json_number(json, "queries", test->queries);
+    json_number(json, "dead_letters", test->dead_letters);
+    if (test->machine.info.type_count > 0) test_json_limits(&test->limits, json);
     json_array(json, "unreached");
-    exam_print_unreached(exam, json);
+    test_print_unreached(test, json);
     json_end(json);
-    if (exam->failure.probe != NULL) exam_json_failure(&exam->failure, json);
-    if (exam->simulator_failure != NULL) json_text(json, "simulator_failure", exam->simulator_failure);
+    if (test->failure.probe != NULL) test_json_failure(&test->failure, json);
+    if (test->simulator_failure != NULL) json_text(json, "simulator_failure", test->simulator_failure);
 }
 
 /* The symbols count, too: two processes that read a clock within the same second agree. */
-static int exam_report(const struct exam *exam)
+static int test_report(const struct machine_test *test)
 {
-    struct json object = json_to(stdout), *json = exam->cli->json ? &object : NULL;
+    struct json object = json_to(stdout), *json = test->cli->json ? &object : NULL;
     if (json != NULL)
-        exam_json(exam, json);
+        test_json(test, json);
     else
-        (exam->failure.probe != NULL ? exam_print_failure : exam_print_success)(exam);
-    unsigned errors = exam->skips_symbols ? 0 : remarks_print(&exam->subject, json);
-    int rc = exam->failure.probe == NULL && exam->simulator_failure == NULL && errors == 0 ? EXIT_OK : EXIT_FAILED;
+        (test->failure.probe != NULL ? test_print_failure : test_print_success)(test);
+    unsigned errors = test->skips_symbols ? 0 : lint_print(&test->machine, json);
+    int rc = test->failure.probe == NULL && test->simulator_failure == NULL && errors == 0 ? EXIT_OK : EXIT_FAILED;
     if (json != NULL) {
         json_signed(json, "exit", rc);
         json_end(json);
@@ -303,25 +304,25 @@ static int exam_report(const struct exam *exam)
     return rc;
 }
 
-static int exam_run(struct cli *cli)
+static int test_run(struct cli *cli)
 {
-    static struct exam exam; /* large */
-    int rc = exam_open(&exam, cli);
+    static struct machine_test test; /* large */
+    int rc = test_open(&test, cli);
     if (rc == EXIT_OK) {
         if (!cli->json)
-            printf("testing %s %s with seed %" PRIu64 "\n", exam.subject.facts.name, exam.subject.facts.version,
-                   exam.seed);
+            printf("testing %s %s with seed %" PRIu64 "\n", test.machine.info.name, test.machine.info.version,
+                   test.seed);
         fflush(stdout);
-        exam_rounds(&exam, &exam.subject, exam.wanted);
-        exam_rounds(&exam, &exam.old, exam.wanted_old);
-        if (exam.failure.probe == NULL && exam.simulations > 0) exam_simulate(&exam);
-        rc = exam_report(&exam);
+        test_rounds(&test, &test.machine, test.wanted);
+        test_rounds(&test, &test.old, test.wanted_old);
+        if (test.failure.probe == NULL && test.simulations > 0) test_simulate(&test);
+        rc = test_report(&test);
     }
-    exam_close(&exam);
+    test_close(&test);
     return rc;
 }
 
-static const struct cli_flag exam_flags[] = {
+static const struct cli_flag test_flags[] = {
     [FLAG_FROM] = {"from", "OLD.so", "also test the upgrade from this version, and compare the answers"},
     [FLAG_ROUNDS] = {"rounds", "N", "each round begins with an empty machine; default: 20"},
     [FLAG_LENGTH] = {"length", "N", "the random lines of a round; default: 200"},
@@ -338,12 +339,11 @@ const struct command command_machine_test = {
     .words_min = 1,
     .words_max = 2,
     .text = "find commands that crash a machine or make replicas differ",
-    .details =
-        "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
-        "replies, events and hashes. A failure is shrunk to a few lines (exit 1).\n"
-        "Entities need no file LINES: their messages are invented from the rules. The lines of a file are played\n"
-        "in their order, and in random order. {1..9} becomes a number, and {id} an unused number. A line "
-        "is:\n" LINES_HELP,
-    .flags = exam_flags,
-    .run = exam_run,
+    .details = "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
+               "replies, events and hashes. A failure is shrunk to a few lines (exit 1).\n"
+               "Entities need no file LINES: their messages are generated from the rules. The lines of a file are run\n"
+               "in their order, and in random order. {1..9} becomes a number, and {id} an unused number. A line "
+               "is:\n" LINES_HELP,
+    .flags = test_flags,
+    .run = test_run,
 };

@@ -120,11 +120,11 @@ int32_t dispatcher_check_total(struct entities *e)
 {
     if (e->dispatcher.cause.messages >= CAUSE_FILLED_STATE)
         return REFUSE(e, LOCKSTEP_TOO_MANY,
-                      "the messages of one command or timer took over half the quota; look for a circle");
+                      "the messages of one command or timer took over half the quota; look for a cycle");
     if (e->dispatcher.cause.messages <= e->ledger.limits.messages) return 0;
     return REFUSE(e, LOCKSTEP_TOO_MANY,
                   "one command or timer has caused more than %" PRIu64
-                  " messages and jobs; look for a circle, or see `lockstep state limits`",
+                  " messages and jobs; look for a cycle, or see `lockstep state limits`",
                   e->ledger.limits.messages);
 }
 

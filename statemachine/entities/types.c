@@ -85,7 +85,7 @@ static bool supervisors_check(const struct lockstep_behaviour *const *all, const
         const char *name = behaviour->supervisor;
         behaviour = all[behaviours_find(all, name)];
         if (behaviour == NULL) return why_say(why, "the supervisor %.40s is no type", name);
-        if (steps == LOCKSTEP_TYPES_MAX) return why_say(why, "its supervisors form a circle");
+        if (steps == LOCKSTEP_TYPES_MAX) return why_say(why, "its supervisors form a cycle");
         const struct lockstep_rule *rule = behaviour->rules;
         while (rule->kind != 0 && rule->kind != LOCKSTEP_FAULT) rule++;
         if (rule->kind == 0) return why_say(why, "the supervisor %s needs a rule LOCKSTEP_ON_FAULT", name);

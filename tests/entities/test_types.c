@@ -33,7 +33,7 @@ static const struct {
     {{.on_fault = LOCKSTEP_ESCALATE}, "need each other"},
     {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "elk"}, "the supervisor elk is no type"},
     {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "dog"}, "needs a rule LOCKSTEP_ON_FAULT"},
-    {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "t", RULES(LOCKSTEP_ON_FAULT(0, NULL, 0))}, "form a circle"},
+    {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "t", RULES(LOCKSTEP_ON_FAULT(0, NULL, 0))}, "form a cycle"},
 };
 
 /* Changes of a list of two 16-bit numbers. */

@@ -201,7 +201,7 @@ void audit_event(struct audit *audit, struct lockstep_payload name, struct locks
         memcmp(name.bytes, ".dead-letter", name.count) != 0)
         return;
     snprintf(line, sizeof line, "%.*s", (int)content.count, (const char *)content.bytes);
-    counts[COUNT_BEYOND_TOTAL] += strstr(line, "circle") != NULL;
+    counts[COUNT_BEYOND_TOTAL] += strstr(line, "cycle") != NULL;
     counts[COUNT_LATE] += strstr(line, "ended or restarted") != NULL;
     counts[COUNT_UNREADABLE] += strstr(line, "no field") != NULL;
 }

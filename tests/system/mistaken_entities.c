@@ -47,7 +47,7 @@ static int poll_vote(struct lockstep_turn *turn, void *record, const void *messa
     struct poll *poll = record;
     const struct vote *vote = message;
     if (makes("fault") && vote->weight > 1000) return lockstep_fail(turn, "too heavy");
-    if (makes("circle") && turn->sender.type != NULL) LOCKSTEP_TELL(turn, "voter", 3, start, 0);
+    if (makes("cycle") && turn->sender.type != NULL) LOCKSTEP_TELL(turn, "voter", 3, start, 0);
     if (makes("hasty") && turn->sender.type == NULL && poll->SUM == 0) abort(); /* the voters have not answered yet */
     if (makes("order")) poll->SUM *= 2;
     poll->SUM += vote->weight + BONUS + (makes("static") ? votes++ : 0);
@@ -68,7 +68,7 @@ static int voter_start(struct lockstep_turn *turn, void *record, const void *mes
     (void)record, (void)message;
     LOCKSTEP_TELL(turn, makes("address") ? "pol" : "poll", turn->sender.number, vote,
                   .weight = (uint32_t)turn->self.number);
-    if (!makes("circle") && !makes("crowd")) LOCKSTEP_JOB(turn, "thanks", vote, .weight = 1);
+    if (!makes("cycle") && !makes("crowd")) LOCKSTEP_JOB(turn, "thanks", vote, .weight = 1);
     return 0;
 }
 

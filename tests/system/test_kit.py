@@ -115,8 +115,8 @@ class Commands(KitCase):
 
     def test_check_names_symbols_and_survives_corrupt_sections(self):
         self.build("machine")
-        remarks = json.loads(self.machine("check machine.so -o json", 1))["remarks"]
-        self.assertEqual({r["name"]: (r["level"], *sorted(r["symbols"].split(", "))) for r in remarks},
+        diagnostics = json.loads(self.machine("check machine.so -o json", 1))["diagnostics"]
+        self.assertEqual({r["name"]: (r["level"], *sorted(r["symbols"].split(", "))) for r in diagnostics},
                          {"clock": ("error", "clock_gettime", "nanosleep"), "random": ("error", "rand"),
                           "host": ("error", "getenv"), "output": ("warning", "puts"), "statics": ("warning", "static_mark")})
         content = bytearray(self.file("machine.so").read_bytes())
@@ -151,7 +151,7 @@ class Commands(KitCase):
         self.assertNotIn(0, counts.values(), counts)
         self.assertEqual(counts["caused"], sum(counts[name] for name in ("handled", "jobs", "failed_jobs", "dead_letters")))
 
-    def test_invented_answers_give_no_warning(self):
+    def test_generated_answers_give_no_warning(self):
         self.file("order.c").write_text((settings.SOURCE / "examples" / "shop" / "order.c").read_text())
         self.machine("build order.c")
         report = self.run_machine_test("order.so --rounds 2 --length 200", 0, skip="faults", seed=1)
@@ -205,7 +205,7 @@ class Mistakes(KitCase):
         self.build("entities")
         for row in [("timer", "crashes", "apply() ended with signal 6", 8), ("fault", "faults", "poll has a fault: too heavy", 2),
                     ("static", "snapshots", "static variable", 4), ("address", "addresses", "there is no type pol;", 1),
-                    ("circle", "circles", "voter/3", 1), ("hasty", "limits", "signal 6", 8)]:
+                    ("cycle", "cycles", "voter/3", 1), ("hasty", "limits", "signal 6", 8)]:
             self.finds("entities.so", *row)
         self.finds("entities.so", "order", "order", "an entity differs", 20)  # the order also depends on the position
 

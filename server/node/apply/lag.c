@@ -15,7 +15,7 @@ struct node_lag {
     struct lag_mark {
         raft_index index;
         uint64_t ns;
-    } marks[LAG_MARKS]; /* a circle, from marks_first to before marks_next */
+    } marks[LAG_MARKS]; /* a ring buffer, from marks_first to before marks_next */
     uint64_t marks_first, marks_next, clock_ns;
 };
 

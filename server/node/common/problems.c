@@ -572,7 +572,7 @@ const struct problem_kind problem_kinds[] = {
                        "the state grow are refused. Either the quota was lowered, or timers keep adding data.",
             .by_itself = "No timer and no message is lost. They go on when the state is below twice the quota.",
             .to_do = "Look for a timer that adds jobs or entities without end. Remove data, or raise the quota. If "
-                     "waiting messages fill the state and go in a circle, `lockstep state limits --messages 100` makes "
+                     "waiting messages fill the state and form a cycle, `lockstep state limits --messages 100` makes "
                      "them dead letters.",
         },
     [PROBLEM_JOBS_FAILED] =
@@ -614,7 +614,7 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "The oldest waiting message is older than runner.stuck_after (5 min). The state is above twice "
                        "its quota, or entities send messages faster than the ticks deliver them.",
             .by_itself = "The messages are kept, and ticks deliver them in their order.",
-            .to_do = "Mend the other problems first. Then look for entities that send messages in a circle, or lower "
+            .to_do = "Mend the other problems first. Then look for entities that send messages in a cycle, or lower "
                      "the load.",
         },
     [PROBLEM_TIMERS_LATE] =
