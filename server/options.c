@@ -574,10 +574,7 @@ static int environment_read(struct reader *reader, const struct server_override 
         int rc = setting_apply(reader, i, text, (struct source){.origin = ORIGIN_ENVIRONMENT, .key = settings[i].key});
         if (rc != 0) return rc;
     }
-    const char *faults = getenv("LOCKSTEP_FAULTS");
-    const struct source source = {.origin = ORIGIN_ENVIRONMENT, .key = "faults"};
-    if (faults == NULL) return 0;
-    return text_store(reader, &source, "faults", faults, reader->options->faults, sizeof reader->options->faults);
+    return 0;
 }
 
 static int overrides_read(struct reader *reader, const struct server_override *overrides, size_t count)

@@ -2,7 +2,7 @@
 /* server.c - a node as a process: opens all that a node needs, gives it turns, and closes everything again.
  * Thread: the loop's, which is the process's first.
  *
- *   machine's file -> log -> loop -> client port -> node -> peer port (-> fault filter | shared memory) -> threads -> turns
+ *   machine's file -> log -> loop -> client port -> node -> peer port (-> shared memory) -> threads -> turns
  *
  * Start: an error goes to stderr, with the advice on a second line, and everything opened is closed again.
  * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the API server answers
@@ -37,7 +37,6 @@
 #include "server/notify.h"
 #include "server/crash_loop.h"
 #include "server/system.h"
-#include "transport/fault.h"
 #include "transport/local.h"
 #include "transport/local_unix.h"
 #include "transport/tcp.h"
@@ -383,29 +382,13 @@ static int peer_port_open(struct server *server, char *why, size_t why_capacity)
         .tls = credentials_policy(server->credentials),
         .reporter = {.context = server, .log = peer_port_log, .audit = peer_port_audit},
     };
-    struct fault_options fault = {
-        .loop = tcp.loop,
-        .owner = tcp.owner,
-        .peer_count = tcp.peer_count,
-        .rules = o->faults,
-        .seed = loop_env(server->loop)->random(loop_env(server->loop)->context),
-        .report_context = server->log,
-        .report = report_transport,
-    };
     node_transport_handshake(server->node, &tcp.handshake);
     for (unsigned i = 0; i < tcp.peer_count; i++) {
-        tcp.peers[i].name = fault.peers[i] = node->members[i].name;
+        tcp.peers[i].name = node->members[i].name;
         tcp.peers[i].address = node->members[i].peer;
     }
     int rc = tcp_open(&tcp, &server->transport, why, why_capacity);
-    if (rc != 0) return rc;
-    if (o->faults[0] == 0) return o->shared_memory ? shared_memory_open(server, &tcp, why, why_capacity) : 0;
-    fault.inner = server->transport;
-    rc = fault_open(&fault, &server->transport, why, why_capacity);
-    if (rc == 0)
-        diagnostics_format(server->log, NODE_LOG_WARN, "transport",
-                           "faults are injected, shared memory is off: rules=%s", o->faults);
-    return rc;
+    return rc == 0 && o->shared_memory ? shared_memory_open(server, &tcp, why, why_capacity) : rc;
 }
 
 static int parts_open(struct server *server, char *why, size_t why_capacity)

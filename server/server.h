@@ -47,9 +47,8 @@ struct server_options {
     uint32_t grpc_message_bytes_max;
     uint32_t connections_max;
     uint32_t client_quota_percent;
-    bool shared_memory; /* peers on this host may read this node's ring; off where a test injects faults */
+    bool shared_memory; /* peers on this host may read this node's ring */
     uint64_t spin_ns;   /* how long to poll the shared memory before sleeping; 0 = do not poll */
-    char faults[4096];  /* for tests, from LOCKSTEP_FAULTS: rules of the fault filter, or @FILE; "" = no filter */
     struct server_origins origins;
 };
 

@@ -16,6 +16,11 @@ dep_unit = declare_dependency(include_directories: inc, dependencies: dep_check,
 dep_one_thread = declare_dependency(link_whole: static_library('one_thread', 'one_thread.c', dependencies: dep_threads))
 # Replaces the monotonic clock of the whole program with a clock that the test moves.
 dep_clock = declare_dependency(link_whole: static_library('clock', 'clock.c', include_directories: inc))
+dep_fault_filter = declare_dependency(include_directories: inc, dependencies: dep_transport,
+  link_with: static_library('fault_filter', 'fault_filter.c', dependencies: dep_transport, include_directories: inc))
+# The program with a fault filter before its peer port. Only the link differs.
+lockstep_faults = executable('lockstep-faults', 'fault_program.c', objects: lockstep_exe.extract_all_objects(recursive: false),
+  dependencies: [dep_fault_filter, dep_cli], link_args: '-Wl,--wrap=tcp_open')
 dep_entries = declare_dependency(include_directories: inc, dependencies: dep_proto,
   link_with: static_library('entries', 'entries.c', dependencies: dep_proto, include_directories: inc))
 dep_certificates = declare_dependency(include_directories: inc, dependencies: dep_proto,

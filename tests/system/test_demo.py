@@ -10,8 +10,8 @@ from harness.case import Case, main
 COMMANDS = str(settings.by_length(20000, 20000, 1600000))
 
 
-def run(*words, seconds=120, **environment):
-    return process.run([settings.PROGRAM, *words], seconds=settings.timeout(seconds), environment=environment)
+def run(*words, program=settings.PROGRAM, seconds=120, **environment):
+    return process.run([program, *words], seconds=settings.timeout(seconds), environment=environment)
 
 
 class Demo(Case):
@@ -58,7 +58,7 @@ class Bench(Case):
 
     def test_a_measurement_lasts_until_a_command_is_applied(self):
         code, out, err = run("bench", "--inflight", "1", "--duration", "100ms", "--warmup", "0s", "--dir", self.directory,
-                             "-o", "json", LOCKSTEP_FAULTS="dir=out, delay=60ms")
+                             "-o", "json", program=settings.PROGRAM_WITH_FAULTS, **settings.faults("dir=out, delay=60ms"))
         self.assertEqual(code, 0, err)
         self.assertGreater(json.loads(out)["commands"], 0)
 

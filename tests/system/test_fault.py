@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fault filter, which every node can put on top of its links (LOCKSTEP_FAULTS), between real nodes."""
+"""Real nodes with the fault filter on their links (lockstep-faults)."""
 import time
 
 from harness import settings
@@ -18,7 +18,8 @@ class Faults(Case):
         """Every node reads fault rules from a separate file, which may change at run time."""
         cluster = self.cluster(nodes=3)
         for node in cluster.nodes:
-            node.environment["LOCKSTEP_FAULTS"] = f"@{node.data.with_suffix('.faults')}"
+            node.program = settings.PROGRAM_WITH_FAULTS
+            node.environment.update(settings.faults(f"@{node.data.with_suffix('.faults')}"))
         set_rules(cluster.nodes, rules)
         cluster.start().leader()
         return cluster

@@ -15,6 +15,7 @@ import sys
 SOURCE = pathlib.Path(__file__).resolve().parents[3]
 BUILD = pathlib.Path(os.environ.get("LOCKSTEP_BUILD", SOURCE / "build")).resolve()
 PROGRAM = BUILD / "lockstep"
+PROGRAM_WITH_FAULTS = BUILD / "tests" / "support" / "lockstep-faults"  # applies the rules in LOCKSTEP_FAULTS
 DUMP_LOG = BUILD / "tests" / "system" / "dump_log"
 IN_FLIGHT = BUILD / "tests" / "system" / "in_flight"  # a load through the C client
 WRONG_CLOCK = BUILD / "tests" / "system" / "wrong_clock.so"  # preloaded: sets the wall clock a day ahead
@@ -41,6 +42,11 @@ os.environ.setdefault("GRPC_CLIENT_CHANNEL_BACKUP_POLL_INTERVAL_MS", "100")
 
 # The stubs are made by meson.
 sys.path.insert(0, str(BUILD / "tests" / "system" / "stubs"))
+
+
+def faults(rules):
+    """The environment for PROGRAM_WITH_FAULTS, which does not lie beside the shipped machines."""
+    return {"LOCKSTEP_FAULTS": rules, "LOCKSTEP_MACHINES": str(BUILD)}
 
 
 def by_length(short, normal, full):

@@ -16,7 +16,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "system"))
 from harness import ports, process, settings
 from harness.waiting import until
 
-LOCKSTEP = sys.argv.pop(1)
+LOCKSTEP, LOCKSTEP_WITH_FAULTS = sys.argv.pop(1), sys.argv.pop(1)
 WAIT_SECONDS = settings.timeout(50)
 os.environ["LOCKSTEP_RAFT_BOOTSTRAP_WAIT"] = "0s"
 
@@ -27,12 +27,12 @@ def run(*words):
 
 
 class Program(unittest.TestCase):
-    def start_local(self, *words, environment=None):
+    def start_local(self, *words, program=LOCKSTEP, environment=None):
         """Starts `lockstep local` for this test. Returns the process and a function that lists its events so far."""
         directory = tempfile.mkdtemp()
         self.addCleanup(shutil.rmtree, directory, ignore_errors=True)
         output = os.path.join(directory, "local.out")
-        local = process.start([LOCKSTEP, "local", "--dir", os.path.join(directory, "data"), "--port", ports.free_base(), "-o",
+        local = process.start([program, "local", "--dir", os.path.join(directory, "data"), "--port", ports.free_base(), "-o",
                                "json", *words], output, {**os.environ, **(environment or {})})
 
         def end():  # SIGINT lets `local` stop its nodes before exiting.
@@ -94,7 +94,7 @@ class Program(unittest.TestCase):
                 self.assertFalse(os.path.exists(os.path.join(directory, "lockstep.toml")))
 
     def test_local_that_finds_no_leader_ends_when_it_is_told_to(self):
-        local, events = self.start_local(environment={"LOCKSTEP_FAULTS": "partition"})
+        local, events = self.start_local(program=LOCKSTEP_WITH_FAULTS, environment=settings.faults("partition"))
         until(lambda: len(events()) == 3, WAIT_SECONDS, lambda: f"three nodes: {events()}")
         local.send_signal(signal.SIGINT)
         self.assertEqual(local.wait(WAIT_SECONDS), 0, events())

@@ -18,7 +18,7 @@ static void set_up(void)
 {
     snprintf(path, sizeof path, "/tmp/lockstep-options-%ld.toml", (long)getpid());
     static const char *const names[] = {"LOCKSTEP_NODE",  "LOCKSTEP_LIMITS_RING", "LOCKSTEP_DURABILITY",
-                                        "LOCKSTEP_DATA",  "LOCKSTEP_FAULTS",      "LOCKSTEP_CLUSTER",
+                                        "LOCKSTEP_DATA",  "LOCKSTEP_CLUSTER",
                                         "STATE_DIRECTORY"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) unsetenv(names[i]);
 }
@@ -80,7 +80,6 @@ START_TEST(defaults_are_as_documented)
     ck_assert_str_eq(options.node.journal_directory, "");
     ck_assert_str_eq(options.listen_client, "127.0.0.1:7401");
     ck_assert_str_eq(options.listen_peer, "127.0.0.1:7501");
-    ck_assert_str_eq(options.faults, "");
     ck_assert(options.shared_memory);
     ck_assert_uint_eq(options.spin_ns, 0);
     ck_assert_uint_eq(options.node.call_timeout_ns, UINT64_C(30000000000));
@@ -161,11 +160,9 @@ START_TEST(flags_beat_environment_beats_file_beats_defaults)
     ck_assert_uint_eq(options.node.ring_bytes, 16 << 20);
     setenv("LOCKSTEP_LIMITS_RING", "32MiB", 1);
     setenv("LOCKSTEP_DATA", "elsewhere", 1);
-    setenv("LOCKSTEP_FAULTS", "delay=1ms", 1);
     ck_assert_int_eq(read_text(text), 0);
     ck_assert_uint_eq(options.node.ring_bytes, 32 << 20);
     ck_assert_str_eq(options.node.data_directory, "/tmp/elsewhere");
-    ck_assert_str_eq(options.faults, "delay=1ms");
     const struct server_override flags[] = {{"limits.ring", "8MiB"}, {"listen_client", "127.0.0.1:9"}};
     ck_assert_int_eq(read_with(text, "n1", flags, 2), 0);
     ck_assert_uint_eq(options.node.ring_bytes, 8 << 20);

@@ -342,13 +342,6 @@ START_TEST(corrupt_identity_exits_7) /* both copies are corrupt */
 }
 END_TEST
 
-START_TEST(wrong_fault_rules_exit_2)
-{
-    snprintf(options.faults, sizeof options.faults, "los=1%%");
-    ends_with(start("log"), "log", 2, "lockstep: fault rules: \"los=1%\" is not understood");
-}
-END_TEST
-
 static pid_t thread_of(pid_t node, const char *name)
 {
     char pattern[64];
@@ -386,7 +379,6 @@ static void add(TCase *tests)
     tcase_add_test(tests, second_process_on_a_directory_exits_1_and_the_first_goes_on);
     tcase_add_test(tests, directory_of_another_node_exits_1);
     tcase_add_test(tests, corrupt_identity_exits_7);
-    tcase_add_test(tests, wrong_fault_rules_exit_2);
     tcase_add_test(tests, bus_error_exits_7_with_a_sentence);
 }
 

@@ -8,7 +8,7 @@
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 #include "tests/unit/transport/ends.h"
-#include "transport/fault.h"
+#include "tests/support/fault_filter.h"
 
 static struct ends ends;
 static char reported[512];

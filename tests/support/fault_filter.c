@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fault.c - loses, delays or repeats messages, and simulates partitions, for tests. Thread: loop.
+/* fault_filter.c - loses, delays or repeats messages, and simulates partitions, for tests. Thread: loop.
  * Owns: the inner transport, and copies of the delayed messages.
  *
  *   send -> [throw_dice] -> delayed, by peer -> inner send      next <- delayed, by peer <- [throw_dice] <- inner next
@@ -10,7 +10,7 @@
  *     have left.
  * F3  bounded-delay: when a direction holds FAULT_HELD_BYTES_MAX, further messages are lost.
  * Source: netem(8), which is not part of every kernel. */
-#include "transport/fault.h"
+#include "tests/support/fault_filter.h"
 
 #include <stdio.h>
 #include <stdlib.h>

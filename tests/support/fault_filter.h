@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fault.h - loses, delays or repeats messages between nodes, and simulates partitions, for tests. A filter on top of another
+/* fault_filter.h - loses, delays or repeats messages between nodes, and simulates partitions, for tests. A filter on top of another
  * transport.
  * Thread: loop. Delayed messages are copied to the heap: no other transport allocates while it runs.
  *
@@ -13,13 +13,13 @@
  * A percentage has up to three decimal places.
  * "@FILE" names a file of rules. The file is checked every 20 ms and read again when it has changed; to change the
  * rules, write a new file and rename it. A missing file means no faults. A file with an error is reported, and the
- * previous rules stay. */
-#ifndef LOCKSTEP_TRANSPORT_FAULT_H
-#define LOCKSTEP_TRANSPORT_FAULT_H
+ * previous rules stay.
+ * Each node applies the rules to its own side. A hang-up keeps its place after delayed messages, and only `partition` hides it.
+ * The TCP connections stay up; to break TCP itself, use a network namespace. */
+#ifndef LOCKSTEP_TESTS_SUPPORT_FAULT_FILTER_H
+#define LOCKSTEP_TESTS_SUPPORT_FAULT_FILTER_H
 
-#include <uv.h>
-
-#include "transport/transport.h"
+#include "transport/tcp.h"
 
 enum { FAULT_RULES_BYTES_MAX = 4096, FAULT_HELD_BYTES_MAX = 256 << 20 /* for each direction of each peer */ };
 
