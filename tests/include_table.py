@@ -45,7 +45,7 @@ FOLDERS = {
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "client": ["lockstep/", "base/", "proto/"],
     "cli/common": BELOW_CLI,
-    "cli/local": BELOW_CLI + ["cli/common/", "cli/cluster/status.h"],
+    "cli/local": BELOW_CLI + ["cli/common/"],
     "cli/kit": BELOW_CLI + ["cli/common/", "cli/local/local_cluster.h"],
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/", "cli/kit/"] for subject in ("cluster", "data")},
     **{f"cli/{subject}": BELOW_CLI + ["cli/common/"] for subject in ("client", "entities", "node", "help")},

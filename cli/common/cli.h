@@ -68,7 +68,6 @@ struct command {
 /* All commands, in the order of help. Each is a `const struct command` in a folder of cli/. */
 #define CLI_COMMANDS(X)                                                                                                \
     X(command_local)                                                                                                   \
-    X(command_demo)                                                                                                    \
     X(command_bench)                                                                                                   \
     X(command_status)                                                                                                  \
     X(command_top)                                                                                                     \

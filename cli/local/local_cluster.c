@@ -317,6 +317,7 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
 {
     memset(ret, 0, sizeof *ret);
     ret->substitute_for = options->substitute_for;
+    ret->executable = options->executable;
     bool made = mkdir(options->directory, 0777) == 0;
     if (!made && errno != EEXIST) {
         COMPLAIN("directory %s: %s; name another one with --dir", options->directory, strerror(errno));
@@ -376,10 +377,9 @@ static bool is_new(const struct local_cluster *cluster)
 
 static void become_node(const struct local_cluster *cluster, const struct cluster_node *node, pid_t parent)
 {
-    char program[4096];
-    ssize_t bytes = readlink("/proc/self/exe", program, sizeof program - 1);
-    if (bytes <= 0) _exit(127);
-    program[bytes] = 0;
+    char own[4096] = "";
+    if (readlink("/proc/self/exe", own, sizeof own - 1) <= 0) _exit(127);
+    const char *program = cluster->executable != NULL ? cluster->executable : own;
     setpgid(0, 0);
     prctl(PR_SET_PDEATHSIG, SIGKILL);    /* works however the parent dies; a node survives SIGKILL without loss */
     if (getppid() != parent) _exit(127); /* the parent died before prctl() */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* local_cluster.h - a cluster of real `lockstep serve` processes on this host: created, started, watched, stopped. Used by
- * local, bench and demo. Thread: main. Owns: the child processes. The kernel kills them when this process dies,
+ * local, bench and tests/demo. Thread: main. Owns: the child processes. The kernel kills them when this process dies,
  * however that happens. Each child has its own process group, so that Ctrl-C reaches this process alone. */
 #ifndef LOCKSTEP_CLI_LOCAL_LOCAL_CLUSTER_H
 #define LOCKSTEP_CLI_LOCAL_LOCAL_CLUSTER_H
@@ -26,6 +26,7 @@ struct cluster_options {
     uint32_t nodes;             /* 0 = not given: 3, or as many as the directory has */
     const char *machine;        /* NULL = not given: kv, or the directory's machine */
     const char *substitute_for; /* for `serve --substitute-for`; must outlive the cluster; NULL = not given */
+    const char *executable;     /* of the nodes; must outlive the cluster; NULL = this program */
     const char *durability;     /* NULL = fsync */
     const char *snapshot_after; /* as in the configuration; NULL = not given */
     /* The first client port; peer ports are CLUSTER_PEER_PORTS above. 0 = not given: 7401, or the directory's ports. */
@@ -50,7 +51,7 @@ struct local_cluster {
     char directory[4096];
     char config[4200];
     char machine[4096];
-    const char *substitute_for;
+    const char *substitute_for, *executable;
     bool was_there; /* the directory already had a cluster */
     bool tls;
     uint32_t count;

@@ -124,8 +124,8 @@ if grpc_python_plugin.found()
   endif
   # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
   smoke_tests = ['kill_3', 'restart', 'demo', 'entities_commands', 'grpc']
-  system_depends = {'fault': [lockstep_faults], 'bench': [lockstep_faults], 'kit': [machine_kv],
-    'kit_mistakes': [machine_kv, threads_alone ? [] : lockstep_sim]}
+  system_depends = {'demo': [lockstep_demo, machine_kv], 'fault': [lockstep_faults], 'bench': [lockstep_faults],
+    'kit': [machine_kv], 'kit_mistakes': [machine_kv, threads_alone ? [] : lockstep_sim]}
   foreach name, test : system_tests
     test('system_' + name, python3, args: [files(test[0]), test[1]],
       suite: name in smoke_tests ? 'smoke' : 'system', env: system_env,

@@ -30,7 +30,7 @@ class WithoutCluster(Case):
     def test_every_command_has_help_for_people_and_as_json(self):
         code, out, _ = run("help")
         self.assertEqual(code, 0)
-        for name in ("local", "status", "propose", "query", "leader transfer", "serve", "bench", "demo", "version"):
+        for name in ("local", "status", "propose", "query", "leader transfer", "serve", "bench", "version"):
             self.assertIn(name, out)
             self.assertEqual(run("help", *name.split())[0], 0)
         code, out, _ = run("help", "-o", "json")

@@ -14,9 +14,13 @@ def run(*words, program=settings.PROGRAM, seconds=120, **environment):
     return process.run([program, *words], seconds=settings.timeout(seconds), environment=environment)
 
 
+def demo(*words, **environment):
+    return run(*words, program=settings.DEMO, **environment)
+
+
 class Demo(Case):
     def test_every_line_holds(self):
-        code, out, err = run("demo", "--commands", COMMANDS, "--dir", self.directory, "-o", "json")
+        code, out, err = demo("--commands", COMMANDS, "--dir", self.directory, "-o", "json")
         print(out)
         self.assertEqual(code, 0, err)
         last = json.loads(out.splitlines()[-1])
@@ -25,13 +29,13 @@ class Demo(Case):
         self.assertFalse([name for name in os.listdir(self.directory) if name.startswith("lockstep-")])
 
     def test_five_nodes(self):
-        code, out, err = run("demo", "--nodes", "5", "--commands", "20000", "--dir", self.directory)
+        code, out, err = demo("--nodes", "5", "--commands", "20000", "--dir", self.directory)
         self.assertEqual(code, 0, err)
         self.assertRegex(out, r"in a browser .*: http://127.0.0.1:\d+/\n")
 
     def test_a_false_line_is_noticed(self):
         """Falsify the demo's record of one acknowledged command. The demo's check of the logs must then fail."""
-        code, out, err = run("demo", "--commands", "20000", "--dir", self.directory, LOCKSTEP_DEMO_BREAK="record")
+        code, out, err = demo("--commands", "20000", "--dir", self.directory, LOCKSTEP_DEMO_BREAK="record")
         self.assertEqual(code, 1)
         self.assertRegex(err, r"line \d+ does not hold: the log of n1: 'put d\d-\d+ [0-9a-f]+' was acknowledged at position")
         self.assertNotIn("Every line above was checked", out)

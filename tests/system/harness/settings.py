@@ -15,6 +15,7 @@ import sys
 SOURCE = pathlib.Path(__file__).resolve().parents[3]
 BUILD = pathlib.Path(os.environ.get("LOCKSTEP_BUILD", SOURCE / "build")).resolve()
 PROGRAM = BUILD / "lockstep"
+DEMO = BUILD / "lockstep-demo"
 PROGRAM_WITH_FAULTS = BUILD / "tests" / "support" / "lockstep-faults"  # applies the rules in LOCKSTEP_FAULTS
 DUMP_LOG = BUILD / "tests" / "system" / "dump_log"
 IN_FLIGHT = BUILD / "tests" / "system" / "in_flight"  # a load through the C client

@@ -17,9 +17,8 @@ static char why[SERVER_WHY_BYTES_MAX];
 static void set_up(void)
 {
     snprintf(path, sizeof path, "/tmp/lockstep-options-%ld.toml", (long)getpid());
-    static const char *const names[] = {"LOCKSTEP_NODE",  "LOCKSTEP_LIMITS_RING", "LOCKSTEP_DURABILITY",
-                                        "LOCKSTEP_DATA",  "LOCKSTEP_CLUSTER",
-                                        "STATE_DIRECTORY"};
+    static const char *const names[] = {"LOCKSTEP_NODE", "LOCKSTEP_LIMITS_RING", "LOCKSTEP_DURABILITY",
+                                        "LOCKSTEP_DATA", "LOCKSTEP_CLUSTER",     "STATE_DIRECTORY"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) unsetenv(names[i]);
 }
 

@@ -7,8 +7,8 @@
  * - Streams have sessions: commands that the killed leader left unanswered are sent again with the same session
  *   and seq. So a command may be in the log twice under the same session and seq. Only the first copy is applied,
  *   and the answer must name its position. */
-#ifndef LOCKSTEP_CLI_LOCAL_DEMO_LOAD_H
-#define LOCKSTEP_CLI_LOCAL_DEMO_LOAD_H
+#ifndef LOCKSTEP_TESTS_DEMO_DEMO_LOAD_H
+#define LOCKSTEP_TESTS_DEMO_DEMO_LOAD_H
 
 #include <stdbool.h>
 #include <stddef.h>

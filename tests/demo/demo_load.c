@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* demo_load.c - see demo_load.h. */
-#include "cli/local/demo_load.h"
+#include "tests/demo/demo_load.h"
 
 #include <inttypes.h>
 #include <poll.h>

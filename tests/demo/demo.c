@@ -1,21 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* demo.c - `lockstep demo`: kills a cluster's leader under load, and shows that no acknowledged command is lost.
+/* demo.c - `./dev demo`: kills a cluster's leader under load, and shows that no acknowledged command is lost.
  * Thread: main. Every line is checked before printing. If a check fails, the demo ends with exit code 1, says
  * what is wrong, and keeps the directory for inspection.
  *
  * The proof is on the disks. After the nodes have stopped, each node's log is read entry by entry. Every
  * acknowledged command must be in the log at the position that its answer named, byte for byte. Running nodes could
- * only show their states, which are compared by their hashes. */
+ * only show their states, which are compared by their hashes.
+ * LOCKSTEP_DEMO_BREAK=record corrupts the record of an acknowledged command, so that a test can see the check fail. */
+#include <getopt.h>
 #include <inttypes.h>
+#include <libgen.h>
 #include <poll.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "cli/common/cli.h"
 #include "cli/local/local_cluster.h"
-#include "cli/local/demo_load.h"
+#include "tests/demo/demo_load.h"
 #include "cli/common/output.h"
 #include "cli/cluster/status.h"
 #include "storage/inspect.h"
@@ -26,12 +31,12 @@ enum {
     DEMO_IN_FLIGHT_MIN = 64,
 };
 
-enum { NODES, COMMANDS, DIR, KEEP };
+enum { NODES, COMMANDS, DIR, KEEP, FLAGS };
 static const struct cli_flag flags[] = {
-    [NODES] = {"nodes", "N", "3 (if not given) or 5"},
-    [COMMANDS] = {"commands", "N", "how many to have acknowledged; 300000 if not given"},
-    [DIR] = {"dir", "DIR", "where its temporary directory is made; default: $TMPDIR, or /var/tmp"},
-    [KEEP] = {"keep", NULL, "leave the directory there"},
+    [NODES] = {"nodes", "N", "3 (default) or 5"},
+    [COMMANDS] = {"commands", "N", "the commands to be acknowledged (default 300000)"},
+    [DIR] = {"dir", "DIR", "parent of the data directory (default $TMPDIR or /var/tmp)"},
+    [KEEP] = {"keep", NULL, "keep the data directory"},
     {NULL, NULL, NULL},
 };
 
@@ -125,7 +130,7 @@ static const Lockstep__V1__NodeView *demo_wait_leader(struct demo *demo, uint64_
     return NULL;
 }
 
-/* --- the chapters: each returns an exit code --- */
+/* --- the steps: each returns an exit code --- */
 
 static int demo_start(struct demo *demo)
 {
@@ -414,12 +419,12 @@ static int read_logs(struct demo *demo)
     return EXIT_OK;
 }
 
-static int play(struct demo *demo)
+static int demo_steps(struct demo *demo)
 {
-    int (*const chapters[])(struct demo *) = {demo_start, load_before,    kill_leader, load_after,
-                                              take_back,  compare_states, read_back,   read_logs};
-    for (size_t i = 0; i < sizeof chapters / sizeof chapters[0]; i++) {
-        int rc = chapters[i](demo);
+    int (*const steps[])(struct demo *) = {demo_start, load_before,    kill_leader, load_after,
+                                           take_back,  compare_states, read_back,   read_logs};
+    for (size_t i = 0; i < sizeof steps / sizeof steps[0]; i++) {
+        int rc = steps[i](demo);
         if (rc != EXIT_OK) return rc;
     }
     struct demo_counts counts = demo_load_counts(demo->load);
@@ -450,7 +455,9 @@ static int demo_run(struct cli *cli)
     int rc = cli_number(cli, NODES, 3, 5, &nodes);
     if (rc == EXIT_OK) rc = cli_number(cli, COMMANDS, 2000, 10000000, &demo.total);
     if (rc != EXIT_OK) return rc;
-    char directory[4096], why[CLUSTER_WHY_BYTES_MAX];
+    char own[4096] = "", server[4200], directory[4096], why[CLUSTER_WHY_BYTES_MAX];
+    (void)!readlink("/proc/self/exe", own, sizeof own - 1);
+    snprintf(server, sizeof server, "%s/lockstep", dirname(own));
     if (cluster_temporary(cli->values[DIR], "demo", directory, sizeof directory, why) != 0)
         return cli_fail(cli, EXIT_USAGE, "demo", "", "%s", why);
     cluster_catch_signals();
@@ -458,6 +465,7 @@ static int demo_run(struct cli *cli)
     struct cluster_options options = {
         .directory = directory,
         .name = "demo",
+        .executable = server,
         .nodes = (uint32_t)nodes,
         .machine = "kv",
         .snapshot_after = "1TiB", /* far more than COMMANDS can need: the log is never compacted, and can be read */
@@ -466,7 +474,7 @@ static int demo_run(struct cli *cli)
     if (rc != 0) {
         rc = cli_fail(cli, EXIT_FAILED, "demo", "", "%s", why);
     } else {
-        rc = play(&demo);
+        rc = demo_steps(&demo);
         admin_free(demo.overview);
         demo_load_close(demo.load);
         (void)cluster_stop(&demo.cluster, -1, DEMO_WAIT_MS); /* after a failed check, nodes may still run */
@@ -478,14 +486,30 @@ static int demo_run(struct cli *cli)
     return rc;
 }
 
-const struct command command_demo = {
-    .name = "demo",
-    .words = "",
-    .text = "a cluster that loses its leader under load, and nothing else",
-    .details =
-        "Starts real nodes, loads them with commands that are all different, kills the leader, and looks for every\n"
-        "acknowledged command by position and content in every node's log. Ends in well under a minute.\n"
-        "Exit: 1 as soon as a line would not be true.\n",
-    .flags = flags,
-    .run = demo_run,
-};
+static int demo_usage(FILE *to, int code)
+{
+    fputs("usage: lockstep-demo [-o json] [FLAG...]\n"
+          "Starts real nodes, kills the leader under load, and looks for every acknowledged\n"
+          "command in every node's log. Exits with 1 as soon as a check fails.\n",
+          to);
+    for (const struct cli_flag *flag = flags; flag->name != NULL; flag++)
+        fprintf(to, "  --%-8s %-4s %s\n", flag->name, flag->value != NULL ? flag->value : "", flag->text);
+    return code;
+}
+
+int main(int argc, char **argv)
+{
+    struct cli cli = {.command = &(struct command){.name = "demo", .flags = flags}};
+    struct option options[FLAGS + 2] = {[FLAGS] = {"help", no_argument, NULL, 'h'}};
+    for (int i = 0; i < FLAGS; i++) options[i] = (struct option){flags[i].name, flags[i].value != NULL, NULL, i};
+    for (int flag; (flag = getopt_long(argc, argv, "ho:", options, NULL)) >= 0;) {
+        if (flag < FLAGS)
+            cli.values[flag] = optarg != NULL ? optarg : "";
+        else if (flag == 'o' && strcmp(optarg, "json") == 0)
+            cli.json = true;
+        else
+            return flag == 'h' ? demo_usage(stdout, EXIT_OK) : demo_usage(stderr, EXIT_USAGE);
+    }
+    signal(SIGPIPE, SIG_IGN); /* the nodes are stopped and their data is removed, even if nobody reads the output */
+    return optind == argc ? demo_run(&cli) : demo_usage(stderr, EXIT_USAGE);
+}
