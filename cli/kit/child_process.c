@@ -368,7 +368,8 @@ bool child_process_query_as(struct child_process *child, const char *client, str
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the query is too long");
     if (child->pid == 0) return false;
     uint8_t *place = mailbox_claim(&child->channel.queries, bytes + CHILD_TAIL_BYTES);
-    if (place == NULL) return child_process_fail(child, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
+    if (place == NULL)
+        return child_process_fail(child, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
     memset(place, 0, sizeof(struct query_record));
     strcpy((char *)place + offsetof(struct query_record, client), client);
     if (query.bytes > 0) memcpy(place + sizeof(struct query_record), query.text, query.bytes);
@@ -429,7 +430,8 @@ bool child_process_restore(struct child_process *child, const struct machine_und
 
 /* --- the machine under test --- */
 
-static bool machine_under_test_read(struct machine_under_test *machine, const char *name, char *why, size_t why_capacity)
+static bool machine_under_test_read(struct machine_under_test *machine, const char *name, char *why,
+                                    size_t why_capacity)
 {
     snprintf(machine->path, sizeof machine->path, "%s", name);
     bool is_shipped = strpbrk(name, "./") == NULL;

@@ -44,7 +44,7 @@ struct machine_under_test {
     struct machine_info info;
     struct buffer rules;      /* of struct rule_info */
     uint64_t call_timeout_ns; /* a call that takes longer counts as hanging */
-    bool shows_output;            /* the machine's output and log lines go to standard error */
+    bool shows_output;        /* the machine's output and log lines go to standard error */
 };
 
 #define CALL_TIMEOUT_HELP   "a call that takes longer counts as hanging; default: 5s"
@@ -94,7 +94,7 @@ struct child_process {
     size_t memory_bytes;
     struct channel channel;
     struct runner_status status;
-    bool has_more;           /* the process has stopped in the middle of its work, and waits for the kit */
+    bool has_more;                   /* the process has stopped in the middle of its work, and waits for the kit */
     struct child_process *successor; /* gets the snapshot being written; NULL = the snapshot becomes the answer */
     struct entry_base base;
     struct entry_header header; /* of `entry` */

@@ -124,7 +124,8 @@ static void result_mask(const struct rerun *r, size_t at, struct kit_message *re
         word_is(word_split(&payload, ' '), ".done"))
         result->head = NO_BYTES;
     for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);)
-        kit_message_put(scratch, 0, event.head, word_split(&event.body, '\t')); /* without the reason of a dead letter */
+        kit_message_put(scratch, 0, event.head,
+                        word_split(&event.body, '\t')); /* without the reason of a dead letter */
     result->body = word_of_buffer(scratch);
 }
 

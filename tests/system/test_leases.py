@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """raft.lease_reads on the real clock, which goes on while a process is stopped. V6 detects stale reads.
-tests/unit/server/test_node_leases.c has the partitions and the drifting clocks."""
+tests/unit/server/node/replication/test_leases.c has the partitions and the drifting clocks."""
 import time
 
 from harness import settings

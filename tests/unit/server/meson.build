@@ -11,24 +11,32 @@ test('server_credentials', executable('test_server_credentials', 'test_credentia
 # new for each cluster: in huge pages, where the kernel grants them, they cost half the time.
 node_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '0', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'})
 # A hanging machine needs its own thread; the rest of a simulated cluster runs in one thread.
-test('server_node_hang', executable('test_server_node_hang', 'test_node_hang.c', dependencies: [dep_cluster, dep_unit]),
+test('server_apply_hang', executable('test_server_apply_hang', 'node/apply/test_hang.c', dependencies: [dep_cluster, dep_unit]),
   suite: 'unit', env: node_env, timeout: 600)
 if not threads_alone
-  foreach name : ['node', 'birth', 'node_sessions', 'node_entries', 'node_observers', 'node_leases', 'node_snapshot', 'node_disk',
-      'node_repair', 'node_limits', 'node_reports', 'node_versions', 'node_faults', 'node_ticks', 'node_events',
-      'members', 'guests', 'moves', 'copies', 'restarts', 'node_measures', 'node_problems', 'node_health', 'node_log',
-      'node_backups', 'node_lag', 'node_verification', 'node_clocks']
-    test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c',
-        dependencies: [dep_cluster, dep_one_thread, dep_unit]), suite: 'unit', env: node_env, timeout: 600)
+  node_tests = {'node': 'node/test_node.c'}
+  foreach layer, names : {
+      'replication': ['disk', 'fetch', 'leases', 'limits', 'provisional_peers'],
+      'apply': ['events', 'faults', 'lag', 'reports', 'snapshot', 'verification', 'versions'],
+      'requests': ['backups', 'clocks', 'observers', 'sessions', 'ticks'],
+      'membership': ['bootstrap', 'copies', 'members', 'moves', 'repair', 'restarts'],
+      'health': ['cluster', 'log_lines', 'measures', 'problems']}
+    foreach name : names
+      node_tests += {layer + '_' + name: 'node' / layer / 'test_' + name + '.c'}
+    endforeach
+  endforeach
+  foreach name, source : node_tests
+    test('server_' + name, executable('test_server_' + name, source, dependencies: [dep_cluster, dep_one_thread, dep_unit]),
+      suite: 'unit', env: node_env, timeout: 600)
   endforeach
 endif
 # A node as a process, without clients.
 process_env = environment({'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_build_root()})
 test('server_process', executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_unit]),
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
-front_rig = static_library('front_rig', 'front_rig.c', 'fake_node.c', '../../../server/node/common/problems.c',
+api_rig = static_library('api_rig', 'api/rig.c', 'api/fake_node.c', '../../../server/node/common/problems.c',
   dependencies: [dep_api, dep_unit])
-foreach name : ['front', 'front_access', 'front_http', 'front_machine', 'front_shares', 'front_watch', 'stream']
-  test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', link_with: front_rig,
+foreach name : ['access', 'http', 'machine', 'quotas', 'requests', 'stream', 'watch']
+  test('server_api_' + name, executable('test_server_api_' + name, 'api/test_' + name + '.c', link_with: api_rig,
     dependencies: [dep_api, dep_certificates, dep_clock, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 endforeach

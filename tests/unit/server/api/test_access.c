@@ -1,0 +1,655 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_access.c - handshakes, permissions and the audit log of the client port (F1 to F8), with a fake node. */
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "proto/lockstep.pb-c.h"
+#include "server/api/internal.h"
+#include "tests/support/certificates.h"
+#include "tests/support/clock.h"
+#include "tests/support/unit.h"
+#include "tests/unit/server/api/rig.h"
+
+static struct rig rig;
+static struct certificates certificates;
+static struct tls_policy policy;
+static struct access_row ann;
+static struct access table = {.rows = &ann, .count = 1};
+static struct topics *topics;
+static unsigned lines_logged;
+static struct {
+    int fds[64];
+    unsigned count;
+} crowd;
+
+static void log_count(void *context, enum node_log_level level, const char *part, const char *text)
+{
+    (void)context, (void)level, (void)text;
+    lines_logged += strcmp(part, "audit") == 0;
+}
+
+static void set_up(void)
+{
+    certificates_open(&certificates, "demo");
+    policy =
+        (struct tls_policy){.context = certificates_context(&certificates, HOLDER_NODE, "n1"), .clients = TLS_REQUIRE};
+    ann = (struct access_row){.name = "ann", .permissions = PERMISSIONS_ALL};
+    lines_logged = 0;
+    crowd.count = 0;
+    rig_init(&rig);
+    rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
+    rig.options.tls = &policy;
+    rig.options.access = &table;
+    rig.options.audit_folder = certificates.folder;
+    rig.options.log = log_count;
+    rig.options.handshake_ns_max = rig.options.silence_ns_max = UINT64_MAX;
+    topics = topics_open(1 << 20);
+    rig.node.status.identity.bootstrap.cluster_id = 77;
+    rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
+    rig_open(&rig);
+}
+
+static void tear_down(void)
+{
+    rig_close(&rig);
+    topics_close(topics);
+    tls_context_close(rig.tls);
+    tls_context_close(policy.context);
+    certificates_close(&certificates);
+}
+
+/* Make a unary call and wait for its end. request  NULL = empty */
+static const struct client_call *ask(struct client *client, enum rpc rpc, const ProtobufCMessage *request)
+{
+    uint8_t bytes[4096] = {0};
+    client_call(client, 0, rpc_path(rpc), bytes, request != NULL ? protobuf_c_message_pack(request, bytes) : 0, false);
+    rig_settle(&rig);
+    RIG_IDLE_UNTIL(&rig, client->calls[0].ends > 0);
+    return &client->calls[0];
+}
+
+static const char *path_of(const char *name)
+{
+    static char path[128];
+    snprintf(path, sizeof path, "%s/%s", certificates.folder, name);
+    return path;
+}
+
+static unsigned lines_with(const char *name, const char *words)
+{
+    char line[AUDIT_LINE_BYTES_MAX];
+    unsigned count = 0;
+    RIG_IDLE_UNTIL(&rig,
+                   buffer_count(&rig.api->audit.calls.writing) + buffer_count(&rig.api->audit.refusals.writing) == 0);
+    FILE *file = fopen(path_of(name), "r");
+    if (file == NULL) return 0;
+    while (fgets(line, sizeof line, file) != NULL) count += strstr(line, words) != NULL;
+    fclose(file);
+    return count;
+}
+
+/* --- handshakes --- */
+
+/* The ways to hold a connection without a certificate. */
+enum stall { STALL_SILENT, STALL_BYTE, STALL_HALF_HANDSHAKE, STALL_HANDSHAKE, STALL_HTTP, STALL_PREFACE, STALLS };
+
+/* The same ClientHello at every call, as a stranger would replay it. */
+static struct iovec client_hello(void)
+{
+    static uint8_t bytes[TLS_ENCRYPTED_BYTES(0)];
+    static size_t count;
+    struct tls *tls;
+    if (count > 0) return (struct iovec){bytes, count};
+    ck_assert_int_eq(tls_open(rig.tls, TLS_CLIENT_DIALS, NULL, &tls), 0);
+    count = tls_encrypt(tls, NULL, 0, bytes, sizeof bytes, &(size_t){0});
+    tls_close(tls);
+    return (struct iovec){bytes, count};
+}
+
+static int crowd_add(enum stall stall, unsigned host)
+{
+    static const char *const texts[] = {"", "\x16", NULL, NULL, "GET /", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"};
+    const struct iovec handshake = client_hello();
+    size_t bytes = texts[stall] != NULL ? strlen(texts[stall]) : handshake.iov_len / (stall == STALL_HANDSHAKE ? 1 : 2);
+    rig.host = host;
+    int fd = crowd.fds[crowd.count++] = rig_connect(&rig);
+    ck_assert_int_eq(send(fd, texts[stall] != NULL ? texts[stall] : handshake.iov_base, bytes, 0), (ssize_t)bytes);
+    rig.host = 0;
+    rig_settle(&rig);
+    return fd;
+}
+
+static void crowd_leave(void)
+{
+    while (crowd.count > 0) close(crowd.fds[--crowd.count]);
+    RIG_RUN_UNTIL(&rig, rig.api->strangers.count == 0);
+    ck_assert_uint_eq(rig.api->strangers.slots_used + rig.api->admission.handshakes, 0);
+}
+
+static bool was_closed(int fd)
+{
+    char bytes[4096];
+    ssize_t n;
+    while ((n = recv(fd, bytes, sizeof bytes, 0)) > 0) continue;
+    return n == 0 || errno != EAGAIN;
+}
+
+static struct client *served_client_open(unsigned index)
+{
+    struct client *client = client_open(&rig, index);
+    RIG_RUN_UNTIL(&rig, tls_socket_is_ready(&client->socket));
+    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    return client;
+}
+
+START_TEST(strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it) /* F2, F11 */
+{
+    rig.api->options.connections_max = 2;
+    rig.api->quotas.limits[QUOTA_CONNECTIONS] = 2;
+    rig.api->strangers.slots = 4;
+    const struct client *idle = served_client_open(0);
+    for (int i = 0; i < 30; i++) crowd_add((enum stall)_i, 0);
+    ck_assert_uint_eq(rig.api->strangers.count, 1 + API_SPARE(2));
+    ck_assert_uint_eq(rig.api->strangers.slots_used > 0, _i >= STALL_HANDSHAKE);
+    ck_assert_uint_le(rig.api->strangers.slots_used, 4);
+    served_client_open(1);
+    ck_assert(!idle->closed);
+    crowd_leave();
+}
+END_TEST
+
+START_TEST(a_slot_is_given_for_a_whole_handshake_and_taken_from_the_stalest_after_its_grace) /* F2 */
+{
+    const struct iovec handshake = client_hello();
+    const size_t half = handshake.iov_len / 2;
+    rig.api->strangers.slots = 2;
+    int slow = crowd_add(STALL_HALF_HANDSHAKE, 0), stalest = crowd_add(STALL_HANDSHAKE, 0);
+    ck_assert_uint_eq(rig.api->admission.handshakes, 1);
+    ck_assert_int_gt(send(slow, (char *)handshake.iov_base + half, handshake.iov_len - half, 0), 0);
+    RIG_IDLE_UNTIL(&rig, rig.api->admission.handshakes == 2);
+    crowd_add(STALL_HANDSHAKE, 0);
+    rig_wait(&rig, STRANGER_GRACE_MS / 2);
+    ck_assert(!was_closed(stalest));
+    ck_assert_int_eq(send(stalest, "\x17", 1, 0), 1); /* buys no time */
+    RIG_RUN_UNTIL(&rig, was_closed(stalest));
+    ck_assert(!was_closed(slow));
+    ck_assert_uint_eq(lines_with("refusals.log", "while other callers waited"), 1);
+    crowd_leave();
+}
+END_TEST
+
+START_TEST(a_handshake_that_is_completed_later_buys_no_time) /* F2 */
+{
+    const struct iovec handshake = client_hello();
+    const uint8_t *bytes = handshake.iov_base;
+    const size_t rest = handshake.iov_len - 6;
+    rig.api->strangers.slots = 2;
+    int split = crowd_add(STALL_SILENT, 0);
+    ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, 0, 1, bytes[5]}, 6, 0), 6);
+    RIG_IDLE_UNTIL(&rig, rig.api->admission.handshakes == 1);
+    rig_settle(&rig);
+    int later = crowd_add(STALL_HANDSHAKE, 0);
+    RIG_IDLE_UNTIL(&rig, recv(later, &(char){0}, 1, 0) == 1);
+    ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, (uint8_t)(rest >> 8), (uint8_t)rest}, 5, 0), 5);
+    ck_assert_int_eq(send(split, bytes + 6, rest, 0), (ssize_t)rest);
+    RIG_IDLE_UNTIL(&rig, recv(split, &(char){0}, 1, 0) == 1);
+    crowd_add(STALL_HANDSHAKE, 0);
+    RIG_RUN_UNTIL(&rig, was_closed(split) || was_closed(later));
+    ck_assert(!was_closed(later));
+    crowd_leave();
+}
+END_TEST
+
+START_TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another) /* F2, F11 */
+{
+    rig.api->options.connections_max = 10;
+    rig.api->strangers.slots = 1;
+    int slow = crowd_add(STALL_SILENT, 2);
+    for (int i = 0; i < 40; i++) crowd_add(STALL_HANDSHAKE, 1);
+    ck_assert(!was_closed(slow));
+    served_client_open(0);
+    ck_assert_uint_gt(rig.api->strangers.count, 10); /* most of the crowd came earlier, and still waits */
+    crowd_leave();
+}
+END_TEST
+
+START_TEST(a_late_handshake_is_ended) /* F2 */
+{
+    rig.api->options.handshake_ns_max = 1;
+    int fd = crowd_add(STALL_HANDSHAKE, 0);
+    RIG_RUN_UNTIL(&rig, was_closed(fd));
+    ck_assert_uint_eq(lines_with("refusals.log", "did not finish the handshake in time"), 1);
+    crowd_leave();
+}
+END_TEST
+
+START_TEST(a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory) /* F2 */
+{
+    static uint8_t frames[9 + API_CALLS_MAX * 15] = {0, 0, 0, 4}; /* SETTINGS, then the HEADERS of each call */
+    for (unsigned i = 0, stream = 1; i < API_CALLS_MAX; i++, stream += 2)
+        memcpy(frames + 9 + 15 * i,
+               (uint8_t[]){0, 0, 6, 1, 4, 0, 0, (uint8_t)(stream >> 8), (uint8_t)stream, 0x83, 0x86, 0x84, 1, 1, 'x'},
+               15);
+    int fd = crowd_add(STALL_PREFACE, 0);
+    rig.api->options.turn_ns_max = UINT64_MAX; /* no call is answered before all are read */
+    ck_assert_int_eq(send(fd, frames, sizeof frames, 0), sizeof frames);
+    RIG_RUN_UNTIL(&rig, was_closed(fd));
+    ck_assert_uint_le(rig.api->pool.peak_bytes, 2 * STRANGER_BYTES_MAX);
+    crowd_leave();
+}
+END_TEST
+
+/* --- permissions --- */
+
+START_TEST(each_rpc_needs_exactly_its_permission_before_any_message) /* F3 */
+{
+    static const char *const needs[] = {[RPC_PROPOSE] = "write",
+                                        [RPC_PROPOSE_STREAM] = "write",
+                                        [RPC_OPEN_SESSION] = "write",
+                                        [RPC_KEEP_ALIVE] = "write",
+                                        [RPC_CLOSE_SESSION] = "write",
+                                        [RPC_QUERY] = "read",
+                                        [RPC_WATCH] = "read or tail",
+                                        [RPC_OUTCOME] = "read",
+                                        [RPC_LOCATE] = "read or write or tail",
+                                        [RPC_TRANSFER] = "operate",
+                                        [RPC_REWIND_TIME] = "operate",
+                                        [RPC_CHANGE_MEMBER] = "operate",
+                                        [RPC_CHANGE_MACHINE] = "operate or deploy",
+                                        [RPC_SUPPORT] = "operate",
+                                        [RPC_RECOVER] = "recover",
+                                        [RPC_BACKUP] = "backup",
+                                        [RPC_STATUS] = "monitor",
+                                        [RPC_DESCRIBE_MACHINE] = "monitor",
+                                        [RPC_OVERVIEW] = "monitor",
+                                        [RPC_HEALTH_CHECK] = "monitor",
+                                        [RPC_HEALTH_WATCH] = "monitor",
+                                        [RPC_REFLECTION] = "monitor",
+                                        [RPC_REFLECTION_ALPHA] = "monitor"};
+    const char *granted = access_permission_name(ann.permissions = 1u << _i);
+    struct client *client = client_open(&rig, 0);
+    for (enum rpc rpc = 0; rpc < sizeof needs / sizeof *needs; rpc++) {
+        ck_assert_msg(needs[rpc] != NULL, "add %s to this test", rpc_path(rpc));
+        char sentence[64];
+        struct client_call *call = &client->calls[rpc];
+        uint32_t open = rig.api->call_count;
+        ck_assert_int_eq(grpc_client_start(client->grpc, rpc_path(rpc), 0, NULL, 0, call, &call->call), 0);
+        RIG_RUN_UNTIL(&rig, call->ends > 0 || rig.api->call_count > open);
+        ck_assert_msg((call->ends == 0) == (strstr(needs[rpc], granted) != NULL), "%s with %s", rpc_path(rpc), granted);
+        if (call->ends == 0) continue;
+        snprintf(sentence, sizeof sentence, "client ann lacks the permission \"%.*s\"", (int)strcspn(needs[rpc], " "),
+                 needs[rpc]);
+        ck_assert_int_eq(call->status, GRPC_PERMISSION_DENIED);
+        ck_assert_ptr_nonnull(strstr(call->message, sentence));
+        ck_assert(rpc != RPC_WATCH || strstr(call->message, "\"read\" or \"tail\"") != NULL);
+        ck_assert_str_eq(call->outcome, "not-appended");
+    }
+}
+END_TEST
+
+START_TEST(the_operators_entity_needs_operate_on_every_way_in) /* F3, F7 */
+{
+#define ENTITY "\xff\xff\xff\xff\xff\xff\xff\xff"
+    static const struct {
+        enum rpc rpc;
+        const char *request;
+        unsigned allowed, all; /* commands or queries that reach the node, without and with the permission */
+    } ways[] = {
+        {RPC_PROPOSE, "\x0a\x01x\x21" ENTITY, 0, 1},
+        {RPC_QUERY, "\x0a\x01x\x11" ENTITY, 0, 1},
+        {RPC_PROPOSE_STREAM, "\x0a\x03\x0a\x01y\x0a\x0c\x0a\x01x\x21" ENTITY "\x0a\x03\x0a\x01z", 1, 3},
+    };
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = PERMISSIONS_ALL & ~PERMISSION_OPERATE;
+    client_call(client, 0, rpc_path(ways[_i].rpc), ways[_i].request, strlen(ways[_i].request), false);
+    RIG_RUN_UNTIL(&rig, client->calls[0].ends + rig.node.asked_count > 0);
+    ck_assert_uint_eq(rig.node.asked_count, ways[_i].allowed);
+    fake_answer(&rig.node, ways[_i].allowed, 0);
+    RIG_RUN_UNTIL(&rig, client->calls[0].ends > 0);
+    ck_assert_int_eq(client->calls[0].status, GRPC_PERMISSION_DENIED);
+    ck_assert_ptr_nonnull(strstr(client->calls[0].message, "\"operate\""));
+    ck_assert_str_eq(client->calls[0].outcome, "not-appended");
+    ck_assert_uint_eq(lines_with("refusals.log", "operate"), 1);
+
+    ann.permissions = PERMISSIONS_ALL;
+    client_call(client, 1, rpc_path(ways[_i].rpc), ways[_i].request, strlen(ways[_i].request), false);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count - rig.node.answered_count == ways[_i].all);
+    fake_answer(&rig.node, ways[_i].all, 0);
+    RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
+    ck_assert_int_eq(client->calls[1].status, GRPC_OK);
+    ck_assert_uint_eq(lines_with("audit.log", "\"command\":\"x\""), ways[_i].rpc != RPC_QUERY);
+}
+END_TEST
+
+START_TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
+{
+    static const enum rpc rpcs[] = {RPC_QUERY, RPC_OUTCOME, RPC_OPEN_SESSION, RPC_KEEP_ALIVE, RPC_CLOSE_SESSION};
+    uint8_t request[32];
+    Lockstep__V1__OutcomeRequest session = LOCKSTEP__V1__OUTCOME_REQUEST__INIT;
+    session.session = session.seq = 1;
+    struct client *client = client_open(&rig, 0);
+    for (unsigned i = 0; i < sizeof rpcs / sizeof *rpcs; i++) {
+        size_t bytes = rpcs[i] != RPC_QUERY ? protobuf_c_message_pack(&session.base, request) : 0;
+        client_call(client, i, rpc_path(rpcs[i]), request, bytes, false);
+        RIG_RUN_UNTIL(&rig, rig.node.asked_count == i + 1);
+        const struct fake_asked *asked = &rig.node.asked[i];
+        ck_assert_pstr_eq(asked->is_query ? asked->query.client : asked->command.client, "ann");
+    }
+    fake_answer(&rig.node, rig.node.asked_count, 0);
+}
+END_TEST
+
+static void limit_ann(void)
+{
+    ann = (struct access_row){.name = "ann",
+                              .limited_permissions = PERMISSION_READ | PERMISSION_WRITE,
+                              .limited_count = 4,
+                              .limited = {"read:order", "read:stock", "work:pay", "write:order"}};
+    rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
+}
+
+/* Send a request with this text in its first field, which all four kinds of requests have. more  further fields */
+static const struct client_call *call_with_text(struct client *client, unsigned number, enum rpc rpc, const char *text,
+                                                const char *more)
+{
+    char request[128];
+    int at = rpc == RPC_PROPOSE_STREAM ? sprintf(request, "\n%c", (int)strlen(text) + 2) : 0;
+    at += sprintf(request + at, "\n%c%s%s", (int)strlen(text), text, more);
+    const struct client_call *call = &client->calls[number];
+    size_t asked = rig.node.asked_count;
+    client_call(client, number, rpc_path(rpc), request, (size_t)at, false);
+    RIG_RUN_UNTIL(&rig, call->ends + call->messages > 0 || rig.node.asked_count > asked);
+    if (rig.node.asked_count > asked) fake_answer(&rig.node, 1, 0);
+    if (rpc != RPC_WATCH) RIG_RUN_UNTIL(&rig, call->ends > 0);
+    return call;
+}
+
+#define WATCH_COMMANDS "\x18\x01"
+#define WATCH_EXACT    "\x20\x01"
+static const struct limited_request {
+    enum rpc rpc;
+    const char *text, *more;
+    const char *lacks; /* NULL = allowed */
+} limited_requests[] = {
+    {RPC_PROPOSE, "order/1 place", "", NULL},
+    {RPC_PROPOSE, " \t\x01order/stock/1 place{}", "", NULL},
+    {RPC_PROPOSE, "stock/1 take", "", "write:stock"},
+    {RPC_PROPOSE, "\nstock/order/1 take", "", "write:stock"},
+    {RPC_PROPOSE, "orders/1 place", "", "write:orders"},
+    {RPC_PROPOSE, "orde/1 place", "", "write:orde"},
+    {RPC_PROPOSE, "pay/1 place", "", "write:pay"},
+    {RPC_PROPOSE, "order_of_more_than_thirty_one_bytes/1 place", "", "write"},
+    {RPC_PROPOSE, "", "", "write"},
+    {RPC_PROPOSE, ".take pay{}", "", NULL},
+    {RPC_PROPOSE, ".take order", "", "work:order"},
+    {RPC_PROPOSE, ".take pay/x", "", "write"},
+    {RPC_PROPOSE, ".done pay/1-2 charged", "", NULL},
+    {RPC_PROPOSE, ".keep mail/1-2", "", "work:mail"},
+    {RPC_PROPOSE, ".done mail/pay/1-2", "", "work:mail"},
+    {RPC_PROPOSE, ".fail 1-2", "", "write"},
+    {RPC_PROPOSE, ".discard pay", "", "write"},
+    {RPC_PROPOSE, ".unknown order/1", "", "write"},
+    {RPC_PROPOSE_STREAM, "order/1 place", "", NULL},
+    {RPC_PROPOSE_STREAM, "stock/1 take", "", "write:stock"},
+    {RPC_QUERY, "stock/1", "", NULL},
+    {RPC_QUERY, "user/1", "", "read:user"},
+    {RPC_QUERY, ".show user/1", "", "read:user"},
+    {RPC_QUERY, ".list order {}", "", NULL},
+    {RPC_QUERY, ".list {}", "", "read"},
+    {RPC_QUERY, ".list /order", "", "read"},
+    {RPC_QUERY, ".types order", "", NULL},
+    {RPC_QUERY, ".types", "", "read"},
+    {RPC_QUERY, ".queue pay", "", NULL},
+    {RPC_QUERY, ".jobs order", "", "work:order"},
+    {RPC_QUERY, ".queues pay", "", "read"},
+    {RPC_QUERY, ".dead-letters order", "", "read"},
+    {RPC_QUERY, ".waiting order", "", "read"},
+    {RPC_QUERY, ".engine", "", NULL},
+    {RPC_WATCH, "order/", "", NULL},
+    {RPC_WATCH, "order", "", "read"},
+    {RPC_WATCH, "", "", "read"},
+    {RPC_WATCH, "user/1", WATCH_EXACT, "read:user"},
+    {RPC_WATCH, ".dead-letter", WATCH_EXACT, "read"},
+    {RPC_WATCH, ".queue/pay", WATCH_EXACT, NULL},
+    {RPC_WATCH, ".queue/pay", "", "read"},
+    {RPC_WATCH, "order/", WATCH_COMMANDS, "tail"},
+};
+
+static void expect_lack(const struct client_call *call, const char *permission)
+{
+    char words[64];
+    snprintf(words, sizeof words, "client ann lacks the permission \"%s\"", permission);
+    ck_assert_msg(call->ends > 0 && call->status == GRPC_PERMISSION_DENIED, "no refusal: %s", words);
+    ck_assert_msg(strstr(call->message, words) != NULL, "%s", call->message);
+}
+
+START_TEST(a_limited_permission_allows_only_its_type_or_queue) /* F10 */
+{
+    const struct limited_request *request = &limited_requests[_i];
+    limit_ann();
+    const struct client_call *call =
+        call_with_text(client_open(&rig, 0), 0, request->rpc, request->text, request->more);
+    if (request->lacks != NULL)
+        expect_lack(call, request->lacks);
+    else
+        ck_assert_uint_eq(call->messages, 1);
+}
+END_TEST
+
+START_TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
+{
+    limit_ann();
+    struct client *client = client_open(&rig, 0);
+    rig.node.status.runner.has_entities = false;
+    const struct client_call *call = call_with_text(client, 0, RPC_PROPOSE, "order/1 place", "");
+    expect_lack(call, "write");
+    ck_assert_ptr_nonnull(strstr(call->message, "no entity types"));
+    rig.node.status.runner.started = false;
+    ck_assert_int_eq(call_with_text(client, 1, RPC_QUERY, "order/1", "")->status, GRPC_UNAVAILABLE);
+}
+END_TEST
+
+START_TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
+{
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = PERMISSIONS_ALL & ~PERMISSION_TAIL;
+    expect_lack(call_with_text(client, 0, RPC_WATCH, "", WATCH_COMMANDS), "tail");
+    ann.permissions = PERMISSION_TAIL;
+    expect_lack(call_with_text(client, 1, RPC_WATCH, "", ""), "read");
+    ck_assert_uint_eq(call_with_text(client, 2, RPC_WATCH, "", WATCH_COMMANDS)->ends, 0);
+}
+END_TEST
+
+START_TEST(a_narrowed_permission_reaches_open_watches_and_streams) /* F5, F10 */
+{
+    static const uint8_t command[] = "\n\x0a\n\x08user/1 x";
+    struct client *client = client_open(&rig, 0);
+    const struct client_call *kept = call_with_text(client, 0, RPC_WATCH, "order/", "");
+    const struct client_call *events = call_with_text(client, 1, RPC_WATCH, "user/", "");
+    const struct client_call *commands = call_with_text(client, 2, RPC_WATCH, "order/", WATCH_COMMANDS);
+    client_call(client, 3, rpc_path(RPC_PROPOSE_STREAM), command, sizeof command - 1, true);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
+    fake_answer(&rig.node, 1, 0);
+    limit_ann();
+    table.generation++;
+    RIG_RUN_UNTIL(&rig, events->ends + commands->ends == 2);
+    expect_lack(events, "read:user");
+    expect_lack(commands, "tail");
+    ck_assert_uint_eq(kept->ends + client->calls[3].ends, 0);
+    ck_assert_int_eq(grpc_client_message(client->calls[3].call, command, sizeof command - 1), 0);
+    RIG_RUN_UNTIL(&rig, client->calls[3].ends > 0 || rig.node.asked_count > 1);
+    expect_lack(&client->calls[3], "write:user");
+}
+END_TEST
+
+START_TEST(plain_text_has_permissions_only_while_it_is_accepted) /* F4 */
+{
+    struct client *named = client_open(&rig, 0);
+    tls_context_close(rig.tls);
+    rig.tls = NULL;
+    struct client *plain = client_open(&rig, 1);
+    ck_assert_int_eq(ask(plain, RPC_STATUS, NULL)->status, GRPC_UNAUTHENTICATED);
+    policy.clients = TLS_ACCEPT;
+    ann.permissions = 0;
+    ck_assert_int_eq(ask(plain, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_ptr_nonnull(memmem(plain->calls[0].last, CLIENT_LAST_BYTES, "have all permissions", 15));
+    ck_assert_int_eq(ask(named, RPC_STATUS, NULL)->status, GRPC_PERMISSION_DENIED);
+    ck_assert_int_eq(rig_metric(&rig, "client_plain_connections"), 1);
+    rig.api->options.silence_ns_max = 1;
+    RIG_RUN_UNTIL(&rig, named->closed); /* a client without permissions may not stay */
+    ck_assert(!plain->closed);
+}
+END_TEST
+
+START_TEST(a_lost_permission_ends_only_the_open_calls_that_need_it) /* F5 */
+{
+    static const uint8_t one_command[] = {0x0a, 3, 0x0a, 1, 'x'};
+    struct client *client = client_open(&rig, 0);
+    client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    client_call(client, 1, rpc_path(RPC_WATCH), "", 0, false);
+    client_call(client, 2, rpc_path(RPC_PROPOSE_STREAM), one_command, sizeof one_command, true);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
+    ann.permissions = PERMISSION_MONITOR;
+    table.generation++;
+    RIG_RUN_UNTIL(&rig, client->calls[1].ends + client->calls[2].ends == 2);
+    ck_assert_uint_eq(client->calls[0].ends, 0);
+    ck_assert_int_eq(client->calls[1].status, GRPC_PERMISSION_DENIED);
+    ck_assert_int_eq(client->calls[2].status, GRPC_PERMISSION_DENIED);
+    ck_assert_str_eq(client->calls[2].outcome, "");
+    fake_answer(&rig.node, 1, 0);
+}
+END_TEST
+
+START_TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
+{
+    struct certificates next;
+    struct client *client = client_open(&rig, 0);
+    client_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    RIG_RUN_UNTIL(&rig, client->calls[1].messages == 1);
+    certificates_open(&next, "demo");
+    tls_context_close(policy.context);
+    policy.context = certificates_context(&next, HOLDER_NODE, "n1");
+    certificates_close(&next);
+    client->deaf = true; /* so that the next call crosses the GOAWAY */
+    RIG_RUN_UNTIL(&rig, LIST_FIRST(&rig.api->connections)->pass.invalid_seconds > 0);
+    client->deaf = false;
+    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_uint_eq(client->drains, 1);
+    RIG_RUN_UNTIL(&rig, client->closed);
+    ck_assert_int_eq(client->calls[1].status, GRPC_UNAVAILABLE);
+    ck_assert_ptr_nonnull(strstr(client->calls[1].message, "no longer in our CA file"));
+}
+END_TEST
+
+START_TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
+{
+    const int64_t expires_s = time(NULL) + 3600;
+    certificates_add(&certificates,
+                     (struct certificate_request){.kind = HOLDER_CLIENT, .name = "ann", .expires_s = expires_s});
+    tls_context_close(rig.tls);
+    rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
+    struct client *client = client_open(&rig, 0);
+    ask(client, RPC_STATUS, NULL);
+    ck_assert_int_eq(LIST_FIRST(&rig.api->connections)->pass.renew_s, expires_s - 600);
+    LIST_FIRST(&rig.api->connections)->pass.renew_s -= 3000;
+    RIG_RUN_UNTIL(&rig, client->drains == 1);
+}
+END_TEST
+
+/* --- audit --- */
+
+START_TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F8 */
+{
+    struct client *client = client_open(&rig, 0);
+    ann.permissions = PERMISSION_RECOVER;
+    for (int i = 0; i < 4 * AUDIT_REFUSALS_BURST; i++)
+        ck_assert_int_eq(ask(client, RPC_CHANGE_MACHINE, NULL)->status, GRPC_PERMISSION_DENIED);
+    ask(client, RPC_RECOVER, NULL);
+    RIG_RUN_UNTIL(&rig, lines_with("refusals.log", "\"omitted\":") > 0);
+    ck_assert_uint_lt(lines_with("refusals.log", "PERMISSION_DENIED"), 2 * AUDIT_REFUSALS_BURST);
+    ck_assert_uint_eq(lines_with("audit.log", ""), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "Recover"), 1);
+}
+END_TEST
+
+START_TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
+{
+    client_call(client_open(&rig, 0), 0, rpc_path(RPC_TRANSFER), "\n\003\xff\"\n", 5, false);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
+    client_close(&rig.clients[0]);
+    RIG_RUN_UNTIL(&rig, rig.api->call_count == 0);
+    ck_assert_uint_eq(lines_with("audit.log", "{\"target\":\"\\u00ff\\\"\\u000a\"},\"outcome\":\"CANCELLED\""), 1);
+}
+END_TEST
+
+START_TEST(a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated) /* F7 */
+{
+    Lockstep__V1__ChangeMachineRequest request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT;
+    request.action = LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SKIP;
+    request.position = 7;
+    struct client *client = client_open(&rig, 0);
+    for (int i = 0; i < 5; i++) ask(client, RPC_CHANGE_MACHINE, &request.base);
+    ck_assert_uint_eq(lines_with("audit.log", "{\"action\":\"MACHINE_ACTION_SKIP\",\"position\":\"7\"}"), 1);
+    ck_assert_int_eq(truncate(path_of("audit.log"), AUDIT_FILE_BYTES_MAX), 0);
+    rig.node.machine_result.done = true;
+    ask(client, RPC_CHANGE_MACHINE, &request.base);
+    ck_assert_uint_eq(lines_with("audit.log", "\"result\":{\"done\":\"true\"}"), 1);
+    ck_assert_uint_eq(lines_with("audit.log.1", "SKIP"), 1);
+}
+END_TEST
+
+START_TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
+{
+    char name[2000] = "";
+    unsigned served = 0;
+    Lockstep__V1__RecoverRequest request = LOCKSTEP__V1__RECOVER_REQUEST__INIT;
+    request.cluster = memset(name, 'n', sizeof name - 1);
+    ck_assert_int_eq(mkfifo(path_of("audit.log"), 0600), 0); /* blocks the writer, and cannot be flushed */
+    struct client *client = client_open(&rig, 0);
+    while (ask(client, RPC_RECOVER, &request.base)->status != GRPC_RESOURCE_EXHAUSTED)
+        ck_assert_uint_lt(served++, 2000);
+    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    int reader = open(path_of("audit.log"), O_RDWR);
+    ck_assert_int_eq(unlink(path_of("audit.log")), 0);
+    unsigned written = lines_with("audit.log", "nnn...\"}"); /* the long name is truncated */
+    ck_assert_uint_eq(written + lines_logged, served);
+    close(reader);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, set_up, tear_down);
+    tcase_add_loop_test(tests, strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0, STALLS);
+    tcase_add_test(tests, a_slot_is_given_for_a_whole_handshake_and_taken_from_the_stalest_after_its_grace);
+    tcase_add_test(tests, a_handshake_that_is_completed_later_buys_no_time);
+    tcase_add_test(tests, a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another);
+    tcase_add_test(tests, a_late_handshake_is_ended);
+    tcase_add_test(tests, a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory);
+    tcase_add_loop_test(tests, each_rpc_needs_exactly_its_permission_before_any_message, 0,
+                        __builtin_popcount(PERMISSIONS_ALL));
+    tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);
+    tcase_add_loop_test(tests, a_limited_permission_allows_only_its_type_or_queue, 0,
+                        sizeof limited_requests / sizeof *limited_requests);
+    tcase_add_test(tests, every_request_reaches_the_node_with_the_name_of_its_client);
+    tcase_add_test(tests, a_limited_permission_needs_a_machine_of_entities);
+    tcase_add_test(tests, watching_commands_and_watching_events_are_two_permissions);
+    tcase_add_test(tests, a_narrowed_permission_reaches_open_watches_and_streams);
+    tcase_add_test(tests, plain_text_has_permissions_only_while_it_is_accepted);
+    tcase_add_test(tests, a_lost_permission_ends_only_the_open_calls_that_need_it);
+    tcase_add_test(tests, a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed);
+    tcase_add_test(tests, a_client_is_asked_to_leave_before_its_certificate_expires);
+    tcase_add_test(tests, a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator);
+    tcase_add_test(tests, an_operator_who_hangs_up_is_recorded);
+    tcase_add_test(tests, a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated);
+    tcase_add_test(tests, a_hanging_audit_file_stops_only_operators_and_loses_no_line);
+}
+
+int main(void)
+{
+    return unit_main("api access", add);
+}

@@ -1,0 +1,223 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_http.c - the limits of HTTP answers, and the monitor port, over real sockets, with a fake node. */
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "server/api/internal.h"
+#include "tests/support/unit.h"
+#include "tests/unit/server/api/rig.h"
+
+#define GET(path) "GET " path " HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+static struct rig rig;
+static int client_port, monitor_port;
+
+/* An API server with space for a single client. New connections go to its monitor port. */
+static void ports_set_up(void)
+{
+    static char address[32];
+    rig_init(&rig);
+    client_port = rig.port;
+    do monitor_port = unit_free_port();
+    while (monitor_port == client_port);
+    snprintf(address, sizeof address, "127.0.0.1:%d", monitor_port);
+    rig.options.listen_monitor = address;
+    rig.options.connections_max = 1;
+    rig_open(&rig);
+    rig.port = monitor_port;
+}
+
+static void answer_has(const char *request, const char *part)
+{
+    const char *answer = rig_http(&rig, request, NULL);
+    ck_assert_msg(strstr(answer, part) != NULL, "no \"%s\" in: %.900s", part, answer);
+}
+
+static struct client *only_client_open(void)
+{
+    rig.port = client_port;
+    struct client *client = client_open(&rig, 0);
+    rig_settle(&rig);
+    rig.port = monitor_port;
+    return client;
+}
+
+START_TEST(an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_connection_ends)
+{
+    bool closed;
+    ports_set_up();
+    const char *answers = rig_http(&rig, GET("/") "GET / HTTP/1.0\r\n\r\n", &closed);
+    ck_assert_ptr_nonnull(strstr(answers, "</html>\nHTTP/1.1 200 OK\r\n"));
+    ck_assert_str_eq(strrchr(answers, '<'), "</html>\n");
+    ck_assert(closed);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(the_page_comes_with_its_policy) /* O5 */
+{
+    ports_set_up();
+    answer_has(GET("/"), "\r\nContent-Security-Policy: default-src 'none'; connect-src 'self'; ");
+    answer_has(GET("/"), "; script-src 'sha256-");
+    answer_has(GET("/"), "; frame-ancestors 'none'\r\n");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(an_answer_without_space_is_an_error_and_never_truncated)
+{
+    ports_set_up();
+    rig.api->quotas.monitor.memory.bytes_max = 4096;
+    answer_has(GET("/metrics"), "HTTP/1.1 503");
+    rig.api->options.http_body_bytes_max = 1000;
+    answer_has(GET("/metrics"), "HTTP/1.1 500");
+    answer_has(GET("/livez"), "HTTP/1.1 200");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
+{
+    static const struct overview_row rows[OVERVIEW_ROWS_MAX] = {
+        {.commands = 3}, [598] = {.commands = 1}, {.commands = 2}};
+    ports_set_up();
+    rig.api->node->overview = (struct overview){.rows = rows, .rows_first = 598, .rows_next = 601};
+    rig.api->history_base = 1000;
+    answer_has(GET("/status.json?since=1599"), "\"first\":1599,\"next\":1601,\"commands\":[2,3],");
+    answer_has(GET("/status.json?since=1601"), "\"first\":1601,\"next\":1601,\"commands\":[],");
+    answer_has(GET("/status.json?since=1597"), "\"first\":1598,\"next\":1601,\"commands\":[1,2,3],");
+    answer_has(GET("/status.json?since=1602"), "\"first\":1598,\"next\":1601,\"commands\":[1,2,3],");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_loopback_port_tells_a_public_name_nothing) /* O5 */
+{
+    ports_set_up();
+    rig.port = _i == 0 ? client_port : monitor_port;
+    answer_has("GET /metrics HTTP/1.1\r\nHost: evil.example:7401\r\n\r\n", "HTTP/1.1 403");
+    answer_has("GET /livez HTTP/1.1\r\nHost: evil.example:7401\r\n\r\n", "HTTP/1.1 200");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(the_monitor_port_speaks_neither_grpc_nor_tls) /* O6 */
+{
+    ports_set_up();
+    answer_has("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "HTTP/1.1 505");
+    answer_has("\x16\x03\x01", "HTTP/1.1 400");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* O6 */
+{
+    ports_set_up();
+    const struct client *client = only_client_open();
+    rig.api->pool.bytes_max = rig.api->pool.bytes;
+    answer_has(GET("/metrics"), "\nlockstep_client_connections 1\n");
+    ck_assert(!client->closed);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out) /* O6 */
+{
+    int fds[2 * API_MONITOR_CONNECTIONS_MAX];
+    ports_set_up();
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) {
+        fds[i] = rig_connect(&rig);
+        ck_assert_int_eq(send(fds[i], "GET /", 5, MSG_NOSIGNAL), 5);
+        rig_settle(&rig);
+    }
+    ck_assert_uint_eq(rig.api->quotas.monitor.used[QUOTA_CONNECTIONS], API_MONITOR_CONNECTIONS_MAX);
+    ck_assert_uint_eq(rig.api->pool.bytes, 0);
+    ck_assert(TAILQ_EMPTY(&rig.api->quotas.idle));
+    ck_assert(!only_client_open()->closed);
+    answer_has(GET("/livez"), "HTTP/1.1 200");
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_flood_from_another_host_does_not_disconnect_a_slow_probe) /* O6 */
+{
+    int fds[2 * API_MONITOR_CONNECTIONS_MAX];
+    char answer[16] = "";
+    ports_set_up();
+    int probe = rig_connect(&rig);
+    ck_assert_int_eq(send(probe, "GET /", 5, MSG_NOSIGNAL), 5);
+    rig.host = 1;
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) {
+        rig_settle(&rig);
+        fds[i] = rig_connect(&rig);
+        ck_assert_int_eq(send(fds[i], "G", 1, MSG_NOSIGNAL), 1);
+    }
+    ck_assert_int_eq(send(probe, "livez HTTP/1.0\r\n\r\n", 18, MSG_NOSIGNAL), 18);
+    RIG_IDLE_UNTIL(&rig, recv(probe, answer, 12, 0) >= 0);
+    ck_assert_str_eq(answer, "HTTP/1.1 200");
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
+    close(probe);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_probe_on_a_full_client_port_is_answered_and_displaces_no_client) /* F11 */
+{
+    ports_set_up();
+    struct client *client = only_client_open();
+    rig.port = client_port;
+    answer_has(GET("/livez"), "HTTP/1.1 200");
+    ck_assert(!client->closed);
+    client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    rig_settle(&rig);
+    answer_has(GET("/livez"), "HTTP/1.1 200");
+    answer_has(GET("/metrics"), "all connections are in use");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it) /* O6 */
+{
+    static const struct {
+        const char *client, *monitor, *page;
+    } links[] = {
+        {"a:1", "", "\"http://a:1/\""},
+        {"a:1", "127.0.0.1:2", "\"http://a:1/\""},
+        {"a:1", "0.0.0.0:2", "\"http://a:2/\""},
+        {"a:1", "10.0.0.1:2", "\"http://10.0.0.1:2/\""},
+        {"[fd00::1]:1", "[::]:2", "\"http://[fd00::1]:2/\""},
+        {"localhost:1", "127.0.0.1:2", "\"http://127.0.0.1:2/\""},
+    };
+    ports_set_up();
+    rig.node.overview = (struct overview){.node_count = 1, .nodes = {{.state = "", .role = "", .path = ""}}};
+    for (size_t i = 0; i < sizeof links / sizeof *links; i++) {
+        strcpy(rig.node.overview.nodes[0].listed.client, links[i].client);
+        strcpy(rig.node.overview.nodes[0].figures.monitor, links[i].monitor);
+        answer_has(GET("/status.json"), links[i].page);
+    }
+    rig_close(&rig);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_test(tests, an_answer_of_several_writes_is_complete_before_the_next_begins_or_the_connection_ends);
+    tcase_add_test(tests, the_page_comes_with_its_policy);
+    tcase_add_test(tests, an_answer_without_space_is_an_error_and_never_truncated);
+    tcase_add_test(tests, history_wraps_around_and_an_unknown_since_gets_all_rows);
+    tcase_add_loop_test(tests, a_loopback_port_tells_a_public_name_nothing, 0, 2);
+    tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);
+    tcase_add_test(tests, probes_are_answered_when_clients_have_all_connections_and_memory);
+    tcase_add_test(tests, strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out);
+    tcase_add_test(tests, a_flood_from_another_host_does_not_disconnect_a_slow_probe);
+    tcase_add_test(tests, a_probe_on_a_full_client_port_is_answered_and_displaces_no_client);
+    tcase_add_test(tests, a_link_leads_to_the_monitor_port_if_others_can_reach_it);
+}
+
+int main(void)
+{
+    return unit_main("api_http", add);
+}

@@ -1,0 +1,214 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_events.c - W1 to W6 on whole simulated nodes. Each node has a watcher of the events from position 1. */
+#include "tests/unit/server/node/machines.h"
+
+static struct watcher {
+    struct history_cursor cursor;
+    int error;
+    bool is_current;
+    size_t count;
+    char seen[4096]; /* for each command, the digit of the version that applied it, and a dot for its second event */
+} watchers[3];
+
+static void watcher_read(unsigned i)
+{
+    struct watcher *w = &watchers[i];
+    const struct node_watch_view view = node_watch_view(cluster_node(cluster, i));
+    struct history_item item;
+    int64_t budget = INT64_MAX;
+    while ((w->error = history_next(topics_history(view.topics), &w->cursor, view.last, &budget, &item)) == 1)
+        w->seen[w->count++] = (char)(item.record.head.number == 0 ? '0' + item.content.bytes[0] : '.');
+    w->is_current = view.is_current;
+}
+
+static void watch_for(uint64_t ns)
+{
+    for (uint64_t step_ns = CLUSTER_MS, passed_ns = 0; passed_ns < ns; passed_ns += step_ns) {
+        cluster_run(cluster, step_ns);
+        for (unsigned i = 0; i < node_count; i++)
+            if (cluster_runs(cluster, i)) watcher_read(i);
+    }
+}
+
+static void begin_watching(struct cluster_options options)
+{
+    options.events_bytes = 64 << 20;
+    begin_with(options);
+    for (unsigned i = 0; i < node_count; i++) watchers[i] = (struct watcher){.cursor.position = 1};
+    watch_for(50 * CLUSTER_MS);
+}
+
+#define expect_seen(text)                                                                                              \
+    for (unsigned at = 0; at < node_count; at++) ck_assert_str_eq(watchers[at].seen, text)
+
+/* The error with which node i has recorded the command. */
+static int recorded_error(unsigned i, log_position position)
+{
+    const struct node_watch_view view = node_watch_view(cluster_node(cluster, i));
+    struct history_cursor cursor = {.commands = true, .position = position};
+    struct history_item item;
+    ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &(int64_t){INT64_MAX}, &item), 1);
+    ck_assert_uint_eq(item.record.head.position, position);
+    return item.record.error;
+}
+
+START_TEST(repeated_command_has_no_events) /* W1 */
+{
+    begin_watching((struct cluster_options){.nodes = 3});
+    cluster_propose_again(cluster, cluster_propose_to(cluster, leader, 0, session_open(), 1), leader, false);
+    watch_for(SECOND);
+    expect_seen("1.1.");
+    ck_assert_int_eq(recorded_error(follower, 3), 0);
+    ck_assert_int_eq(recorded_error(follower, 4), LOCKSTEP_EREPLIED);
+}
+END_TEST
+
+START_TEST(event_of_a_command_that_hangs_is_not_seen) /* W2 */
+{
+    begin_watching((struct cluster_options){.nodes = 3});
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    propose_to(0);
+    propose_to(CLUSTER_FAULTY);
+    watch_for(3 * SECOND);
+    expect_seen("1.1.");
+    ck_assert(!watchers[leader].is_current);
+}
+END_TEST
+
+START_TEST(skipped_command_has_no_events) /* W2, W4 */
+{
+    begin_watching((struct cluster_options){.nodes = 3});
+    fault_everywhere(apply_crashes);
+    propose_to(0);
+    propose_to(CLUSTER_FAULTY);
+    propose_to(0);
+    watch_for(2 * SECOND);
+    expect_seen("1.1.1.");
+    ck_assert_int_eq(recorded_error(follower, 3), LOCKSTEP_ESKIPPED);
+}
+END_TEST
+
+/* Many entries lie between the command and its machine change, so the returning member applies the command (X6). */
+START_TEST(member_that_missed_a_skip_shows_no_event_of_that_command) /* W3 */
+{
+    begin_watching((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    isolate(other, true);
+    if (_i == 0) sim_net_disconnect(cluster_net(cluster), leader, other);
+    watch_for(_i == 0 ? SECOND / 5 : 3 * SECOND); /* either the connection is new, or the read index is old */
+    const struct cluster_fault hangs = {.call = CALL_APPLY, .how = CLUSTER_LOOPS};
+    cluster_machine_fault(cluster, leader, hangs);
+    cluster_machine_fault(cluster, follower, hangs);
+    cluster_revoke(cluster, 2);
+    propose_to(CLUSTER_FAULTY);
+    propose_many(cluster, leader, 900, 5);
+    for (unsigned i = 0; i < 3; i++) {
+        if (i == other) continue;
+        cluster_machine_fault(cluster, i, apply_crashes);
+        cluster_machine_kill(cluster, i);
+    }
+    watch_for(SECOND / 5);
+    expect_done(skip(2, true));
+    cluster_disk_delay(cluster, other, 5 * CLUSTER_MS);
+    isolate(other, false);
+    watch_for(3 * SECOND);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(watchers[i].count, 2 * 901);
+}
+END_TEST
+
+START_TEST(history_outlives_the_process_of_the_machine) /* W4 */
+{
+    begin_watching((struct cluster_options){.nodes = 3});
+    fill_log();
+    ck_assert_uint_gt(status_of(cluster, follower).storage.snapshot, 0);
+    watch_for(SECOND);
+    watchers[follower] = (struct watcher){.cursor.position = 1};
+    for (unsigned i = 0; i < 3; i++) cluster_machine_kill(cluster, i);
+    propose_to(0);
+    cluster_run(cluster, SECOND);
+    watch_for(SECOND);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(watchers[i].count, 2 * 1502);
+}
+END_TEST
+
+START_TEST(upgrade_leaves_no_gap) /* W4 */
+{
+    begin_watching((struct cluster_options){.nodes = 3});
+    propose_to(0);
+    expect_done(upgrade(CLUSTER_V2));
+    propose_to(0);
+    watch_for(SECOND);
+    expect_seen("1.1.2.");
+}
+END_TEST
+
+START_TEST(version_that_takes_over_within_an_entry_leaves_no_gap) /* W4 */
+{
+    begin_watching((struct cluster_options){.stops_on_fault = true});
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    for (unsigned k = 0; k < 3; k++) cluster_propose_to(cluster, leader, k == 1 ? CLUSTER_FAULTY : 0, 0, 0);
+    watch_for(SECOND);
+    expect_done(upgrade(CLUSTER_V2));
+    watch_for(SECOND);
+    expect_seen("1.1.2.2.");
+}
+END_TEST
+
+START_TEST(installed_snapshot_is_a_gap_that_another_member_fills) /* W1, W4, W6 */
+{
+    begin_watching((struct cluster_options){.nodes = 3});
+    isolate(other, true);
+    fill_log();
+    watch_for(2 * SECOND);
+    ck_assert(watchers[follower].is_current && !watchers[other].is_current);
+    propose_many(cluster, leader_of(cluster), 400, 10);
+    isolate(other, false);
+    watch_for(3 * SECOND);
+    ck_assert_int_eq(watchers[other].error, LOCKSTEP_EGONE);
+    ck_assert_str_eq(watchers[other].seen, "1.");
+
+    watchers[follower] = (struct watcher){.cursor.position = watchers[other].cursor.position};
+    watcher_read(follower);
+    ck_assert_uint_eq(watchers[follower].count, 2 * 1900);
+}
+END_TEST
+
+START_TEST(replica_that_differed_forgets_its_events) /* W4 */
+{
+    begin_watching((struct cluster_options){.nodes = 3});
+    cluster_machine_skew(cluster, other, 1);
+    propose_to(0);
+    run_until(status_of(cluster, other).counters.state_transfers == 1, MINUTE);
+    watchers[other] = (struct watcher){.cursor.position = 2};
+    watch_for(SECOND);
+    ck_assert_int_eq(watchers[other].error, LOCKSTEP_EGONE);
+}
+END_TEST
+
+START_TEST(entry_with_more_events_than_the_mailbox_holds_loses_none)
+{
+    begin_watching((struct cluster_options){.nodes = 1, .event_padding_bytes = 128 << 10});
+    propose_many(cluster, 0, 200, 200);
+    watch_for(SECOND);
+    ck_assert_uint_eq(watchers[0].count, 2 * 201);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_test(tests, repeated_command_has_no_events);
+    tcase_add_test(tests, event_of_a_command_that_hangs_is_not_seen);
+    tcase_add_test(tests, skipped_command_has_no_events);
+    tcase_add_loop_test(tests, member_that_missed_a_skip_shows_no_event_of_that_command, 0, 2);
+    tcase_add_test(tests, history_outlives_the_process_of_the_machine);
+    tcase_add_test(tests, upgrade_leaves_no_gap);
+    tcase_add_test(tests, version_that_takes_over_within_an_entry_leaves_no_gap);
+    tcase_add_test(tests, installed_snapshot_is_a_gap_that_another_member_fills);
+    tcase_add_test(tests, replica_that_differed_forgets_its_events);
+    tcase_add_test(tests, entry_with_more_events_than_the_mailbox_holds_loses_none);
+}
+
+int main(void)
+{
+    return unit_main("node events", add);
+}

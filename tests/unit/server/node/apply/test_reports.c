@@ -1,0 +1,351 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_reports.c - D1 to D5: members compare their hashes, and repair a replica that differs. The simulator checks
+ * that equal replicas raise no alarm. */
+#include "server/node/apply/replays.h"
+#include "tests/unit/server/node/machines.h"
+
+static void expect_alarm_only(unsigned i, const char *words)
+{
+    expect_words(warnings_of(i), words);
+    ck_assert(status_of(cluster, i).ready);
+    ck_assert_uint_eq(status_of(cluster, i).counters.state_differs, 1);
+}
+
+static void make_differ(unsigned i)
+{
+    cluster_machine_skew(cluster, i, 1);
+    propose_to(0);
+    cluster_run(cluster, 4 * SECOND);
+}
+
+static void expect_repaired(unsigned odd, uint64_t state_transfers)
+{
+    expect_healthy(CLUSTER_V1);
+    cluster_run(cluster, 3 * SECOND);
+    for (unsigned i = 0; i < 3; i++) {
+        ck_assert_str_eq(warnings_of(i), "");
+        ck_assert_uint_eq(status_of(cluster, i).counters.state_transfers, i == odd ? state_transfers : 0);
+    }
+}
+
+/* _i: bit 0 = the replica follows; bit 1 = the cluster never rests. A full disk delays the repair. */
+START_TEST(replica_that_differs_from_the_majority_is_not_ready_within_seconds) /* D2 */
+{
+    begin();
+    unsigned odd = _i & 1 ? follower : leader;
+    cluster_files_full(cluster, odd, true);
+    cluster_machine_skew(cluster, odd, 1);
+    for (unsigned ms = 0; ms < 8000; ms += 5) {
+        if (ms == 0 || _i & 2) propose_to(0);
+        cluster_run(cluster, 5 * CLUSTER_MS);
+        if (ms < 4000) continue;
+        ck_assert(!status_of(cluster, odd).ready);
+        expect_words(warnings_of(odd), "it refuses requests until it has another state");
+        expect_alarm_only(other, "a majority agrees with this node");
+        ck_assert_uint_ne(leader_of(cluster), odd);
+    }
+    ck_assert_int_eq(answer_of(cluster_query(cluster, odd, NODE_LOCAL, false)), LOCKSTEP_EUNAVAILABLE);
+    cluster_files_full(cluster, odd, false);
+    expect_repaired(odd, 1);
+}
+END_TEST
+
+START_TEST(leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state) /* D2, D3 */
+{
+    char name[64];
+    uint64_t bytes;
+    begin();
+    raft_index index = status_of(cluster, leader).raft.last_index + 1;
+    make_differ(leader);
+    ck_assert_uint_ne(leader_of(cluster), leader);
+    expect_repaired(leader, 1);
+
+    snprintf(name, sizeof name, "divergence-%" PRIu64 "/hashes.txt", index);
+    const uint8_t *hashes = cluster_file(cluster, leader, name, &bytes);
+    ck_assert_ptr_nonnull(hashes);
+    for (unsigned i = 0; i < 3; i++) {
+        snprintf(name, sizeof name, "member=n%u index=%" PRIu64 " state=", i + 1, index);
+        ck_assert_ptr_nonnull(memmem(hashes, bytes, name, strlen(name)));
+    }
+    snprintf(name, sizeof name, "divergence-%" PRIu64 "/state", index);
+    ck_assert_ptr_nonnull(cluster_file(cluster, leader, name, &bytes));
+    ck_assert_uint_gt(bytes, 0);
+}
+END_TEST
+
+START_TEST(only_the_newest_three_folders_of_evidence_stay) /* D2 */
+{
+    raft_index indexes[4];
+    char name[64];
+    uint64_t bytes;
+    begin();
+    for (unsigned k = 0; k < 4; k++) {
+        indexes[k] = status_of(cluster, leader).raft.last_index + 1;
+        make_differ(follower);
+        expect_repaired(follower, 1);
+        restart_with(follower, CLUSTER_V1, false); /* D4 */
+        expect_repaired(follower, 0);
+    }
+    for (unsigned k = 0; k < 8; k++) {
+        snprintf(name, sizeof name, "divergence-%" PRIu64 "/%s", indexes[k / 2], k % 2 ? "state" : "hashes.txt");
+        ck_assert_msg((cluster_file(cluster, follower, name, &bytes) != NULL) == (k >= 2), "%s", name);
+    }
+}
+END_TEST
+
+START_TEST(replica_that_differs_again_within_an_hour_stays_stopped) /* D4 */
+{
+    begin();
+    make_differ(follower);
+    expect_repaired(follower, 1);
+    sleep_through(HOUR);
+    make_differ(follower);
+    expect_repaired(follower, 2);
+    sleep_through(59 * MINUTE);
+    make_differ(follower);
+    sleep_through(HOUR);
+    expect_words(warnings_of(follower), "again within an hour, so it stays stopped");
+    ck_assert(!status_of(cluster, follower).ready);
+    restart_with(follower, CLUSTER_V1, false);
+    expect_repaired(follower, 0);
+}
+END_TEST
+
+START_TEST(replica_without_snapshots_that_differs_applies_the_log_again)
+{
+    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
+    make_differ(follower);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_differs, 1);
+    expect_repaired(follower, 0);
+}
+END_TEST
+
+START_TEST(replicas_that_all_differ_warn_and_stay_ready) /* D2 */
+{
+    begin_with((struct cluster_options){.nodes = (unsigned)_i});
+    for (unsigned i = 0; i < node_count; i++) cluster_machine_skew(cluster, i, i);
+    make_differ(1);
+    for (unsigned i = 0; i < node_count; i++) expect_alarm_only(i, "no majority agrees");
+}
+END_TEST
+
+START_TEST(member_that_agreed_before_the_difference_began_makes_no_majority)
+{
+    begin();
+    propose_to(0); /* a checkpoint at which all three agree */
+    cluster_run(cluster, 2 * SECOND);
+    cluster_crash(cluster, other);
+    make_differ(follower);
+    expect_alarm_only(leader, "no majority agrees");
+    expect_alarm_only(follower, "no majority agrees");
+}
+END_TEST
+
+START_TEST(machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluster) /* D1 */
+{
+    begin();
+    for (unsigned i = 0; i < 12; i++) {
+        propose_to(0);
+        cluster_run(cluster, SECOND);
+    }
+    propose_to(0);
+    cluster_run(cluster, 50 * CLUSTER_MS);
+    cluster_machine_kill(cluster,
+                         follower); /* the next machine takes a snapshot, from which the third machine starts */
+    cluster_run(cluster, 250 * CLUSTER_MS);
+    cluster_machine_kill(cluster, follower);
+    cluster_run(cluster, 50 * CLUSTER_MS);
+    make_differ(follower);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
+}
+END_TEST
+
+/* The member without a hash takes no snapshots either, so asking that member would cost 5 s. */
+START_TEST(state_comes_from_the_majority_and_not_from_a_member_without_a_hash) /* D3 */
+{
+    begin_with((struct cluster_options){.nodes = 5});
+    unsigned odd = leader == 4 ? 3 : 4;
+    for (unsigned i = 0; i < 2; i++) {
+        cluster_machine_fault(cluster, (unsigned)_i,
+                              (struct cluster_fault){.call = i == 0 ? CALL_HASH : CALL_SNAPSHOT});
+        fill_log();
+    }
+    make_differ(odd);
+    ck_assert_uint_eq(status_of(cluster, odd).counters.state_transfers, 1);
+}
+END_TEST
+
+/* --- D5: a replay that differs --- */
+
+/* A command reads the clock in the middle of a second, so not at a checkpoint. Then the clock moves on. */
+static void answer_by_the_clock(bool in_replies)
+{
+    outcome_of(propose_to(0));
+    outcome_of(propose_to(CLUSTER_CLOCK));
+    cluster_run(cluster, 3 * SECOND); /* a report goes out, and is compared at the receiver's next report */
+    cluster_clock_set(cluster, 1, in_replies);
+}
+
+static void replay(unsigned i, bool restarts_node)
+{
+    if (restarts_node) {
+        cluster_kill(cluster, i);
+        start_node(i);
+    } else {
+        cluster_machine_kill(cluster, i);
+    }
+}
+
+static bool replay_alarm(unsigned i)
+{
+    return strstr(warnings_of(i), "again, and got other answers or another state") != NULL;
+}
+
+/* _i: 0 = the machines restart; 1 = the nodes restart; 2 = the machines restart, and only the state differs */
+START_TEST(majority_whose_replay_differs_takes_the_state_of_the_member_that_has_not_restarted)
+{
+    begin();
+    answer_by_the_clock(_i != 2);
+    const struct runner_status first = status_of(cluster, other).runner;
+    replay(leader, _i == 1);
+    replay(follower, _i == 1);
+    cluster_run(cluster, 8 * SECOND);
+    for (unsigned i = 0; i < 3; i++) {
+        const struct node_status status = status_of(cluster, i);
+        ck_assert(status.runner.reply_hash.low == first.reply_hash.low);
+        ck_assert(status.runner.state_hash.low == first.state_hash.low);
+        ck_assert_uint_eq(status.counters.state_transfers, i != other);
+        ck_assert_int_eq(replay_alarm(i), i != other);
+    }
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* _i: 0 = the machines restart; 1 = the nodes restart; 2 = a later command crashes the machines, and is skipped */
+START_TEST(replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on)
+{
+    begin();
+    answer_by_the_clock(true);
+    fault_everywhere(apply_crashes);
+    for (unsigned i = 0; i < 3 && _i != 2; i++) replay(i, _i == 1);
+    if (_i == 2) ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
+    cluster_run(cluster, MINUTE);
+    for (unsigned i = 0; i < 3; i++) ck_assert(replay_alarm(i));
+    expect_healthy(CLUSTER_V1);
+
+    make_differ(follower); /* the replicas count for a majority again */
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
+}
+END_TEST
+
+/* _i: 0 = the leader has the state of the given answer; 1 = it cannot give that state, so the late member does */
+START_TEST(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority)
+{
+    begin();
+    cluster_kill(cluster, other);
+    answer_by_the_clock(true);
+    const struct runner_status first = status_of(cluster, leader).runner;
+    cluster_files_full(cluster, leader, _i == 1);
+    replay(follower, true);
+    run_until(replay_alarm(follower), SECOND);
+    cluster_clock_set(cluster, 2, true);
+    start_node(other);
+    cluster_run(cluster, 20 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_transfers, 1);
+    ck_assert(!status_of(cluster, leader).state_differs);
+    ck_assert(status_of(cluster, leader).runner.reply_hash.low == first.reply_hash.low);
+    expect_words(warnings_of(leader), "no majority agrees");
+}
+END_TEST
+
+START_TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)
+{
+    begin();
+    cluster_machine_fault(cluster, other, (struct cluster_fault){.call = CALL_HASH});
+    for (unsigned k = 0; k < 3; k++) outcome_of(propose_to(0)), cluster_run(cluster, SECOND);
+    expect_words(warnings_of(other), "failed twice in hash()");
+    answer_by_the_clock(false);
+    replay(leader, false);
+    replay(follower, false);
+    run_until(replay_alarm(leader) && replay_alarm(follower), 3 * SECOND);
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert_uint_ne(node_replay_abstains(cluster_node(cluster, leader)), 0);
+}
+END_TEST
+
+START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
+{
+    begin();
+    answer_by_the_clock(true);
+    cluster_files_full(cluster, other, true); /* so that this member cannot give its state */
+    replay(leader, false);
+    replay(follower, false);
+    run_until(status_of(cluster, leader).state_differs && status_of(cluster, follower).state_differs, 3 * SECOND);
+    replay(other, false);
+    cluster_run(cluster, 8 * SECOND);
+    cluster_files_full(cluster, other, false);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* The third member lags, so its newest hashes are those of checkpoints that the slow replays pass. */
+START_TEST(replay_has_no_vote_before_it_is_compared)
+{
+    begin();
+    answer_by_the_clock(true);
+    cluster_machine_slow(cluster, other, 4 * SECOND);
+    for (unsigned i = 0; i < 8; i++) {
+        propose_to(0);
+        cluster_run(cluster, SECOND);
+    }
+    cluster_machine_slow(cluster, leader, SECOND);
+    cluster_machine_slow(cluster, follower, SECOND);
+    replay(leader, false);
+    replay(follower, false);
+    for (unsigned i = 0; i < 100; i++) {
+        cluster_run(cluster, 100 * CLUSTER_MS);
+        ck_assert(!status_of(cluster, other).state_differs);
+    }
+}
+END_TEST
+
+START_TEST(hash_that_covers_an_address_stops_no_replica_after_a_replay) /* D2 */
+{
+    begin();
+    for (unsigned i = 0; i < 3; i++) cluster_machine_skew(cluster, i, i + 1);
+    make_differ(0);
+    replay(follower, false);
+    for (unsigned i = 0; i < 50; i++) {
+        cluster_run(cluster, 100 * CLUSTER_MS);
+        ck_assert(status_of(cluster, follower).ready);
+    }
+    ck_assert(replay_alarm(follower));
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_loop_test(tests, replica_that_differs_from_the_majority_is_not_ready_within_seconds, 0, 4);
+    tcase_add_test(tests, leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state);
+    tcase_add_test(tests, only_the_newest_three_folders_of_evidence_stay);
+    tcase_add_test(tests, replica_that_differs_again_within_an_hour_stays_stopped);
+    tcase_add_test(tests, replica_without_snapshots_that_differs_applies_the_log_again);
+    tcase_add_loop_test(tests, replicas_that_all_differ_warn_and_stay_ready, 2, 4);
+    tcase_add_loop_test(tests, majority_whose_replay_differs_takes_the_state_of_the_member_that_has_not_restarted, 0,
+                        3);
+    tcase_add_loop_test(tests, replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on, 0, 3);
+    tcase_add_loop_test(tests, replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority, 0, 2);
+    tcase_add_test(tests, member_without_a_state_hash_does_not_give_replays_their_votes_back);
+    tcase_add_test(tests, replicas_go_on_when_the_last_member_with_the_old_state_restarts);
+    tcase_add_test(tests, replay_has_no_vote_before_it_is_compared);
+    tcase_add_test(tests, hash_that_covers_an_address_stops_no_replica_after_a_replay);
+    tcase_add_test(tests, member_that_agreed_before_the_difference_began_makes_no_majority);
+    tcase_add_test(tests, machine_that_starts_after_the_last_checkpoint_is_compared_in_an_idle_cluster);
+    tcase_add_loop_test(tests, state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0, 3);
+}
+
+int main(void)
+{
+    return unit_main("node reports", add);
+}

@@ -1,0 +1,369 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_verification.c - which snapshots come into force (N5), and how snapshots bound a replay (N1). */
+#include "server/node/apply/machine_changes.h"
+#include "server/node/core.h"
+#include "server/node/requests/proposals.h"
+#include "tests/unit/server/node/machines.h"
+
+static uint64_t sum_of(uint64_t (*figure)(struct node_status status))
+{
+    uint64_t sum = 0;
+    for (unsigned i = 0; i < node_count; i++) sum += figure(status_of(cluster, i));
+    return sum;
+}
+
+static uint64_t rejected(struct node_status status)
+{
+    return status.counters.snapshots_rejected;
+}
+
+static uint64_t restored(struct node_status status)
+{
+    return status.counters.snapshots_restored;
+}
+
+static raft_index snapshot_of(unsigned i)
+{
+    return status_of(cluster, i).storage.snapshot;
+}
+
+/* --- N5 --- */
+
+START_TEST(snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot)
+{
+    begin();
+    fill_log();
+    struct storage_status before = status_of(cluster, leader).storage;
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = _i == 0 ? CLUSTER_FAILS : CLUSTER_CRASHES});
+    fill_log();
+    ck_assert_uint_ne(before.snapshot, 0);
+    ck_assert_uint_eq(snapshot_of(leader), before.snapshot);
+    ck_assert_uint_eq(status_of(cluster, leader).storage.base, before.base);
+    expect_words(warnings_of(leader), "the newest snapshot is not used, so the log grows: restore()");
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
+
+    fault_everywhere(no_fault);
+    fill_log();
+    fill_log();
+    ck_assert_uint_gt(snapshot_of(leader), before.snapshot);
+    ck_assert_str_eq(warnings_of(leader), "");
+}
+END_TEST
+
+START_TEST(snapshot_that_contradicts_the_log_does_not_come_into_force) /* X1 */
+{
+    struct cluster_fault forgery = {.call = CALL_SNAPSHOT, .how = (unsigned)_i};
+    begin();
+    expect_done(upgrade(CLUSTER_V2)); /* the log has a configuration now */
+    fill_log();
+    raft_index before = snapshot_of(leader);
+    ck_assert_uint_eq(sum_of(rejected), 0);
+    forgery.times = _i == CLUSTER_FORGES_LATER_INDEX;
+    fault_everywhere(forgery);
+    fill_log();
+    if (_i == CLUSTER_FORGES_LATER_INDEX) {
+        ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 1);
+    } else {
+        ck_assert_uint_eq(snapshot_of(leader), before);
+        expect_words(warnings_of(leader), "its last log entry or its members differ from the log");
+    }
+    fault_everywhere(no_fault);
+    fill_log();
+    ck_assert_uint_gt(snapshot_of(leader), before);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(snapshot_call_that_returns_an_error_is_a_warning)
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_FAILS, .in_writer = _i});
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, SECOND);
+    expect_words(warnings_of(leader), "the log grows: snapshot_begin() or snapshot_write() has returned an error");
+    fault_everywhere(no_fault);
+    fill_log();
+    ck_assert_str_eq(warnings_of(leader), "");
+}
+END_TEST
+
+START_TEST(verifier_that_is_killed_causes_no_pause)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1});
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, SECOND);
+    cluster_machine_kill(cluster, leader);
+    run_until(sum_of(rejected) == 1, SECOND);
+    expect_words(warnings_of(leader), "the newest snapshot is not used");
+    run_until(snapshot_of(leader) != 0, 5 * SECOND);
+    ck_assert_str_eq(warnings_of(leader),
+                     ""); /* after a snapshot with a pause, the machine would count as not frozen */
+}
+END_TEST
+
+static const struct cluster_options not_frozen[] = {
+    {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS},
+    {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS, .has_no_hash = true},
+    {.nodes = 1, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS, .has_no_hash = true},
+};
+
+START_TEST(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause)
+{
+    begin_with(not_frozen[_i]);
+    propose_many(cluster, leader, 200, 1);
+    if (!not_frozen[_i].has_no_hash) expect_words(warnings_of(leader), "snapshot_begin() freezes the state");
+    cluster_run(cluster, 3 * SECOND);
+    for (unsigned i = 0; i < node_count; i++) ck_assert_uint_ne(snapshot_of(i), 0);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* U6 */
+{
+    begin_with(not_frozen[0]);
+    propose_many(cluster, leader, 200, 1);
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1, .how = CLUSTER_FAILS});
+    upgrade_ask(CLUSTER_V2);
+    run_until(node_machine_change_index(cluster_node(cluster, leader)) != 0, SECOND);
+}
+END_TEST
+
+START_TEST(pause_that_expires_is_not_repeated_for_ever)
+{
+    begin_with((struct cluster_options){.nodes = 1, .has_no_hash = true, .writer_delay_ns = 31 * SECOND});
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, 150 * SECOND);
+    expect_words(warnings_of(leader), "the machine has no hash(), and wrote nothing");
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+}
+END_TEST
+
+START_TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* D2, X9 */
+{
+    begin();
+    cluster_machine_fault(
+        cluster, follower,
+        (struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true, .times = 1});
+    cluster_machine_skew(cluster, follower, 1);
+    propose_to(0);
+    run_until(status_of(cluster, follower).counters.state_transfers == 1, MINUTE);
+}
+END_TEST
+
+START_TEST(leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower)
+{
+    begin_with((struct cluster_options){.has_no_hash = true});
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_uint_ne(snapshot_of(leader), 0);
+    ck_assert_uint_eq(snapshot_of(leader), snapshot_of(follower));
+    ck_assert_uint_eq(restored(status_of(cluster, leader)), 0);
+}
+END_TEST
+
+static const struct cluster_fault forgets = {
+    .call = CALL_SNAPSHOT, .how = CLUSTER_FORGETS, .in_writer = true, .version = CLUSTER_V1};
+
+START_TEST(snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes)
+{
+    begin_with((struct cluster_options){.has_no_hash = true});
+    unsigned wrong = _i == 0 ? follower : other;
+    cluster_machine_fault(cluster, wrong, forgets);
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, 3 * SECOND);
+    for (unsigned i = 0; i < node_count; i++) ck_assert_int_eq(snapshot_of(i) == 0, i == wrong);
+    expect_words(warnings_of(wrong), "another member has written other bytes");
+}
+END_TEST
+
+START_TEST(snapshots_without_a_hash_that_no_member_shares_keep_their_pace)
+{
+    begin_with((struct cluster_options){.has_no_hash = true, .snapshot_work_ns = 5 * SECOND});
+    cluster_kill(cluster, other);
+    cluster_files_full(cluster, follower, true);
+    for (unsigned i = 0; i < 6; i++) {
+        raft_index before = snapshot_of(leader);
+        propose_many(cluster, leader, 150, 10);
+        run_until(snapshot_of(leader) > before, 4 * SECOND);
+    }
+}
+END_TEST
+
+/* _i: 0 = no snapshot was due yet; 1 = one was rejected, and the machine is halted, so it writes none for the dry run */
+START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 */
+{
+    begin_with((struct cluster_options){.stops_on_fault = true});
+    fault_everywhere(forgets);
+    if (_i == 1) {
+        propose_many(cluster, leader, 200, 1);
+        cluster_run(cluster, SECOND);
+        expect_words(warnings_of(leader), "lose state, so the log grows; start the nodes with a repaired file");
+        fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+        propose_to(CLUSTER_FAULTY);
+        run_until(is_halted(leader), 5 * SECOND);
+    }
+    expect_refusal(upgrade(CLUSTER_V2), "cannot write its whole state");
+    fault_everywhere((struct cluster_fault){
+        .call = CALL_SNAPSHOT, .how = CLUSTER_FORGETS, .in_writer = true, .version = CLUSTER_V1_MENDED});
+    for (unsigned i = 0; i < node_count; i++) restart_with(i, CLUSTER_V1_MENDED, true);
+    expect_refusal(upgrade(CLUSTER_V2), "--substitute-for"); /* a substitute with the same fault does not help */
+    fault_everywhere(no_fault);
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(member_that_writes_later_needs_no_second_process)
+{
+    begin();
+    cluster_pause(cluster, follower, true);
+    propose_many(cluster, leader, 150, 10);
+    cluster_pause(cluster, follower, false);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_ne(snapshot_of(follower), 0);
+    ck_assert_uint_eq(restored(status_of(cluster, follower)), 0);
+    ck_assert_uint_ge(sum_of(restored), 1);
+    ck_assert_uint_eq(sum_of(rejected), 0);
+}
+END_TEST
+
+START_TEST(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused) /* U6 */
+{
+    begin_with((struct cluster_options){.version = _i == 0 ? CLUSTER_V1 : CLUSTER_V1_PLAIN});
+    enum cluster_version next = _i == 0 ? CLUSTER_V2 : CLUSTER_V1;
+    fault_everywhere((struct cluster_fault){
+        .call = CALL_RESTORE, .how = CLUSTER_FAILS, .version = next, .spares_conversions = true});
+    expect_refusal(upgrade(next), "the file cannot read its own snapshot");
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* --- N1: a command takes 10 ms, and has too few bytes to cause a snapshot --- */
+
+static void begin_slowly(void)
+{
+    begin_with((struct cluster_options){
+        .snapshot_work_ns = 5 * SECOND, .command_ns = 10 * CLUSTER_MS, .snapshot_after_bytes = 1 << 30});
+}
+
+static void work_for(uint64_t ns)
+{
+    for (uint64_t done_ns = 0; done_ns < ns; done_ns += 100 * CLUSTER_MS) {
+        propose_many(cluster, leader, 10, 10);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+    }
+}
+
+/* Propose a command that crashes every replica. Returns the simulated time until the next command is answered. */
+static uint64_t pause_for_a_crash(void)
+{
+    uint64_t began_ns = cluster_wall_ns(cluster);
+    fault_everywhere(apply_crashes);
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    return cluster_wall_ns(cluster) - began_ns;
+}
+
+START_TEST(all_replicas_take_a_snapshot_at_the_leaders_marker)
+{
+    begin_slowly();
+    work_for(4500 * CLUSTER_MS);
+    ck_assert_uint_eq(snapshot_of(leader), 0);
+    work_for(SECOND);
+    ck_assert_uint_ne(snapshot_of(leader), 0);
+    for (unsigned i = 0; i < node_count; i++) ck_assert_uint_eq(snapshot_of(i), snapshot_of(leader));
+    raft_index last = status_of(cluster, leader).raft.commit;
+    cluster_run(cluster, 8 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).raft.commit, last);
+}
+END_TEST
+
+START_TEST(replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue)
+{
+    begin_slowly();
+    raft_index first = status_of(cluster, leader).raft.last_index;
+    uint64_t end_ns = cluster_wall_ns(cluster) + 30 * SECOND;
+    for (unsigned k = 0; k < 1500; k++) {
+        cluster_propose(cluster, leader, false);
+        if (k % 50 == 0) cluster_run(cluster, 5 * CLUSTER_MS);
+    }
+    while (snapshot_of(follower) == 0 && cluster_wall_ns(cluster) < end_ns) cluster_run(cluster, CLUSTER_MS);
+    ck_assert_uint_ne(snapshot_of(follower), 0);
+    ck_assert_uint_le(snapshot_of(follower), first + 12); /* an entry is half a second of work */
+}
+END_TEST
+
+START_TEST(log_time_advances_while_the_machine_works_through_a_queue) /* M8 */
+{
+    begin_with((struct cluster_options){.nodes = 1, .command_ns = CLUSTER_MS / 10, .snapshot_after_bytes = KEEPS_LOG});
+    propose_many(cluster, leader, 20000, 20); /* 2 s of work in 1 s */
+    uint64_t before_ns = node_proposals_log_ns(cluster_node(cluster, leader));
+    propose_many(cluster, leader, 1000, 20);
+    ck_assert(node_machine_is_late(cluster_node(cluster, leader)));
+    ck_assert_uint_gt(node_proposals_log_ns(cluster_node(cluster, leader)), before_ns);
+}
+END_TEST
+
+START_TEST(crashing_command_costs_one_replay_of_one_interval)
+{
+    begin_slowly();
+    work_for(19 * SECOND);
+    ck_assert_uint_lt(pause_for_a_crash(), 5 * SECOND);
+}
+END_TEST
+
+START_TEST(second_crashing_query_costs_no_replay)
+{
+    const struct node_query query = {.entity = CLUSTER_FAULTY};
+    begin_slowly();
+    work_for(4 * SECOND);
+    cluster_machine_fault(cluster, leader, (struct cluster_fault){.call = CALL_QUERY, .times = 1});
+    ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, true)), LOCKSTEP_EMACHINE);
+    raft_index commit = status_of(cluster, leader).raft.commit;
+    run_until(snapshot_of(leader) != 0, 10 * SECOND);
+    ck_assert_uint_eq(snapshot_of(leader), commit);
+}
+END_TEST
+
+START_TEST(clean_stop_takes_a_snapshot_if_that_spares_a_replay)
+{
+    begin_slowly();
+    work_for(_i == 0 ? 100 * CLUSTER_MS : 2 * SECOND);
+    node_stop(cluster_node(cluster, leader));
+    run_until(node_drained(cluster_node(cluster, leader)), SECOND);
+    ck_assert_int_eq(snapshot_of(leader) != 0, _i);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_loop_test(tests, snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot, 0, 2);
+    tcase_add_loop_test(tests, machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, ROWS(not_frozen));
+    tcase_add_loop_test(tests, snapshot_call_that_returns_an_error_is_a_warning, 0, 2);
+    tcase_add_loop_test(tests, snapshot_that_contradicts_the_log_does_not_come_into_force, CLUSTER_FORGES_MEMBERS,
+                        CLUSTER_FORGES_LATER_INDEX + 1);
+    tcase_add_test(tests, verifier_that_is_killed_causes_no_pause);
+    tcase_add_test(tests, leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower);
+    tcase_add_test(tests, machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot);
+    tcase_add_test(tests, pause_that_expires_is_not_repeated_for_ever);
+    tcase_add_test(tests, replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs);
+    tcase_add_test(tests, log_time_advances_while_the_machine_works_through_a_queue);
+    tcase_add_loop_test(tests, snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes, 0, 2);
+    tcase_add_loop_test(tests, upgrade_from_a_version_whose_snapshots_lose_state_is_refused, 0, 2);
+    tcase_add_test(tests, snapshots_without_a_hash_that_no_member_shares_keep_their_pace);
+    tcase_add_test(tests, member_that_writes_later_needs_no_second_process);
+    tcase_add_loop_test(tests, upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2);
+    tcase_add_test(tests, all_replicas_take_a_snapshot_at_the_leaders_marker);
+    tcase_add_test(tests, replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue);
+    tcase_add_test(tests, crashing_command_costs_one_replay_of_one_interval);
+    tcase_add_test(tests, second_crashing_query_costs_no_replay);
+    tcase_add_loop_test(tests, clean_stop_takes_a_snapshot_if_that_spares_a_replay, 0, 2);
+}
+
+int main(void)
+{
+    return unit_main("node verification", add);
+}

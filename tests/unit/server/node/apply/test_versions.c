@@ -1,0 +1,693 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_versions.c - U1 to U10 on whole simulated nodes. cluster_check() demands one version at each position. */
+#include "server/node/apply/dry_run.h"
+#include "tests/unit/server/node/machines.h"
+
+/* The stored file of a version at node i; NULL = the node has none. */
+static uint8_t *file_at(unsigned i, enum cluster_version version)
+{
+    char name[96];
+    uint64_t bytes;
+    snprintf(name, sizeof name, VERSION_FOLDER "/%s.so", version_hex(&cluster_version_file(cluster, version)->id).text);
+    return cluster_file(cluster, i, name, &bytes);
+}
+
+static struct machine_record record_at(unsigned i)
+{
+    struct node_machine_overview overview;
+    ck_assert_int_eq(node_machine_overview(cluster_node(cluster, i), &overview), 0);
+    return overview.record;
+}
+
+static const struct cluster_fault v2_does_not_start = {
+    .call = CALL_RESTORE, .version = CLUSTER_V2, .spares_dry_runs = true};
+
+/* --- upgrades --- */
+
+/* _i: bit 0 = a power cut, and not a kill; bit 1 = each start applies the whole log */
+START_TEST(refused_command_stays_refused_under_a_version_that_allows_it) /* U1 */
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = _i & 2 ? KEEPS_LOG : 0});
+    uint32_t refused = cluster_propose_to(cluster, leader, CLUSTER_OVERDRAFT, session_open(), 1);
+    ck_assert_int_eq(outcome_of(refused).code, 4);
+    expect_done(upgrade(CLUSTER_V2));
+    expect_words(result.text, "starts on n1, n2, n3 in");
+    expect_words(result.text, "active from position 4 on");
+
+    for (unsigned i = 0; i < 3; i++) (_i & 1 ? cluster_crash : cluster_kill)(cluster, i);
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_machine_configure(cluster, i, CLUSTER_V2, false);
+        start_node(i);
+    }
+    expect_healthy(CLUSTER_V2);
+    ck_assert_int_eq(cluster_applied_by(cluster, follower, outcome_of(refused).position), CLUSTER_V1);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, refused, leader, true)).code, 4);
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_OVERDRAFT)).code, 0);
+}
+END_TEST
+
+START_TEST(upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm) /* U3 */
+{
+    begin_with((struct cluster_options){.nodes = (unsigned)_i});
+    for (unsigned back = 0; back < 2; back++) {
+        struct node_machine_request request = upgrade_ask(back ? CLUSTER_V1 : CLUSTER_V2);
+        propose_many(cluster, leader, 500, 2);
+        expect_done(operate(leader, request));
+        expect_healthy(back ? CLUSTER_V1 : CLUSTER_V2);
+    }
+    for (uint32_t p = 0; p < cluster_proposal_count(cluster); p++)
+        ck_assert_int_eq(outcome_of(p).state, PROPOSAL_APPLIED);
+    for (unsigned i = 0; i < node_count; i++) {
+        ck_assert_uint_eq(status_of(cluster, i).counters.state_differs, 0);
+        ck_assert_uint_eq(status_of(cluster, i).counters.machine_faults, 0);
+    }
+}
+END_TEST
+
+START_TEST(old_version_answers_local_queries_while_commands_wait_for_its_successor) /* U3 */
+{
+    begin();
+    fault_everywhere(
+        (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1, .spares_dry_runs = true});
+    upgrade_ask(CLUSTER_V2);
+    cluster_run(cluster, 28 * SECOND);
+    uint32_t command = propose_to(0), newest = cluster_query(cluster, leader, NODE_LINEARIZABLE, false);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+    for (unsigned i = 0; i < 3; i++) ck_assert_int_eq(answer_of(cluster_query(cluster, i, NODE_LOCAL, false)), 0);
+    ck_assert_int_eq(cluster_proposal(cluster, command)->state, PROPOSAL_WAITING);
+
+    ck_assert_int_eq(outcome_of(command).state, PROPOSAL_APPLIED); /* the second start works */
+    ck_assert_int_eq(answer_of(newest), 0);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(dry_run_that_fails_on_one_member_changes_nothing) /* U6 */
+{
+    static const struct {
+        struct cluster_fault fault;
+        enum cluster_version version;
+        bool disk_is_full;
+        const char *words;
+    } rows[] = {
+        {{.call = CALL_OPEN}, CLUSTER_V2, false, "open() ended with signal 11"},
+        {{.call = CALL_RESTORE, .how = CLUSTER_FAILS}, CLUSTER_V2, false, "restore() returned -1"},
+        {{.call = CALL_SNAPSHOT, .how = CLUSTER_FAILS}, CLUSTER_V2, false, "could not take a snapshot"},
+        {{.call = CALL_NONE}, CLUSTER_V1_PLAIN, false, "the machine has no restore"},
+        {{.call = CALL_NONE}, CLUSTER_V3, true, "space"},
+    };
+    begin();
+    for (int row = 0; row < ROWS(rows); row++) {
+        cluster_machine_fault(cluster, follower, rows[row].fault);
+        cluster_files_full(cluster, follower, rows[row].disk_is_full);
+        expect_refusal(upgrade(rows[row].version), rows[row].words);
+        expect_healthy(CLUSTER_V1);
+    }
+    expect_refusal(store(follower, CLUSTER_V3), "cannot store the file");
+    cluster_files_full(cluster, follower, false);
+    expect_done(upgrade(CLUSTER_V3));
+}
+END_TEST
+
+START_TEST(version_is_named_only_when_a_majority_has_stored_it) /* U2 */
+{
+    begin();
+    upgrade_ask(CLUSTER_V2);
+    run_until(status_of(cluster, leader).configuration_index != 0, SECOND);
+    ck_assert(file_at(follower, CLUSTER_V2) != NULL || file_at(other, CLUSTER_V2) != NULL);
+}
+END_TEST
+
+/* _i: 0 = the process crashes; 1 = the disk has no space for the file */
+START_TEST(replica_that_cannot_start_the_new_version_is_halted_until_it_can) /* U4 */
+{
+    begin();
+    isolate(follower, true);
+    expect_done(upgrade(CLUSTER_V2));
+    cluster_machine_fault(cluster, follower, _i == 0 ? v2_does_not_start : no_fault);
+    cluster_files_full(cluster, follower, _i == 1);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    isolate(follower, false);
+    cluster_run(cluster, 5 * SECOND);
+    expect_words(warnings_of(follower), "is halted at entry");
+    ck_assert_uint_le(cluster_applied_count(cluster, follower), 1);
+    ck_assert_uint_eq(status_of(cluster, follower).raft.commit, status_of(cluster, leader).raft.commit);
+
+    cluster_machine_fault(cluster, follower, no_fault);
+    cluster_files_full(cluster, follower, false);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(leader_that_cannot_start_the_new_version_hands_over) /* U4, X4 */
+{
+    begin();
+    cluster_machine_fault(cluster, leader, v2_does_not_start);
+    struct node_machine_request request = upgrade_ask(CLUSTER_V2);
+    run_until(leader_of(cluster) != leader, 3 * SECOND);
+    ck_assert_int_eq(operate(leader, request), LOCKSTEP_ENOTLEADER);
+    expect_done(operate(leader_of(cluster), request));
+    cluster_machine_fault(cluster, leader, no_fault);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(version_that_starts_nowhere_is_taken_back_at_the_same_position) /* X5 */
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = _i ? KEEPS_LOG : 0});
+    fault_everywhere(v2_does_not_start);
+    struct node_machine_request request = upgrade_ask(CLUSTER_V2);
+    propose_many(cluster, leader, 100, 1);
+    expect_refusal(operate(leader, request),
+                   "started on no member, so witness 1 goes on: restore() ended with signal 11");
+    expect_healthy(CLUSTER_V1);
+    fault_everywhere(no_fault);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+    for (log_position position = 1; position <= cluster_applied_count(cluster, 0); position++)
+        ck_assert_int_eq(cluster_applied_by(cluster, 0, position), CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing) /* U6 */
+{
+    begin();
+    sim_net_partition(cluster_net(cluster), leader, follower, true);
+    expect_done(upgrade(CLUSTER_V2));
+    isolate(follower, false);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /* X5 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    for (unsigned i = 0; i < node_count; i++) expect_done(store(i, CLUSTER_V2));
+    upgrade_ask(CLUSTER_V2);
+    /* The command comes after the dry runs, which need a running machine, and before the machine change. */
+    for (unsigned i = 0; i < node_count; i++)
+        run_until(node_dry_run_report(cluster_node(cluster, i))->state == DRY_RUN_PASSED, SECOND);
+    uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    run_until(record_at(leader).active_index != 0, SECOND);
+    cluster_run(cluster, 45 * SECOND); /* the second try hangs */
+    /* The dry run at the command fails, too, so the command is left to the skip. */
+    fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V2});
+    cluster_run(cluster, 20 * SECOND);
+    ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* _i: the leader dies 0 = in the dry run; when the machine change is 1 = appended, 2 = at a follower, 3 = committed */
+START_TEST(upgrade_can_be_repeated_whenever_the_leader_dies) /* U1 */
+{
+    begin();
+    upgrade_ask(CLUSTER_V2);
+    cluster_run(cluster, CLUSTER_MS / 4);
+    run_until(_i < 1 || status_of(cluster, leader).configuration_index != 0, SECOND);
+    run_until(_i < 2 || status_of(cluster, follower).configuration_index != 0, SECOND);
+    run_until(_i < 3 || record_at(leader).active_index != 0, SECOND);
+    isolate(leader, true);
+    cluster_propose(cluster, leader, false);
+    cluster_run(cluster, CLUSTER_MS);
+    cluster_crash(cluster, leader);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V2));
+    isolate(leader, false);
+    start_node(leader);
+    expect_healthy(CLUSTER_V2);
+    ck_assert_uint_eq(record_at(leader).newest.previous, 0); /* the log has a single machine change */
+}
+END_TEST
+
+START_TEST(of_two_upgrades_at_once_the_first_wins) /* U1 */
+{
+    begin();
+    struct node_machine_request second = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V3);
+    struct node_machine_request first = upgrade_ask(CLUSTER_V2);
+    expect_refusal(operate(leader, second), "is under way");
+    expect_done(operate(leader, first));
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+/* --- files --- */
+
+/* _i: 1 = the other members have deleted version 2 meanwhile */
+START_TEST(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state) /* U5 */
+{
+    begin();
+    cluster_crash(cluster, follower);
+    expect_done(upgrade(CLUSTER_V2));
+    log_position position = outcome_of(propose_to(0)).position;
+    expect_done(upgrade(CLUSTER_V1));
+    expect_done(upgrade(CLUSTER_V3));
+    cluster_run(cluster, SECOND);
+    sleep_through(_i ? HOUR : 0);
+    start_node(follower);
+    expect_healthy(CLUSTER_V3);
+    ck_assert_int_eq(cluster_applied_by(cluster, follower, position), CLUSTER_V2);
+    ck_assert_int_eq(file_at(follower, CLUSTER_V2) == NULL, _i);
+    ck_assert_int_eq((int)status_of(cluster, follower).counters.state_transfers, _i);
+}
+END_TEST
+
+START_TEST(way_back_fetches_a_previous_file_that_is_corrupt) /* U5 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V3));
+    file_at(leader, CLUSTER_V2)[0] ^= 1;
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(file_is_deleted_after_an_hour_unless_a_start_needs_it) /* U2 */
+{
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = _i ? KEEPS_LOG : 0});
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V1_MENDED));
+    expect_done(upgrade(CLUSTER_V3));
+    sleep_through(59 * MINUTE);
+    ck_assert_ptr_nonnull(file_at(0, CLUSTER_V2));
+    sleep_through(MINUTE);
+    ck_assert_int_eq(file_at(0, CLUSTER_V2) != NULL, _i);
+    ck_assert_ptr_nonnull(file_at(0, CLUSTER_V1_MENDED)); /* the way back */
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V3);
+}
+END_TEST
+
+START_TEST(snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it) /* U5 */
+{
+    begin();
+    raft_index last = status_of(cluster, follower).raft.last_index;
+    cluster_kill(cluster, follower);
+    expect_done(upgrade(CLUSTER_V2));
+    fill_log();
+    cluster_machine_fault(cluster, follower, v2_does_not_start);
+    start_node(follower);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_ptr_nonnull(file_at(follower, CLUSTER_V2));
+    ck_assert_uint_eq(status_of(cluster, follower).raft.last_index, last);
+    ck_assert_uint_eq(status_of(cluster, follower).storage.snapshot, 0);
+
+    cluster_machine_fault(cluster, follower, no_fault);
+    expect_healthy(CLUSTER_V2);
+    ck_assert_uint_eq(status_of(cluster, follower).storage.installs, 1);
+}
+END_TEST
+
+START_TEST(files_that_may_not_travel_are_stored_by_the_operator) /* U8 */
+{
+    begin_with((struct cluster_options){.files_stay = true});
+    cluster_crash(cluster, other);
+    cluster_run(cluster, 3 * SECOND);
+    expect_refusal(upgrade(CLUSTER_V2), "run `lockstep machine store FILE`");
+    expect_done(store(follower, CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V2));
+
+    start_node(other);
+    cluster_run(cluster, 10 * SECOND);
+    expect_words(warnings_of(other), "run `lockstep machine store FILE`");
+    ck_assert_ptr_null(file_at(other, CLUSTER_V2));
+    expect_done(store(other, CLUSTER_V2));
+    run_until(!is_halted(other), SECOND);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+/* _i: which other member's copy is corrupt, too */
+START_TEST(corrupt_file_is_replaced_by_an_intact_copy) /* U5 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+    file_at(follower, CLUSTER_V2)[0] = file_at(_i ? other : leader, CLUSTER_V2)[0] = 0;
+    restart_with(follower, CLUSTER_V1, false);
+    expect_healthy(CLUSTER_V2);
+    ck_assert_uint_ne(file_at(follower, CLUSTER_V2)[0], 0);
+}
+END_TEST
+
+START_TEST(upgrade_does_not_fail_because_a_disk_was_full_earlier)
+{
+    begin();
+    const struct version_file *file = cluster_version_file(cluster, CLUSTER_V2);
+    const struct node_machine_request request = {.action = NODE_MACHINE_STORE,
+                                                 .id = file->id,
+                                                 .chunk = file->bytes,
+                                                 .chunk_bytes = file->count,
+                                                 .total_bytes = file->count};
+    cluster_files_full(cluster, follower, true);
+    node_machine_request(cluster_node(cluster, follower), &request, &result); /* nobody asks for the result */
+    cluster_run(cluster, SECOND);
+    cluster_files_full(cluster, follower, false);
+    cluster_run(cluster, 5 * SECOND);
+    expect_done(upgrade(CLUSTER_V2));
+}
+END_TEST
+
+/* --- the configured file --- */
+
+static int upgrade_to_configured(void)
+{
+    static uint64_t ticket = UINT32_MAX;
+    return operate(leader_of(cluster),
+                   (struct node_machine_request){.action = NODE_MACHINE_CONFIGURED, .ticket = ++ticket});
+}
+
+START_TEST(configured_file_becomes_active_on_request_when_all_members_have_it) /* U1 */
+{
+    begin_with((struct cluster_options){.files_stay = true});
+    ck_assert(!status_of(cluster, 0).may_upgrade);
+    for (unsigned i = 0; i < 2; i++) {
+        restart_with(i, CLUSTER_V2, false);
+        expect_healthy(CLUSTER_V1);
+    }
+    ck_assert(!status_of(cluster, 0).may_upgrade);
+    expect_refusal(upgrade_to_configured(), "does not report the configured file");
+    cluster_kill(cluster, 2);
+    cluster_run(cluster, 5 * SECOND);
+    expect_refusal(upgrade_to_configured(), "n3 does not report the configured file");
+    cluster_machine_configure(cluster, 2, CLUSTER_V2, false);
+    start_node(2);
+    sleep_through(2 * MINUTE);
+    expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) ck_assert(status_of(cluster, i).may_upgrade);
+
+    expect_done(upgrade_to_configured());
+    expect_healthy(CLUSTER_V2);
+    ck_assert(!status_of(cluster, 0).may_upgrade);
+    cluster_kill(cluster, leader_of(cluster));
+    cluster_run(cluster, 5 * SECOND);
+    expect_done(upgrade_to_configured());
+    expect_words(result.text, "is already active");
+}
+END_TEST
+
+START_TEST(new_member_needs_only_the_configured_file_after_an_upgrade_to_it) /* U5 */
+{
+    begin_with((struct cluster_options){.files_stay = true});
+    for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V2, false);
+    expect_done(upgrade_to_configured());
+    follower = (leader_of(cluster) + 1) % 3;
+    cluster_kill(cluster, follower);
+    cluster_wipe(cluster, follower);
+    start_node(follower);
+    cluster_run(cluster, 2 * SECOND);
+    int change = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, follower, 20 * SECOND);
+    ck_assert_int_eq(cluster_change_wait(cluster, change, 20 * SECOND), 0);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem) /* U1 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V1));
+    for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V2, false);
+    sleep_through(2 * MINUTE);
+    expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) ck_assert_str_eq(warnings_of(i), "");
+}
+END_TEST
+
+/* _i: 0 = each member is restarted; 1 = each member is replaced */
+START_TEST(old_configured_file_does_not_come_back_after_an_upgrade) /* U1 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_crash(cluster, i);
+        if (_i) cluster_wipe(cluster, i);
+        start_node(i);
+        cluster_run(cluster, 2 * SECOND);
+        if (_i) {
+            int change = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, i, 20 * SECOND);
+            ck_assert_int_eq(cluster_change_wait(cluster, change, 20 * SECOND), 0);
+        }
+        cluster_run(cluster, 2 * SECOND);
+        expect_healthy(CLUSTER_V2);
+    }
+}
+END_TEST
+
+START_TEST(dry_run_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1, .in_writer = true});
+    expect_refusal(upgrade(CLUSTER_V2), "nothing has changed");
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(dry_run_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true});
+    struct node_machine_request request = upgrade_ask(CLUSTER_V2);
+    cluster_run(cluster, 30 * SECOND);
+    expect_refusal(operate(leader, request), "writes nothing in snapshot_write()");
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
+}
+END_TEST
+
+START_TEST(configured_file_still_substitutes_when_it_has_become_active) /* U7 */
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
+    for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V1_MENDED, true);
+    expect_done(upgrade(CLUSTER_V1_MENDED));
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(configured_file_with_another_text_substitutes_for_nothing) /* U7 */
+{
+    begin();
+    restart_with(follower, CLUSTER_V2, true);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(configured_file_substitutes_only_for_the_named_version) /* U7 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V1_MENDED));
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
+    cluster_run(cluster, 2 * SECOND);
+    restart_with(follower, CLUSTER_V1, true); /* has the active version's text, and would not start */
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.machine_faults, 0);
+}
+END_TEST
+
+START_TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U5, U8 */
+{
+    begin_with((struct cluster_options){.files_stay = true});
+    cluster_kill(cluster, follower);
+    expect_done(store(other, CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V2));
+    fill_log();
+    start_node(follower);
+    cluster_run(cluster, 5 * SECOND);
+    expect_words(warnings_of(follower), "run `lockstep machine store FILE`");
+    ck_assert(!status_of(cluster, follower).ready);
+    expect_done(store(follower, CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over) /* U7 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
+    power_cut_everywhere();
+    char flag[32];
+    snprintf(flag, sizeof flag, "--substitute-for %.12s",
+             version_hex(&cluster_version_file(cluster, CLUSTER_V1)->id).text);
+    expect_refusal(upgrade(CLUSTER_V1_MENDED), flag);
+    for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V1_MENDED, true);
+    expect_healthy(CLUSTER_V1);
+    expect_done(upgrade_to_configured());
+    expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V1_MENDED, false);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* --- comparing answers --- */
+
+START_TEST(try_names_the_answers_that_differ_and_changes_nothing)
+{
+    begin();
+    propose_to(CLUSTER_OVERDRAFT);
+    expect_healthy(CLUSTER_V1);
+    struct node_machine_request request = request_for(follower, NODE_MACHINE_TRY, CLUSTER_V2);
+    expect_done(operate(follower, request));
+    ck_assert_uint_eq(result.commands, 3);
+    ck_assert_uint_eq(result.differences, 1);
+    expect_words(result.text, "position 2 ");
+    expect_words(result.text, "witness 1 refuses it (4: ");
+    expect_words(result.text, "witness 2 answers");
+
+    request.follows = true;
+    ck_assert_int_eq(operate(follower, request), LOCKSTEP_ETIMEDOUT);
+    expect_refusal(operate(follower, request_for(follower, NODE_MACHINE_TRY, CLUSTER_V3)), "is trying another version");
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V2});
+    propose_to(CLUSTER_FAULTY);
+    expect_refusal(operate(follower, request), "at position 4, apply() ended with signal 11");
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.machine_faults, 0);
+}
+END_TEST
+
+START_TEST(machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers) /* U6 */
+{
+    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
+    fill_log();
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_OVERDRAFT)).code, 4);
+    expect_refusal(upgrade(CLUSTER_V2),
+                   "must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS "position 1502");
+    ck_assert_uint_eq(status_of(cluster, leader).storage.base, 0);
+
+    cluster_crash(cluster, follower);
+    cluster_run(cluster, 3 * SECOND);
+    struct node_machine_request request = upgrade_ask(CLUSTER_V1);
+    propose_many(cluster, leader, 100, 1);
+    expect_done(operate(leader, request));
+    expect_words(result.text, "active from position 1 on");
+    fill_log();
+    start_node(follower);
+    expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_gt(status_of(cluster, i).storage.base, 0);
+    power_cut_everywhere();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
+/* --- format levels --- */
+
+enum { NEXT_LEVEL = FORMAT_LEVEL + 1 }; /* of a build that exists only in tests */
+
+static void restart_with_build(unsigned i, uint32_t format_level)
+{
+    cluster_build_install(cluster, i, format_level);
+    restart_with(i, CLUSTER_V1, false);
+    expect_healthy(CLUSTER_V1);
+}
+
+START_TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
+{
+    const struct node_change_request add = {
+        .kind = NODE_CHANGE_ADD, .name = "n4", .client = "n4:1", .peer = "3:2", .timeout_ns = SECOND};
+    begin();
+    for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
+    leader = leader_of(cluster);
+    follower = (leader + 1) % 3;
+    expect_words(warnings_of(leader), "run `lockstep cluster finalize-upgrade`");
+    ck_assert_int_eq(operate(follower, (struct node_machine_request){.action = NODE_MACHINE_FINALIZE_UPGRADE}),
+                     LOCKSTEP_ENOTLEADER);
+    ck_assert_int_ge(cluster_change(cluster, leader, &add), 0);
+    cluster_run(cluster, CLUSTER_MS);
+    expect_refusal(raise_level(), "a change of members is under way");
+    isolate(follower, true);
+    cluster_run(cluster, 4 * SECOND);
+    expect_refusal(raise_level(), "does not answer");
+    isolate(follower, false);
+    restart_with_build(follower, FORMAT_LEVEL); /* the way back is still open */
+    expect_refusal(raise_level(), "cannot read format level 3");
+    restart_with_build(follower, NEXT_LEVEL);
+    ck_assert_uint_eq(status_of(cluster, follower).format_level, FORMAT_LEVEL);
+
+    expect_done(raise_level());
+    ck_assert_str_eq(warnings_of(leader), "");
+    expect_done(upgrade(CLUSTER_V2));
+    fill_log();
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V2);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).format_level, NEXT_LEVEL);
+}
+END_TEST
+
+START_TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
+{
+    begin();
+    for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
+    expect_done(raise_level());
+    expect_healthy(CLUSTER_V1);
+    cluster_kill(cluster, follower);
+    cluster_build_install(cluster, follower, FORMAT_LEVEL);
+    ck_assert(!cluster_start(cluster, follower));
+    expect_words(cluster_why(cluster), "this build cannot read format level 3");
+
+    cluster_wipe(cluster, follower);
+    start_node(follower);
+    cluster_run(cluster, 3 * SECOND);
+    int change = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, follower, 5 * SECOND);
+    ck_assert_int_ne(cluster_change_wait(cluster, change, 20 * SECOND), 0);
+    ck_assert(cluster_runs(cluster, follower) && !status_of(cluster, follower).operational);
+}
+END_TEST
+
+START_TEST(operator_reads_why_restore_has_failed)
+{
+    begin();
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_FAILS});
+    expect_refusal(upgrade(CLUSTER_V2), "the field?cents is missing");
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_loop_test(tests, refused_command_stays_refused_under_a_version_that_allows_it, 0, 4);
+    tcase_add_loop_test(tests, upgrade_and_way_back_under_load_cost_no_command_and_raise_no_alarm, 1, 4);
+    tcase_add_test(tests, old_version_answers_local_queries_while_commands_wait_for_its_successor);
+    tcase_add_test(tests, dry_run_that_fails_on_one_member_changes_nothing);
+    tcase_add_test(tests, version_is_named_only_when_a_majority_has_stored_it);
+    tcase_add_loop_test(tests, replica_that_cannot_start_the_new_version_is_halted_until_it_can, 0, 2);
+    tcase_add_test(tests, leader_that_cannot_start_the_new_version_hands_over);
+    tcase_add_loop_test(tests, version_that_starts_nowhere_is_taken_back_at_the_same_position, 0, 2);
+    tcase_add_test(tests, upgrade_does_not_wait_for_a_member_that_reports_but_hears_nothing);
+    tcase_add_test(tests, version_that_starts_nowhere_is_taken_back_also_after_a_later_skip);
+    tcase_add_loop_test(tests, upgrade_can_be_repeated_whenever_the_leader_dies, 0, 4);
+    tcase_add_test(tests, of_two_upgrades_at_once_the_first_wins);
+    tcase_add_loop_test(tests, node_that_missed_several_upgrades_fetches_the_files_or_else_a_state, 0, 2);
+    tcase_add_test(tests, way_back_fetches_a_previous_file_that_is_corrupt);
+    tcase_add_loop_test(tests, file_is_deleted_after_an_hour_unless_a_start_needs_it, 0, 2);
+    tcase_add_test(tests, snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it);
+    tcase_add_test(tests, files_that_may_not_travel_are_stored_by_the_operator);
+    tcase_add_loop_test(tests, corrupt_file_is_replaced_by_an_intact_copy, 0, 2);
+    tcase_add_test(tests, configured_file_becomes_active_on_request_when_all_members_have_it);
+    tcase_add_test(tests, new_member_needs_only_the_configured_file_after_an_upgrade_to_it);
+    tcase_add_test(tests, upgrade_does_not_fail_because_a_disk_was_full_earlier);
+    tcase_add_test(tests, withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem);
+    tcase_add_loop_test(tests, old_configured_file_does_not_come_back_after_an_upgrade, 0, 2);
+    tcase_add_test(tests, dry_run_fails_if_the_running_version_crashes_in_its_snapshot);
+    tcase_add_test(tests, dry_run_fails_if_the_running_version_hangs_in_its_snapshot);
+    tcase_add_test(tests, configured_file_still_substitutes_when_it_has_become_active);
+    tcase_add_test(tests, configured_file_with_another_text_substitutes_for_nothing);
+    tcase_add_test(tests, configured_file_substitutes_only_for_the_named_version);
+    tcase_add_test(tests, snapshot_waits_for_a_file_that_may_not_travel);
+    tcase_add_test(tests, configured_file_substitutes_for_a_version_that_cannot_hand_its_state_over);
+    tcase_add_test(tests, try_names_the_answers_that_differ_and_changes_nothing);
+    tcase_add_test(tests, machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers);
+    tcase_add_test(tests, level_is_raised_only_when_all_members_answer_and_read_it);
+    tcase_add_test(tests, old_build_neither_starts_nor_joins_after_the_raise);
+    tcase_add_test(tests, operator_reads_why_restore_has_failed);
+}
+
+int main(void)
+{
+    return unit_main("node versions", add);
+}

@@ -1,0 +1,357 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* O1, O2: reports, may_fail, readiness, history and events of simulated clusters. */
+#include "base/text.h"
+#include "tests/unit/server/node/overviews.h"
+
+/* Whether some node answers a new command, after time for an election. */
+static bool commands_go_on(void)
+{
+    cluster_run(cluster, 3 * SECOND);
+    int now = cluster_run_until_writable(cluster, 3 * SECOND);
+    return now >= 0 && outcome_of(cluster_propose(cluster, (unsigned)now, false)).state == PROPOSAL_APPLIED;
+}
+
+static const char *events_of(unsigned i)
+{
+    static char text[EVENT_LOG_MAX * OVERVIEW_TEXT_BYTES];
+    const struct overview *o = view(i);
+    text[0] = 0;
+    for (uint32_t k = o->event_count; k-- > 0;) text_append(text, sizeof text, "%s\n", o->events[k].text);
+    return text;
+}
+
+START_TEST(healthy_cluster_has_never_had_a_problem)
+{
+    static const char *const promises[] = {"",
+                                           "It is the only voter",
+                                           "If one voter fails",
+                                           "Any 1 of the 3 nodes",
+                                           "Any 1 of the 4 nodes",
+                                           "Any 2 of the 5 nodes"};
+    begin_with((struct cluster_options){.nodes = (unsigned)_i});
+    trickle(5);
+    for (unsigned i = 0; i < node_count; i++) {
+        const struct overview *o = view(i);
+        ck_assert_str_eq(o->headline, "Working normally");
+        expect_words(o->sentence, promises[_i]);
+        ck_assert(o->problem_count == 0 && o->self == i && o->leader == leader && o->leader_changes == 0);
+        ck_assert_msg(o->event_count == 1, "%s", events_of(i)); /* the first leader */
+    }
+}
+END_TEST
+
+enum { NO_HARM, STOPPED, EMPTIED, FLUSH_HANGS, HEARS_NOBODY, IS_NOT_HEARD, MACHINES_WAIT, HARMS };
+
+static void harm_follower(int harm)
+{
+    if (harm == STOPPED) cluster_pause(cluster, follower, true);
+    if (harm == FLUSH_HANGS) cluster_disk_delay(cluster, follower, HOUR);
+    if (harm == EMPTIED) {
+        cluster_kill(cluster, follower);
+        cluster_wipe(cluster, follower);
+        start_node(follower);
+    }
+    for (unsigned i = 0; i < node_count; i++) {
+        if (harm == HEARS_NOBODY) sim_net_partition(cluster_net(cluster), i, follower, true);
+        if (harm == IS_NOT_HEARD) sim_net_partition(cluster_net(cluster), follower, i, true);
+        if (harm != MACHINES_WAIT || i == leader || i == other) continue;
+        cluster_machine_delay(cluster, i, HOUR);
+        restart_with(i, CLUSTER_V1, false);
+    }
+}
+
+START_TEST(commands_go_on_without_may_fail_voters_and_not_without_one_more)
+{
+    begin_with((struct cluster_options){.nodes = 5});
+    harm_follower(_i);
+    trickle(6);
+    const unsigned may_fail = view(other)->may_fail, victims[] = {leader, other, (other + 1) % 5};
+    ck_assert_uint_eq(view(leader)->may_fail, may_fail);
+    for (unsigned k = 0; k < may_fail; k++) cluster_crash(cluster, victims[k]);
+    ck_assert(commands_go_on());
+    ck_assert_uint_eq(view(victims[may_fail])->may_fail, 0);
+    cluster_crash(cluster, victims[may_fail]);
+    ck_assert(!commands_go_on());
+    ck_assert_int_eq(view((other + 2) % 5)->level, LEVEL_BAD);
+}
+END_TEST
+
+START_TEST(followers_that_do_not_hear_each_other_need_their_leader)
+{
+    begin();
+    sim_net_partition(cluster_net(cluster), follower, other, true);
+    trickle(6);
+    for (unsigned i = 0; i < node_count; i++) ck_assert_uint_eq(view(i)->may_fail, 0);
+    expect_words(shown(other, PROBLEM_MEMBER_SILENT)->advice, "Check the network between");
+    cluster_crash(cluster, leader);
+    ck_assert(!commands_go_on());
+    expect_words(shown(other, PROBLEM_NO_LEADER)->text, "1 of 3 voters is here, 2 are needed.");
+    expect_words(view(other)->sentence, "it is isolated");
+}
+END_TEST
+
+/* Two voters, and the learner n3. */
+static void begin_with_learner(void)
+{
+    begin_with((struct cluster_options){.nodes = 3, .listed = 2});
+    struct node_change_request add = {.kind = NODE_CHANGE_ADD,
+                                      .name = "n3",
+                                      .client = "n3:1",
+                                      .peer = "2:2",
+                                      .learner = true,
+                                      .timeout_ns = 10 * SECOND};
+    ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, leader, &add), 10 * SECOND), 0);
+    trickle(2);
+}
+
+START_TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side) /* R6 */
+{
+    begin_with_learner();
+    ck_assert(view(leader)->node_count == 3 && view(leader)->voters == 2 && view(leader)->may_fail == 0);
+    for (unsigned voters = 3; voters >= 2; voters--) {
+        int change =
+            cluster_change_kind(cluster, leader, voters == 3 ? NODE_CHANGE_PROMOTE : NODE_CHANGE_REMOVE, 2, SECOND);
+        run_until(status_of(cluster, leader).joint, SECOND);
+        ck_assert_uint_eq(view(leader)->may_fail, 0);
+        ck_assert_int_eq(cluster_change_wait(cluster, change, SECOND), 0);
+        ck_assert_uint_eq(view(leader)->may_fail, voters - 2);
+    }
+    expect_words(events_of(leader), "n3 is admitted.\nn3 is a voter now.\nn3 (member ");
+}
+END_TEST
+
+START_TEST(leader_without_a_majority_of_disks_is_not_ready)
+{
+    begin();
+    cluster_log_full(cluster, follower, true);
+    cluster_log_full(cluster, other, true);
+    trickle(2);
+    ck_assert_str_eq(view(other)->headline, "Commands are refused");
+    expect_words(view(other)->sentence, "1 of 3 voters can store commands, and 2 are needed.");
+    ck_assert(!status_of(cluster, leader).ready);
+}
+END_TEST
+
+START_TEST(node_without_a_cluster_names_the_nodes_that_it_waits_for)
+{
+    cluster = cluster_open(&(struct cluster_options){.nodes = 4, .seed = unit_seed(1)});
+    start_node(0);
+    ck_assert_str_eq(view(0)->headline, "Waiting for n2, n3 and n4");
+    start_node(2);
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert_str_eq(view(0)->headline, "Waiting for n2 and n4");
+}
+END_TEST
+
+/* _i: the node catches up 0 = from the log, 1 = from a snapshot */
+START_TEST(restarted_node_is_ready_only_when_it_has_caught_up)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = _i == 0 ? KEEPS_LOG : 0});
+    cluster_kill(cluster, follower);
+    fill_log();
+    raft_index commit = status_of(cluster, leader).raft.commit;
+    start_node(follower);
+    run_until(status_of(cluster, follower).ready, 10 * SECOND);
+    ck_assert_uint_ge(status_of(cluster, follower).runner.applied_index, commit);
+    ck_assert_uint_ge(status_of(cluster, follower).raft.durable_index, commit);
+}
+END_TEST
+
+/* _i: the partitioned link leads 0 = to the leader, 1 = to the other follower, 2 = from the other follower */
+START_TEST(restarted_node_is_ready_only_when_it_is_linked_with_the_others)
+{
+    begin();
+    unsigned from = _i == 2 ? other : follower, to = _i == 0 ? leader : _i == 1 ? other : follower;
+    cluster_kill(cluster, follower);
+    cluster_run(cluster, 3 * SECOND);
+    sim_net_partition(cluster_net(cluster), from, to, true);
+    start_node(follower);
+    for (unsigned ms = 0; ms < 6000; ms += 10) {
+        cluster_run(cluster, 10 * CLUSTER_MS);
+        ck_assert(!status_of(cluster, follower).ready);
+    }
+    sim_net_partition(cluster_net(cluster), from, to, false);
+    run_until(status_of(cluster, follower).ready, 3 * SECOND);
+
+    sim_net_partition(cluster_net(cluster), from, to, true); /* later on, only the link with the leader counts */
+    trickle(5);
+    ck_assert(status_of(cluster, follower).ready == (_i != 0));
+    ck_assert(status_of(cluster, other).ready);
+}
+END_TEST
+
+START_TEST(harmed_member_does_not_keep_a_restarted_node_from_being_ready)
+{
+    static const int harms[] = {STOPPED, EMPTIED, FLUSH_HANGS, IS_NOT_HEARD};
+    begin_with((struct cluster_options){.nodes = 5});
+    harm_follower(harms[_i]);
+    trickle(6);
+    cluster_kill(cluster, other);
+    start_node(other);
+    run_until(status_of(cluster, other).ready, 5 * SECOND);
+}
+END_TEST
+
+START_TEST(partition_between_a_voter_and_a_learner_keeps_neither_from_being_ready)
+{
+    begin_with_learner();
+    unsigned voter = 1 - leader, learner = 2;
+    sim_net_partition(cluster_net(cluster), voter, learner, true);
+    unsigned restarted = _i == 0 ? voter : learner;
+    cluster_kill(cluster, restarted);
+    start_node(restarted);
+    run_until(status_of(cluster, restarted).ready, 10 * SECOND);
+}
+END_TEST
+
+START_TEST(beginning_and_end_of_a_problem_are_reported_at_once)
+{
+    begin();
+    for (unsigned round = 1; round <= 4; round++) {
+        set_host(follower, (struct node_host){.connections = round % 2, .connections_max = 1});
+        cluster_run(cluster, 260 * CLUSTER_MS);
+        ck_assert_uint_eq(view(other)->problem_count, round % 2);
+    }
+}
+END_TEST
+
+START_TEST(ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks)
+{
+    begin();
+    cluster_wall_clock(cluster, follower, (int64_t)HOUR);
+    set_host(follower, (struct node_host){.connections = 1, .connections_max = 1});
+    cluster_run(cluster, 18500 * CLUSTER_MS);
+    restart_with(other, CLUSTER_V1, false);
+    ck_assert_uint_eq(shown(other, PROBLEM_CLIENTS_FULL)->age_ms / 1000, 20);
+    ck_assert_uint_gt(view(other)->leader_ms, 21000);
+    ck_assert_uint_le(view(leader)->nodes[other].figures.running_ms, 2000);
+}
+END_TEST
+
+START_TEST(events_tell_why_the_leader_changed)
+{
+    begin();
+    cluster_pause(cluster, leader, true);
+    cluster_run(cluster, 5 * SECOND);
+    cluster_pause(cluster, leader, false);
+    cluster_run(cluster, 3 * SECOND);
+    unsigned next = leader_of(cluster);
+    ck_assert_uint_eq(view(next)->leader_changes, 1);
+    expect_words(events_of(next), "was silent for an election timeout.\n");
+    expect_words(events_of(next), "answers again, after ");
+    ck_assert_msg(strstr(events_of(leader), "does not answer") == NULL, "%s", events_of(leader));
+}
+END_TEST
+
+START_TEST(events_blame_only_the_replica_that_differs)
+{
+    char words[32];
+    begin();
+    cluster_machine_skew(cluster, follower, 1);
+    cluster_pause(cluster, other, true); /* so that the deciding report comes last */
+    propose_to(0);
+    run_until(strstr(warnings_of(leader), "no majority agrees") != NULL, 3 * SECOND);
+    cluster_run(cluster, 300 * CLUSTER_MS);
+    cluster_pause(cluster, other, false);
+    trickle(5);
+    snprintf(words, sizeof words, "\nn%u's state ", follower + 1);
+    for (unsigned i = 0; i < node_count; i++) {
+        expect_words(events_of(i), words);
+        ck_assert_msg(strstr(events_of(i), "no majority") == NULL, "%s", events_of(i));
+    }
+}
+END_TEST
+
+START_TEST(history_has_a_row_for_each_of_the_last_600_seconds)
+{
+    begin();
+    sleep_through(HOUR);
+    uint64_t next = view(other)->rows_next;
+    ck_assert(next > 3600 && view(other)->rows_first == next - OVERVIEW_ROWS_MAX);
+    propose_many(cluster, leader_of(cluster), 4000, 1);
+    const struct overview *o = view(other);
+    const struct overview_row *row = &o->rows[(o->rows_next - 1) % OVERVIEW_ROWS_MAX];
+    ck_assert(o->rows_next >= next + 3 && o->rows_next <= next + 5);
+    ck_assert(row->commands > 990 && row->commands < 1010 && row->commit_p50_us > 0);
+    ck_assert_uint_eq(row->leader, status_of(cluster, other).raft.term);
+}
+END_TEST
+
+static void report_garbled(uint8_t *body, size_t *bytes)
+{
+    struct random *random = cluster_random(cluster);
+    for (size_t at = sizeof(struct report), odds = random_between(random, 1, 20); at < *bytes; at++)
+        if (random_below(random, at < offsetof(struct report_body, health.state) ? 40 : odds) == 0)
+            body[at] = (uint8_t)random_between(random, 1, 255);
+    if (random_chance(random, 1, 4)) *bytes = random_between(random, sizeof(struct report), *bytes);
+}
+
+static void expect_printable(const char *text)
+{
+    for (; *text != 0; text++)
+        if (*text < ' ' || *text > '~') ck_abort_msg("byte %d", *text);
+}
+
+START_TEST(hostile_report_yields_only_printable_text_and_plain_commands)
+{
+    static const struct node_owner_warning warning = {PROBLEM_ADDRESS_DIFFERS, "run: lockstep member move $(reboot)"};
+    begin();
+    cluster_owner_warns(cluster, follower, &warning);
+    sim_net_edit_reports(cluster_net(cluster), follower, report_garbled);
+    for (unsigned round = 0; round < 1000; round++) {
+        node_reports_soon(cluster_node(cluster, follower));
+        cluster_run(cluster, CLUSTER_MS);
+        const struct overview *o = view(leader);
+        expect_printable(o->nodes[follower].figures.version);
+        expect_printable(o->nodes[follower].role);
+        for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++) {
+            expect_printable(p->text);
+            expect_printable(p->advice);
+            ck_assert(p->code < PROBLEM_CODES && p->level <= LEVEL_BAD && strchr(p->command, '$') == NULL);
+        }
+    }
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(problems_are_found_after_the_fields_of_a_newer_build)
+{
+    static struct report_body got;
+    const struct {
+        struct report report;
+        struct member_health health;
+        uint64_t newer;
+        struct reported_problem problem;
+    } sent = {.health = {.bytes = sizeof(struct member_health) + 8, .problem_count = 1}, .problem.line = "found"};
+    ck_assert(report_body_read((const uint8_t *)&sent, sizeof sent, &got));
+    ck_assert_str_eq(got.problems[0].line, "found");
+    ck_assert(!report_body_read((const uint8_t *)&sent, sizeof sent - 1, &got));
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_loop_test(tests, healthy_cluster_has_never_had_a_problem, 1, 6);
+    tcase_add_loop_test(tests, commands_go_on_without_may_fail_voters_and_not_without_one_more, 0, HARMS);
+    tcase_add_test(tests, followers_that_do_not_hear_each_other_need_their_leader);
+    tcase_add_test(tests, learner_does_not_count_and_joint_configuration_counts_its_weaker_side);
+    tcase_add_test(tests, leader_without_a_majority_of_disks_is_not_ready);
+    tcase_add_test(tests, node_without_a_cluster_names_the_nodes_that_it_waits_for);
+    tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_has_caught_up, 0, 2);
+    tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_is_linked_with_the_others, 0, 3);
+    tcase_add_loop_test(tests, harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 4);
+    tcase_add_loop_test(tests, partition_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2);
+    tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
+    tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
+    tcase_add_test(tests, events_tell_why_the_leader_changed);
+    tcase_add_test(tests, events_blame_only_the_replica_that_differs);
+    tcase_add_test(tests, history_has_a_row_for_each_of_the_last_600_seconds);
+    tcase_add_test(tests, hostile_report_yields_only_printable_text_and_plain_commands);
+    tcase_add_test(tests, problems_are_found_after_the_fields_of_a_newer_build);
+}
+
+int main(void)
+{
+    return unit_main("node health", add);
+}

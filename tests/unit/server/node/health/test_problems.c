@@ -1,0 +1,657 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
+#include "server/node/apply/machine.h"
+#include "tests/unit/server/node/overviews.h"
+
+/* Each function brings a problem about, or with `on` = false does what the advice says. */
+
+static void restart(unsigned i)
+{
+    cluster_kill(cluster, i);
+    start_node(i);
+}
+
+static void change(enum node_change_kind kind)
+{
+    int number = cluster_change_kind(cluster, leader_of(cluster), kind, follower, 10 * SECOND);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), 0);
+}
+
+static void set_isolated(bool on)
+{
+    isolate(other, on);
+}
+
+static void stopped(bool on)
+{
+    cluster_pause(cluster, follower, on);
+}
+
+static void partition_one_way(bool on)
+{
+    sim_net_partition(cluster_net(cluster), other, follower, on);
+}
+
+static void started_alone(bool on)
+{
+    if (on) {
+        finish();
+        cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = 1});
+    }
+    for (unsigned i = 0; i < node_count; i++)
+        if ((i == other) == on) start_node(i);
+}
+
+static void emptied(bool on)
+{
+    if (on) {
+        cluster_kill(cluster, follower);
+        cluster_wipe(cluster, follower);
+        start_node(follower);
+    } else {
+        change(NODE_CHANGE_REPLACE);
+    }
+}
+
+static void network_slow(bool on)
+{
+    uint64_t delay_ns = on ? 50 * CLUSTER_MS : 50000;
+    sim_net_faults_set(cluster_net(cluster),
+                       &(struct sim_net_faults){.delay_ns_min = delay_ns, .delay_ns_max = delay_ns});
+}
+
+/* The slow network makes the repair last. */
+static void corrupt_at_start(bool on)
+{
+    if (on) {
+        fill_log();
+        corrupt_snapshot(cluster, follower);
+        restart(follower);
+    }
+    network_slow(on);
+}
+
+static void corrupt_while_running(bool on)
+{
+    if (on) {
+        fill_log();
+        corrupt_snapshot(cluster, follower);
+    } else {
+        cluster_run(cluster, 5 * SECOND);
+        restart(follower);
+    }
+}
+
+static void log_full(bool on)
+{
+    cluster_log_full(cluster, follower, on);
+    trickle(1);
+}
+
+static void flush_hangs(bool on)
+{
+    cluster_disk_delay(cluster, follower, on ? 10 * SECOND : 0);
+    trickle(2);
+}
+
+static void little_space(bool on)
+{
+    set_host(follower, (struct node_host){.data = {(on ? 1229u : 2048u) << 20, UINT64_C(20) << 30}});
+}
+
+static void little_memory(bool on)
+{
+    set_host(follower, (struct node_host){.machine_allocated_bytes = (on ? 930u : 920u) << 20});
+}
+
+/* Simulated time does not advance inside a flush, so the test adds the measurements. */
+static void flush_slow(bool on)
+{
+    for (unsigned half_s = 0; on && half_s < 124; half_s++) {
+        ck_assert(half_s > 116 || shown(other, PROBLEM_DISK_SLOW) == NULL);
+        durations_add(&node_durations_of(cluster_node(cluster, follower))->flush, 140 * CLUSTER_MS, 1);
+        cluster_run(cluster, SECOND / 2);
+    }
+}
+
+static void report_far_ahead(uint8_t *body, size_t *bytes)
+{
+    (void)bytes;
+    memcpy(body + offsetof(struct report, applied_index), &(raft_index){48212}, sizeof(raft_index));
+}
+
+static void leader_far_ahead(bool on)
+{
+    sim_net_edit_reports(cluster_net(cluster), leader, on ? report_far_ahead : NULL);
+    if (!on) return;
+    cluster_run(cluster, 1900 * CLUSTER_MS);
+    ck_assert_ptr_null(shown(other, PROBLEM_BEHIND));
+}
+
+static void cannot_restore(bool on)
+{
+    cluster_machine_fault(cluster, follower, on ? (struct cluster_fault){.call = CALL_RESTORE} : no_fault);
+    if (!on) return;
+    cluster_kill(cluster, follower);
+    fill_log();
+    start_node(follower);
+}
+
+/* The slow network makes the snapshot's way last. */
+static void far_behind(bool on)
+{
+    if (on) {
+        cluster_kill(cluster, follower);
+        fill_log();
+        start_node(follower);
+    }
+    network_slow(on);
+}
+
+static void machine_loops(bool on)
+{
+    cluster_machine_fault(cluster, follower,
+                          on ? (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS} : no_fault);
+    propose_to(CLUSTER_FAULTY);
+}
+
+static void command_crashes(bool on)
+{
+    fault_everywhere(apply_crashes);
+    if (on)
+        propose_to(CLUSTER_FAULTY);
+    else
+        expect_done(skip(2, true));
+}
+
+static void memory_full(bool on)
+{
+    fault_everywhere(on ? (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY} : no_fault);
+    if (on) propose_to(CLUSTER_FAULTY);
+}
+
+static void command_crashes_unheard(bool on)
+{
+    raft_index last = status_of(cluster, follower).raft.last_index;
+    if (on) command_crashes(true);
+    run_until(!on || status_of(cluster, follower).raft.last_index > last, SECOND);
+    isolate(follower, on);
+}
+
+static void release_crashes(bool on)
+{
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V2});
+    expect_done(upgrade(on ? CLUSTER_V2 : CLUSTER_V1));
+    for (unsigned k = 0; on && k < 3; k++) {
+        ck_assert_ptr_null(strstr(warnings_of(leader), "bad release"));
+        ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
+    }
+}
+
+static void replay_changes(bool on)
+{
+    if (!on) {
+        restart(follower);
+        return;
+    }
+    propose_to(CLUSTER_CLOCK);
+    cluster_run(cluster, SECOND);
+    cluster_clock_set(cluster, 1, true);
+    cluster_machine_kill(cluster, follower);
+}
+
+static void killed_thrice(bool on)
+{
+    cluster_machine_delay(cluster, follower, 5 * SECOND);
+    if (on) restart(follower);
+}
+
+static void hash_crashes(bool on)
+{
+    cluster_machine_fault(cluster, follower, on ? (struct cluster_fault){.call = CALL_HASH} : no_fault);
+    if (!on) restart(follower);
+    trickle(3);
+}
+
+static void one_differs(bool on)
+{
+    if (on) cluster_machine_skew(cluster, follower, 1);
+    propose_to(0);
+    for (unsigned step = 0; on && step < 30000 && !status_of(cluster, follower).state_differs; step++)
+        cluster_run(cluster, 100000);
+}
+
+static void all_differ(bool on)
+{
+    for (unsigned i = 0; i < node_count; i++) cluster_machine_skew(cluster, i, on ? i : 0);
+    trickle(1);
+}
+
+static void moved(bool on)
+{
+    cluster_port(cluster, follower, 9, true);
+    if (on) {
+        restart(follower);
+    } else {
+        change(NODE_CHANGE_MOVE);
+    }
+}
+
+static void moved_with_old_files(bool on)
+{
+    if (on) {
+        moved(true);
+        moved(false);
+    } else {
+        power_cut_everywhere();
+    }
+}
+
+static void clock_late(bool on)
+{
+    cluster_wall_clock(cluster, follower, on ? -(int64_t)HOUR : 0);
+}
+
+static void clocks_set_back(bool on)
+{
+    for (unsigned i = 0; i < node_count; i++) cluster_wall_clock(cluster, i, on ? -(int64_t)HOUR : 0);
+}
+
+static void certificate_old(bool on)
+{
+    static const struct node_owner_warning warning = {PROBLEM_CERTIFICATE_ENDS, "this node's certificate expires"};
+    cluster_owner_warns(cluster, follower, on ? &warning : NULL);
+}
+
+static void plain_text(bool on)
+{
+    static const struct node_owner_warning warning = {PROBLEM_TLS_OPTIONAL, "clients need no TLS; require it"};
+    cluster_owner_warns(cluster, follower, on ? &warning : NULL);
+}
+
+static void crl_old(bool on)
+{
+    static const struct node_owner_warning warning = {PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated"};
+    cluster_owner_warns(cluster, follower, on ? &warning : NULL);
+}
+
+static void peer_claims(bool on)
+{
+    struct transport_owner owner = node_transport_owner(cluster_node(cluster, other));
+    struct transport_handshake handshake;
+    char reason[TRANSPORT_REASON_BYTES_MAX];
+    isolate(other, on);
+    cluster_run(cluster, 3 * SECOND);
+    node_transport_handshake(cluster_node(cluster, follower), &handshake);
+    handshake.member_id = handshake.configuration_index = 4711;
+    snprintf(handshake.name, sizeof handshake.name, "n9");
+    ck_assert_int_eq(owner.handshake_check(owner.context, &(unsigned){RAFT_MEMBERS_MAX}, &handshake, reason),
+                     LOCKSTEP_EDENIED);
+}
+
+static void backup_silent(bool on)
+{
+    struct backup_answer answer;
+    const struct backup_request done = {.part = BACKUP_DONE,
+                                        .is_continuous = true,
+                                        .cluster_id = node_cluster_id(cluster_node(cluster, follower)),
+                                        .age_ms = on ? 300000 : 0};
+    ck_assert_int_eq(cluster_backup(cluster, follower, &done, &answer), 0);
+}
+
+static void many_clients(bool on)
+{
+    set_host(follower, (struct node_host){.connections = on ? 9412 : 9000, .connections_max = 10000});
+}
+
+static void two_builds(bool on)
+{
+    for (unsigned i = 0; i < node_count; i++) set_host(i, (struct node_host){.version = "0.2.0"});
+    if (!on) return;
+    set_host(follower, (struct node_host){.version = "0.1.0"});
+    cluster_run(cluster, 2 * SECOND);
+    sleep_through(59 * MINUTE);
+    ck_assert_ptr_null(shown(other, PROBLEM_VERSIONS_DIFFER));
+    sleep_through(MINUTE);
+}
+
+static void settings_set(enum equal_setting setting, uint64_t of_follower)
+{
+    for (unsigned i = 0; i < node_count; i++) {
+        struct node_host host = {0};
+        host.settings.of[setting] = i == follower ? of_follower : 1;
+        host.settings.of[EQUAL_CAS] = i == other ? 0 : 7; /* an unknown digest differs from none */
+        set_host(i, host);
+    }
+}
+
+static void rollout_runs(bool on)
+{
+    settings_set(EQUAL_ON_FAULT, on ? 2 : 1);
+    if (!on) return;
+    cluster_run(cluster, 4 * MINUTE); /* a rolling restart takes longer than a reload */
+    ck_assert_ptr_null(shown(other, PROBLEM_SETTINGS_DIFFER));
+}
+
+static void file_forgotten(bool on)
+{
+    settings_set(EQUAL_ACCESS, on ? 2 : 1);
+    if (!on) return;
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert_uint_eq(view(other)->problem_count, 0);
+    cluster_run(cluster, 2 * MINUTE);
+    sleep_through(MINUTE); /* the difference keeps its age through a silence */
+    ck_assert_ptr_null(shown(other, PROBLEM_SETTINGS_DIFFER));
+    cluster_run(cluster, MINUTE);
+}
+
+static void file_mistyped(bool on)
+{
+    struct node_host host = {0};
+    if (on) strcpy(host.refused[1], "this node keeps its previous permissions: a.toml:3:1: no such key; leave it out");
+    set_host(follower, host);
+}
+
+static void report_of_previous_level(uint8_t *body, size_t *bytes)
+{
+    (void)bytes;
+    memcpy(body + offsetof(struct report, format_level), &(uint32_t){FORMAT_LEVEL - 1}, sizeof(uint32_t));
+}
+
+static void old_build(bool on)
+{
+    sim_net_edit_reports(cluster_net(cluster), follower, on ? report_of_previous_level : NULL);
+}
+
+static void next_level(bool on)
+{
+    for (unsigned i = 0; i < node_count; i++) cluster_build_install(cluster, i, FORMAT_LEVEL + on);
+    power_cut_everywhere();
+}
+
+static void report_of_new_problem(uint8_t *body, size_t *bytes)
+{
+    if (*bytes > offsetof(struct report_body, problems)) body[offsetof(struct report_body, problems)] = 200;
+}
+
+static void new_build(bool on)
+{
+    sim_net_edit_reports(cluster_net(cluster), follower, report_of_new_problem);
+    many_clients(on);
+}
+
+/* The simulated machine has no figures, so these two functions answer the nodes in its place. */
+static struct application figures;
+
+static struct application *figures_begin(void)
+{
+    const struct node *node = cluster_node(cluster, leader);
+    figures = (struct application){.totals = {.time_ns = node->env.wall_ns(node->env.context),
+                                              .quota_bytes = 100 << 20,
+                                              .type_count = 1,
+                                              .queue_count = 2},
+                                   .queues = {{.name = "mails"}, {.name = "payments"}},
+                                   .types = {{.name = "order"}}};
+    return &figures;
+}
+
+/* After the first figures, a node asks the machine once more if that has applied anything since the last request. */
+static void figures_publish(void)
+{
+    for (unsigned round = 0; round < 2; round++) {
+        for (unsigned i = 0; i < node_count; i++) {
+            struct channel *channel = &node_machine_child(cluster_node(cluster, i))->channel;
+            *channel->application = figures;
+            channel->board->application_step = APPLICATION_READY;
+        }
+        cluster_run(cluster, SECOND / 2);
+    }
+}
+
+static void quota_above_memory(bool on)
+{
+    set_host(follower, (struct node_host){.memory_bytes_max = (on ? 199u : 200u) << 20});
+    figures_begin();
+    figures_publish();
+}
+
+static void state_of_mib(uint64_t mib)
+{
+    figures_begin()->totals.bytes = mib << 20;
+    figures_publish();
+}
+
+static void state_large(bool on)
+{
+    state_of_mib(on ? 80 : 79);
+}
+
+static void state_full(bool on)
+{
+    state_of_mib(on ? 200 : 1);
+}
+
+static void state_doubled(bool on)
+{
+    state_of_mib(on ? 201 : 1);
+}
+
+static void jobs_given_up(bool on)
+{
+    struct application *f = figures_begin();
+    f->queues[0].failed = on ? 2 : 0;
+    f->queues[1].failed = on ? 5000 : 0;
+    f->totals.failed_jobs = on ? 5002 : 0;
+    figures_publish();
+}
+
+/* No command comes meanwhile, so only the node can tell that time passes. */
+static void let_work_age(enum problem_code code)
+{
+    sleep_through(4 * MINUTE + 50 * SECOND);
+    figures_publish();
+    ck_assert_ptr_null(shown(other, code));
+    ck_assert_str_eq(view(other)->headline, "Working normally");
+}
+
+static void no_worker(bool on)
+{
+    struct application *f = figures_begin();
+    f->queues[1].jobs = f->totals.jobs = on;
+    f->queues[1].oldest_ns = on ? f->totals.time_ns : 0;
+    figures_publish();
+    if (on) let_work_age(PROBLEM_JOBS_STUCK);
+}
+
+static void messages_left_waiting(bool on)
+{
+    struct application *f = figures_begin();
+    f->totals.waiting_messages = on ? 3904 : 0;
+    f->totals.oldest_message_ns = on ? f->totals.time_ns : 0;
+    figures_publish();
+    if (on) let_work_age(PROBLEM_MESSAGES_STUCK);
+}
+
+static void timers_overdue(bool on)
+{
+    struct application *f = figures_begin();
+    f->totals.timer_ns = on ? f->totals.time_ns : UINT64_MAX;
+    figures_publish();
+    if (on) let_work_age(PROBLEM_TIMERS_LATE);
+}
+
+static void messages_undelivered(bool on)
+{
+    figures_begin()->totals.dead_letters = on;
+    figures_publish();
+}
+
+static void entity_faulted(bool on)
+{
+    figures_begin()->types[0].stopped = on ? 2 : 0;
+    figures_publish();
+}
+
+/* The words are a part of "TEXT|ADVICE|COMMAND" at the node `other`; F and O stand for `follower` and `other`. */
+static const struct {
+    void (*set)(bool on);
+    enum problem_level cluster_level;
+    unsigned may_fail;
+    const char *words;
+} cases[PROBLEM_CODES] = {
+    [PROBLEM_NO_LEADER] = {set_isolated, LEVEL_BAD, 0, "Commands are refused: "},
+    [PROBLEM_MEMBER_SILENT] = {stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
+    [PROBLEM_NETWORK_PARTITION] = {partition_one_way, LEVEL_WARN, 0, "nF does not hear nO.|"},
+    [PROBLEM_NOT_BOOTSTRAPPED] = {started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
+    [PROBLEM_NOT_ADMITTED] = {emptied, LEVEL_WARN, 0, "|lockstep member replace nF"},
+    [PROBLEM_REPAIRING] = {corrupt_at_start, LEVEL_WARN, 0, "nF neither votes nor leads"},
+    [PROBLEM_DISK_FULL] = {log_full, LEVEL_WARN, 0, "nF: the disk is full"},
+    [PROBLEM_DISK_STALLED] = {flush_hangs, LEVEL_WARN, 0, "does not complete a write.|Until it does nF neither"},
+    [PROBLEM_DISK_LOW] = {little_space, LEVEL_WARN, 1, "nF has 1.2 GiB of disk left"},
+    [PROBLEM_DISK_SLOW] = {flush_slow, LEVEL_WARN, 1, "nF needs 140 ms to flush.|See what else"},
+    [PROBLEM_DISK_CORRUPT] = {corrupt_while_running, LEVEL_WARN, 1, "cannot be read from the disk of nF"},
+    [PROBLEM_BEHIND] = {leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
+    [PROBLEM_SNAPSHOT_REFUSED] = {cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
+    [PROBLEM_MACHINE_SLOW] = {machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
+    [PROBLEM_MACHINE_HALTED] = {command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
+    [PROBLEM_MACHINE_DELAYED] = {killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
+    [PROBLEM_MACHINE_IMPAIRED] = {hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
+    [PROBLEM_MEMORY_LOW] = {little_memory, LEVEL_WARN, 1, "the machine uses 930 MiB, and runner.memory is 1"},
+    [PROBLEM_BAD_RELEASE] = {release_crashes, LEVEL_WARN, 1, ".|lockstep machine upgrade "},
+    [PROBLEM_SKIP_IN_DOUBT] = {command_crashes_unheard, LEVEL_BAD, 0, "does not decide by itself"},
+    [PROBLEM_STATE_DIFFERS] = {one_differs, LEVEL_WARN, 1, "nF"},
+    [PROBLEM_STATES_DISAGREE] = {all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
+    [PROBLEM_ADDRESS_DIFFERS] = {moved, LEVEL_WARN, 0, "|lockstep member move nF --client nF:1 --peer "},
+    [PROBLEM_FILE_DIFFERS] = {moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
+    [PROBLEM_CLOCK_WRONG] = {clock_late, LEVEL_WARN, 1, " behind the majority's clocks.|Set the clock"},
+    [PROBLEM_LOG_TIME_AHEAD] = {clocks_set_back, LEVEL_WARN, 1, "or rewind log time.|lockstep time rewind"},
+    [PROBLEM_CERTIFICATE_ENDS] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
+    [PROBLEM_TLS_OPTIONAL] = {plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
+    [PROBLEM_CRL_OUTDATED] = {crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
+    [PROBLEM_PEER_UNKNOWN] = {peer_claims, LEVEL_BAD, 0, "refuses n9, which its log and file lack"},
+    [PROBLEM_CLIENTS_FULL] = {many_clients, LEVEL_WARN, 1,
+                              "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
+                              "limit.|lockstep top --clients --to nF:1"},
+    [PROBLEM_VERSIONS_DIFFER] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
+    [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
+    [PROBLEM_UPGRADE_WAITS] = {next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},
+    [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
+    [PROBLEM_REPLAY_DIFFERS] = {replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
+    [PROBLEM_OUT_OF_MEMORY] = {memory_full, LEVEL_BAD, 0, "has run out of memory at command 2, and tries again.|"},
+    [PROBLEM_QUOTA_TOO_HIGH] = {quota_above_memory, LEVEL_WARN, 1,
+                                "nF has 199 MiB of memory, and the state may grow to twice"},
+    [PROBLEM_QUOTA_NEAR] = {state_large, LEVEL_WARN, 1, "The state has 80 MiB, and its quota is 100 MiB.|Remove data"},
+    [PROBLEM_QUOTA_REACHED] = {state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state usage"},
+    [PROBLEM_QUOTA_DOUBLED] = {state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
+    [PROBLEM_JOBS_FAILED] = {jobs_given_up, LEVEL_WARN, 1,
+                             "Queue payments has 5,000 failed jobs, and 2 in other queues.|Mend"},
+    [PROBLEM_JOBS_STUCK] = {no_worker, LEVEL_WARN, 1,
+                            "payments --exec PROGRAM`, or see why the jobs do not end.|lockstep jobs payments"},
+    [PROBLEM_MESSAGES_STUCK] = {messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
+    [PROBLEM_TIMERS_LATE] = {timers_overdue, LEVEL_WARN, 1, "Timers fire 5 min late.|"},
+    [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep dead-letters"},
+    [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
+    [PROBLEM_SETTINGS_CHANGING] = {rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
+    [PROBLEM_SETTINGS_DIFFER] = {file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
+    [PROBLEM_RELOAD_REFUSED] = {file_mistyped, LEVEL_WARN, 1,
+                                "nF keeps its previous permissions: a.toml:3:1: no such key.|Leave"},
+    [PROBLEM_BACKUP_STALLED] = {backup_silent, LEVEL_WARN, 1,
+                                "continuous backup has stored nothing for 5 min.|Look at"},
+    [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
+};
+
+static void expect_said(const struct overview_problem *problem, const char *pattern)
+{
+    char said[3 * OVERVIEW_TEXT_BYTES], words[OVERVIEW_TEXT_BYTES];
+    snprintf(said, sizeof said, "%s|%s|%s", problem->text, problem->advice, problem->command);
+    printf("%s: %s\n", problem_kinds[problem->code].code, said);
+    snprintf(words, sizeof words, "%s", pattern);
+    for (char *at = words; *at != 0; at++)
+        if (at[0] == 'n' && (at[1] == 'F' || at[1] == 'O')) at[1] = (char)('1' + (at[1] == 'F' ? follower : other));
+    expect_words(said, words);
+}
+
+START_TEST(every_problem_is_shown_and_ends)
+{
+    enum problem_code code = (enum problem_code)_i;
+    const struct problem_kind *kind = &problem_kinds[code];
+    ck_assert_msg(kind->code != NULL && cases[code].set != NULL, "problem %d needs a row and a case", _i);
+    ck_assert(strlen(kind->cell) <= 16 && kind->meaning[0] != 0 && kind->by_itself[0] != 0 && kind->to_do[0] != 0);
+    begin_with((struct cluster_options){.stops_on_fault = code == PROBLEM_MACHINE_HALTED,
+                                        .snapshot_look_ns = code == PROBLEM_DISK_CORRUPT ? SECOND : 0});
+    ck_assert_uint_eq(view(other)->problem_count, 0);
+
+    cases[code].set(true);
+    run_until(shown(other, code) != NULL && view(other)->level == cases[code].cluster_level &&
+                  view(other)->may_fail == cases[code].may_fail,
+              10 * SECOND);
+    expect_said(shown(other, code), cases[code].words);
+    if (cases[code].cluster_level == LEVEL_BAD) ck_assert(!status_of(cluster, other).ready);
+
+    cases[code].set(false);
+    for (unsigned i = 0; i < node_count; i++)
+        run_until(shown(i, code) == NULL && view(i)->level == LEVEL_OK && view(i)->may_fail == 1 &&
+                      status_of(cluster, i).ready,
+                  MINUTE);
+}
+END_TEST
+
+START_TEST(stuck_work_leaves_every_node_ready) /* O9 */
+{
+    begin();
+    struct application *f = figures_begin();
+    f->totals.bytes = 3 * f->totals.quota_bytes;
+    f->totals.dead_letters = f->totals.failed_jobs = f->types[0].stopped = f->queues[0].failed =
+        f->queues[0].oldest_ns = f->totals.oldest_message_ns = 1;
+    figures_publish();
+    for (unsigned i = 0; i < node_count; i++) {
+        ck_assert_str_eq(view(i)->headline, "Working, with 6 problems");
+        ck_assert_uint_eq(view(i)->may_fail, 1);
+        ck_assert(status_of(cluster, i).ready);
+    }
+}
+END_TEST
+
+START_TEST(state_that_moves_around_its_quota_is_one_problem)
+{
+    static const struct {
+        uint64_t kib;
+        bool is_reached;
+    } steps[] = {{102400, false}, {102401, true}, {102300, true}, {101000, false}, {102300, false}};
+    begin();
+    for (int i = 0; i < ROWS(steps); i++) {
+        figures_begin()->totals.bytes = steps[i].kib << 10;
+        figures_publish();
+        ck_assert_ptr_nonnull(shown(other, steps[i].is_reached ? PROBLEM_QUOTA_REACHED : PROBLEM_QUOTA_NEAR));
+    }
+}
+END_TEST
+
+START_TEST(overwritten_figures_show_no_wrong_name_and_no_impossible_count) /* X1 */
+{
+    begin();
+    memset(&figures, '"', sizeof figures);
+    figures.totals.queue_count = figures.totals.type_count = _i == 0 ? 1 : UINT64_MAX;
+    figures_publish();
+    const struct application *shown_figures = view(other)->application.figures;
+    ck_assert_uint_eq(shown_figures->totals.queue_count + shown_figures->totals.type_count, _i == 0 ? 2 : 0);
+    if (_i == 1) return;
+    ck_assert_str_eq(shown_figures->queues[0].name, "_");
+    ck_assert_str_eq(shown_figures->types[0].name, "_");
+    ck_assert_uint_eq(shown_figures->types[0].phase_count, 0);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_loop_test(tests, every_problem_is_shown_and_ends, 0, PROBLEM_CODES);
+    tcase_add_test(tests, stuck_work_leaves_every_node_ready);
+    tcase_add_test(tests, state_that_moves_around_its_quota_is_one_problem);
+    tcase_add_loop_test(tests, overwritten_figures_show_no_wrong_name_and_no_impossible_count, 0, 2);
+}
+
+int main(void)
+{
+    return unit_main("node problems", add);
+}

@@ -1,0 +1,194 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_moves.c - members come back at other addresses, on whole nodes over a simulated network: from a seed. */
+#include <stdio.h>
+#include <string.h>
+
+#include "tests/unit/server/node/members.h"
+
+/* Node i ends, and comes back with its directory at another port. */
+static void restart_at(struct cluster *cluster, unsigned i, unsigned port)
+{
+    if (cluster_runs(cluster, i)) cluster_crash(cluster, i);
+    cluster_port(cluster, i, port, false);
+    ck_assert(cluster_start(cluster, i));
+}
+
+static bool warns(struct cluster *cluster, unsigned i, const char *text)
+{
+    struct node_status status = status_of(cluster, i);
+    for (uint32_t k = 0; k < status.warning_count; k++)
+        if (strcmp(status.warnings[k], text) == 0) return true;
+    return false;
+}
+
+START_TEST(member_at_another_address_is_out_until_it_is_moved)
+{
+    struct cluster *cluster = start(3, 3, 50);
+    unsigned ports[3] = {2, 2, 2};
+    char text[160];
+    for (unsigned round = 0; round < 6; round++) { /* leaders and followers move in turn, some of them twice */
+        unsigned i = (leader_of(cluster) + round % 2) % 3, before = ports[i];
+        ports[i] = before == 9 ? 8 : 9;
+        restart_at(cluster, i, ports[i]);
+        cluster_run(cluster, 2 * SECOND);
+        snprintf(text, sizeof text,
+                 "n%u is at %u:%u, the cluster knows %u:%u: lockstep member move n%u --client n%u:1 --peer %u:%u",
+                 i + 1, i, ports[i], i, before, i + 1, i + 1, i, ports[i]);
+        ck_assert_str_eq(status_of(cluster, i).not_ready, text);
+        ck_assert(warns(cluster, i, text) && warns(cluster, leader_of(cluster), text));
+        propose_some(cluster, 10);
+        ck_assert_uint_lt(cluster_applied_count(cluster, i), cluster_applied_count(cluster, leader_of(cluster)));
+        for (int again = 0; again < 2; again++) ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, i), 0);
+        ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+        ck_assert_ptr_null(status_of(cluster, i).not_ready);
+        ck_assert(!warns(cluster, i, text) && !warns(cluster, leader_of(cluster), text));
+    }
+    for (unsigned i = 0; i < 3; i++) cluster_crash(cluster, i);
+    for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i)); /* the addresses are in the log */
+    propose_some(cluster, 10);
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(cluster_that_moved_as_a_whole_elects_a_leader_by_its_files)
+{
+    for (unsigned nodes = 2; nodes < 4; nodes++) {
+        struct cluster *cluster = start(nodes, nodes, 54);
+        for (unsigned i = 0; i < nodes; i++) cluster_crash(cluster, i);
+        for (unsigned i = 0; i < nodes; i++) cluster_port(cluster, i, 9, true);
+        for (unsigned i = 0; i < nodes; i++) ck_assert(cluster_start(cluster, i));
+        ck_assert_int_ge(cluster_run_until_writable(cluster, 10 * SECOND), 0);
+        for (unsigned i = 0; i < nodes; i++) ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, i), 0);
+        propose_some(cluster, 5);
+        ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+        for (unsigned i = 0; i < nodes; i++) ck_assert_uint_eq(status_of(cluster, i).warning_count, 0);
+        cluster_close(cluster);
+    }
+}
+END_TEST
+
+START_TEST(member_is_moved_while_it_is_down_and_never_to_where_it_is_not)
+{
+    struct cluster *cluster = start(3, 3, 51);
+    unsigned leader = leader_of(cluster), i = (leader + 1) % 3, other = (leader + 2) % 3;
+    struct node_change_request request = {.kind = NODE_CHANGE_MOVE, .timeout_ns = 5 * SECOND};
+    snprintf(request.name, sizeof request.name, "n%u", i + 1);
+    snprintf(request.peer, sizeof request.peer, "%u:2", other);
+    int number = cluster_change(cluster, leader, &request);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), LOCKSTEP_EINVAL);
+    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "has this name or address already"));
+    snprintf(request.peer, sizeof request.peer, "%u:9", i);
+    number = cluster_change(cluster, leader, &request); /* the member still runs at its old address */
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), LOCKSTEP_EINVAL);
+    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "start it with that address in its configuration file"));
+    propose_some(cluster, 5);
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+
+    cluster_crash(cluster, i);
+    number = cluster_change(cluster, leader, &request);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), 0);
+    restart_at(cluster, i, 9);
+    propose_some(cluster, 5);
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(lone_node_moves_itself_and_its_learner_finds_it)
+{
+    struct cluster *cluster = start(2, 1, 52);
+    struct node_change_request add = {.kind = NODE_CHANGE_ADD,
+                                      .name = "n2",
+                                      .client = "n2:1",
+                                      .peer = "1:2",
+                                      .learner = true,
+                                      .timeout_ns = 20 * SECOND};
+    ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, 0, &add), 30 * SECOND), 0);
+    restart_at(cluster, 0, 9);
+    propose_some(cluster, 5);
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_MOVE, 0), 0);
+    propose_some(cluster, 5);
+    ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_priority)
+{
+    struct cluster *cluster = start(4, 3, 53);
+    struct node_change_request add = {.kind = NODE_CHANGE_ADD,
+                                      .name = "n4",
+                                      .client = "n4:1",
+                                      .peer = "3:2",
+                                      .priority = 7,
+                                      .timeout_ns = 20 * SECOND};
+    ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, leader_of(cluster), &add), 30 * SECOND), 0);
+    for (unsigned port = 9; port > 7; port--) {
+        cluster_crash(cluster, 3);
+        cluster_wipe(cluster, 3);
+        restart_at(cluster, 3, port);
+        cluster_run(cluster, 3 * SECOND);
+        struct node_change_request where_it_was = {
+            .kind = NODE_CHANGE_REPLACE, .name = "n4", .old_name = "n4", .timeout_ns = 20 * SECOND};
+        unsigned leader = leader_of(cluster);
+        int number = cluster_change(cluster, leader, &where_it_was);
+        cluster_run(cluster, SECOND);
+        ck_assert_int_eq(cluster_change_kind(cluster, leader, NODE_CHANGE_REPLACE, 3, 20 * SECOND),
+                         LOCKSTEP_EUNAVAILABLE); /* another address makes this a different change */
+        ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), LOCKSTEP_EUNAVAILABLE);
+        ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "if it is elsewhere, give --client and --peer"));
+        ck_assert_int_eq(change(cluster, NODE_CHANGE_REPLACE, 3), 0);
+        propose_some(cluster, 5);
+        ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+        unsigned self = node_options_of(cluster_node(cluster, 3))->self;
+        ck_assert_uint_eq(status_of(cluster, 3).members[self].priority, 7);
+        ck_assert_uint_eq(role_of(cluster, 3), CONFIGURATION_VOTER);
+        ck_assert_uint_eq(status_of(cluster, leader_of(cluster)).raft.peer_count, 3);
+    }
+    cluster_close(cluster);
+}
+END_TEST
+
+/* The replacement is lost while it is a learner, and the old directory comes back at the same address. The old member
+ * is still a voter, so it forms a majority with the leader. */
+START_TEST(old_directory_that_comes_back_during_its_replacement_is_dialled_again)
+{
+    struct cluster *cluster = start(3, 3, 6);
+    unsigned leader = leader_of(cluster), back = (leader + 1) % 3, other = (leader + 2) % 3;
+    cluster_kill(cluster, back);
+    cluster_copy(cluster, back);
+    cluster_wipe(cluster, back);
+    ck_assert(cluster_start(cluster, back));
+    int number = cluster_change_kind(cluster, leader, NODE_CHANGE_REPLACE, back, 3 * SECOND);
+    while (status_of(cluster, leader).raft.peer_count < 3) { /* until the replacement is a learner */
+        ck_assert(!cluster_change_result(cluster, number)->done);
+        cluster_run(cluster, CLUSTER_MS);
+    }
+    cluster_kill(cluster, back);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 5 * SECOND), LOCKSTEP_ETIMEDOUT);
+    cluster_put_back(cluster, back);
+    ck_assert_msg(cluster_start(cluster, back), "%s", cluster_why(cluster));
+    cluster_kill(cluster, other);
+    cluster_run(cluster, 5 * SECOND);
+    uint32_t proposal = cluster_propose(cluster, leader_of(cluster), false);
+    cluster_run(cluster, SECOND);
+    ck_assert_int_eq(cluster_proposal(cluster, proposal)->state, PROPOSAL_APPLIED);
+    cluster_close(cluster);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_test(tests, member_at_another_address_is_out_until_it_is_moved);
+    tcase_add_test(tests, cluster_that_moved_as_a_whole_elects_a_leader_by_its_files);
+    tcase_add_test(tests, member_is_moved_while_it_is_down_and_never_to_where_it_is_not);
+    tcase_add_test(tests, lone_node_moves_itself_and_its_learner_finds_it);
+    tcase_add_test(tests, emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_priority);
+    tcase_add_test(tests, old_directory_that_comes_back_during_its_replacement_is_dialled_again);
+}
+
+int main(void)
+{
+    return unit_main("moves", add);
+}

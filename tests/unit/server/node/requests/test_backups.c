@@ -1,0 +1,695 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_backups.c - backups of a running cluster (BK1 to BK6): whole nodes on simulated hosts, and a simulated disk for
+ * the backup. A restored node must apply each position as the cluster did. */
+#include <stdlib.h>
+
+#include "base/random.h"
+#include "base/text.h"
+#include "server/node/health/overview.h"
+#include "storage/backup_follow.h"
+#include "storage/backup_plan.h"
+#include "tests/support/sim_disk.h"
+#include "tests/unit/server/node/machines.h"
+
+static struct sim_disk *disk;
+static struct backup_follow *follow;
+static struct follow_options options;
+static struct backup_plan plan;
+static char why[2048];
+static unsigned asked[2];                   /* the member of each client */
+static unsigned events[FOLLOW_EXPIRED + 1]; /* how often each has happened */
+static int64_t wall_offset_ns;              /* of the backup's host */
+static void (*before_request)(const struct backup_request *request, bool for_bases);
+
+#define expect_ok(call) ck_assert_msg((call) == 0, "%s", why)
+
+/* --- the backup's host --- */
+
+static int client_ask(void *context, const struct backup_request *request, struct backup_answer *ret, char *text,
+                      size_t capacity)
+{
+    unsigned *at = context, gone = 0;
+    if (before_request != NULL) before_request(request, at == &asked[1]);
+    for (unsigned attempt = 0; attempt < 300; attempt++) {
+        int rc = cluster_backup(cluster, *at, request, ret);
+        if (rc == 0) return 0;
+        if (rc == LOCKSTEP_EGONE && ++gone == node_count) return rc;
+        if (rc != LOCKSTEP_EFULL) *at = (*at + 1) % node_count;
+        if (rc != LOCKSTEP_EGONE) cluster_run(cluster, 10 * CLUSTER_MS);
+    }
+    return text_fail(LOCKSTEP_EUNAVAILABLE, text, capacity, "no member answers");
+}
+
+static uint64_t client_now_ns(void *context)
+{
+    (void)context;
+    return cluster_wall_ns(cluster);
+}
+
+static uint64_t client_wall_ns(void *context)
+{
+    return client_now_ns(context) + (uint64_t)wall_offset_ns;
+}
+
+static const struct backup_client clients[] = {{&asked[0], client_ask, client_now_ns, client_wall_ns, NULL},
+                                               {&asked[1], client_ask, client_now_ns, client_wall_ns, NULL}};
+
+static void on_event(void *context, enum follow_event event, const char *text)
+{
+    (void)context, (void)text;
+    events[event]++;
+}
+
+static void set_up(void)
+{
+    disk = sim_disk_open(unit_seed(1));
+    options = (struct follow_options){sim_disk(disk),
+                                      "b",
+                                      &clients[0],
+                                      &clients[1],
+                                      .base_every_ns = HOUR,
+                                      .keep_ns = 100 * HOUR,
+                                      .base_after_bytes = 1 << 30,
+                                      .tell = on_event};
+    memset(events, 0, sizeof events);
+    asked[0] = asked[1] = 0;
+    wall_offset_ns = 0;
+    before_request = NULL;
+}
+
+static void follow_stop(void)
+{
+    backup_follow_close(follow);
+    follow = NULL;
+}
+
+static void tear_down(void)
+{
+    follow_stop();
+    backup_plan_close(&plan);
+    sim_disk_close(disk);
+    finish();
+}
+
+static int follow_round(void)
+{
+    int rc = follow != NULL ? 0 : backup_follow_open(&options, &follow, why, sizeof why);
+    if (rc == 0) rc = backup_follow_log(follow, why, sizeof why);
+    return rc == 0 ? backup_follow_tend(follow, why, sizeof why) : rc;
+}
+
+static int create(const char *path, bool is_stale)
+{
+    static struct backup_summary summary;
+    struct backup_fetch fetch = {.client = &clients[0], .why = why, .why_capacity = sizeof why};
+    expect_ok(sim_disk(disk)->make_directory(sim_disk(disk)->context, "f"));
+    return backup_fetch_create(&fetch, is_stale, &(struct backup_target){sim_disk(disk), path, NULL}, &summary);
+}
+
+/* --- restoring --- */
+
+static const struct backup_until the_end = {BACKUP_UNTIL_END, 0};
+
+static struct backup_until position(log_position value)
+{
+    return (struct backup_until){BACKUP_UNTIL_POSITION, value};
+}
+
+static int plan_for(const char *path, struct backup_until until)
+{
+    backup_plan_close(&plan);
+    return backup_plan_open(&plan, sim_disk(disk), path, until, why, sizeof why);
+}
+
+static log_position last_position(void)
+{
+    ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
+    return status_of(cluster, leader_of(cluster)).runner.applied_position;
+}
+
+static uint32_t applied_at(const struct cluster *of, unsigned i, log_position p)
+{
+    return p <= cluster_applied_count(of, i) ? cluster_applied(of, i, p) : CLUSTER_NOTHING;
+}
+
+/* Restore a cluster whose machine has no faults, and add a member, which takes the log from the first node. */
+static void expect_restored(const char *path, struct backup_until until, log_position last)
+{
+    unsigned witness = leader_of(cluster);
+    ck_assert_uint_ge(last_position(), last);
+    expect_ok(plan_for(path, until));
+    ck_assert_uint_eq(plan.summary.base.next_position - 1, last);
+    struct cluster *again = cluster_open(&(struct cluster_options){.nodes = 2,
+                                                                   .listed = 1,
+                                                                   .seed = last,
+                                                                   .ring_bytes = 1 << 19,
+                                                                   .payload_bytes = 500,
+                                                                   .snapshot_after_bytes = 1 << 22});
+    cluster_inherit(again, cluster);
+    ck_assert_msg(cluster_restore(again, 0, &plan) == 0, "%s", cluster_why(again));
+    cluster_bootstrap(again, false);
+    for (unsigned i = 0; i < 2; i++) ck_assert_msg(cluster_start(again, i), "%s", cluster_why(again));
+    int change = cluster_change_kind(again, leader_of(again), NODE_CHANGE_ADD, 1, 20 * SECOND);
+    ck_assert_int_eq(cluster_change_wait(again, change, 20 * SECOND), 0);
+    ck_assert(cluster_run_until_level(again, 20 * SECOND));
+    for (unsigned i = 0; i < 2; i++) {
+        ck_assert_uint_eq(status_of(again, i).runner.applied_position, last);
+        for (log_position p = 1; p <= last; p++) {
+            ck_assert_msg(applied_at(again, i, p) == applied_at(cluster, witness, p), "%" PRIu64 " of %" PRIu64, p,
+                          last);
+            if (applied_at(again, i, p) != CLUSTER_NOTHING)
+                ck_assert_int_eq(cluster_applied_by(again, i, p), cluster_applied_by(cluster, witness, p));
+        }
+    }
+    cluster_close(again);
+}
+
+/* The archive of the newest incarnation. */
+static struct archive *archive_now(void)
+{
+    (void)plan_for("b", the_end);
+    return &plan.archive;
+}
+
+static size_t range_count(struct archive_range *ret_first)
+{
+    struct buffer ranges;
+    expect_ok(archive_ranges(archive_now(), &ranges, why, sizeof why));
+    size_t count = ARCHIVE_COUNT(struct archive_range, ranges);
+    if (count > 0 && ret_first != NULL) *ret_first = *ARCHIVE_ITEMS(struct archive_range, ranges);
+    buffer_close(&ranges);
+    return count;
+}
+
+/* About 100 KiB, so that a snapshot is due. */
+static void write_and_follow(void)
+{
+    propose_many(cluster, leader_of(cluster), 200, 10);
+    cluster_run(cluster, SECOND);
+    expect_ok(follow_round());
+}
+
+/* Let the snapshots go on, which a backup holds up for half a minute. */
+static void let_hold_end(void)
+{
+    sleep_through(30 * SECOND);
+}
+
+/* --- a single backup --- */
+
+START_TEST(a_backup_has_every_acknowledged_command_even_from_a_member_that_lags)
+{
+    begin();
+    fill_log();
+    isolate(follower, true);
+    log_position last = outcome_of(propose_to(0)).position;
+    asked[0] = follower;
+    expect_ok(create("f/stale", true));
+    expect_ok(create("f/fresh", false));
+    isolate(follower, false);
+    expect_restored("f/stale", the_end, last - 1);
+    expect_restored("f/fresh", the_end, last);
+}
+END_TEST
+
+static void load_during_backup(const struct backup_request *request, bool for_bases)
+{
+    (void)for_bases;
+    if (request->part == BACKUP_SNAPSHOT) propose_many(cluster, leader_of(cluster), 300, 10);
+    if (request->part == BACKUP_SNAPSHOT) cluster_run(cluster, SECOND);
+    events[FOLLOW_BEGINS] += request->part == BACKUP_HEAD;
+}
+
+START_TEST(a_member_keeps_its_snapshot_and_its_log_for_a_backup)
+{
+    begin();
+    fill_log();
+    log_position last = last_position();
+    before_request = load_during_backup;
+    expect_ok(create("f/one", false));
+    ck_assert_uint_eq(events[FOLLOW_BEGINS], 1);
+    expect_restored("f/one", the_end, last);
+}
+END_TEST
+
+static void replace_snapshot_once(const struct backup_request *request, bool for_bases)
+{
+    (void)for_bases;
+    if (request->part != BACKUP_SNAPSHOT) return;
+    before_request = NULL;
+    fill_log(); /* more than a member keeps for a backup */
+}
+
+START_TEST(a_backup_that_is_too_slow_begins_again_and_does_not_fill_the_disk)
+{
+    begin();
+    fill_log();
+    before_request = replace_snapshot_once;
+    expect_ok(create("f/one", false));
+    expect_restored("f/one", the_end, last_position());
+    ck_assert_uint_lt(status_of(cluster, 0).storage.log_bytes, 8 * (64 << 10));
+}
+END_TEST
+
+START_TEST(every_member_knows_the_age_of_the_newest_backup)
+{
+    begin();
+    ck_assert_uint_eq(node_overview(cluster_node(cluster, other))->backups.newest_ms, 0);
+    asked[0] = follower;
+    expect_ok(create("f/one", false));
+    cluster_run(cluster, 10 * SECOND);
+    for (unsigned i = 0; i < node_count; i++) {
+        struct backup_ages ages = node_overview(cluster_node(cluster, i))->backups;
+        ck_assert_uint_ge(ages.newest_ms, 9500);
+        ck_assert_uint_le(ages.newest_ms, 10500);
+        ck_assert_uint_eq(ages.continuous_ms, 0);
+    }
+    expect_ok(backup_follow_open(&options, &follow, why, sizeof why));
+    expect_ok(backup_follow_log(follow, why, sizeof why)); /* without a base, there is nothing to report */
+    ck_assert_uint_eq(node_overview(cluster_node(cluster, follower))->backups.continuous_ms, 0);
+    expect_ok(follow_round());
+    run_until(node_overview(cluster_node(cluster, other))->backups.continuous_ms != 0, 3 * SECOND);
+}
+END_TEST
+
+/* --- going back --- */
+
+/* All in one log entry: three commands that break the machine, two of them equal, among good commands. */
+static log_position skip_some(void)
+{
+    fault_everywhere(apply_crashes);
+    cluster_propose(cluster, leader_of(cluster), false);
+    uint32_t first = propose_to(CLUSTER_FAULTY);
+    cluster_propose(cluster, leader_of(cluster), false);
+    cluster_propose_again(cluster, first, leader_of(cluster), false);
+    propose_to(CLUSTER_FAULTY);
+    ck_assert_int_eq(outcome_of(cluster_propose(cluster, leader_of(cluster), false)).state, PROPOSAL_APPLIED);
+    ck_assert_int_eq(cluster_proposal(cluster, first)->state, PROPOSAL_SKIPPED);
+    return last_position() - 4;
+}
+
+START_TEST(a_restore_ends_at_any_position_and_a_skipped_command_stays_skipped)
+{
+    begin();
+    expect_ok(follow_round());
+    log_position skipped = skip_some();
+    write_and_follow();
+    expect_ok(create("f/one", false));
+    for (log_position p = 0; p <= skipped + 5; p++) expect_restored("b", position(p), p);
+    expect_ok(plan_for("b", position(skipped)));
+    ck_assert_uint_eq(plan.summary.configuration.configuration.machine.skipped[0].last, skipped);
+    expect_restored("f/one", position(last_position() - 3), last_position() - 3);
+    ck_assert_int_eq(plan_for("f/one", position(1)), LOCKSTEP_EGONE);
+    expect_words(why, "before the beginning");
+    ck_assert_int_eq(plan_for("b", position(last_position() + 1)), LOCKSTEP_EGONE);
+    expect_words(why, "the log ends");
+}
+END_TEST
+
+START_TEST(a_restore_to_the_last_command_before_an_upgrade_has_the_old_version)
+{
+    options.base_every_ns = SECOND;
+    begin();
+    write_and_follow();
+    log_position before = last_position();
+    expect_done(upgrade(CLUSTER_V2));
+    let_hold_end();
+    expect_ok(follow_round()); /* the new base has the same commands, and the new version */
+    ck_assert_uint_eq(events[FOLLOW_BASE], 2);
+    write_and_follow();
+    expect_ok(plan_for("b", position(before)));
+    ck_assert(version_same(&plan.summary.configuration.configuration.machine.active.id,
+                           &cluster_version_file(cluster, CLUSTER_V1)->id));
+    expect_restored("b", position(before + 1), before + 1);
+}
+END_TEST
+
+START_TEST(a_repaired_version_that_took_over_at_a_command_applies_it_again)
+{
+    begin_with((struct cluster_options){.stops_on_fault = true});
+    expect_ok(follow_round());
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    propose_to(CLUSTER_FAULTY);
+    propose_to(0);
+    run_until(is_halted(leader), 10 * SECOND);
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+    expect_ok(follow_round());
+    ck_assert_int_eq(cluster_applied_by(cluster, leader_of(cluster), 2), CLUSTER_V2);
+    for (log_position p = 1; p <= 3; p++) expect_restored("b", position(p), p);
+}
+END_TEST
+
+START_TEST(a_time_leads_to_the_last_command_that_is_not_later)
+{
+    uint64_t times_ns[4];
+    log_position positions[4];
+    options.base_every_ns = SECOND;
+    begin();
+    fill_log();
+    uint64_t too_early_ns = cluster_wall_ns(cluster) - 3 * SECOND;
+    for (int i = 0; i < 4; i++) {
+        write_and_follow();
+        positions[i] = last_position();
+        times_ns[i] = cluster_log_time_ns(cluster, leader_of(cluster));
+        if (i % 2 == 0) let_hold_end();
+    }
+    for (int i = 0; i < 4; i++) {
+        expect_restored("b", (struct backup_until){BACKUP_UNTIL_TIME, times_ns[i]}, positions[i]);
+        expect_ok(plan_for("b", (struct backup_until){BACKUP_UNTIL_TIME, times_ns[i] - 1}));
+        ck_assert_uint_lt(plan.summary.base.next_position - 1, positions[i]);
+    }
+    ck_assert_int_eq(plan_for("b", (struct backup_until){BACKUP_UNTIL_TIME, too_early_ns}), LOCKSTEP_EGONE);
+}
+END_TEST
+
+/* --- the continuous backup --- */
+
+START_TEST(all_members_keep_more_log_for_a_continuous_backup_and_a_gap_is_told)
+{
+    begin();
+    for (int i = 0; i < 2; i++) write_and_follow();
+    let_hold_end();
+    follow_stop();
+    unsigned first_asked = asked[0];
+    propose_many(cluster, leader_of(cluster), 300, 10); /* two snapshots */
+    cluster_run(cluster, SECOND);
+    cluster_kill(cluster, first_asked);
+    expect_ok(follow_round());
+    start_node(first_asked);
+    ck_assert_uint_eq(events[FOLLOW_GAP], 0);
+    log_position before = last_position();
+
+    fill_log();
+    uint64_t within_ns = cluster_log_time_ns(cluster, leader_of(cluster));
+    fill_log();
+    expect_ok(backup_follow_log(follow, why, sizeof why));
+    ck_assert_uint_eq(events[FOLLOW_GAP], 1);
+    propose_to(0);
+    (void)last_position();
+    expect_ok(backup_follow_log(follow, why, sizeof why));
+    ck_assert_int_eq(plan_for("b", the_end),
+                     LOCKSTEP_EGONE); /* no base yet: the old end must not pass for the newest */
+    follow_stop();
+    expect_ok(follow_round());
+    ck_assert_uint_eq(range_count(NULL), 2);
+    expect_restored("b", position(before), before);
+    expect_restored("b", the_end, last_position());
+    ck_assert_int_eq(plan_for("b", position(before + 1)), LOCKSTEP_EGONE);
+    ck_assert_int_eq(plan_for("b", (struct backup_until){BACKUP_UNTIL_TIME, within_ns}), LOCKSTEP_EGONE);
+    expect_words(why, "in a gap");
+}
+END_TEST
+
+START_TEST(files_expire_by_both_clocks_and_the_kept_time_stays_whole)
+{
+    struct archive_range range;
+    options.base_every_ns = SECOND;
+    options.keep_ns = 100 * SECOND;
+    begin();
+    write_and_follow();
+    let_hold_end();
+    write_and_follow();
+    wall_offset_ns = (int64_t)(1000 * HOUR);
+    expect_ok(follow_round());
+    wall_offset_ns = 0;
+    ck_assert_uint_eq(events[FOLLOW_BASE], 2);
+    ck_assert_uint_eq(events[FOLLOW_EXPIRED], 0);
+    for (int i = 0; i < 6; i++) {
+        let_hold_end();
+        write_and_follow();
+    }
+    ck_assert_uint_gt(events[FOLLOW_EXPIRED], 0);
+    ck_assert_uint_eq(range_count(&range), 1);
+    ck_assert_uint_le(range.from.time_ns, cluster_wall_ns(cluster) - options.keep_ns);
+    ck_assert_uint_eq(range.logs, ARCHIVE_COUNT(struct archive_log, plan.archive.logs));
+    ck_assert_uint_lt(range.bases, events[FOLLOW_BASE]);
+    expect_restored("b", position(range.from.next_position), range.from.next_position);
+}
+END_TEST
+
+static size_t incarnation_count(struct archive_path *ret_first)
+{
+    struct buffer folders;
+    expect_ok(archive_folders(sim_disk(disk), "b", &folders, why, sizeof why));
+    size_t count = ARCHIVE_COUNT(struct archive_folder, folders);
+    *ret_first = ARCHIVE_ITEMS(struct archive_folder, folders)->path;
+    buffer_close(&folders);
+    return count;
+}
+
+START_TEST(each_incarnation_has_its_folder_and_another_cluster_is_refused)
+{
+    struct archive_path first;
+    options.keep_ns = 20 * SECOND;
+    begin_with((struct cluster_options){.nodes = 1});
+    write_and_follow();
+    log_position before = last_position();
+    cluster_kill(cluster, 0);
+    ck_assert_int_eq(cluster_recover(cluster, 0), 0);
+    start_node(0);
+    write_and_follow();
+    ck_assert_uint_eq(incarnation_count(&first), 2);
+    expect_ok(
+        plan_for("b", (struct backup_until){BACKUP_UNTIL_TIME,
+                                            ARCHIVE_ITEMS(struct archive_base, archive_now()->bases)->made_ns - 1}));
+    expect_words(plan.doubts, "earlier incarnation");
+    expect_restored(first.text, the_end, before);
+    expect_restored("b", the_end, last_position());
+    let_hold_end();
+    write_and_follow();
+    ck_assert_int_eq(plan_for(first.text, the_end), LOCKSTEP_ENOTFOUND);
+
+    struct cluster *old = cluster;
+    cluster = nodes_start(&(struct cluster_options){.nodes = 1, .seed = unit_seed(1) + 1});
+    ck_assert_int_eq(follow_round(), LOCKSTEP_EEXIST);
+    finish();
+    cluster = old;
+    expect_restored("b", the_end, last_position());
+}
+END_TEST
+
+static void corrupt(struct archive_path path, uint64_t quarters)
+{
+    uint64_t bytes;
+    uint8_t *file = sim_disk_bytes(disk, path.text, &bytes);
+    file[bytes * quarters / 4] ^= 0x10;
+}
+
+START_TEST(a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named)
+{
+    options.base_every_ns = SECOND;
+    begin();
+    for (int i = 0; i < 3; i++) {
+        write_and_follow();
+        let_hold_end();
+    }
+    write_and_follow();
+    struct archive *a = archive_now();
+    expect_ok(archive_verify(a, why, sizeof why));
+    const struct archive_log last =
+        ARCHIVE_ITEMS(struct archive_log, a->logs)[ARCHIVE_COUNT(struct archive_log, a->logs) - 1];
+    const struct archive_path last_path = archive_log_path(a, &last);
+    corrupt(plan.base, 3);
+    expect_restored("b", the_end, last_position());
+    expect_words(plan.avoided, "base-");
+    ck_assert_int_eq(archive_verify(a, why, sizeof why), LOCKSTEP_ECORRUPT);
+    corrupt(last_path, 2);
+    ck_assert_int_eq(plan_for("b", the_end), LOCKSTEP_ECORRUPT);
+    expect_words(why, last_path.text);
+    ck_assert_uint_eq(range_count(NULL), 2);
+    follow_stop();
+    expect_ok(follow_round());
+    ck_assert_uint_eq(events[FOLLOW_CORRUPT], 2);
+    expect_restored("b", the_end, last_position());
+}
+END_TEST
+
+START_TEST(a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence)
+{
+    begin();
+    expect_ok(follow_round());
+    expect_ok(follow_round());
+    expect_done(upgrade(CLUSTER_V2));
+    expect_ok(follow_round());
+    struct archive *a = archive_now();
+    corrupt(archive_log_path(a, archive_log_find(a, plan.end.index)), 2);
+    expect_ok(plan_for("b", position(1)));
+    expect_words(plan.doubts, "a later log file with a skip or an upgrade is corrupt");
+
+    for (int i = 0; i < 2; i++) fill_log();
+    let_hold_end();
+    fill_log();
+    expect_ok(follow_round()); /* a gap, and a new base */
+    a = archive_now();
+    const struct archive_path base = plan.base;
+    const struct archive_log *after = archive_log_find(a, plan.summary.head.snapshot.base.index + 1);
+    if (after != NULL)
+        ck_assert_int_eq(sim_disk(disk)->unlink(sim_disk(disk)->context, archive_log_path(a, after).text), 0);
+    corrupt(base, 0);
+    ck_assert_int_ne(plan_for("b", the_end), 0);
+}
+END_TEST
+
+START_TEST(an_upgrade_from_the_beginning_of_the_log_is_undone)
+{
+    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
+    expect_ok(follow_round());
+    expect_done(upgrade(CLUSTER_V1));
+    expect_healthy(CLUSTER_V1);
+    expect_ok(follow_round());
+    expect_ok(plan_for("b", position(1)));
+    ck_assert(
+        version_same(&plan.summary.versions.of[0].version.id, &cluster_version_file(cluster, CLUSTER_V1_PLAIN)->id));
+    expect_restored("b", the_end, last_position());
+}
+END_TEST
+
+START_TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
+{
+    options.base_every_ns = SECOND;
+    begin();
+    for (int i = 0; i < 4; i++) {
+        write_and_follow();
+        let_hold_end();
+    }
+    follow_stop();
+    fill_log();
+    options.keep_ns = SECOND;
+    sim_disk_capacity(disk, 1);
+    for (int i = 0; i < 2; i++) {
+        ck_assert_int_eq(follow_round(), LOCKSTEP_ENOSPC);
+        (void)backup_follow_tend(follow, why, sizeof why);
+    }
+    ck_assert_uint_eq(events[FOLLOW_GAP], 1);
+    ck_assert_uint_eq(ARCHIVE_COUNT(struct archive_base, archive_now()->bases), 1);
+}
+END_TEST
+
+START_TEST(no_base_expires_for_a_corrupt_one)
+{
+    options.base_every_ns = SECOND;
+    options.keep_ns = 50 * SECOND;
+    begin();
+    write_and_follow();
+    let_hold_end();
+    write_and_follow();
+    ck_assert_uint_eq(ARCHIVE_COUNT(struct archive_base, archive_now()->bases), 2);
+    corrupt(plan.base, 3);
+    for (int i = 0; i < 2; i++) {
+        let_hold_end();
+        (void)outcome_of(propose_to(0));
+        expect_ok(follow_round());
+    }
+    ck_assert_uint_eq(events[FOLLOW_CORRUPT], 1);
+    ck_assert_uint_eq(events[FOLLOW_EXPIRED], 0);
+    expect_restored("b", the_end, last_position());
+}
+END_TEST
+
+static void remove_file(struct archive_path path)
+{
+    ck_assert_int_eq(sim_disk(disk)->unlink(sim_disk(disk)->context, path.text), 0);
+}
+
+START_TEST(files_that_were_lost_are_fetched_again)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    for (int i = 0; i < 4; i++) write_and_follow();
+    (void)archive_now();
+    remove_file(plan.base);
+    expect_ok(follow_round());
+    ck_assert_uint_eq(events[FOLLOW_BASE], 2);
+    follow_stop();
+    struct archive *a = archive_now();
+    for (int i = 0; i <= 2; i += 2) remove_file(archive_log_path(a, &ARCHIVE_ITEMS(struct archive_log, a->logs)[i]));
+    corrupt(plan.base, 3);
+    expect_ok(follow_round());
+    ck_assert(backup_follow_is_whole(follow));
+    expect_restored("b", the_end, last_position());
+}
+END_TEST
+
+static void go_on_meanwhile(const struct backup_request *request, bool for_bases)
+{
+    struct random *random = cluster_random(cluster);
+    unsigned victim = (unsigned)random_below(random, 12 * node_count);
+    char other_why[sizeof why];
+    (void)request;
+    if (victim < node_count) {
+        (random_below(random, 2) == 0 ? cluster_kill : cluster_crash)(cluster, victim);
+        start_node(victim);
+    }
+    propose_many(cluster, leader_of(cluster), (unsigned)random_below(random, 12), 5);
+    if (for_bases && random_below(random, 2) == 0) (void)backup_follow_log(follow, other_why, sizeof other_why);
+}
+
+START_TEST(what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host)
+{
+    options.base_every_ns = SECOND;
+    begin_with((struct cluster_options){.snapshot_after_bytes = 128 << 10});
+    struct random *random = cluster_random(cluster);
+    for (int i = 0; i < 2; i++) expect_ok(follow_round());
+    for (uint64_t round = 0, rounds = unit_rounds(200); round < rounds; round++) {
+        log_position acknowledged = outcome_of(propose_to(0)).position;
+        if (round == rounds / 2) (void)upgrade(CLUSTER_V2);
+        if (round % 50 == 10 && cluster_run_until_level(cluster, 20 * SECOND))
+            cluster_run(cluster, 3 * SECOND), (void)skip_some();
+        if (round % 10 == 5) let_hold_end();
+        if (random_below(random, 3) == 0) sim_disk_power_cut_after(disk, random_below(random, 12));
+        sim_disk_full_at(disk, (enum sim_disk_full_at)(random_below(random, 8) == 0 ? random_below(random, 4) : 0));
+        before_request = go_on_meanwhile;
+        int rc = follow_round();
+        before_request = NULL;
+        ck_assert_msg(rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_EEXIST, "%s", why);
+        if (sim_disk_powered(disk) && random_below(random, 4) != 0) continue;
+        if (sim_disk_powered(disk)) (rc == 0 ? sim_disk_power_cut : sim_disk_kill)(disk);
+        follow_stop();
+        sim_disk_power_on(disk);
+        if (rc == 0) expect_ok(plan_for("b", position(acknowledged)));
+    }
+    sim_disk_power_cut(disk);
+    follow_stop();
+    sim_disk_power_on(disk);
+    sim_disk_full_at(disk, SIM_DISK_FULL_NOWHERE);
+    log_position last = last_position();
+    expect_ok(follow_round());
+    let_hold_end();
+    expect_ok(follow_round());
+    expect_ok(archive_verify(archive_now(), why, sizeof why));
+    ck_assert_uint_eq(events[FOLLOW_GAP] + events[FOLLOW_CORRUPT], 0);
+    expect_restored("b", the_end, last);
+    for (int i = 0; i < 5; i++) {
+        log_position p = 1 + random_below(random, last);
+        expect_restored("b", position(p), p);
+    }
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, set_up, tear_down);
+    tcase_add_test(tests, a_backup_has_every_acknowledged_command_even_from_a_member_that_lags);
+    tcase_add_test(tests, a_member_keeps_its_snapshot_and_its_log_for_a_backup);
+    tcase_add_test(tests, a_backup_that_is_too_slow_begins_again_and_does_not_fill_the_disk);
+    tcase_add_test(tests, every_member_knows_the_age_of_the_newest_backup);
+    tcase_add_test(tests, a_restore_ends_at_any_position_and_a_skipped_command_stays_skipped);
+    tcase_add_test(tests, a_restore_to_the_last_command_before_an_upgrade_has_the_old_version);
+    tcase_add_test(tests, a_repaired_version_that_took_over_at_a_command_applies_it_again);
+    tcase_add_test(tests, a_time_leads_to_the_last_command_that_is_not_later);
+    tcase_add_test(tests, all_members_keep_more_log_for_a_continuous_backup_and_a_gap_is_told);
+    tcase_add_test(tests, files_expire_by_both_clocks_and_the_kept_time_stays_whole);
+    tcase_add_test(tests, each_incarnation_has_its_folder_and_another_cluster_is_refused);
+    tcase_add_test(tests, a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named);
+    tcase_add_test(tests, a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence);
+    tcase_add_test(tests, an_upgrade_from_the_beginning_of_the_log_is_undone);
+    tcase_add_test(tests, a_full_disk_gets_space_from_expired_files_also_after_a_gap);
+    tcase_add_test(tests, no_base_expires_for_a_corrupt_one);
+    tcase_add_test(tests, files_that_were_lost_are_fetched_again);
+    tcase_add_test(tests, what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host);
+}
+
+int main(void)
+{
+    return unit_main("backups", add);
+}

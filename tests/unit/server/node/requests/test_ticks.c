@@ -1,0 +1,217 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_ticks.c - when a leader gives its machine a tick (M9), with whole nodes. */
+#include "tests/unit/server/node/machines.h"
+
+static struct cluster_timer *timer;
+
+/* Set the timer to fire after so much time. Returns the due time. */
+static uint64_t timer_set(uint64_t after_ns)
+{
+    timer = cluster_timer(cluster);
+    uint64_t due_ns = timer->due_ns = cluster_wall_ns(cluster) + after_ns;
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    return due_ns;
+}
+
+/* The number of all ticks, after so much more time. */
+static unsigned ticks_after(uint64_t ns)
+{
+    cluster_run(cluster, ns);
+    return timer->ticks;
+}
+
+static uint32_t turns_of(unsigned i)
+{
+    uint32_t query = cluster_query(cluster, i, NODE_LOCAL, false);
+    ck_assert_int_eq(answer_of(query), 0);
+    return cluster_query_result(cluster, query)->turn;
+}
+
+START_TEST(one_tick_comes_at_the_due_time_and_no_entry_before_or_after)
+{
+    begin();
+    uint64_t due_ns = timer_set(3017 * CLUSTER_MS);
+    raft_index before = status_of(cluster, leader).raft.last_index;
+    ck_assert_uint_eq(ticks_after(10 * SECOND), 1);
+    ck_assert_uint_le(timer->last_tick.time_ns - due_ns, 2 * CLUSTER_MS);
+    ck_assert_uint_eq(timer->last_tick.kind, LOCKSTEP_TICK);
+    ck_assert_uint_eq(status_of(cluster, leader).raft.last_index, before + 1);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(due_time_that_does_not_move_gets_a_tick_a_second)
+{
+    begin();
+    timer_set(SECOND);
+    timer->is_stuck = true;
+    ck_assert_uint_eq(ticks_after(5500 * CLUSTER_MS), 5);
+}
+END_TEST
+
+START_TEST(endless_work_gets_a_tick_a_millisecond_and_lets_the_node_stop)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    cluster_disk_delay(cluster, 0, 1000);
+    timer_set(SECOND);
+    timer->period_ns = 1;
+    run_until(timer->ticks > 0, 2 * SECOND);
+    unsigned before = timer->ticks, ticks = ticks_after(200 * CLUSTER_MS) - before;
+    ck_assert_uint_ge(ticks, 100);
+    ck_assert_uint_le(ticks, 201);
+    node_stop(cluster_node(cluster, 0));
+    ticks = ticks_after(10 * CLUSTER_MS);
+    ck_assert_uint_eq(ticks_after(SECOND), ticks);
+}
+END_TEST
+
+START_TEST(no_second_tick_comes_while_the_first_is_on_its_way)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    timer_set(SECOND);
+    cluster_disk_delay(cluster, 0, 3 * SECOND);
+    ck_assert_uint_eq(ticks_after(15 * SECOND), 1);
+}
+END_TEST
+
+START_TEST(new_leader_gives_the_tick_that_the_old_leader_could_not_commit)
+{
+    begin();
+    timer_set(100 * CLUSTER_MS);
+    isolate(leader, true);
+    ck_assert_uint_eq(ticks_after(3 * SECOND), 1);
+
+    isolate(leader, false);
+    timer_set(2 * SECOND);
+    cluster_run(cluster, SECOND);
+    ck_assert_int_eq(cluster_transfer(cluster, leader_of(cluster), (char[]){'n', (char)('1' + leader), 0}), 0);
+    ck_assert_uint_eq(ticks_after(2 * SECOND), 2);
+    ck_assert_uint_eq(leader_of(cluster), leader);
+}
+END_TEST
+
+START_TEST(periods_that_pass_in_an_outage_get_one_tick)
+{
+    begin();
+    timer_set(MINUTE);
+    timer->period_ns = MINUTE;
+    power_cut_everywhere();
+    sleep_through(HOUR);
+    ck_assert_uint_eq(ticks_after(5 * SECOND), 1);
+}
+END_TEST
+
+START_TEST(clocks_that_step_forward_bring_the_tick_with_the_next_reports)
+{
+    begin();
+    uint64_t due_ns = timer_set(HOUR);
+    for (unsigned i = 0; i < node_count; i++) cluster_wall_clock(cluster, i, HOUR);
+    ck_assert_uint_eq(ticks_after(1300 * CLUSTER_MS), 1);
+    ck_assert_uint_ge(timer->last_tick.time_ns, due_ns);
+}
+END_TEST
+
+START_TEST(clock_that_steps_back_delays_the_tick_by_a_ninth) /* M8 */
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    uint64_t due_ns = timer_set(9 * SECOND);
+    cluster_wall_clock(cluster, leader, -(int64_t)HOUR);
+    ck_assert_uint_eq(ticks_after(9900 * CLUSTER_MS), 0);
+    ck_assert_uint_eq(ticks_after(200 * CLUSTER_MS), 1);
+    ck_assert_uint_ge(timer->last_tick.time_ns, due_ns);
+}
+END_TEST
+
+START_TEST(tick_waits_quietly_while_the_log_is_full)
+{
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    timer_set(SECOND);
+    timer->period_ns = 1;
+    run_until(timer->ticks > 0, 2 * SECOND);
+    cluster_log_full(cluster, 0, true);
+    fill_log();
+    unsigned before = ticks_after(SECOND);
+    uint32_t turns = turns_of(0);
+    ck_assert_uint_eq(ticks_after(5 * SECOND), before);
+    ck_assert_uint_lt(turns_of(0) - turns, 500);
+
+    cluster_log_full(cluster, 0, false);
+    run_until(timer->ticks > before, 5 * SECOND);
+}
+END_TEST
+
+START_TEST(client_cannot_propose_a_tick)
+{
+    begin();
+    ck_assert_int_eq(outcome_of(cluster_propose_kind(cluster, leader, COMMAND_TICK, 0)).error, LOCKSTEP_EINVAL);
+}
+END_TEST
+
+/* Let the ticks at 1, 2, 4 and 8 s break the first version. The next tick is at 16 s, and now it is 10 s. */
+static void begin_with_skipped_ticks(void)
+{
+    begin();
+    timer_set(SECOND);
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).commands_skipped, 4);
+    expect_words(warnings_of(leader), "a timer or a waiting message has broken the machine");
+}
+
+START_TEST(skipped_tick_doubles_the_pause_and_the_next_tick_says_so)
+{
+    begin_with_skipped_ticks();
+    expect_healthy(CLUSTER_V1);
+    fault_everywhere(no_fault);
+    ck_assert_uint_eq(ticks_after(5 * SECOND), 0);
+    ck_assert_uint_eq(ticks_after(3 * SECOND), 1);
+    ck_assert_uint_eq(timer->last_tick.kind, LOCKSTEP_TICK_AFTER_SKIP);
+    ck_assert_str_eq(warnings_of(leader), "");
+
+    timer_set(100 * CLUSTER_MS);
+    ck_assert_uint_eq(ticks_after(SECOND), 2);
+    ck_assert_uint_eq(timer->last_tick.kind, LOCKSTEP_TICK);
+}
+END_TEST
+
+START_TEST(repaired_version_gets_a_plain_tick_at_once)
+{
+    begin_with_skipped_ticks();
+    expect_done(upgrade(CLUSTER_V2));
+    ck_assert_uint_eq(ticks_after(100 * CLUSTER_MS), 1);
+    ck_assert_uint_eq(timer->last_tick.kind, LOCKSTEP_TICK);
+}
+END_TEST
+
+START_TEST(former_leader_does_not_warn_of_its_pause)
+{
+    begin_with_skipped_ticks();
+    fault_everywhere(no_fault);
+    ck_assert_int_eq(cluster_transfer(cluster, leader, ""), 0);
+    ck_assert_uint_eq(ticks_after(SECOND), 1);
+    ck_assert_str_eq(warnings_of(leader), "");
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_test(tests, one_tick_comes_at_the_due_time_and_no_entry_before_or_after);
+    tcase_add_test(tests, due_time_that_does_not_move_gets_a_tick_a_second);
+    tcase_add_test(tests, endless_work_gets_a_tick_a_millisecond_and_lets_the_node_stop);
+    tcase_add_test(tests, no_second_tick_comes_while_the_first_is_on_its_way);
+    tcase_add_test(tests, new_leader_gives_the_tick_that_the_old_leader_could_not_commit);
+    tcase_add_test(tests, periods_that_pass_in_an_outage_get_one_tick);
+    tcase_add_test(tests, clocks_that_step_forward_bring_the_tick_with_the_next_reports);
+    tcase_add_test(tests, clock_that_steps_back_delays_the_tick_by_a_ninth);
+    tcase_add_test(tests, tick_waits_quietly_while_the_log_is_full);
+    tcase_add_test(tests, client_cannot_propose_a_tick);
+    tcase_add_test(tests, skipped_tick_doubles_the_pause_and_the_next_tick_says_so);
+    tcase_add_test(tests, repaired_version_gets_a_plain_tick_at_once);
+    tcase_add_test(tests, former_leader_does_not_warn_of_its_pause);
+}
+
+int main(void)
+{
+    return unit_main("node ticks", add);
+}
