@@ -398,7 +398,7 @@ void node_drain(struct node *node)
 
 uint64_t node_deadline_ns(const struct node *node)
 {
-    uint64_t first_ns = UINT64_MAX;
+    uint64_t first_ns = node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX; /* of the core */
     for (unsigned i = 0; i < PART_COUNT; i++) {
         uint64_t due_ns = parts[i]->deadline_ns != NULL ? parts[i]->deadline_ns(node) : UINT64_MAX;
         if (due_ns < first_ns) first_ns = due_ns;

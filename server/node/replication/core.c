@@ -63,10 +63,3 @@ void node_clock_step(struct node *node)
 {
     node_step(node, (struct raft_event){.type = RAFT_EVENT_TIME});
 }
-
-static uint64_t clock_deadline_ns(const struct node *node)
-{
-    return node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX;
-}
-
-const struct node_part node_clock_part = {.deadline_ns = clock_deadline_ns};
