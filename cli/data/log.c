@@ -285,7 +285,7 @@ static void frame_show(void *context, const struct inspect_frame *frame)
     const struct cli *cli = context;
     const struct frame_header *h = &frame->header;
     if (!cli->json) {
-        printf("%10" PRIu64 "  %-10s %5" PRIu64 " %10" PRIu64 " %8" PRIu64 " %6" PRIu32 " %5" PRIu64 " %10" PRIu64
+        printf("%8" PRIu64 "  %-10s %4" PRIu64 " %10" PRIu64 " %7" PRIu64 " %7" PRIu32 " %5" PRIu64 " %10" PRIu64
                " %10" PRIu64 "\n",
                h->seq, types[h->type], h->lap, frame->offset, frame->bytes, h->entry_count, h->group.term,
                h->group.last_index, h->group.commit);
@@ -338,7 +338,7 @@ static int inspect_run(struct cli *cli)
     }
     if (cli->values[INSPECT_FRAMES] != NULL) {
         if (!cli->json)
-            printf("\n%10s  %-10s %5s %10s %8s %6s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "ENTRIES",
+            printf("\n%8s  %-10s %4s %10s %7s %7s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "ENTRIES",
                    "TERM", "LAST", "COMMIT");
         int rc = inspect_frames(inspection, frame_show, cli);
         if (rc != 0) code = offline_fail(cli, rc, "the journal cannot be read; look at the disk");

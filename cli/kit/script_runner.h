@@ -11,7 +11,7 @@
     "  COMMAND            for entities: ADDRESS MESSAGE NAME=VALUE...\n"                                               \
     "  ! COMMAND          as an operator; for entities: .limits quota=BYTES\n"                                         \
     "  @NAME LINE         a command or a query of the client with this name\n"                                         \
-    "  ? QUERY            for entities: ADDRESS .list .dead-letters .jobs QUEUE .usage\n"                              \
+    "  ? QUERY            entities: ADDRESS .list .dead-letters .jobs QUEUE .usage\n"                                  \
     "  + 15m              let this time pass; each timer fires at its moment\n"                                        \
     "  ++ 15m             jump over this time, as in an outage; timers fire late\n"                                    \
     "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"                                          \

@@ -40,7 +40,7 @@ class WithoutCluster(Case):
         for command in commands:
             self.assertIn("output", [f["name"] for f in command["flags"]])
         self.assertEqual(lines(run("version", "-o", "json")[1])[0].keys(), {"version"})
-        self.assertRegex(run("help", "machine", "upgrade")[1], "--timeout .*else no limit")
+        self.assertRegex(run("help", "machine", "upgrade")[1], r"--timeout .*default: no\s+limit")
         self.assertEqual(run("machine")[:2], (2, run("help", "machine")[1]))
 
     def test_a_mistyped_word_gets_two_lines_with_the_nearest(self):
