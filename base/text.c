@@ -170,7 +170,7 @@ static size_t word_distance(const char *a, size_t a_bytes, const char *b, size_t
     return last[b_bytes];
 }
 
-const char *text_nearest(const char *word, const char *const *words, size_t count)
+const char *text_nearest(const char *word, const char *const *words, size_t count, bool by_prefix)
 {
     size_t word_bytes = strlen(word), best = SIZE_MAX;
     const char *nearest = NULL;
@@ -179,7 +179,8 @@ const char *text_nearest(const char *word, const char *const *words, size_t coun
         size_t bytes = strlen(words[i]);
         if (bytes > WORD_BYTES_MAX) continue;
         size_t allowed = bytes / 3 > 1 ? bytes / 3 : 1;
-        size_t far = word_distance(word, word_bytes, words[i], bytes);
+        bool is_prefix = by_prefix && word_bytes >= 3 && strncmp(word, words[i], word_bytes) == 0;
+        size_t far = is_prefix ? 1 : word_distance(word, word_bytes, words[i], bytes);
         if (far > allowed || far >= best) continue;
         best = far;
         nearest = words[i];

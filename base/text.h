@@ -72,8 +72,9 @@ bool text_is_utf16(const char *text, size_t bytes);
 
 /* The word of the list that is most similar to `word`, or NULL if no word is similar enough. The difference counts
  * letters that are inserted, left out, changed or swapped with their neighbour. A word of up to 5 letters may have 1
- * difference; a longer word, 1 for every 3 letters. Words over 63 bytes are skipped. */
-const char *text_nearest(const char *word, const char *const *words, size_t count);
+ * difference; a longer word, 1 for every 3 letters. Words over 63 bytes are skipped.
+ * by_prefix  the first three or more letters of a word count as 1 difference: "stat" means "status" */
+const char *text_nearest(const char *word, const char *const *words, size_t count, bool by_prefix);
 
 /* For error messages: the allowed form. */
 #define TEXT_BYTES_FORM    "a whole number with B, KiB, MiB, GiB or TiB, such as \"64MiB\""

@@ -51,16 +51,16 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
     }
     if (noun >= 0) { /* the first word of a command, such as "member", with a wrong second word */
         snprintf(given, sizeof given, "%.60s %.60s", argv[0], argv[1]);
-        int nearest = cli_nearest(given, names, count);
+        const char *nearest = text_nearest(given, names, (size_t)count, true);
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?",
-                        names[nearest >= 0 ? nearest : noun]);
+                        nearest != NULL ? nearest : names[noun]);
     }
     if (argv[0][0] == '-')
         return cli_fail(cli, EXIT_USAGE, argv[0], "", "flags come after the command, as in 'lockstep status -o json'");
-    int nearest = cli_nearest(argv[0], names, count);
+    const char *nearest = text_nearest(argv[0], names, (size_t)count, true);
     snprintf(given, sizeof given, "%.100s", argv[0]);
-    if (nearest >= 0)
-        return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?", names[nearest]);
+    if (nearest != NULL)
+        return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?", nearest);
     return cli_fail(cli, EXIT_USAGE, given, "'lockstep help' lists all", "there is no such command");
 }
 
@@ -97,9 +97,9 @@ static int no_such_flag(const struct cli *cli, const char *given)
     }
     for (int i = 0; command->talks && i < CLI_TLS_FLAGS; i++) names[count++] = cli_tls_flags[i].name;
     char advice[128];
-    int nearest = cli_nearest(given + strspn(given, "-"), names, count);
-    if (nearest >= 0)
-        snprintf(advice, sizeof advice, "did you mean --%s?", names[nearest]);
+    const char *nearest = text_nearest(given + strspn(given, "-"), names, (size_t)count, true);
+    if (nearest != NULL)
+        snprintf(advice, sizeof advice, "did you mean --%s?", nearest);
     else if (command->words_max > 0)
         snprintf(advice, sizeof advice, "write -- before it if it is a word; 'lockstep help %s' lists its flags",
                  command->name);

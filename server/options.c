@@ -397,7 +397,7 @@ static void hint_add(struct hint *hint, const char *separator, const char *word)
 static struct hint hint_of(const char *word, const char *const *words, size_t count)
 {
     struct hint ret = {""};
-    const char *nearest = text_nearest(word, words, count);
+    const char *nearest = text_nearest(word, words, count, false);
     if (nearest != NULL)
         (void)snprintf(ret.text, sizeof ret.text, "did you mean \"%s\"?", nearest);
     else

@@ -207,48 +207,6 @@ char *cli_join_words(const struct cli *cli)
     return text;
 }
 
-/* --- the nearest word: counts letters that are changed, missing, added or swapped --- */
-
-enum { WORD_BYTES_MAX = 24 };
-
-static int command_distance(const char *a, const char *b)
-{
-    int rows[WORD_BYTES_MAX + 1][WORD_BYTES_MAX + 1];
-    int m = (int)strlen(a), n = (int)strlen(b);
-    if (m > WORD_BYTES_MAX || n > WORD_BYTES_MAX) return WORD_BYTES_MAX;
-    for (int i = 0; i <= m; i++) {
-        for (int j = 0; j <= n; j++) {
-            if (i == 0 || j == 0) {
-                rows[i][j] = i + j;
-                continue;
-            }
-            int best = rows[i - 1][j - 1] + (a[i - 1] != b[j - 1]);
-            if (rows[i - 1][j] + 1 < best) best = rows[i - 1][j] + 1;
-            if (rows[i][j - 1] + 1 < best) best = rows[i][j - 1] + 1;
-            bool swapped = i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1];
-            if (swapped && rows[i - 2][j - 2] + 1 < best) best = rows[i - 2][j - 2] + 1;
-            rows[i][j] = best;
-        }
-    }
-    return rows[m][n];
-}
-
-int cli_nearest(const char *word, const char *const *names, int count)
-{
-    int best = -1, best_distance = 0;
-    for (int i = 0; i < count; i++) {
-        int d = command_distance(word, names[i]);
-        /* The beginning of a name counts as near: "stat" means status. */
-        if (strlen(word) >= 3 && strncmp(word, names[i], strlen(word)) == 0) d = 1;
-        bool near = d <= 1 || d * 3 <= (int)strlen(names[i]);
-        if (near && (best < 0 || d < best_distance)) {
-            best = i;
-            best_distance = d;
-        }
-    }
-    return best;
-}
-
 /* --- connecting to a cluster --- */
 
 const struct cli_tls_flag cli_tls_flags[] = {

@@ -170,9 +170,6 @@ char *cli_join_words(const struct cli *cli);
  * ret  EXIT_OK, or EXIT_REFUSED after writing the error */
 int cli_confirm(const struct cli *cli, int flag, const char *cluster);
 
-/* The index of the name nearest to a mistyped word, or -1 if none is near enough. */
-int cli_nearest(const char *word, const char *const *names, int count);
-
 /* Print help for a command (NULL: for all commands) to standard output. */
 void cli_help(const struct cli *cli, const struct command *command);
 /* Print a line for each command whose name begins with this word, such as "member". ret  false: there is none */

@@ -7,6 +7,7 @@
 #include <ctype.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
 #include "cli/common/prose.h"
@@ -231,8 +232,8 @@ static int explain_unknown(const struct cli *cli, const char *word)
     char advice[128] = "'lockstep explain' lists the codes";
     struct explanation e;
     for (int i = 0; explanation_at(i, &e); i++) codes[i] = e.code;
-    int nearest = cli_nearest(word, codes, ALL_CODES);
-    if (nearest >= 0) snprintf(advice, sizeof advice, "did you mean '%s'?", codes[nearest]);
+    const char *nearest = text_nearest(word, codes, ALL_CODES, true);
+    if (nearest != NULL) snprintf(advice, sizeof advice, "did you mean '%s'?", nearest);
     return cli_fail(cli, EXIT_USAGE, "explain", advice, "there is no code '%.40s'", word);
 }
 

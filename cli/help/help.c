@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "cli/common/cli.h"
 #include "cli/help/help.h"
 #include "cli/common/output.h"
@@ -192,10 +193,9 @@ static int help_run(struct cli *cli)
             return EXIT_OK;
         }
     }
-    int nearest = cli_nearest(name, names, count);
-    if (nearest >= 0)
-        return cli_fail(cli, EXIT_USAGE, "help", "", "there is no command '%s'; did you mean '%s'?", name,
-                        names[nearest]);
+    const char *nearest = text_nearest(name, names, (size_t)count, true);
+    if (nearest != NULL)
+        return cli_fail(cli, EXIT_USAGE, "help", "", "there is no command '%s'; did you mean '%s'?", name, nearest);
     return cli_fail(cli, EXIT_USAGE, "help", "'lockstep help' lists all", "there is no command '%s'", name);
 }
 

@@ -284,12 +284,14 @@ START_TEST(mistyped_word_finds_the_nearest_or_none)
         {"rg", NULL},
     };
     for (size_t i = 0; i < sizeof meant / sizeof *meant; i++) {
-        const char *nearest = text_nearest(meant[i][0], words, 5);
+        const char *nearest = text_nearest(meant[i][0], words, 5, false);
         if (meant[i][1] == NULL)
             ck_assert_msg(nearest == NULL, "%s", meant[i][0]);
         else
             ck_assert_str_eq(nearest, meant[i][1]);
     }
+    ck_assert_pstr_eq(text_nearest("hea", words, 5, true), "heartbeat");
+    ck_assert_ptr_null(text_nearest("hea", words, 5, false));
 }
 END_TEST
 
