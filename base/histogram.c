@@ -1,69 +1,76 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* histogram.c - see histogram.h.
- * Values below 128 have a bucket each: bucket = value. For a larger value, let e be the number of its
- * highest bit (7..63) and shift = e - 7. Then value >> shift is in 128..255, and bucket = (shift + 1) * 128
- * + (value >> shift) - 128. */
+/* histogram.c - see histogram.h. All accesses are relaxed: each word has one writer and announces no other memory. */
 #include "base/histogram.h"
 
-#include "base/assert.h"
+enum { UNIT_NS = 100, DIGITS_MAX = 100, DECADE_BUCKETS = 90 };
 
-#include <string.h>
-
-enum { STEPS = 1 << HISTOGRAM_STEP_BITS };
-
-static uint32_t histogram_bucket_of(uint64_t value)
+static unsigned histogram_bucket_of(uint64_t ns)
 {
-    if (value < STEPS) return (uint32_t)value;
-    uint32_t shift = 63u - (uint32_t)__builtin_clzll(value) - HISTOGRAM_STEP_BITS;
-    return (shift << HISTOGRAM_STEP_BITS) + (uint32_t)(value >> shift);
+    if (ns >= HISTOGRAM_NS_MAX) return HISTOGRAM_BUCKETS - 1;
+    uint64_t digits = (ns + UNIT_NS - 1) / UNIT_NS;
+    unsigned below = 0;
+    for (; digits > DIGITS_MAX; digits = (digits + 9) / 10) below += DECADE_BUCKETS;
+    return below + (unsigned)digits;
 }
 
-static uint64_t bucket_last(uint32_t bucket)
+static uint64_t histogram_bucket_end_ns(unsigned bucket)
 {
-    if (bucket < STEPS) return bucket;
-    uint32_t shift = (bucket >> HISTOGRAM_STEP_BITS) - 1;
-    uint64_t first = (uint64_t)(STEPS + (bucket & (STEPS - 1))) << shift;
-    return first + ((UINT64_C(1) << shift) - 1);
+    uint64_t unit_ns = UNIT_NS;
+    for (; bucket > DIGITS_MAX; bucket -= DECADE_BUCKETS) unit_ns *= 10;
+    return bucket * unit_ns;
 }
 
-void histogram_clear(struct histogram *h)
+static uint64_t histogram_in(const struct histogram *histogram, unsigned bucket)
 {
-    memset(h, 0, sizeof *h);
-    h->min_ns = UINT64_MAX;
+    return atomic_load_explicit(&histogram->buckets[bucket], memory_order_relaxed);
 }
 
-void histogram_record(struct histogram *h, uint64_t value_ns)
+void histogram_add(struct histogram *histogram, uint64_t ns, uint64_t times)
 {
-    h->buckets[histogram_bucket_of(value_ns)]++;
-    h->count++;
-    h->sum_ns += value_ns;
-    if (value_ns < h->min_ns) h->min_ns = value_ns;
-    if (value_ns > h->max_ns) h->max_ns = value_ns;
+    if (ns > HISTOGRAM_NS_MAX) ns = HISTOGRAM_NS_MAX;
+    unsigned bucket = histogram_bucket_of(ns);
+    double sum_s = atomic_load_explicit(&histogram->sum_s, memory_order_relaxed) + (double)ns * 1e-9 * (double)times;
+    atomic_store_explicit(&histogram->buckets[bucket], histogram_in(histogram, bucket) + times, memory_order_relaxed);
+    atomic_store_explicit(&histogram->sum_s, sum_s, memory_order_relaxed);
+    if (ns > atomic_load_explicit(&histogram->max_ns, memory_order_relaxed))
+        atomic_store_explicit(&histogram->max_ns, ns, memory_order_relaxed);
 }
 
-void histogram_merge(struct histogram *into, const struct histogram *from)
+uint64_t histogram_up_to(const struct histogram *histogram, uint64_t ns)
 {
-    for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++) into->buckets[i] += from->buckets[i];
-    into->count += from->count;
-    into->sum_ns += from->sum_ns;
-    if (from->min_ns < into->min_ns) into->min_ns = from->min_ns;
-    if (from->max_ns > into->max_ns) into->max_ns = from->max_ns;
+    uint64_t count = 0;
+    for (unsigned i = 0, last = histogram_bucket_of(ns); i <= last; i++) count += histogram_in(histogram, i);
+    return count;
 }
 
-uint64_t histogram_quantile(const struct histogram *h, uint64_t numerator, uint64_t denominator)
+uint64_t histogram_quantile(const struct histogram *histogram, uint64_t numerator, uint64_t denominator)
 {
-    lk_assert(denominator > 0);
-    lk_assert(denominator <= 1000000);
-    lk_assert(numerator <= denominator);
-    if (h->count == 0) return 0;
-    /* count * numerator / denominator, rounded up. The two parts avoid an overflow. */
-    uint64_t rank = h->count / denominator * numerator;
-    rank += (h->count % denominator * numerator + denominator - 1) / denominator;
-    if (rank == 0) return h->min_ns;
-    uint64_t seen = 0;
-    for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++) {
-        seen += h->buckets[i];
-        if (seen >= rank) return bucket_last(i) < h->max_ns ? bucket_last(i) : h->max_ns;
+    uint64_t rank = (histogram_up_to(histogram, UINT64_MAX) * numerator + denominator - 1) / denominator;
+    unsigned bucket = 0;
+    while (rank > histogram_in(histogram, bucket)) rank -= histogram_in(histogram, bucket++);
+    if (bucket == 0) return 0;
+    uint64_t from_ns = histogram_bucket_end_ns(bucket - 1), to_ns = histogram_bucket_end_ns(bucket);
+    if (to_ns > histogram->max_ns) to_ns = histogram->max_ns;
+    return from_ns + (uint64_t)((double)(to_ns - from_ns) * (double)rank / (double)histogram_in(histogram, bucket));
+}
+
+/* The duration that has this place, from 1, in ascending order. */
+static uint64_t histogram_at_rank_ns(const uint64_t buckets[HISTOGRAM_BUCKETS], uint64_t rank)
+{
+    unsigned bucket = 0;
+    while (rank > buckets[bucket]) rank -= buckets[bucket++];
+    return histogram_bucket_end_ns(bucket);
+}
+
+struct histogram_summary histogram_since(const struct histogram *histogram, struct histogram_seen *seen)
+{
+    uint64_t added[HISTOGRAM_BUCKETS], count = 0;
+    for (unsigned i = 0; i < HISTOGRAM_BUCKETS; i++) {
+        added[i] = histogram_in(histogram, i) - seen->buckets[i];
+        seen->buckets[i] += added[i];
+        count += added[i];
     }
-    lk_unreachable(); /* the buckets add up to count, so the loop has returned */
+    return (struct histogram_summary){.count = count,
+                                      .p50_ns = histogram_at_rank_ns(added, count - count / 2),
+                                      .p99_ns = histogram_at_rank_ns(added, count - count / 100)};
 }

@@ -1,32 +1,41 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* histogram.h - counts durations in a fixed amount of memory. The buckets grow wider with the value, so a reported
- * value is at most 1/128 (0.8%) above the true value, from 0 to 2^64-1 ns. Below 256 ns, values are exact.
- * Thread: each histogram has one owner. Merge histograms on one thread, or after their owners have ended.
- * Source: HdrHistogram's log-linear layout. Recording costs a count-leading-zeros and an increment. */
+/* histogram.h - counts durations in a fixed amount of memory. A duration is rounded up to two decimal digits, so a round
+ * limit such as 250 ms is exactly the end of a bucket.
+ * Thread: one thread adds, and any thread reads. All zero = empty. */
 #ifndef LOCKSTEP_BASE_HISTOGRAM_H
 #define LOCKSTEP_BASE_HISTOGRAM_H
 
+#include <stdatomic.h>
 #include <stdint.h>
 
-enum {
-    HISTOGRAM_STEP_BITS = 7, /* 128 buckets for each power of two */
-    HISTOGRAM_BUCKETS = (64 - HISTOGRAM_STEP_BITS + 1) << HISTOGRAM_STEP_BITS,
-};
+/* Steps of 100 ns up to 10 us, then 90 steps for each power of ten up to 1,000 s. */
+enum { HISTOGRAM_BUCKETS = 101 + 8 * 90 };
+#define HISTOGRAM_NS_MAX UINT64_C(1000000000000)
 
 struct histogram {
-    uint64_t count, sum_ns, min_ns, max_ns; /* exact; min_ns is UINT64_MAX and max_ns 0 while count is 0 */
-    uint64_t buckets[HISTOGRAM_BUCKETS];    /* 59 KiB: do not put many histograms on a stack */
+    _Atomic double sum_s; /* a sum of nanoseconds could overflow within days */
+    _Atomic uint64_t max_ns;
+    _Atomic uint64_t buckets[HISTOGRAM_BUCKETS];
 };
 
-void histogram_clear(struct histogram *h);
-void histogram_record(struct histogram *h, uint64_t value_ns);
+/* Count a duration `times` times. A duration above HISTOGRAM_NS_MAX counts as that. */
+void histogram_add(struct histogram *histogram, uint64_t ns, uint64_t times);
+/* How many durations were at most so long. */
+uint64_t histogram_up_to(const struct histogram *histogram, uint64_t ns);
+/* The quantile numerator/denominator; (999, 1000) is p99.9. Interpolates within a bucket, as Prometheus does, and returns
+ * at most max_ns; 0 = the histogram is empty. No thread may add meanwhile. */
+uint64_t histogram_quantile(const struct histogram *histogram, uint64_t numerator, uint64_t denominator);
 
-/* Add all counts of `from` to `into`. */
-void histogram_merge(struct histogram *into, const struct histogram *from);
+/* The counts that one reader has seen. */
+struct histogram_seen {
+    uint64_t buckets[HISTOGRAM_BUCKETS];
+};
 
-/* The quantile numerator/denominator; (999, 1000) is p99.9. Two integers, because 0.999 has no exact double.
- * ret  the smallest value that this share of all recorded values does not exceed, rounded up to the end of its bucket,
- *      but at most max_ns; 0 if the histogram is empty */
-uint64_t histogram_quantile(const struct histogram *h, uint64_t numerator, uint64_t denominator);
+struct histogram_summary {
+    uint64_t count, p50_ns, p99_ns; /* each the end of its bucket; all 0 without a duration */
+};
+
+/* Summarise the durations that were added since the previous call with `seen`. */
+struct histogram_summary histogram_since(const struct histogram *histogram, struct histogram_seen *seen);
 
 #endif

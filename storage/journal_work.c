@@ -253,7 +253,7 @@ static int frame_write_timed(struct storage *s)
     if (s->flush_times == NULL) return storage_frame_write(s);
     uint64_t began_ns = s->clock_ns(s->wake_context);
     int rc = storage_frame_write(s);
-    if (rc == 0) durations_add(s->flush_times, s->clock_ns(s->wake_context) - began_ns, 1);
+    if (rc == 0) histogram_add(s->flush_times, s->clock_ns(s->wake_context) - began_ns, 1);
     return rc;
 }
 

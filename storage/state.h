@@ -108,7 +108,7 @@ struct storage {
     uint64_t keep_ns; /* but none that is older than the snapshot by more log time; 0 = no limit */
     void (*wake)(void *context, enum storage_part part);
     void *wake_context;
-    struct durations *flush_times;
+    struct histogram *flush_times;
     uint64_t (*clock_ns)(void *wake_context);
     struct storage_term_run *runs; /* from recovery, for the caller; until close */
     struct storage_configuration *configurations;

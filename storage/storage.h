@@ -12,7 +12,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/durations.h"
+#include "base/histogram.h"
 #include "base/ids.h"
 #include "proto/entry.h"
 #include "storage/configuration.h"
@@ -66,7 +66,7 @@ struct storage_options {
     void (*wake)(void *context, enum storage_part part);
     void *wake_context;
     /* The journal's thread adds how long each frame took to write and flush, by this clock. NULL = not measured. */
-    struct durations *flush_times;
+    struct histogram *flush_times;
     uint64_t (*clock_ns)(void *wake_context);
     const struct storage_patch *patches; /* entries from other nodes that replace corrupt entries */
     uint32_t patch_count;

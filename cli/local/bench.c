@@ -149,8 +149,8 @@ static void bench_print_json(const struct report *r)
                      (double)histogram_quantile(&b->latency, quantiles[i].numerator, quantiles[i].denominator) / 1e3,
                      1);
     json_decimal(&json, "max", (double)b->latency.max_ns / 1e3, 1);
-    json_decimal(&json, "mean", b->latency.count == 0 ? 0 : (double)b->latency.sum_ns / (double)b->latency.count / 1e3,
-                 1);
+    uint64_t count = histogram_up_to(&b->latency, UINT64_MAX);
+    json_decimal(&json, "mean", count == 0 ? 0 : b->latency.sum_s * 1e6 / (double)count, 1);
     json_end(&json);
     json_object(&json, "cpu_seconds_per_million");
     json_decimal(&json, "client", seconds_a_million(r->client_cpu_ns, b->applied), 3);

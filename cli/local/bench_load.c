@@ -131,7 +131,7 @@ static void count_applied(struct load *load, const struct lockstep_result *resul
     if (load->phase != PHASE_MEASURING) return;
     load->result->applied++;
     if (result->code != 0) load->result->refused++;
-    histogram_record(&load->result->latency, took_ns);
+    histogram_add(&load->result->latency, took_ns, 1);
 }
 
 /* --- unary --- */
@@ -345,7 +345,6 @@ static int load_run(struct load *load, int epoll_fd)
 int bench_load(const struct bench_options *options, struct bench_result *ret, char *why, size_t why_capacity)
 {
     memset(ret, 0, sizeof *ret);
-    histogram_clear(&ret->latency);
     snprintf(why, why_capacity, "nothing was answered");
     struct load load = {.options = options, .result = ret, .why = why, .why_capacity = why_capacity};
     int rc = LOCKSTEP_ENOMEM, epoll_fd = epoll_create1(EPOLL_CLOEXEC);

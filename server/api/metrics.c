@@ -350,7 +350,7 @@ static void tls_metrics(const struct api *api, struct buffer *to)
 }
 
 /* label  such as `until="sealed"`, or "" */
-static void histogram_lines(struct buffer *to, const char *name, const char *label, const struct durations *durations)
+static void histogram_lines(struct buffer *to, const char *name, const char *label, const struct histogram *durations)
 {
     static const uint64_t limits_us[] = {50,    100,   250,    500,    1000,    2500,    5000,
                                          10000, 25000, 100000, 250000, 1000000, 2500000, 10000000};
@@ -359,14 +359,14 @@ static void histogram_lines(struct buffer *to, const char *name, const char *lab
     if (label[0] != 0) (void)snprintf(braced, sizeof braced, "{%s}", label);
     for (size_t i = 0; i < sizeof limits_us / sizeof limits_us[0]; i++)
         buffer_print(to, "lockstep_%s_bucket{%s%sle=\"%g\"} %" PRIu64 "\n", name, label, comma,
-                     (double)limits_us[i] / 1e6, durations_up_to(durations, limits_us[i] * 1000));
-    uint64_t count = durations_up_to(durations, UINT64_MAX);
+                     (double)limits_us[i] / 1e6, histogram_up_to(durations, limits_us[i] * 1000));
+    uint64_t count = histogram_up_to(durations, UINT64_MAX);
     buffer_print(to, "lockstep_%s_bucket{%s%sle=\"+Inf\"} %" PRIu64 "\n", name, label, comma, count);
     buffer_print(to, "lockstep_%s_sum%s %.9f\n", name, braced, atomic_load(&durations->sum_s));
     buffer_print(to, "lockstep_%s_count%s %" PRIu64 "\n", name, braced, count);
 }
 
-static void histogram(struct buffer *to, const char *name, const char *help, const struct durations *durations)
+static void histogram(struct buffer *to, const char *name, const char *help, const struct histogram *durations)
 {
     metric_head(to, "histogram", name, help);
     histogram_lines(to, name, "", durations);

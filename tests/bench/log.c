@@ -48,7 +48,7 @@ static int timed_commit(struct kv_txn *txn)
 {
     uint64_t from_ns = workers_now_ns();
     int rc = lmdb->commit(txn);
-    histogram_record(&commits[atomic_load(&commits_now) % 2], workers_now_ns() - from_ns);
+    histogram_add(&commits[atomic_load(&commits_now) % 2], workers_now_ns() - from_ns, 1);
     return rc;
 }
 
@@ -107,7 +107,7 @@ static void load(uint64_t commands, uint64_t bytes, bool commit)
         }
         workers_sleep(1000000);
         uint64_t durable = storage_persisted(storage), now_ns = workers_now_ns();
-        for (; acked < durable; acked++) histogram_record(&persists, now_ns - sent_ns[(acked + 1) % DEPTH]);
+        for (; acked < durable; acked++) histogram_add(&persists, now_ns - sent_ns[(acked + 1) % DEPTH], 1);
         if (commit) storage_commit(storage, acked); /* persist number n is entry n */
         storage_reclaim(storage);
         if (commit && since_snapshot >= SNAPSHOT_EVERY) snapshot_take();
@@ -143,7 +143,7 @@ static void bench_mixed(uint64_t commands)
     for (unsigned row = 0; row < ROWS; row++) {
         unsigned mine = atomic_load(&commits_now) % 2;
         uint64_t from_ns = workers_now_ns(), from = commands_done;
-        histogram_clear(&persists);
+        memset(&persists, 0, sizeof persists);
         load(commands / ROWS, 0, true);
         atomic_fetch_add(&commits_now, 1);
         wait_stored(); /* so that no commit updates the histogram that is read below */
@@ -154,7 +154,7 @@ static void bench_mixed(uint64_t commands)
                us(&commits[mine], 50), us(&commits[mine], 99), (double)status.log_bytes / 1048576,
                file_mib("data.mdb"));
         fflush(stdout);
-        histogram_clear(&commits[mine]);
+        memset(&commits[mine], 0, sizeof commits[mine]);
     }
 }
 
@@ -171,7 +171,7 @@ static void bench_log_thread(void)
     for (unsigned round = 0; round < ROUNDS; round++)
         for (unsigned stores = 0; stores < 2; stores++) {
             wait_stored();
-            histogram_clear(&persists);
+            memset(&persists, 0, sizeof persists);
             load(0, PHASE_BYTES, stores == 1);
             p50[stores][round] = us(&persists, 50);
             p99[stores][round] = us(&persists, 99);

@@ -41,13 +41,13 @@ static void bench_flush(const char *directory)
     if (disk->open(disk->context, path, DISK_CREATE, &file) != 0) die(path, "cannot be made");
     const struct iovec all = {.iov_base = zeros, .iov_len = FILE_BYTES}, page = {.iov_base = zeros, .iov_len = PAGE};
     if (disk->pwritev(file, &all, 1, 0) != 0 || disk->flush(file, true) != 0) die(path, "cannot be written");
-    histogram_clear(&latency);
+    memset(&latency, 0, sizeof latency);
     uint64_t start_ns = workers_now_ns();
     for (uint64_t i = 0; i < FLUSHES; i++) {
         uint64_t from_ns = workers_now_ns();
         if (disk->pwritev(file, &page, 1, i % (FILE_BYTES / PAGE) * PAGE) != 0 || disk->flush(file, false) != 0)
             die(path, "cannot be flushed");
-        histogram_record(&latency, workers_now_ns() - from_ns);
+        histogram_add(&latency, workers_now_ns() - from_ns, 1);
     }
     print_latency("fdatasync of a page", FLUSHES, (double)(workers_now_ns() - start_ns) / 1e9);
     disk->close(file);
@@ -62,7 +62,7 @@ static void bench_persists(uint32_t depth, uint64_t seconds, uint64_t *seq)
     uint64_t sent_ns[64], count = 0, first = *seq + 1;
     raft_index index_of_first = ring_last(ring).index + 1;
     storage_status_read(storage, &before);
-    histogram_clear(&latency);
+    memset(&latency, 0, sizeof latency);
     uint64_t start_ns = workers_now_ns(), end_ns = start_ns + seconds * 1000000000u;
     for (uint64_t acked = *seq; workers_now_ns() < end_ns || acked < *seq;) {
         while (*seq - acked < depth && workers_now_ns() < end_ns) {
@@ -79,7 +79,7 @@ static void bench_persists(uint32_t depth, uint64_t seconds, uint64_t *seq)
         }
         workers_sleep(1000000);
         uint64_t durable = storage_persisted(storage), at_ns = workers_now_ns();
-        for (; acked < durable; acked++, count++) histogram_record(&latency, at_ns - sent_ns[(acked + 1) % 64]);
+        for (; acked < durable; acked++, count++) histogram_add(&latency, at_ns - sent_ns[(acked + 1) % 64], 1);
         if (acked >= first) storage_commit(storage, index_of_first + (acked - first));
         storage_reclaim(storage);
         const char *why = NULL;

@@ -170,7 +170,7 @@ static void answer_hand_out(struct node *node, struct runner_answer *answer)
         reply.body = (const uint8_t *)why.text;
         reply.body_bytes = strlen(why.text);
     }
-    if (answer->query_ns != 0) durations_add(&node->durations.query, answer->query_ns, 1);
+    if (answer->query_ns != 0) histogram_add(&node->durations.query, answer->query_ns, 1);
     if (answer->position != 0)
         node->on_command_applied(node->listener, answer->position, &reply);
     else if (node->answers->open.position != node->answers->given.position)

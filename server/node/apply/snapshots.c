@@ -284,7 +284,7 @@ static void taking_end(struct node *node, struct node_taking *t, bool is_whole)
 {
     int rc = t->is_open ? storage_snapshot_end(node->storage, is_whole && t->error == 0) : 0;
     if (t->is_open && is_whole && t->error == 0 && rc == 0)
-        durations_add(&node->durations.snapshot, node_clock_ns(node) - t->began_ns, 1);
+        histogram_add(&node->durations.snapshot, node_clock_ns(node) - t->began_ns, 1);
     node->options.disk->close(t->evidence);
     t->evidence = NULL;
     t->is_open = t->is_finished = false;

@@ -79,7 +79,7 @@ static void stage_pass(struct node *node, enum node_stage stage, uint64_t now_ns
 {
     struct node_telemetry *t = node->telemetry;
     const struct followed_entry *entry = &t->followed[t->passed[stage]++ % FOLLOWED_MAX];
-    durations_add(&node->durations.commit[stage], now_ns - MIN(now_ns, entry->came_ns), entry->count);
+    histogram_add(&node->durations.commit[stage], now_ns - MIN(now_ns, entry->came_ns), entry->count);
 }
 
 void node_stages_begin(struct node *node, struct entry_base base, uint32_t count, uint64_t came_ns)

@@ -5,7 +5,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_COMMON_TELEMETRY_H
 #define LOCKSTEP_SERVER_NODE_COMMON_TELEMETRY_H
 
-#include "base/durations.h"
+#include "base/histogram.h"
 #include "server/node/node.h"
 
 /* --- the event log: the newest events of the cluster, in memory only --- */
@@ -109,10 +109,10 @@ enum node_stage {
 
 /* Since the node was opened. */
 struct node_durations {
-    struct durations commit[NODE_STAGES]; /* each command counts with the time of its entry's first command */
-    struct durations flush;               /* added by the journal's thread */
-    struct durations snapshot;            /* added by the thread "snapshots" */
-    struct durations query;
+    struct histogram commit[NODE_STAGES]; /* each command counts with the time of its entry's first command */
+    struct histogram flush;               /* added by the journal's thread */
+    struct histogram snapshot;            /* added by the thread "snapshots" */
+    struct histogram query;
 };
 /* Thread: any. */
 struct node_durations *node_durations_of(struct node *node);

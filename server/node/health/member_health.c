@@ -34,8 +34,8 @@ struct node_member_health {
     /* The fields below change once a second. */
     uint64_t second; /* since opened_ns */
     uint64_t sampled_ns, sampled_commands, commands_per_s;
-    struct durations_seen commits_seen, flushes_seen;
-    struct durations_summary commits, flushes; /* of the last second; only a leader has commits */
+    struct histogram_seen commits_seen, flushes_seen;
+    struct histogram_summary commits, flushes; /* of the last second; only a leader has commits */
     uint64_t flush_ns;                         /* p99 of the last second that had a flush */
     uint64_t slow_s, idle_s;                   /* for how long each has been true */
     char not_ready[NODE_WARNING_BYTES];
@@ -161,8 +161,8 @@ void node_health_step(struct node *node)
     h->second = (node->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
 
     struct node_durations *durations = &node->durations;
-    h->commits = durations_since(&durations->commit[NODE_STAGE_ANSWERED], &h->commits_seen);
-    h->flushes = durations_since(&durations->flush, &h->flushes_seen);
+    h->commits = histogram_since(&durations->commit[NODE_STAGE_ANSWERED], &h->commits_seen);
+    h->flushes = histogram_since(&durations->flush, &h->flushes_seen);
     uint64_t commands = node->counters.commands_applied - h->sampled_commands;
     uint64_t passed_ms = (node->now_ns - h->sampled_ns) / NODE_MS;
     h->commands_per_s = passed_ms > 0 ? (commands * 1000 + passed_ms / 2) / passed_ms : 0;

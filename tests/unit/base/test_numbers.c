@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_numbers.c - checksums, randomness, histograms, and numbers as people write them. */
 #include "base/crc32c.h"
-#include "base/durations.h"
 #include "base/histogram.h"
 #include "base/random.h"
 #include "base/text.h"
@@ -108,84 +107,6 @@ START_TEST(random_between_reaches_both_ends)
     random_between(&r, 0, UINT64_MAX);
     ck_assert(random_chance(&r, 1, 1));
     ck_assert(!random_chance(&r, 0, 1));
-}
-END_TEST
-
-static int by_value(const void *a, const void *b)
-{
-    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
-    return x < y ? -1 : x > y;
-}
-
-/* Each quantile of the histogram is at least the exact value, and at most 1/128 above. */
-static void check_quantiles(const struct histogram *h, uint64_t *values, size_t count)
-{
-    static const uint64_t fractions[][2] = {{0, 1}, {1, 2}, {9, 10}, {99, 100}, {999, 1000}, {9999, 10000}, {1, 1}};
-    qsort(values, count, sizeof values[0], by_value);
-    for (size_t i = 0; i < sizeof fractions / sizeof fractions[0]; i++) {
-        uint64_t numerator = fractions[i][0], denominator = fractions[i][1];
-        uint64_t rank = (count * numerator + denominator - 1) / denominator;
-        uint64_t exact = values[rank > 0 ? rank - 1 : 0];
-        uint64_t answer = histogram_quantile(h, numerator, denominator);
-        ck_assert_uint_ge(answer, exact);
-        ck_assert_uint_le(answer - exact, exact / 128);
-    }
-    ck_assert_uint_eq(h->count, count);
-    ck_assert_uint_eq(h->min_ns, values[0]);
-    ck_assert_uint_eq(h->max_ns, values[count - 1]);
-}
-
-static uint64_t values[20000];
-static struct histogram whole, half;
-
-START_TEST(histogram_quantiles_are_within_one_percent_of_the_exact_ones)
-{
-    struct random r;
-    random_seed(&r, unit_seed(0x415));
-    for (uint64_t lap = 0; lap < unit_rounds(20); lap++) {
-        size_t count = random_between(&r, 1, 20000);
-        histogram_clear(&whole);
-        uint64_t sum = 0;
-        for (size_t i = 0; i < count; i++) {
-            values[i] = random_u64(&r) >> random_between(&r, 0, 63); /* all magnitudes are equally likely */
-            histogram_record(&whole, values[i]);
-            sum += values[i];
-        }
-        check_quantiles(&whole, values, count);
-        ck_assert_uint_eq(whole.sum_ns, sum);
-    }
-}
-END_TEST
-
-START_TEST(histogram_is_exact_for_small_values_and_at_the_edges)
-{
-    static const uint64_t edges[] = {0, 1, 127, 128, 129, 255, UINT64_MAX};
-    for (size_t i = 0; i < sizeof edges / sizeof edges[0]; i++) {
-        histogram_clear(&whole);
-        histogram_record(&whole, edges[i]);
-        histogram_record(&whole, UINT64_MAX);
-        ck_assert_uint_eq(histogram_quantile(&whole, 1, 2), edges[i]);
-    }
-    histogram_clear(&whole);
-    ck_assert_uint_eq(histogram_quantile(&whole, 1, 2), 0);
-}
-END_TEST
-
-START_TEST(merged_histograms_answer_as_one)
-{
-    struct random r;
-    random_seed(&r, unit_seed(0x3e));
-    histogram_clear(&whole);
-    histogram_clear(&half);
-    for (size_t i = 0; i < 1000; i++) {
-        values[i] = random_below(&r, 1000000);
-        histogram_record(i % 3 == 0 ? &half : &whole, values[i]);
-    }
-    histogram_merge(&whole, &half);
-    check_quantiles(&whole, values, 1000);
-    histogram_clear(&half);
-    histogram_merge(&whole, &half); /* an empty histogram changes nothing */
-    check_quantiles(&whole, values, 1000);
 }
 END_TEST
 
@@ -343,26 +264,37 @@ START_TEST(duration_is_rounded_up_to_two_digits)
                                        {99001, 100000},
                                        {250000000, 250000000},
                                        {250000001, 260000000},
-                                       {DURATIONS_NS_MAX - 1, DURATIONS_NS_MAX},
-                                       {UINT64_MAX, DURATIONS_NS_MAX}};
-    static struct durations durations;
-    static struct durations_seen seen;
+                                       {HISTOGRAM_NS_MAX - 1, HISTOGRAM_NS_MAX},
+                                       {UINT64_MAX, HISTOGRAM_NS_MAX}};
+    static struct histogram durations;
+    static struct histogram_seen seen;
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        durations_add(&durations, rows[i][0], 1);
-        ck_assert_uint_eq(durations_since(&durations, &seen).p50_ns, rows[i][1]);
+        histogram_add(&durations, rows[i][0], 1);
+        ck_assert_uint_eq(histogram_since(&durations, &seen).p50_ns, rows[i][1]);
     }
-    ck_assert_uint_eq(durations_up_to(&durations, 250000000), 6);
-    ck_assert_uint_eq(durations_up_to(&durations, UINT64_MAX), 9);
+    ck_assert_uint_eq(histogram_up_to(&durations, 250000000), 6);
+    ck_assert_uint_eq(histogram_up_to(&durations, UINT64_MAX), 9);
     ck_assert_double_eq_tol(durations.sum_s, 2000.5, 0.001);
+}
+END_TEST
+
+START_TEST(quantile_is_interpolated_within_its_bucket)
+{
+    static struct histogram histogram;
+    ck_assert_uint_eq(histogram_quantile(&histogram, 1, 2), 0);
+    for (uint64_t us = 1; us <= 1250; us++) histogram_add(&histogram, us * 1000, 1);
+    ck_assert_uint_eq(histogram_quantile(&histogram, 1, 2), 625000);
+    ck_assert_uint_eq(histogram_quantile(&histogram, 9, 10), 1125000);
+    ck_assert_uint_eq(histogram_quantile(&histogram, 1, 1), 1250000);
 }
 END_TEST
 
 START_TEST(summary_has_the_quantiles_of_the_new_durations)
 {
-    static struct durations durations;
-    static struct durations_seen seen;
-    for (uint64_t ms = 1; ms <= 100; ms++) durations_add(&durations, ms * 1000000, 3);
-    struct durations_summary first = durations_since(&durations, &seen), second = durations_since(&durations, &seen);
+    static struct histogram durations;
+    static struct histogram_seen seen;
+    for (uint64_t ms = 1; ms <= 100; ms++) histogram_add(&durations, ms * 1000000, 3);
+    struct histogram_summary first = histogram_since(&durations, &seen), second = histogram_since(&durations, &seen);
     ck_assert_uint_eq(first.count, 300);
     ck_assert_uint_eq(first.p50_ns, 50000000);
     ck_assert_uint_eq(first.p99_ns, 99000000);
@@ -397,10 +329,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, random_repeats_from_its_seed_and_differs_between_seeds);
     tcase_add_test(tests, random_below_is_even_and_stays_below);
     tcase_add_test(tests, random_between_reaches_both_ends);
-    tcase_add_test(tests, histogram_quantiles_are_within_one_percent_of_the_exact_ones);
-    tcase_add_test(tests, histogram_is_exact_for_small_values_and_at_the_edges);
-    tcase_add_test(tests, merged_histograms_answer_as_one);
     tcase_add_test(tests, duration_is_rounded_up_to_two_digits);
+    tcase_add_test(tests, quantile_is_interpolated_within_its_bucket);
     tcase_add_test(tests, summary_has_the_quantiles_of_the_new_durations);
     tcase_add_test(tests, a_time_needs_its_zone);
     tcase_add_test(tests, sizes_and_durations_are_read_as_written);

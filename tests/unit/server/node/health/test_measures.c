@@ -6,8 +6,8 @@
 
 static uint64_t commands_above(enum node_stage stage, uint64_t ms)
 {
-    const struct durations *durations = &node_durations_of(cluster_node(cluster, leader))->commit[stage];
-    return durations_up_to(durations, UINT64_MAX) - durations_up_to(durations, ms * CLUSTER_MS);
+    const struct histogram *durations = &node_durations_of(cluster_node(cluster, leader))->commit[stage];
+    return histogram_up_to(durations, UINT64_MAX) - histogram_up_to(durations, ms * CLUSTER_MS);
 }
 
 static struct node_gauges gauges(void)

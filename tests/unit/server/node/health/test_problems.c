@@ -109,7 +109,7 @@ static void flush_slow(bool on)
 {
     for (unsigned half_s = 0; on && half_s < 124; half_s++) {
         ck_assert(half_s > 116 || shown(other, PROBLEM_DISK_SLOW) == NULL);
-        durations_add(&node_durations_of(cluster_node(cluster, follower))->flush, 140 * CLUSTER_MS, 1);
+        histogram_add(&node_durations_of(cluster_node(cluster, follower))->flush, 140 * CLUSTER_MS, 1);
         cluster_run(cluster, SECOND / 2);
     }
 }
