@@ -13,9 +13,4 @@
  * repeated. An absent message is null. Returns false if the buffer is full. */
 bool json_write_message(struct buffer *to, const ProtobufCMessage *message);
 
-enum { JSON_CHARACTER_BYTES_MAX = 8 };
-/* Write the character at *at as it must be written in a JSON string, and move *at after it. A byte that is not UTF-8
- * becomes U+FFFD. Returns the number of bytes written. */
-size_t json_escape(const uint8_t **at, const uint8_t *end, char to[JSON_CHARACTER_BYTES_MAX]);
-
 #endif

@@ -9,33 +9,8 @@
 #include <stdint.h>
 #include <stdio.h>
 
-/* --- JSON: each value on its own line; commas and the final newline are written automatically --- */
+#include "base/json.h"
 
-struct json {
-    FILE *to;
-    int depth;
-    bool comma;
-    char closers[16];
-};
-
-struct json json_to(FILE *to);
-/* key  the field's name; NULL for the outermost value and in arrays. The same for all functions below. */
-void json_object(struct json *json, const char *key);
-void json_array(struct json *json, const char *key);
-/* Close the innermost object or array. Closing the outermost ends the line and flushes. */
-void json_end(struct json *json);
-void json_text(struct json *json, const char *key, const char *text);
-void json_number(struct json *json, const char *key, uint64_t value);
-void json_signed(struct json *json, const char *key, int64_t value);
-void json_decimal(struct json *json, const char *key, double value, int digits);
-void json_bool(struct json *json, const char *key, bool value);
-void json_null(struct json *json, const char *key);
-/* A value that is JSON already. */
-void json_verbatim(struct json *json, const char *key, const char *value, size_t bytes);
-/* A 64-bit id as text of 16 hex digits: a JSON number cannot hold 64 bits exactly. */
-void json_id(struct json *json, const char *key, uint64_t id);
-/* Bytes as text if they are UTF-8, else as base64 in the field KEY_base64. */
-void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t count);
 /* Bytes in hex; null if count is 0. */
 void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t count);
 
@@ -74,7 +49,5 @@ const char *show_command_kind(uint32_t kind);
 
 /* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);
-
-bool is_utf8(const uint8_t *bytes, size_t count);
 
 #endif

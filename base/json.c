@@ -1,0 +1,172 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* json.c - see json.h. */
+#include "base/json.h"
+
+#include <float.h>
+#include <inttypes.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "base/text.h"
+
+struct json json_to(FILE *file)
+{
+    return (struct json){.file = file};
+}
+
+struct json json_to_buffer(struct buffer *buffer)
+{
+    return (struct json){.buffer = buffer};
+}
+
+static void json_put(struct json *json, const void *bytes, size_t count)
+{
+    if (json->file != NULL)
+        fwrite(bytes, 1, count, json->file);
+    else
+        (void)buffer_append(json->buffer, bytes, count);
+}
+
+static void json_put_string(struct json *json, const uint8_t *bytes, size_t count)
+{
+    json_put(json, "\"", 1);
+    for (size_t i = 0; i < count;) {
+        char text[8];
+        size_t size = text_utf8_bytes(bytes + i, count - i);
+        if (size == 0)
+            json_put(json, text, text_utf8_write(text, 0xfffd));
+        else if (bytes[i] == '"' || bytes[i] == '\\' || bytes[i] == '\n')
+            json_put(json, text, (size_t)snprintf(text, sizeof text, "\\%c", bytes[i] == '\n' ? 'n' : bytes[i]));
+        else if (bytes[i] < 0x20 || bytes[i] == 0x7f)
+            json_put(json, text, (size_t)snprintf(text, sizeof text, "\\u%04x", bytes[i]));
+        else
+            json_put(json, bytes + i, size);
+        i += size > 0 ? size : 1;
+    }
+    json_put(json, "\"", 1);
+}
+
+static void json_value_begin(struct json *json, const char *key)
+{
+    size_t separator_bytes = json->file != NULL ? 2 : 1;
+    if (json->comma) json_put(json, ", ", separator_bytes);
+    json->comma = true;
+    if (key == NULL) return;
+    json_put_string(json, (const uint8_t *)key, strlen(key));
+    json_put(json, ": ", separator_bytes);
+}
+
+static void json_open(struct json *json, const char *key, char opener, char closer)
+{
+    lk_assert(json->depth < (int)sizeof json->closers);
+    json_value_begin(json, key);
+    json_put(json, &opener, 1);
+    json->closers[json->depth++] = closer;
+    json->comma = false;
+}
+
+void json_object(struct json *json, const char *key)
+{
+    json_open(json, key, '{', '}');
+}
+
+void json_array(struct json *json, const char *key)
+{
+    json_open(json, key, '[', ']');
+}
+
+void json_end(struct json *json)
+{
+    lk_assert(json->depth > 0);
+    json_put(json, &json->closers[--json->depth], 1);
+    json->comma = true;
+    if (json->depth > 0) return;
+    json->comma = false;
+    json_put(json, "\n", 1);
+    if (json->file != NULL) fflush(json->file);
+}
+
+void json_text(struct json *json, const char *key, const char *text)
+{
+    json_value_begin(json, key);
+    json_put_string(json, (const uint8_t *)text, strlen(text));
+}
+
+/* Without printf, because the server's loop writes thousands of numbers for a full history. */
+void json_number(struct json *json, const char *key, uint64_t value)
+{
+    char digits[20];
+    size_t first = sizeof digits;
+    do {
+        digits[--first] = (char)('0' + value % 10);
+        value /= 10;
+    } while (value > 0);
+    json_verbatim(json, key, digits + first, sizeof digits - first);
+}
+
+void json_signed(struct json *json, const char *key, int64_t value)
+{
+    char text[24];
+    json_verbatim(json, key, text, (size_t)snprintf(text, sizeof text, "%" PRId64, value));
+}
+
+void json_decimal(struct json *json, const char *key, double value, int digits)
+{
+    char text[DBL_MAX_10_EXP + 32];
+    snprintf(text, sizeof text, "%.*f", digits, value);
+    json_verbatim(json, key, text, strlen(text));
+}
+
+void json_bool(struct json *json, const char *key, bool value)
+{
+    json_verbatim(json, key, value ? "true" : "false", value ? 4 : 5);
+}
+
+void json_null(struct json *json, const char *key)
+{
+    json_verbatim(json, key, "null", 4);
+}
+
+void json_verbatim(struct json *json, const char *key, const char *value, size_t bytes)
+{
+    json_value_begin(json, key);
+    json_put(json, value, bytes);
+}
+
+void json_id(struct json *json, const char *key, uint64_t id)
+{
+    char text[20];
+    snprintf(text, sizeof text, "%016" PRIx64, id);
+    json_text(json, key, text);
+}
+
+static void json_put_base64(struct json *json, const uint8_t *bytes, size_t count)
+{
+    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    json_put(json, "\"", 1);
+    for (size_t i = 0; i < count; i += 3) {
+        size_t left = count - i;
+        uint32_t three = (uint32_t)bytes[i] << 16;
+        if (left > 1) three |= (uint32_t)bytes[i + 1] << 8;
+        if (left > 2) three |= bytes[i + 2];
+        const char four[] = {digits[three >> 18], digits[three >> 12 & 63], left > 1 ? digits[three >> 6 & 63] : '=',
+                             left > 2 ? digits[three & 63] : '='};
+        json_put(json, four, sizeof four);
+    }
+    json_put(json, "\"", 1);
+}
+
+void json_bytes(struct json *json, const char *key, const uint8_t *bytes, size_t count)
+{
+    size_t valid = 0;
+    for (size_t size; valid < count && (size = text_utf8_bytes(bytes + valid, count - valid)) > 0;) valid += size;
+    if (valid == count) {
+        json_value_begin(json, key);
+        json_put_string(json, bytes, count);
+        return;
+    }
+    char name[64];
+    snprintf(name, sizeof name, "%s_base64", key);
+    json_value_begin(json, name);
+    json_put_base64(json, bytes, count);
+}
