@@ -256,7 +256,7 @@ _Noreturn static void child_process_execute(int socket, int memory, bool shows_o
     (void)dup2(socket, STDIN_FILENO);
     if (!shows_output) (void)dup2(open("/dev/null", O_WRONLY | O_CLOEXEC), STDERR_FILENO);
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);
-    /* malloc() and free() fill their entries, except those that pass through the thread's cache. */
+    /* malloc() and free() fill their blocks, except those that pass through the thread's cache. */
     if (is_poisoned) (void)setenv("GLIBC_TUNABLES", "glibc.malloc.perturb=165:glibc.malloc.tcache_count=0", 1);
     (void)execl("/proc/self/exe", "lockstep", CHILD_MAIN_FLAG, number, (char *)NULL);
     _exit(127);

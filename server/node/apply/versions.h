@@ -5,7 +5,7 @@
 
 #include "server/node/replication/fetch.h"
 
-/* Store the configured file, before the node is operational. Entries. Returns 0, or an error of the disk with `why`. */
+/* Store the configured file, before the node is operational. Blocks. Returns 0, or an error of the disk with `why`. */
 int node_versions_start(struct node *node, char *why, size_t why_capacity);
 
 const struct version_list *node_versions_stored(const struct node *node);
