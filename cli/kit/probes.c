@@ -7,17 +7,17 @@
 #include "base/crc32c.h"
 #include "base/text.h"
 
-enum { SAMPLES_MAX = 8, FROZEN_ENTRIES = 16, EXCERPT_BYTES_BEFORE = 60 };
+enum { SAMPLES_MAX = 8, FROZEN_EXCHANGES = 16, EXCERPT_BYTES_BEFORE = 60 };
 
-struct entry_origin {
+struct exchange_origin {
     size_t line_count;
     uint64_t draw;
 };
 
 struct rerun {
     const struct recording *recording;
-    const struct entry *entries;
-    const struct entry_origin *origins;
+    const struct exchange *exchanges;
+    const struct exchange_origin *origins;
     size_t count;
     const struct machine_under_test *recorded, *machine;
     struct child_process child;
@@ -27,13 +27,14 @@ struct rerun {
     bool has_other_timer_order; /* from then on the versions may differ with good reason */
 };
 
-/* Give the newest entries their origin. */
+/* Give the newest exchanges their origin. */
 static void recording_mark(struct recording *recording, uint64_t seed)
 {
     struct random random;
     random_seed(&random, seed);
-    while (ITEM_COUNT(struct entry_origin, recording->origins) < ITEM_COUNT(struct entry, recording->runner.history)) {
-        struct entry_origin origin = {recording->line_count, random_u64(&random)};
+    while (ITEM_COUNT(struct exchange_origin, recording->origins) <
+           ITEM_COUNT(struct exchange, recording->runner.history)) {
+        struct exchange_origin origin = {recording->line_count, random_u64(&random)};
         kit_append(&recording->origins, BYTES_OF(origin));
     }
 }
@@ -119,8 +120,8 @@ static bool versions_share_records(const struct machine_info *old, const struct 
 static void result_mask(const struct rerun *r, size_t at, struct kit_message *result, struct buffer *scratch)
 {
     bool keeps_records = versions_share_records(&r->recorded->info, &r->machine->info);
-    struct word payload = word_of_buffer(&r->entries[at].payload);
-    if (result->number >= LOCKSTEP_NO_RULE || r->entries[at].kind == ENTRY_QUERY ||
+    struct word payload = word_of_buffer(&r->exchanges[at].payload);
+    if (result->number >= LOCKSTEP_NO_RULE || r->exchanges[at].kind == EXCHANGE_QUERY ||
         word_is(word_split(&payload, ' '), ".done"))
         result->head = NO_BYTES;
     for (struct kit_message event; keeps_records && kit_message_take(&result->body, &event);)
@@ -144,11 +145,11 @@ static bool events_are_reordered(struct word these, struct word those)
 
 static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message found)
 {
-    struct kit_message expected = entry_result(&r->entries[at]);
+    struct kit_message expected = exchange_result(&r->exchanges[at]);
     struct buffer buffers[4] = {0};
     if (r->child.machine != r->recorded && r->recorded->info.type_count > 0) {
         /* Y12: the order of timers with equal times depends on the sizes of the records */
-        r->has_other_timer_order |= r->entries[at].kind == LOCKSTEP_TICK &&
+        r->has_other_timer_order |= r->exchanges[at].kind == LOCKSTEP_TICK &&
                                     !versions_share_records(&r->recorded->info, &r->machine->info) &&
                                     events_are_reordered(expected.body, found.body);
         if (r->has_other_timer_order) return true;
@@ -174,14 +175,15 @@ static struct word child_state_format(char to[128], const struct child_state *st
 /* U3: hashes of different versions are never compared. */
 static bool rerun_compare_state(struct rerun *r, size_t at)
 {
-    const struct entry *entry = &r->entries[at];
+    const struct exchange *exchange = &r->exchanges[at];
     char expected[128], found[128];
     return r->child.machine != r->recorded ||
-           rerun_expect(r, at, "the state differs", child_state_format(expected, &entry->state, entry->stamp.time_ns),
-                        child_state_format(found, &r->child.state, entry->stamp.time_ns));
+           rerun_expect(r, at, "the state differs",
+                        child_state_format(expected, &exchange->state, exchange->stamp.time_ns),
+                        child_state_format(found, &r->child.state, exchange->stamp.time_ns));
 }
 
-/* --- the steps of probes; `at` is the entry that a violation names --- */
+/* --- the steps of probes; `at` is the exchange that a violation names --- */
 
 static bool rerun_check(struct rerun *r, size_t at, bool has_worked)
 {
@@ -195,17 +197,17 @@ static bool rerun_start(struct rerun *r, size_t at, const struct machine_under_t
 
 static bool rerun_send(struct rerun *r, size_t first, size_t end)
 {
-    return rerun_check(r, end - 1, entries_send(&r->child, &r->entries[first], end - first));
+    return rerun_check(r, end - 1, exchanges_send(&r->child, &r->exchanges[first], end - first));
 }
 
-/* Make a single call for these entries, and compare. */
+/* Make a single call for these exchanges, and compare. */
 static bool rerun_together(struct rerun *r, size_t first, size_t end)
 {
     if (!rerun_send(r, first, end)) return false;
     struct word results = r->child.answer;
     for (size_t at = first; at < end; at++) {
         struct kit_message result = kit_message_first(NO_BYTES);
-        if (at > first && r->entries[at].kind == ENTRY_QUERY) continue;
+        if (at > first && r->exchanges[at].kind == EXCHANGE_QUERY) continue;
         (void)kit_message_take(&results, &result);
         if (!rerun_compare_result(r, at, result)) return false;
     }
@@ -230,7 +232,7 @@ static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
                            child_process_restore(&r->child, writer, word_of_buffer(&r->snapshot)));
 }
 
-/* Snapshots follow the entries with the lowest draws. Such an entry is still among the lowest in a shorter script. */
+/* Snapshots follow the exchanges with the lowest draws. Such an exchange is still among the lowest in a shorter script. */
 static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapshots)
 {
     unsigned lower = 0;
@@ -238,14 +240,14 @@ static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapsh
     return lower < snapshots;
 }
 
-/* frozen_entries  are applied between freezing and writing, and again after the restore */
-static bool rerun_with_snapshots(struct rerun *r, unsigned snapshots, size_t frozen_entries, bool changes_process)
+/* frozen_exchanges  are applied between freezing and writing, and again after the restore */
+static bool rerun_with_snapshots(struct rerun *r, unsigned snapshots, size_t frozen_exchanges, bool changes_process)
 {
     bool passes = rerun_start(r, 0, r->recorded);
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_singly(r, at, at + 1);
         if (!passes || !rerun_has_snapshot(r, at, snapshots)) continue;
-        size_t end = at + frozen_entries < r->count ? at + frozen_entries + 1 : r->count;
+        size_t end = at + frozen_exchanges < r->count ? at + frozen_exchanges + 1 : r->count;
         passes = rerun_check(r, at, child_process_freeze(&r->child)) && rerun_singly(r, at + 1, end) &&
                  rerun_move(r, at, changes_process) && rerun_compare_state(r, at);
     }
@@ -255,7 +257,7 @@ static bool rerun_with_snapshots(struct rerun *r, unsigned snapshots, size_t fro
 /* Some queries stay, because only they show the state of a machine without hash(). */
 static bool rerun_omits(const struct rerun *r, size_t at)
 {
-    return r->entries[at].kind == ENTRY_QUERY && at + 1 < r->count && r->origins[at].draw % 4 != 0;
+    return r->exchanges[at].kind == EXCHANGE_QUERY && at + 1 < r->count && r->origins[at].draw % 4 != 0;
 }
 
 static bool rerun_report_fault(struct rerun *r, size_t at, const char *type, struct kit_message result)
@@ -281,15 +283,15 @@ static bool probe_crashes(struct rerun *r)
 static bool probe_faults(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++)
-        if (r->entries[at].state.faulty_type[0] != 0)
-            return rerun_report_fault(r, at, r->entries[at].state.faulty_type, entry_result(&r->entries[at]));
+        if (r->exchanges[at].state.faulty_type[0] != 0)
+            return rerun_report_fault(r, at, r->exchanges[at].state.faulty_type, exchange_result(&r->exchanges[at]));
     return true;
 }
 
 static bool probe_addresses(struct rerun *r)
 {
     for (size_t at = 0; at < r->count; at++) {
-        struct word events = entry_result(&r->entries[at]).body;
+        struct word events = exchange_result(&r->exchanges[at]).body;
         struct dead_letter_line dead_letter;
         char text[2 * WHY_BYTES];
         for (struct kit_message event; kit_message_take(&events, &event);) {
@@ -308,7 +310,7 @@ static bool probe_cycles(struct rerun *r)
     for (size_t at = 0; r->recording->runner.has_cycle && at < r->count; at++) {
         struct dead_letter_line dead_letter;
         char text[3 * WHY_BYTES];
-        if (!entry_find_cycle(&r->entries[at], &dead_letter)) continue;
+        if (!exchange_find_cycle(&r->exchanges[at], &dead_letter)) continue;
         snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_WHOLE(dead_letter.from),
                  WORD_WHOLE(dead_letter.message), WORD_WHOLE(dead_letter.to), WORD_WHOLE(dead_letter.why));
         return rerun_report(r, at, text);
@@ -331,7 +333,7 @@ static bool probe_queries(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->machine);
     for (size_t at = 0; passes && at < r->count; at++)
-        passes = (r->entries[at].kind != ENTRY_QUERY || rerun_compare_state(r, at)) &&
+        passes = (r->exchanges[at].kind != EXCHANGE_QUERY || rerun_compare_state(r, at)) &&
                  (rerun_omits(r, at) || rerun_singly(r, at, at + 1));
     return passes;
 }
@@ -340,8 +342,8 @@ static bool probe_batches(struct rerun *r)
 {
     bool passes = rerun_start(r, 0, r->machine);
     for (size_t first = 0, end; passes && first < r->count; first = end) {
-        for (end = first + 1; end < r->count && r->entries[first].kind != ENTRY_QUERY; end++)
-            if (r->entries[end].kind == ENTRY_QUERY ? !rerun_omits(r, end) : r->origins[end].draw % 32 == 0) break;
+        for (end = first + 1; end < r->count && r->exchanges[first].kind != EXCHANGE_QUERY; end++)
+            if (r->exchanges[end].kind == EXCHANGE_QUERY ? !rerun_omits(r, end) : r->origins[end].draw % 32 == 0) break;
         passes = rerun_together(r, first, end);
     }
     return passes;
@@ -365,7 +367,7 @@ static bool probe_restart(struct rerun *r)
 
 static bool probe_frozen(struct rerun *r)
 {
-    return rerun_with_snapshots(r, SAMPLES_MAX, FROZEN_ENTRIES, false);
+    return rerun_with_snapshots(r, SAMPLES_MAX, FROZEN_EXCHANGES, false);
 }
 
 /* Add the lines of all entities to the buffer. While messages wait, the entities are not final, and may differ. */
@@ -385,7 +387,7 @@ static bool probe_order(struct rerun *r)
     for (size_t at = 0; passes && at < r->count && comparisons < SAMPLES_MAX; at++) {
         r->child.page->setup.mix_seed = r->origins[at].draw;
         passes = rerun_send(r, at, at + 1);
-        if (!passes || word_equal(BYTES_OF(r->child.state.hash), BYTES_OF(r->entries[at].state.hash))) continue;
+        if (!passes || word_equal(BYTES_OF(r->child.state.hash), BYTES_OF(r->exchanges[at].state.hash))) continue;
         comparisons++;
         bool has_waiting = false;
         passes = rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->machine) &&
@@ -504,9 +506,9 @@ bool probe_finds(const struct probe *probe, const struct recording *recording, c
                  struct violation *ret)
 {
     struct rerun r = {.recording = recording,
-                      .entries = ITEMS(struct entry, recording->runner.history),
-                      .origins = ITEMS(struct entry_origin, recording->origins),
-                      .count = ITEM_COUNT(struct entry, recording->runner.history),
+                      .exchanges = ITEMS(struct exchange, recording->runner.history),
+                      .origins = ITEMS(struct exchange_origin, recording->origins),
+                      .count = ITEM_COUNT(struct exchange, recording->runner.history),
                       .recorded = recording->runner.machine,
                       .machine = machine,
                       .violation = ret};

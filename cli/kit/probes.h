@@ -12,7 +12,7 @@ struct recording {
     struct script_runner runner;
     const struct buffer *script;
     struct limits_counts *limits_counts; /* the probe `limits` adds to these; NULL = nobody counts */
-    struct buffer origins;               /* for each entry of the history: its line and its random choices */
+    struct buffer origins;               /* for each exchange of the history: its line and its random choices */
     size_t line_count; /* the lines that were run, including a line at which the machine failed or had a cycle */
 };
 

@@ -81,12 +81,12 @@ static bool prompt_is_list_end(struct word line)
     return word_is(line, "{\"next\":0}");
 }
 
-static void prompt_print_entry(const struct entry *entry, bool has_entities)
+static void prompt_print_exchange(const struct exchange *exchange, bool has_entities)
 {
-    struct kit_message result = entry_result(entry);
-    struct word payload = word_of_buffer(&entry->payload), verb = word_split(&payload, ' ');
-    if (entry->kind >= LOCKSTEP_TICK) {
-        printf("tick at %s\n", text_write_duration(entry->stamp.time_ns - SCRIPT_START_NS).text);
+    struct kit_message result = exchange_result(exchange);
+    struct word payload = word_of_buffer(&exchange->payload), verb = word_split(&payload, ' ');
+    if (exchange->kind >= LOCKSTEP_TICK) {
+        printf("tick at %s\n", text_write_duration(exchange->stamp.time_ns - SCRIPT_START_NS).text);
     } else if (result.number == CHILD_UNANSWERED) {
         puts("the machine does not answer this query");
     } else if (result.number == 0 && result.head.bytes == 0) {
@@ -94,25 +94,28 @@ static void prompt_print_entry(const struct entry *entry, bool has_entities)
     } else if (result.number == 0 && has_entities) {
         if (prompt_is_list_end(result.head)) puts("none");
         for (struct word line; entity_text_next_line(&result.head, &line);)
-            if (!prompt_is_list_end(line)) prompt_print_entities(verb, line, entry->stamp.time_ns);
+            if (!prompt_is_list_end(line)) prompt_print_entities(verb, line, exchange->stamp.time_ns);
     } else {
         if (result.number != 0) printf("refused (code %d): ", result.number);
         prompt_print_bytes(result.head);
         putchar('\n');
     }
     for (struct kit_message event; kit_message_take(&result.body, &event);)
-        prompt_print_event(event, has_entities, entry->stamp.time_ns);
+        prompt_print_event(event, has_entities, exchange->stamp.time_ns);
 }
 
-static void prompt_print_json(const struct entry *entry, uint64_t line_number)
+static void prompt_print_json(const struct exchange *exchange, uint64_t line_number)
 {
-    struct kit_message result = entry_result(entry);
+    struct kit_message result = exchange_result(exchange);
     struct json json = json_to(stdout);
     json_object(&json, NULL);
     json_number(&json, "line", line_number);
-    json_text(&json, "kind", entry->kind == ENTRY_QUERY ? "query" : entry->kind >= LOCKSTEP_TICK ? "tick" : "command");
-    json_number(&json, "position", entry->stamp.position);
-    json_number(&json, "time_ns", entry->stamp.time_ns);
+    json_text(&json, "kind",
+              exchange->kind == EXCHANGE_QUERY  ? "query"
+              : exchange->kind >= LOCKSTEP_TICK ? "tick"
+                                                : "command");
+    json_number(&json, "position", exchange->stamp.position);
+    json_number(&json, "time_ns", exchange->stamp.time_ns);
     json_signed(&json, "code", result.number);
     json_word(&json, "reply", result.head);
     json_array(&json, "events");
@@ -130,18 +133,18 @@ static void prompt_print_json(const struct entry *entry, uint64_t line_number)
 static int prompt_run_line(const struct cli *cli, struct script_runner *runner, const char *line, unsigned number)
 {
     char where[32], why[WHY_BYTES];
-    size_t shown = ITEM_COUNT(struct entry, runner->history);
+    size_t shown = ITEM_COUNT(struct exchange, runner->history);
     snprintf(where, sizeof where, "line %u", number);
     fflush(stdout); /* errors and the machine's own output come after their line */
     if (!line_check(runner->machine, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
     runner->ticks_left = TICKS_PER_LINE;
     bool is_alive = script_runner_run_line(runner, line);
-    for (; shown < ITEM_COUNT(struct entry, runner->history); shown++) {
-        const struct entry *entry = &ITEMS(struct entry, runner->history)[shown];
+    for (; shown < ITEM_COUNT(struct exchange, runner->history); shown++) {
+        const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[shown];
         if (cli->json)
-            prompt_print_json(entry, number);
+            prompt_print_json(exchange, number);
         else
-            prompt_print_entry(entry, runner->machine->info.type_count > 0);
+            prompt_print_exchange(exchange, runner->machine->info.type_count > 0);
     }
     fflush(stdout);
     if (is_alive) return EXIT_OK;

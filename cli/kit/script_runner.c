@@ -84,27 +84,28 @@ bool line_check(const struct machine_under_test *machine, const char *text, char
     return is_right;
 }
 
-/* --- entries --- */
+/* --- exchanges --- */
 
-bool entries_send(struct child_process *child, const struct entry *first, size_t count)
+bool exchanges_send(struct child_process *child, const struct exchange *first, size_t count)
 {
-    if (first->kind == ENTRY_QUERY)
+    if (first->kind == EXCHANGE_QUERY)
         return child_process_query_as(child, first->client, word_of_buffer(&first->payload));
-    for (const struct entry *entry = first; entry < first + count; entry++)
-        if (entry->kind != ENTRY_QUERY && !child_process_add_command(child, entry->kind, entry->entity, entry->client,
-                                                                     entry->stamp, word_of_buffer(&entry->payload)))
+    for (const struct exchange *exchange = first; exchange < first + count; exchange++)
+        if (exchange->kind != EXCHANGE_QUERY &&
+            !child_process_add_command(child, exchange->kind, exchange->entity, exchange->client, exchange->stamp,
+                                       word_of_buffer(&exchange->payload)))
             return false;
     return child_process_apply(child);
 }
 
-struct kit_message entry_result(const struct entry *entry)
+struct kit_message exchange_result(const struct exchange *exchange)
 {
-    return kit_message_first(word_of_buffer(&entry->result));
+    return kit_message_first(word_of_buffer(&exchange->result));
 }
 
-bool entry_find_cycle(const struct entry *entry, struct dead_letter_line *ret)
+bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_line *ret)
 {
-    struct word events = entry_result(entry).body;
+    struct word events = exchange_result(exchange).body;
     for (struct kit_message event; kit_message_take(&events, &event);)
         if (word_is(event.head, ".dead-letter") && dead_letter_line_read(event.body, ret) &&
             memmem(ret->why.text, ret->why.bytes, "look for a cycle", strlen("look for a cycle")) != NULL)
@@ -116,18 +117,18 @@ bool entry_find_cycle(const struct entry *entry, struct dead_letter_line *ret)
 
 static bool script_runner_submit_for(struct script_runner *runner, int32_t kind, uint64_t entity, struct word payload)
 {
-    runner->now.position += kind != ENTRY_QUERY;
-    struct entry entry = {.kind = kind, .entity = entity, .stamp = runner->now};
-    if (kind == LOCKSTEP_FROM_CLIENT || kind == ENTRY_QUERY) strcpy(entry.client, runner->client);
-    kit_append(&entry.payload, payload);
-    if (!entries_send(&runner->child, &entry, 1)) {
-        buffer_close(&entry.payload);
+    runner->now.position += kind != EXCHANGE_QUERY;
+    struct exchange exchange = {.kind = kind, .entity = entity, .stamp = runner->now};
+    if (kind == LOCKSTEP_FROM_CLIENT || kind == EXCHANGE_QUERY) strcpy(exchange.client, runner->client);
+    kit_append(&exchange.payload, payload);
+    if (!exchanges_send(&runner->child, &exchange, 1)) {
+        buffer_close(&exchange.payload);
         return false;
     }
-    kit_append(&entry.result, runner->child.answer);
-    entry.state = runner->child.state;
-    kit_append(&runner->history, BYTES_OF(entry));
-    if (runner->machine->info.type_count > 0 && entry_find_cycle(&entry, &(struct dead_letter_line){0})) {
+    kit_append(&exchange.result, runner->child.answer);
+    exchange.state = runner->child.state;
+    kit_append(&runner->history, BYTES_OF(exchange));
+    if (runner->machine->info.type_count > 0 && exchange_find_cycle(&exchange, &(struct dead_letter_line){0})) {
         runner->has_cycle = true;
         runner->ticks_left = 0; /* a timer may begin the cycle again and again */
     }
@@ -212,7 +213,7 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
     if (line_parse(runner->machine, text, &line, why)) {
         struct word payload = word_of_buffer(&line.payload);
         strcpy(runner->client, line.client);
-        if (line.kind == LINE_QUERY) is_alive = script_runner_submit(runner, ENTRY_QUERY, payload);
+        if (line.kind == LINE_QUERY) is_alive = script_runner_submit(runner, EXCHANGE_QUERY, payload);
         if (line.kind == LINE_COMMAND) is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, payload);
         if (line.kind == LINE_OPERATOR)
             is_alive = script_runner_submit_for(runner, LOCKSTEP_FROM_CLIENT, LOCKSTEP_ENTITY_OPERATOR, payload);
@@ -225,10 +226,10 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
 
 bool script_runner_restart(struct script_runner *runner)
 {
-    const struct entry *history = ITEMS(struct entry, runner->history);
+    const struct exchange *history = ITEMS(struct exchange, runner->history);
     bool is_alive = child_process_start(&runner->child, runner->machine, (struct child_setup){0});
-    for (size_t i = 0; is_alive && i < ITEM_COUNT(struct entry, runner->history); i++)
-        is_alive = history[i].kind == ENTRY_QUERY || entries_send(&runner->child, &history[i], 1);
+    for (size_t i = 0; is_alive && i < ITEM_COUNT(struct exchange, runner->history); i++)
+        is_alive = history[i].kind == EXCHANGE_QUERY || exchanges_send(&runner->child, &history[i], 1);
     return is_alive;
 }
 
@@ -246,8 +247,8 @@ bool script_runner_open_test(struct script_runner *runner, const struct machine_
 
 void script_runner_close(struct script_runner *runner)
 {
-    struct entry *history = ITEMS(struct entry, runner->history);
-    for (size_t i = 0; i < ITEM_COUNT(struct entry, runner->history); i++) {
+    struct exchange *history = ITEMS(struct exchange, runner->history);
+    for (size_t i = 0; i < ITEM_COUNT(struct exchange, runner->history); i++) {
         buffer_close(&history[i].payload);
         buffer_close(&history[i].result);
     }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* script_runner.h - runs the lines of a script in a child process. The script runner acts as leader, clock and worker: a line becomes commands,
- * ticks or a query, and each of those becomes an entry of the history, with the machine's result.
+ * ticks or a query, and each of those becomes an exchange in the history: the input and the machine's result.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_SCRIPT_RUNNER_H
 #define LOCKSTEP_CLI_KIT_SCRIPT_RUNNER_H
@@ -19,10 +19,10 @@
     "  # a comment\n"
 
 #define SCRIPT_START_NS LOCKSTEP_SECONDS(1735689600) /* 2025-01-01 00:00 UTC */
-enum { ENTRY_QUERY = -1 };
+enum { EXCHANGE_QUERY = -1 };
 
-struct entry {
-    int32_t kind;    /* enum lockstep_kind, or ENTRY_QUERY */
+struct exchange {
+    int32_t kind;    /* enum lockstep_kind, or EXCHANGE_QUERY */
     uint64_t entity; /* 0, or LOCKSTEP_ENTITY_OPERATOR */
     char client[COMMAND_CLIENT_BYTES_MAX];
     struct child_stamp stamp;
@@ -33,7 +33,7 @@ struct entry {
 struct script_runner {
     const struct machine_under_test *machine;
     struct child_process child;
-    struct buffer history; /* of struct entry; a call that failed has no entry */
+    struct buffer history; /* of struct exchange; a call that failed has no exchange */
     struct child_stamp now;
     char client[COMMAND_CLIENT_BYTES_MAX]; /* of the line that is being run */
     uint64_t tick_ns;                      /* of the last tick */
@@ -60,11 +60,11 @@ bool script_runner_has_waiting(struct script_runner *runner);
 char *line_read(FILE *file, char **scratch);
 bool line_check(const struct machine_under_test *machine, const char *line, char why[WHY_BYTES]);
 
-/* Give a child process a single query, or a batch: the commands among these entries. */
-bool entries_send(struct child_process *child, const struct entry *first, size_t count);
+/* Give a child process a single query, or a batch: the commands among these exchanges. */
+bool exchanges_send(struct child_process *child, const struct exchange *first, size_t count);
 /* The code, the reply as head, and the events as body. */
-struct kit_message entry_result(const struct entry *entry);
+struct kit_message exchange_result(const struct exchange *exchange);
 /* Find a dead letter that has ended a cycle. */
-bool entry_find_cycle(const struct entry *entry, struct dead_letter_line *ret);
+bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_line *ret);
 
 #endif

@@ -19,12 +19,12 @@ static bool simulator_write(const struct script_runner *runner, int32_t kind, co
 {
     FILE *file = fopen(strchr(flag, '=') + 1, "we");
     bool has_lines = false;
-    for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct entry, runner->history); i++) {
-        const struct entry *entry = &ITEMS(struct entry, runner->history)[i];
-        struct word line = word_of_buffer(&entry->payload);
-        if (entry->kind == kind && memchr(line.text, 0, line.bytes) == NULL &&
+    for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct exchange, runner->history); i++) {
+        const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[i];
+        struct word line = word_of_buffer(&exchange->payload);
+        if (exchange->kind == kind && memchr(line.text, 0, line.bytes) == NULL &&
             memchr(line.text, '\n', line.bytes) == NULL)
-            has_lines |= fprintf(file, "%s%.*s\n", entry->entity != 0 ? "! " : "", WORD_WHOLE(line)) > 1;
+            has_lines |= fprintf(file, "%s%.*s\n", exchange->entity != 0 ? "! " : "", WORD_WHOLE(line)) > 1;
     }
     return file != NULL && fclose(file) == 0 && has_lines;
 }
@@ -59,7 +59,7 @@ const char *simulator_run(const struct script_runner *runner, uint64_t first_see
     snprintf(commands, sizeof commands, "--commands=%s/commands", folder);
     snprintf(queries, sizeof queries, "--queries=%s/queries", folder);
     if (simulator_write(runner, LOCKSTEP_FROM_CLIENT, commands)) *end++ = commands;
-    if (simulator_write(runner, ENTRY_QUERY, queries)) *end = queries;
+    if (simulator_write(runner, EXCHANGE_QUERY, queries)) *end = queries;
     pid_t pid = fork();
     if (pid == 0) simulator_execute(arguments);
     while (pid > 0 && waitpid(pid, &status, 0) < 0 && errno == EINTR) continue;

@@ -125,15 +125,15 @@ static bool test_counts_dead_letter(const struct machine_test *test, struct kit_
 }
 
 /* These numbers tell the author how much a passed test is worth. */
-static void test_count(struct machine_test *test, const struct entry *entry)
+static void test_count(struct machine_test *test, const struct exchange *exchange)
 {
-    struct kit_message result = entry_result(entry);
+    struct kit_message result = exchange_result(exchange);
     struct entity_line entity;
     uint32_t type, phase;
-    test->commands += entry->kind == LOCKSTEP_FROM_CLIENT;
-    test->refusals += entry->kind == LOCKSTEP_FROM_CLIENT && result.number != 0;
-    test->ticks += entry->kind == LOCKSTEP_TICK;
-    test->queries += entry->kind == ENTRY_QUERY;
+    test->commands += exchange->kind == LOCKSTEP_FROM_CLIENT;
+    test->refusals += exchange->kind == LOCKSTEP_FROM_CLIENT && result.number != 0;
+    test->ticks += exchange->kind == LOCKSTEP_TICK;
+    test->queries += exchange->kind == EXCHANGE_QUERY;
     for (struct kit_message event; kit_message_take(&result.body, &event);) {
         if (test_counts_dead_letter(test, event) && test->dead_letters++ == 0)
             kit_append(&test->first_dead_letter, event.body);
@@ -150,9 +150,9 @@ static void test_rounds(struct machine_test *test, struct machine_under_test *re
         struct recording recording;
         test_record(test, recorded, round % 2 == 0, &recording);
         recording.limits_counts = &test->limits;
-        /* With entities, the first entry is the kit's own. */
-        for (size_t i = recorded->info.type_count > 0; i < ITEM_COUNT(struct entry, recording.runner.history); i++)
-            test_count(test, &ITEMS(struct entry, recording.runner.history)[i]);
+        /* With entities, the first exchange is the kit's own. */
+        for (size_t i = recorded->info.type_count > 0; i < ITEM_COUNT(struct exchange, recording.runner.history); i++)
+            test_count(test, &ITEMS(struct exchange, recording.runner.history)[i]);
         for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
             if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], &recording, &test->machine, &failure->violation))
                 failure->probe = &probes[i];
