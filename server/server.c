@@ -8,7 +8,7 @@
  * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the API server answers
  * them. Then everything is closed in reverse order and the process exits with 0. A second signal, or STOP_MS, ends
  * the waiting. Recover (a client's call): stop as above. Then the storage begins a new incarnation of the cluster with this
- * node alone (epoch.h), and everything is opened again in the same process. If the new incarnation cannot begin, the node
+ * node alone (restore.h), and everything is opened again in the same process. If the new incarnation cannot begin, the node
  * opens with its directory as it was. Failure of a running node (R8, corruption): the reason goes to the log and
  * the process ends at once, without closing. Closing could hang, since a thread may be in a flush that never
  * returns; and nothing was promised that is not durable. */

@@ -10,7 +10,7 @@
 
 #include "proto/tls.h"
 #include "server/node/node.h"
-#include "storage/epoch.h"
+#include "storage/restore.h"
 
 enum { SERVER_EXIT_OK = 0, SERVER_EXIT_FAILED = 1, SERVER_EXIT_USAGE = 2, SERVER_EXIT_CORRUPT = 7 };
 
@@ -93,7 +93,7 @@ struct server_setting {
 /* number  from 0 on. ret  false: there are no more settings */
 bool server_setting_describe(unsigned number, struct server_setting *ret);
 
-/* The options for beginning a new epoch (epoch.h) with this node. ret  points into *options */
+/* The options for beginning a new epoch (restore.h) with this node. ret  points into *options */
 void server_epoch_options(const struct server_options *options, uint64_t cluster_id, uint64_t random_id,
                           struct epoch_options *ret);
 

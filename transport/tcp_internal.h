@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tcp_internal.h - the state that tcp.c, tcp_dial.c, tcp_accept.c and tcp_strangers.c share. Thread: loop.
+/* tcp_internal.h - the state that tcp.c, tcp_dial.c, tcp_accept.c and tcp_unidentified.c share. Thread: loop.
  *
  * P5: a renewal moves the stream of messages to a connection with the current certificates. The node notices nothing.
  *
@@ -191,7 +191,7 @@ void tcp_in_event(struct peer *peer, bool failed);
 void tcp_in_lost(struct peer *peer);
 void tcp_in_check_certificates(struct peer *peer);
 
-/* --- tcp_strangers.c --- */
+/* --- tcp_unidentified.c --- */
 
 void tcp_listener_event(uv_poll_t *poll, int status, int events);
 void tcp_stranger_event(struct connection *c);

@@ -7,7 +7,7 @@
 #include "cli/common/cli.h"
 #include "cli/common/output.h"
 #include "server/server.h"
-#include "storage/epoch.h"
+#include "storage/restore.h"
 #include "storage/inspect.h"
 
 #define OFFLINE_JOURNAL_FLAG "journal", "DIR", "the folder of its journal, if the configuration names a journal_dir"

@@ -4,7 +4,7 @@
  * Thread: loop. Owns: the sockets, and the pool for all memory that clients use.
  *
  *   accept -> NEW -> WAITING -+---------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
- *             (strangers.h)   +-> HANDSHAKE -+->         -> HTTP1 (http_answer) ->
+ *             (unidentified.h)   +-> HANDSHAKE -+->         -> HTTP1 (http_answer) ->
  *                                 (admission.h)   +-> REFUSED
  *
  *   - F11: a connection is a stranger until connection_admit() counts the connection for a client.

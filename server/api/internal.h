@@ -18,7 +18,7 @@
 #include "server/api/api.h"
 #include "server/api/admission.h"
 #include "server/api/quotas.h"
-#include "server/api/strangers.h"
+#include "server/api/unidentified.h"
 
 enum {
     API_MS = 1000000,                /* ns */
@@ -56,7 +56,7 @@ struct batch;
 /* api.c has the diagram. */
 enum connection_kind {
     CONNECTION_NEW,     /* the first byte, or the rest of the first TLS record, is still to come */
-    CONNECTION_WAITING, /* for a slot (strangers.h) */
+    CONNECTION_WAITING, /* for a slot (unidentified.h) */
     CONNECTION_HANDSHAKE,
     CONNECTION_REFUSED,  /* the handshake has failed; input is dropped */
     CONNECTION_SNIFFING, /* the first plain text will tell gRPC from HTTP/1.1 */

@@ -8,7 +8,7 @@
 #include <sys/queue.h>
 
 #include "proto/pool.h"
-#include "server/api/strangers.h"
+#include "server/api/unidentified.h"
 
 struct connection;
 struct api;
@@ -41,7 +41,7 @@ struct quota {
     TAILQ_HEAD(, connection) dirty, idle;      /* the oldest first */
     TAILQ_ENTRY(quota) link;                   /* in quotas.due, while `dirty` has a connection */
     int64_t credit_ns;                         /* time left until the next client is served */
-    struct connection_list strangers, waiting; /* for strangers.c; the stalest first */
+    struct connection_list strangers, waiting; /* for unidentified.c; the stalest first */
     TAILQ_ENTRY(quota) waiting_link;
 };
 

@@ -11,7 +11,7 @@
 #include <string.h>
 
 #include "lockstep/errors.h"
-#include "storage/epoch.h"
+#include "storage/restore.h"
 #include "storage/inspect.h"
 #include "tests/sim/world.h"
 

@@ -12,7 +12,7 @@
 
 #include "base/assert.h"
 #include "server/node/core.h"
-#include "storage/epoch.h"
+#include "storage/restore.h"
 #include "storage/table.h"
 #include "tests/support/cluster_internal.h"
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* strangers.h - admission control for connections of the client port that are not yet known to belong to a client.
+/* unidentified.h - admission control for connections of the client port that are not yet known to belong to a client.
  * Thread: loop. The rules F2 and F11 are worded in docs/security.md.
  *
  *   strangers_add() -> silent -> strangers_enqueue() -> waits -> strangers_seat() -> has a slot -> strangers_remove()
@@ -7,8 +7,8 @@
  * Only a stranger with a slot holds memory: a TLS codec, a request, a gRPC session. An address proves nothing, because
  * a proxy gives its address to all callers. So an address only decides the order, and is never a reason to refuse.
  * All IPv6 addresses of a /64 count as one address. */
-#ifndef LOCKSTEP_SERVER_API_STRANGERS_H
-#define LOCKSTEP_SERVER_API_STRANGERS_H
+#ifndef LOCKSTEP_SERVER_API_UNIDENTIFIED_H
+#define LOCKSTEP_SERVER_API_UNIDENTIFIED_H
 
 #include <sys/queue.h>
 

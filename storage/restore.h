@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* epoch.h - begin a new incarnation (incarnation.h) of a cluster with a single member, from a backup or from the directory of a
+/* restore.h - begin a new incarnation (incarnation.h) of a cluster with a single member, from a backup or from the directory of a
  * surviving node.
  *   - The new log continues the old log. All entries that are taken over count as committed.
  *   - The bootstrap record stays, because the log's first entry follows it. New members join later, with empty
  *     directories.
  * Thread: the caller's. Waits for the disk; allocates. */
-#ifndef LOCKSTEP_STORAGE_EPOCH_H
-#define LOCKSTEP_STORAGE_EPOCH_H
+#ifndef LOCKSTEP_STORAGE_RESTORE_H
+#define LOCKSTEP_STORAGE_RESTORE_H
 
 #include <stddef.h>
 #include <stdint.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* epoch.c - see epoch.h. */
-#include "storage/epoch.h"
+/* restore.c - see restore.h. */
+#include "storage/restore.h"
 
 #include <inttypes.h>
 #include <stdio.h>

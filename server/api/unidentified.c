@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* strangers.c - see strangers.h. A stranger can make itself fresher only twice: by its first record or request, and when
+/* unidentified.c - see unidentified.h. A stranger can make itself fresher only twice: by its first record or request, and when
  * this node first reads its handshake. Further bytes buy no time. */
-#include "server/api/strangers.h"
+#include "server/api/unidentified.h"
 
 #include "server/api/internal.h"
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_epoch.c - backup, restore and recover on the real disk and LMDB. Committed entries survive, legal steps lead from
+/* test_restore.c - backup, restore and recover on the real disk and LMDB. Committed entries survive, legal steps lead from
  * the old members to a single member, a corrupt backup creates nothing, and a directory in use stays unchanged. */
 #include <fcntl.h>
 #include <stdio.h>
@@ -13,7 +13,7 @@
 #include "storage/backup.h"
 #include "storage/boot.h"
 #include "storage/builder.h"
-#include "storage/epoch.h"
+#include "storage/restore.h"
 #include "tests/support/entries.h"
 #include "tests/support/sim_disk.h"
 #include "tests/support/unit.h"
@@ -699,5 +699,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("storage epoch", add);
+    return unit_main("storage restore", add);
 }

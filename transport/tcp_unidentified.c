@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tcp_strangers.c - P3: gives places and time to accepted connections that have not sent a handshake yet. Thread: loop.
+/* tcp_unidentified.c - P3: gives places and time to accepted connections that have not sent a handshake yet. Thread: loop.
  * A TLS handshake takes two round trips and much computing, so a flood could displace the members' connections or delay
  * consensus. A single measure, the suspicion, decides which stranger is closed first and which is served first. */
 #include <errno.h>
