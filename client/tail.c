@@ -192,7 +192,7 @@ static void tail_status_came(void *context, const struct lockstep_result *result
         tail_say(
             tail,
             "%s: cluster %016" PRIx64 " answers there, not %016" PRIx64
-            ": the cluster began again, and old positions may now have other commands; begin a new tail at position 1",
+            ": the cluster was restored or recovered, and old positions may now have other commands; begin a new tail at position 1",
             tail->endpoint, status->cluster_id, tail->cluster_id);
         tail_fail(tail, LOCKSTEP_EFOREIGN);
     } else {

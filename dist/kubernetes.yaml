@@ -13,7 +13,7 @@ data:
   lockstep.toml: |
     cluster = "demo"
     machine = "kv"
-    insecure = true # no TLS: only the NetworkPolicy below keeps strangers out
+    insecure = true # no TLS: only the NetworkPolicy below keeps outsiders away
 
     [node.lockstep-0]
     client = "lockstep-0.lockstep:7401"

@@ -45,7 +45,7 @@ enum entry_type {
 };
 
 enum entry_flag {
-    ENTRY_RESUMES = 1, /* M8: an outage may have ended, so every lease begins again. Log time may leap. */
+    ENTRY_RESUMES = 1, /* M8: an outage may have ended, so every lease restarts. Log time may leap. */
     ENTRY_REWINDS = 2, /* M12: log time may be earlier than that of the previous entry */
 };
 
@@ -97,11 +97,11 @@ struct command_header {
 };
 _Static_assert(sizeof(struct command_header) == COMMAND_HEADER_BYTES, "the struct must have the layout of the format");
 
-/* The entry before a log begins, to which the next entry must chain. Index 0 = the bootstrapping of the cluster. */
+/* The entry before a log begins, to which the next entry must chain. Index 0 = the cluster's bootstrap. */
 struct entry_base {
     raft_index index;
     raft_term term;
-    uint32_t crc; /* header_crc of that entry; 0 at the bootstrapping */
+    uint32_t crc; /* header_crc of that entry; 0 at bootstrap */
     log_position next_position;
     uint64_t time_ns;
 };

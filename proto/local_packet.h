@@ -3,7 +3,7 @@
  * owns nothing.
  *
  *   dialler                                     node
- *   handshake {sender, receiver, group} ----------->
+ *   handshake {sender, receiver, group} ------->
  *            <------------ reply {node} + two descriptors: the node's ring, and a page for the dialler; or a refusal
  *   doorbell <---------------------------------> doorbell     a single byte: look at the shared memory
  *   ask {entries that have left the ring} ----->              only observers, with a single open question

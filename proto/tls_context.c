@@ -22,7 +22,7 @@ static bool tls_context_configure(struct tls_context *context)
     X509_STORE *store = SSL_CTX_get_cert_store(ssl);
     for (unsigned i = 0; i < context->authorities.count; i++)
         if (!X509_STORE_add_cert(store, context->authorities.at[i])) return false;
-    /* The CA file may hold an intermediate CA. TL3: a stranger cannot choose a group that is slow to compute. */
+    /* The CA file may hold an intermediate CA. TL3: an attacker cannot choose a group that is slow to compute. */
     return X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN) && SSL_CTX_set_num_tickets(ssl, 0) &&
            SSL_CTX_set_min_proto_version(ssl, TLS1_3_VERSION) && SSL_CTX_set1_groups_list(ssl, "X25519:P-256") &&
            SSL_CTX_set_ciphersuites(ssl, "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256");

@@ -953,12 +953,12 @@ out:
     return rc;
 }
 
-void server_epoch_options(const struct server_options *options, uint64_t cluster_id, uint64_t random_id,
-                          struct epoch_options *ret)
+void server_restore_options(const struct server_options *options, uint64_t cluster_id, uint64_t random_id,
+                          struct restore_options *ret)
 {
     const struct node_options *o = &options->node;
     const struct node_member_options *self = &o->members[o->self];
-    *ret = (struct epoch_options){
+    *ret = (struct restore_options){
         .storage = {.directory = o->data_directory,
                     .journal_directory = o->journal_directory[0] != 0 ? o->journal_directory : NULL,
                     .ring_bytes = o->ring_bytes,

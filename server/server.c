@@ -465,15 +465,15 @@ static int parts_open_again(struct server *server, char *why, size_t why_capacit
  * process must end, and `why` says what to do. */
 static int server_recover(struct server *server, char *why, size_t why_capacity)
 {
-    struct epoch_options options;
-    struct epoch_result result;
+    struct restore_options options;
+    struct restore_result result;
     const struct node_env *env = loop_env(server->loop);
     int rc = node_recover_check(server->node, why, why_capacity);
-    server_epoch_options(&server->options, server->recover_id, env->random(env->context), &options);
+    server_restore_options(&server->options, server->recover_id, env->random(env->context), &options);
     server->recover_id = 0;
     notify_pause(&server->notify, "Recovering as a new cluster");
     parts_close(server);
-    if (rc == 0) rc = epoch_recover(&options, &result, why, why_capacity);
+    if (rc == 0) rc = restore_from_survivor(&options, &result, why, why_capacity);
     if (rc != 0)
         diagnostics_format(server->log, NODE_LOG_WARN, "server",
                            "the recovery did not finish, the node opens with its directory as it is: %s", why);

@@ -33,7 +33,7 @@ enum {
     COMMAND_SKIPPED = 0xffff,
 };
 
-/* The node's orders for the whole life of a runner. */
+/* The node's orders for the whole lifetime of a runner. */
 struct runner_setup {
     char machine[64];       /* the name that the machine must have */
     struct version_id file; /* the file to load */

@@ -240,7 +240,7 @@ static const struct topic_copy *topic_find_copy(const struct topic *topic, struc
     return low < topic->end ? topic->copies[low] : NULL;
 }
 
-/* --- the life of a topic --- */
+/* --- the lifecycle of a topic --- */
 
 static void topic_list_unused(struct topics *topics, struct topic *topic)
 {

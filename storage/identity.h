@@ -30,7 +30,7 @@ struct bootstrap_record {
     uint64_t time_ns;    /* log time before the first entry; 0, so that no single clock sets it (M11) */
     char cluster[IDENTITY_NAME_BYTES_MAX];
     char machine[IDENTITY_NAME_BYTES_MAX];
-    struct configuration configuration; /* at the bootstrap */
+    struct configuration configuration; /* at bootstrap */
 };
 
 struct identity {
@@ -44,7 +44,7 @@ struct identity {
     /* With COMPLETE: this member replaced another member in the same directory, and the old member's files are still
      * there. storage_forget() removes them before any other file is opened. */
     bool has_old_files;
-    /* Without COMPLETE: this node has heard from a member of a living cluster. */
+    /* Without COMPLETE: this node has heard from a member of an existing cluster. */
     bool has_heard;
 };
 

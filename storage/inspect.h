@@ -2,7 +2,7 @@
 /* inspect.h - examine a data directory while no node runs: read its content and find corruption.
  *   - Nothing is written or repaired. The result is the state that the next start would find.
  *   - The directory stays locked, so no node can start there.
- *   - Corruption is not an error: each corruption becomes an issue, and the intact parts are still read.
+ *   - Corruption is not an error: each corrupt place becomes an issue, and the intact parts are still read.
  * Thread: the caller's; one at a time. Owns: the lock and the open files. Allocates. */
 #ifndef LOCKSTEP_STORAGE_INSPECT_H
 #define LOCKSTEP_STORAGE_INSPECT_H
@@ -45,7 +45,7 @@ struct inspect_issue {
 struct inspect_view {
     bool has_identity, has_boot, has_table, has_journal;
     bool has_tail; /* the journal was replayed: hard_state, commit and last are as the next start will find them */
-    /* The host went down at level os or memory; also an issue. The other fields are as a new incarnation would find them. */
+    /* The host went down with durability "os" or "memory"; also an issue. The other fields are as a new incarnation would find them. */
     bool power_lost;
     struct identity identity;
     struct boot boot;

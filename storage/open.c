@@ -317,7 +317,7 @@ static int log_patch(struct opening *o)
         s->kv->abort(txn);
         if (rc == 0) rc = s->kv->begin_read(s->map, &o->txn);
         if (rc != 0)
-            return opening_refuse(o, rc, "entry %" PRIu64 " in data.mdb was corrupt and cannot be put right: %s; %s",
+            return opening_refuse(o, rc, "entry %" PRIu64 " in data.mdb is corrupt and cannot be repaired: %s; %s",
                                   patch->index, lockstep_error_text(rc), ADVICE_LOST);
     }
     return 0;

@@ -25,7 +25,7 @@ int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const c
  * cached pages dropped, before the read; so the result is certainly on the disk (J3).
  * parse  reads the record at `at`, where `capacity` bytes are readable. ECORRUPT: corrupt, try the other copy. Any other
  *        result is returned to the caller.
- * ret_alike  whether both copies are equal. If not, replace the file, before the good copy is corrupt, too
+ * ret_alike  whether both copies are equal. If not, replace the file, before the good copy is corrupted, too
  * ENOTFOUND: no such file. ECORRUPT: both copies are corrupt. EIO, EINVAL. */
 int record_file_read(const struct disk *disk, const char *directory, const char *name,
                      int (*parse)(void *context, const uint8_t *at, size_t capacity), void *context, bool *ret_alike);

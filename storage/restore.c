@@ -12,7 +12,7 @@
 #include "storage/builder.h"
 #include "storage/record_file.h"
 
-static struct storage_options storage_of(const struct epoch_options *options, const struct identity *identity)
+static struct storage_options storage_of(const struct restore_options *options, const struct identity *identity)
 {
     struct storage_options storage = options->storage;
     storage.member_id = identity->member_id;
@@ -25,7 +25,7 @@ static struct storage_options storage_of(const struct epoch_options *options, co
 }
 
 /* Open the storage once; that start begins the new incarnation. */
-static int epoch_begin(const struct epoch_options *options, const struct identity *identity, struct epoch_result *ret,
+static int restore_begin(const struct restore_options *options, const struct identity *identity, struct restore_result *ret,
                        char *why, size_t why_capacity)
 {
     struct incarnation incarnation = {.cluster_id = options->cluster_id,
@@ -41,7 +41,7 @@ static int epoch_begin(const struct epoch_options *options, const struct identit
     int rc = builder_open(&storage, &builder, why, why_capacity);
     if (rc != 0) return rc;
     const struct storage_recovered *recovered = builder_recovered(builder);
-    *ret = (struct epoch_result){.bootstrap = identity->bootstrap,
+    *ret = (struct restore_result){.bootstrap = identity->bootstrap,
                                  .member_id = identity->member_id,
                                  .configuration = recovered->configurations[recovered->configuration_count - 1],
                                  .last = recovered->last};
@@ -56,7 +56,7 @@ static int epoch_begin(const struct epoch_options *options, const struct identit
 /* --- restore ------------------------------------------------------------------------------------------------------ */
 
 struct restoring {
-    const struct epoch_options *options;
+    const struct restore_options *options;
     struct builder *builder;
     struct identity identity;
     struct storage_snapshot snapshot;
@@ -87,7 +87,7 @@ static int took(struct restoring *r, int rc)
     return rc;
 }
 
-static int epoch_take_chunk(void *context, const uint8_t *bytes, size_t count)
+static int restore_take_chunk(void *context, const uint8_t *bytes, size_t count)
 {
     struct restoring *r = context;
     return took(r, builder_snapshot(r->builder, &r->snapshot, bytes, count));
@@ -99,13 +99,13 @@ static int take_snapshot_end(void *context)
     return took(r, builder_install(r->builder, &r->snapshot, &r->configuration));
 }
 
-static int epoch_take_entry(void *context, const uint8_t *entry, const struct entry_header *header)
+static int restore_take_entry(void *context, const uint8_t *entry, const struct entry_header *header)
 {
     struct restoring *r = context;
     return took(r, builder_entry(r->builder, entry, header));
 }
 
-static int epoch_take_file(void *context, const struct version_file *file)
+static int restore_take_file(void *context, const struct version_file *file)
 {
     struct restoring *r = context;
     const struct storage_options *storage = &r->options->storage;
@@ -129,7 +129,7 @@ static int journal_directory_make(const struct storage_options *storage, char *w
     return rc;
 }
 
-int epoch_restore(const struct epoch_options *options, struct backup_plan *backup, struct epoch_result *ret, char *why,
+int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret, char *why,
                   size_t why_capacity)
 {
     const struct disk *disk = options->storage.disk;
@@ -137,10 +137,10 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
     struct restoring r = {.options = options, .why = why, .why_capacity = why_capacity};
     const struct backup_sink sink = {.context = &r,
                                      .head = take_head,
-                                     .chunk = epoch_take_chunk,
+                                     .chunk = restore_take_chunk,
                                      .snapshot_end = take_snapshot_end,
-                                     .entry = epoch_take_entry,
-                                     .file = epoch_take_file};
+                                     .entry = restore_take_entry,
+                                     .file = restore_take_file};
     lk_assert(options->random_id != 0 && options->cluster_id != 0);
     int rc =
         storage_journal_absent(disk, options->storage.directory, options->storage.journal_directory, why, why_capacity);
@@ -153,7 +153,7 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
     struct entry_base last;
     if (rc == 0) rc = took(&r, builder_finish(r.builder, &last));
     builder_close(r.builder);
-    if (rc == 0) rc = epoch_begin(options, &r.identity, ret, why, why_capacity);
+    if (rc == 0) rc = restore_begin(options, &r.identity, ret, why, why_capacity);
     if (rc == 0) {
         /* The bootstrap record names members of the old cluster. This member was admitted by the new configuration. */
         r.identity.joined = ret->configuration;
@@ -170,7 +170,7 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
 
 /* --- recover ------------------------------------------------------------------------------------------------------ */
 
-int epoch_recover(const struct epoch_options *options, struct epoch_result *ret, char *why, size_t why_capacity)
+int restore_from_survivor(const struct restore_options *options, struct restore_result *ret, char *why, size_t why_capacity)
 {
     const char *path = options->storage.directory;
     struct identity_directory *directory;
@@ -183,7 +183,7 @@ int epoch_recover(const struct epoch_options *options, struct epoch_result *ret,
         rc = LOCKSTEP_EINVAL;
         goto out;
     }
-    rc = epoch_begin(options, &identity, ret, why, why_capacity);
+    rc = restore_begin(options, &identity, ret, why, why_capacity);
 out:
     identity_close(directory);
     return rc;

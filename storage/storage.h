@@ -92,7 +92,7 @@ struct storage_term_run {
 /* The recovered state. All of it is durable when storage_open() returns (J3). */
 struct storage_recovered {
     struct storage_hard_state hard_state;
-    struct entry_base base;              /* last compacted entry, or bootstrap */
+    struct entry_base base;              /* last compacted entry, or the bootstrap record's base */
     struct storage_snapshot snapshot;    /* at or above the base; the state machine starts from here; index 0 = none */
     struct entry_base last;              /* last live entry */
     raft_index commit;                   /* highest index known to be committed, from data.mdb or the newest frame */

@@ -25,8 +25,8 @@
 
 enum {
     LOCAL_OBSERVERS_MAX = 16,
-    LOCAL_STRANGERS_MAX = 8, /* accepted connections without a handshake yet */
-    LOCAL_CONNECTIONS_MAX = 2 * RAFT_MEMBERS_MAX + LOCAL_OBSERVERS_MAX + LOCAL_STRANGERS_MAX,
+    LOCAL_UNIDENTIFIED_MAX = 8, /* accepted connections without a handshake yet */
+    LOCAL_CONNECTIONS_MAX = 2 * RAFT_MEMBERS_MAX + LOCAL_OBSERVERS_MAX + LOCAL_UNIDENTIFIED_MAX,
 };
 
 struct local_grant {

@@ -3,8 +3,8 @@
  * connections.
  *
  *   dialled                                              accepted
- *   FREE -> GREETING [unix_dial: connected, HANDSHAKE]       FREE -> STRANGER    [unix_accept_all: same user]
- *   GREETING -> OPEN [place_greeted: granted]            STRANGER -> OPEN    [place_handshake: judged, answered]
+ *   FREE -> GREETING [unix_dial: connected, HANDSHAKE]   FREE -> UNIDENTIFIED [unix_accept_all: same user]
+ *   GREETING -> OPEN [place_greeted: granted]            UNIDENTIFIED -> OPEN [place_handshake: judged, answered]
  *   any -> CLOSING -> FREE  [refused, slow, invalid, hung up, ended by the owner]
  *
  * A place in the table is free again only after its handle is closed. The owner may reuse a connection's number
@@ -14,7 +14,7 @@
  * could clear O_NONBLOCK and fill or empty the counter, and then our write or read would block for ever.
  * MSG_DONTWAIT belongs to our call alone, so no process can make us wait (S6). A process that does not read its
  * doorbells gets no more of them: a single unread doorbell is enough.
- * Bounded: LOCAL_STRANGERS_MAX strangers for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a single other packet in a
+ * Bounded: LOCAL_UNIDENTIFIED_MAX unidentified connections for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a single other packet in a
  * turn.
  * Source: unix(7): abstract names, SO_PEERCRED, SCM_RIGHTS. */
 #include "transport/local_unix.h"
@@ -43,7 +43,7 @@ enum {
     PLACES_MAX = 2 * LOCAL_CONNECTIONS_MAX, /* as many again for connections that close in this turn */
 };
 
-enum place_state { PLACE_FREE, PLACE_GREETING, PLACE_STRANGER, PLACE_OPEN, PLACE_CLOSING };
+enum place_state { PLACE_FREE, PLACE_GREETING, PLACE_UNIDENTIFIED, PLACE_OPEN, PLACE_CLOSING };
 
 struct unix_link;
 
@@ -53,7 +53,7 @@ struct place {
     enum place_state state;
     int fd;
     unsigned number;      /* the connection's number in local_link.h */
-    uint64_t deadline_ms; /* for GREETING, STRANGER */
+    uint64_t deadline_ms; /* for GREETING, UNIDENTIFIED */
     uint64_t doorbell_ms; /* time of the newest doorbell, and the number of doorbells in that millisecond */
     unsigned doorbells;
 };
@@ -69,7 +69,7 @@ struct unix_link {
     uv_timer_t timer;
     struct place places[PLACES_MAX];
     struct place *numbers[LOCAL_CONNECTIONS_MAX];
-    unsigned stranger_count;
+    unsigned unidentified_count;
     uint64_t refused;
     bool closing;
     unsigned handles; /* open handles; closing the last frees this struct */
@@ -113,7 +113,7 @@ static struct place *place_open(struct unix_link *link, int fd, enum place_state
         place->deadline_ms = uv_now(link->loop) + HANDSHAKE_MS;
         link->numbers[number] = place;
         link->handles++;
-        if (state == PLACE_STRANGER) link->stranger_count++;
+        if (state == PLACE_UNIDENTIFIED) link->unidentified_count++;
         (void)uv_poll_start(&place->poll, UV_READABLE, place_event);
         unix_timer_arm(link);
         return place;
@@ -126,7 +126,7 @@ static void place_close(struct place *place)
 {
     lk_assert(place->state != PLACE_FREE && place->state != PLACE_CLOSING);
     struct unix_link *link = place->link;
-    if (place->state == PLACE_STRANGER) link->stranger_count--;
+    if (place->state == PLACE_UNIDENTIFIED) link->unidentified_count--;
     place->state = PLACE_CLOSING;
     link->numbers[place->number] = NULL;
     uv_close((uv_handle_t *)&place->poll, place_closed); /* stops polling at once */
@@ -139,7 +139,7 @@ static void place_lost(struct place *place, const char *why)
 {
     struct unix_link *link = place->link;
     unsigned number = place->number;
-    bool known = place->state != PLACE_STRANGER; /* the owner does not know about strangers */
+    bool known = place->state != PLACE_UNIDENTIFIED; /* the owner does not know about unidentified connections */
     place_close(place);
     if (!known) {
         link->refused++;
@@ -205,19 +205,19 @@ static void place_greeted(struct place *place)
 
 static void place_handshake(struct place *place);
 
-/* The oldest stranger makes space. A handshake that has come meanwhile is served, because a crowd that is accepted in
+/* The oldest unidentified connection makes space. A handshake that has come meanwhile is served, because a crowd that is accepted in
  * the same turn must not cost an honest process its place. */
-static void unix_strangers_crowd_out(struct unix_link *link)
+static void unix_unidentified_crowd_out(struct unix_link *link)
 {
     struct place *oldest = NULL;
     for (unsigned i = 0; i < PLACES_MAX; i++) {
         struct place *place = &link->places[i];
-        if (place->state != PLACE_STRANGER) continue;
+        if (place->state != PLACE_UNIDENTIFIED) continue;
         if (oldest == NULL || place->deadline_ms < oldest->deadline_ms) oldest = place;
     }
     lk_assert(oldest != NULL);
     place_handshake(oldest);
-    if (oldest->state == PLACE_STRANGER) place_lost(oldest, "");
+    if (oldest->state == PLACE_UNIDENTIFIED) place_lost(oldest, "");
 }
 
 static void unix_accept_all(struct unix_link *link)
@@ -238,8 +238,8 @@ static void unix_accept_all(struct unix_link *link)
             close(fd);
             continue;
         }
-        if (link->stranger_count == LOCAL_STRANGERS_MAX) unix_strangers_crowd_out(link);
-        if (place_open(link, fd, PLACE_STRANGER) == NULL) link->refused++;
+        if (link->unidentified_count == LOCAL_UNIDENTIFIED_MAX) unix_unidentified_crowd_out(link);
+        if (place_open(link, fd, PLACE_UNIDENTIFIED) == NULL) link->refused++;
     }
 }
 
@@ -260,7 +260,7 @@ static void place_handshake(struct place *place)
         rc = link->owner.judge(link->owner.context, place->number, &handshake, &reply, &grant);
         if (rc == 0) { /* the connection belongs to the owner from here on */
             place->state = PLACE_OPEN;
-            link->stranger_count--;
+            link->unidentified_count--;
         }
     }
     if (got < 0) {
@@ -323,7 +323,7 @@ static void place_event(uv_poll_t *poll, int status, int events)
     (void)events;
     switch (place->state) {
     case PLACE_GREETING: place_greeted(place); break;
-    case PLACE_STRANGER: place_handshake(place); break;
+    case PLACE_UNIDENTIFIED: place_handshake(place); break;
     case PLACE_OPEN: place_packets(place); break;
     default: lk_unreachable();
     }
@@ -344,7 +344,7 @@ static void unix_tick(uv_timer_t *timer)
     uint64_t now = uv_now(link->loop);
     for (unsigned i = 0; i < PLACES_MAX; i++) {
         struct place *place = &link->places[i];
-        bool waits = place->state == PLACE_GREETING || place->state == PLACE_STRANGER;
+        bool waits = place->state == PLACE_GREETING || place->state == PLACE_UNIDENTIFIED;
         if (!waits || now < place->deadline_ms) continue;
         if (now < place->deadline_ms + LATE_MS)
             place_lost(place, "it does not answer");
@@ -364,7 +364,7 @@ static void unix_timer_arm(struct unix_link *link)
     uint64_t due = UINT64_MAX, now = uv_now(link->loop);
     for (unsigned i = 0; i < PLACES_MAX; i++) {
         const struct place *place = &link->places[i];
-        bool waits = place->state == PLACE_GREETING || place->state == PLACE_STRANGER;
+        bool waits = place->state == PLACE_GREETING || place->state == PLACE_UNIDENTIFIED;
         if (waits && place->deadline_ms < due) due = place->deadline_ms;
     }
     if (link->listen_paused_until_ms != 0 && link->listen_paused_until_ms < due) due = link->listen_paused_until_ms;

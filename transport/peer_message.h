@@ -4,7 +4,7 @@
  *
  *   message   0 type u8   1 flags u8   2 zero (6 bytes)   8 from   16 to   24 term   32 numbers
  *             layouts[] in peer_message.c lists the flags and numbers of each type.
- *   handshake     0 protocol u32  4 format u32  8 feature_level u32  12 level u32  16 cluster_id  24 member_id  32 boot
+ *   handshake 0 protocol u32  4 format u32  8 feature_level u32  12 level u32  16 cluster_id  24 member_id  32 boot
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64 bytes
  *             each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
  *   reply     0 accepted u32  4 error code of a refusal, i32  8 known.boot  16 known.index  24 known.term

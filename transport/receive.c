@@ -68,7 +68,7 @@ static int receive_check_fields(struct receive *receive)
     if (rc != 0) return rc;
     const struct peer_header *h = &receive->header;
     if (h->group != 0) return LOCKSTEP_EPROTO;
-    /* The types before MESSAGE_RAFT are the handshakes, which are valid only as the first message. */
+    /* The types before MESSAGE_RAFT are the handshake and its reply, which are valid only as the first message. */
     if (h->type < MESSAGE_RAFT || h->type == MESSAGE_HANGUP) return LOCKSTEP_EPROTO;
     if (h->type != MESSAGE_RAFT) return h->fields_bytes == 0 ? 0 : LOCKSTEP_EPROTO;
     rc = peer_message_read(at + PEER_HEADER_BYTES, h->fields_bytes, &receive->message);

@@ -5,7 +5,7 @@
  *
  * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() a turn,
  * a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
- * Every wait is limited: connecting and greeting by CONNECT_MS, the handshake of a stranger by HANDSHAKE_MS, unacknowledged
+ * Every wait is limited: connecting and greeting by CONNECT_MS, the handshake of an unidentified connection by HANDSHAKE_MS, unacknowledged
  * bytes by PROGRESS_MS (TCP_USER_TIMEOUT), a silent dead host by the keepalive.
  * Source: tcp(7); Raft thesis 10.2 (pipelining: several AppendEntries are under way at a time). */
 #include "transport/tcp.h"
@@ -259,7 +259,7 @@ static void tcp_connection_event(uv_poll_t *poll, int status, int events)
     /* A failed connection is read once more, because a last message or the reason for a refusal may wait there. */
     bool failed = status != 0 || tls_socket_flush(&c->socket) != 0;
     switch (c->state) {
-    case CONNECTION_STRANGER: tcp_stranger_event(c); break;
+    case CONNECTION_UNIDENTIFIED: tcp_unidentified_event(c); break;
     case CONNECTION_SUCCESSOR: tcp_successor_event(c->peer, failed); break;
     case CONNECTION_IN: tcp_in_event(c->peer, failed); break;
     default: tcp_dialled_event(c, failed || (events & UV_READABLE) || tls_socket_has_input(&c->socket), failed);
@@ -282,13 +282,13 @@ static void tcp_tick(uv_timer_t *timer)
     if (now >= tcp->look_ms) tcp_certificates_check(tcp);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (now >= tcp_dial_due_ms(&tcp->peers[i])) tcp_dial_tick(&tcp->peers[i]);
-    tcp_strangers_tick(tcp);
+    tcp_unidentified_tick(tcp);
     tcp_timer_arm(tcp);
 }
 
 void tcp_timer_arm(struct tcp *tcp)
 {
-    uint64_t due = MIN(tcp->look_ms, tcp_strangers_due_ms(tcp)), now = uv_now(tcp->loop);
+    uint64_t due = MIN(tcp->look_ms, tcp_unidentified_due_ms(tcp)), now = uv_now(tcp->loop);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) due = MIN(due, tcp_dial_due_ms(&tcp->peers[i]));
     if (due == UINT64_MAX)
         (void)uv_timer_stop(&tcp->timer);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tcp_accept.c - accepted connections, on which this node receives. Thread: loop.
  *
- *   STRANGER -> IN                [stranger_greet: the owner accepts the handshake; replaces the peer's IN]
- *   STRANGER -> SUCCESSOR -> IN   [stranger_renew, then in_hand_over: continues the stream of the peer's IN]
+ *   UNIDENTIFIED -> IN                [unidentified_greet: the owner accepts the handshake; replaces the peer's IN]
+ *   UNIDENTIFIED -> SUCCESSOR -> IN   [unidentified_renew, then in_hand_over: continues the stream of the peer's IN]
  *   any -> CLOSING                [refused, slow, displaced; end, error, bad message, invalid certificate] */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -97,8 +97,8 @@ void tcp_in_check_certificates(struct peer *peer)
 
 /* --- the handshake --- */
 
-/* P6: tell the log and the audit why a stranger could not prove a name, or is no member. */
-static void stranger_report(struct connection *c, const char *why)
+/* P6: tell the log and the audit why an unidentified connection could not prove a name, or is no member. */
+static void unidentified_report(struct connection *c, const char *why)
 {
     struct tcp *tcp = c->tcp;
     char host[INET6_ADDRSTRLEN];
@@ -106,19 +106,19 @@ static void stranger_report(struct connection *c, const char *why)
         (void)inet_ntop(AF_INET, &c->host.s6_addr32[3], host, sizeof host);
     else
         (void)inet_ntop(AF_INET6, &c->host, host, sizeof host);
-    tcp_complain(tcp, &tcp->about_strangers, "peer connection from %s failed: %s", host, why);
+    tcp_complain(tcp, &tcp->about_unidentified, "peer connection from %s failed: %s", host, why);
     if (tcp->reporter.audit != NULL) tcp->reporter.audit(tcp->reporter.context, host, why);
 }
 
 /* Send the reply. False: the reply is a refusal or cannot be sent, and the connection is closed. */
-static bool stranger_answer(struct connection *c, struct peer_handshake_reply *reply)
+static bool unidentified_answer(struct connection *c, struct peer_handshake_reply *reply)
 {
     uint8_t message[REPLY_MESSAGE_BYTES];
     reply->accepted = reply->code == 0;
     peer_handshake_reply_write(reply, message + PEER_HEADER_BYTES);
     peer_header_seal(message, MESSAGE_HANDSHAKE_REPLY, 0, PEER_HANDSHAKE_REPLY_BYTES, 0, 0);
     if (tcp_connection_say(c, message, sizeof message) && reply->accepted) return true;
-    tcp_stranger_refuse(c);
+    tcp_unidentified_refuse(c);
     return false;
 }
 
@@ -128,7 +128,7 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
     lk_assert(peer->number != tcp->self);
     lk_assert(peer->name[0] != 0); /* the owner accepts only peers with a number */
     tcp_in_lost(peer);             /* the newer connection belongs to the living process */
-    tcp_stranger_admit(c, peer, CONNECTION_IN);
+    tcp_unidentified_admit(c, peer, CONNECTION_IN);
     peer->in = c;
     peer->hung_up = false;
     receive_reset(&peer->receive);
@@ -141,7 +141,7 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
     tcp_wake(tcp);
 }
 
-static void stranger_greet(struct connection *c, const struct transport_handshake *handshake)
+static void unidentified_greet(struct connection *c, const struct transport_handshake *handshake)
 {
     struct tcp *tcp = c->tcp;
     struct peer_handshake_reply reply = {0}; /* I1: a refusal gives the reason, but not this node's handshake */
@@ -149,42 +149,42 @@ static void stranger_greet(struct connection *c, const struct transport_handshak
     reply.code = tcp->owner.handshake_check(tcp->owner.context, &number, handshake, reply.reason);
     if (reply.code == 0) reply.handshake = tcp->handshake;
     bool is_no_member = reply.code == LOCKSTEP_EDENIED || reply.code == LOCKSTEP_EGONE;
-    if (is_no_member && c->socket.tls != NULL) stranger_report(c, reply.reason); /* P7 */
+    if (is_no_member && c->socket.tls != NULL) unidentified_report(c, reply.reason); /* P7 */
     if (handshake->cluster_id == 0) reply.handshake.cluster_id = 0; /* I1: only a dialler that names the id learns it */
     if (tcp->owner.peer_known != NULL) tcp->owner.peer_known(tcp->owner.context, handshake, &reply.known);
-    if (!stranger_answer(c, &reply)) return;
+    if (!unidentified_answer(c, &reply)) return;
     lk_assert(number < RAFT_MEMBERS_MAX);
     in_begin(&tcp->peers[number], c, handshake);
 }
 
 /* P5: only the process that sends on a connection may renew that connection. The owner has judged the process already. */
-static void stranger_renew(struct connection *c, const struct transport_handshake *handshake)
+static void unidentified_renew(struct connection *c, const struct transport_handshake *handshake)
 {
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &c->tcp->peers[i];
         if (peer->in == NULL || strcmp(peer->name, handshake->name) != 0) continue;
         if (peer->in_member != handshake->member_id || peer->in_boot != handshake->boot) continue;
-        if (!stranger_answer(c, &(struct peer_handshake_reply){0})) return;
+        if (!unidentified_answer(c, &(struct peer_handshake_reply){0})) return;
         tcp_connection_close(&peer->successor);
-        tcp_stranger_admit(c, peer, CONNECTION_SUCCESSOR);
+        tcp_unidentified_admit(c, peer, CONNECTION_SUCCESSOR);
         peer->successor = c;
         return;
     }
     struct peer_handshake_reply reply = {.code = LOCKSTEP_EUNAVAILABLE, .reason = "the old connection has ended"};
-    (void)stranger_answer(c, &reply);
+    (void)unidentified_answer(c, &reply);
 }
 
-static void stranger_refuse_name(struct connection *c, const struct transport_handshake *handshake)
+static void unidentified_refuse_name(struct connection *c, const struct transport_handshake *handshake)
 {
     struct peer_handshake_reply reply = {.code = LOCKSTEP_EHANDSHAKE};
     text_append(reply.reason, sizeof reply.reason,
                 "the handshake names %s, but the certificate is of node %s; each node needs its own certificate",
                 handshake->name, tls_other(c->socket.tls)->name);
-    stranger_report(c, reply.reason);
-    (void)stranger_answer(c, &reply);
+    unidentified_report(c, reply.reason);
+    (void)unidentified_answer(c, &reply);
 }
 
-void tcp_stranger_read(struct connection *c)
+void tcp_unidentified_read(struct connection *c)
 {
     struct transport_handshake handshake;
     uint16_t type;
@@ -192,14 +192,14 @@ void tcp_stranger_read(struct connection *c)
     int rc = tcp_greeting_read(c, HANDSHAKE_MESSAGE_BYTES, &type);
     struct tls *tls = c->socket.tls;
     if (rc == 0) return;
-    if (rc == LOCKSTEP_EHANDSHAKE) stranger_report(c, tls_socket_error(&c->socket, EPROTO));
+    if (rc == LOCKSTEP_EHANDSHAKE) unidentified_report(c, tls_socket_error(&c->socket, EPROTO));
     bool is_handshake = rc == 1 && (type == MESSAGE_HANDSHAKE || (type == RENEWAL_HANDSHAKE && tls != NULL));
     if (!is_handshake || peer_handshake_read(c->greeting + PEER_HEADER_BYTES, PEER_HANDSHAKE_BYTES, &handshake) != 0)
-        tcp_stranger_refuse(c);
+        tcp_unidentified_refuse(c);
     else if (tls != NULL && strcmp(handshake.name, tls_other(tls)->name) != 0)
-        stranger_refuse_name(c, &handshake);
+        unidentified_refuse_name(c, &handshake);
     else if (type == RENEWAL_HANDSHAKE)
-        stranger_renew(c, &handshake);
+        unidentified_renew(c, &handshake);
     else
-        stranger_greet(c, &handshake);
+        unidentified_greet(c, &handshake);
 }

@@ -20,7 +20,7 @@
 #include "transport/tcp_internal.h"
 
 enum {
-    CONNECT_MS = 1000, /* from connect() to the accepted handshake; a finished TLS handshake starts this time again */
+    CONNECT_MS = 1000, /* from connect() to the accepted peer handshake; a finished TLS handshake starts this time again */
     BACKOFF_MS_MAX = 1000,
     IOV_MAX_A_WRITE = 64,
 };
@@ -204,7 +204,7 @@ void tcp_dial_tick(struct peer *peer)
         peer_dial(peer);
 }
 
-/* --- TLS handshake and handshake --- */
+/* --- TLS handshake and peer handshake --- */
 
 static void attempt_send_handshake(struct peer *peer)
 {

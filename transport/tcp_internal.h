@@ -5,8 +5,8 @@
  *
  *   dialler                                                    acceptor
  *      <-- old connection: RENEWAL_REQUEST ------------------- only if the acceptor's files have changed
- *      --- new connection: TLS handshake, RENEWAL_HANDSHAKE --------->
- *      <-- new connection: MESSAGE_HANDSHAKE_REPLY --------------- until here a failure leaves the old connection in use
+ *      --- new connection: TLS handshake, RENEWAL_HANDSHAKE ->
+ *      <-- new connection: MESSAGE_HANDSHAKE_REPLY ----------- until here a failure leaves the old connection in use
  *      --- new connection: u64 N, the rest of the stream ----> reads the old connection up to byte N, and closes it */
 #ifndef LOCKSTEP_TRANSPORT_TCP_INTERNAL_H
 #define LOCKSTEP_TRANSPORT_TCP_INTERNAL_H
@@ -22,9 +22,9 @@
 
 enum {
     BACKOFF_MS_MIN = 50,
-    STRANGERS_MAX = 32,
-    /* Four for each peer during renewals, the strangers, and as many again for connections that close in this turn. */
-    CONNECTIONS_MAX = 2 * (4 * RAFT_MEMBERS_MAX + STRANGERS_MAX),
+    UNIDENTIFIED_MAX = 32,
+    /* Four for each peer during renewals, the unidentified connections, and as many again for connections that close in this turn. */
+    CONNECTIONS_MAX = 2 * (4 * RAFT_MEMBERS_MAX + UNIDENTIFIED_MAX),
     HANDSHAKE_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES,
     REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES,
     RENEWAL_REQUEST = 'R',                  /* a single byte */
@@ -41,22 +41,22 @@ enum connection_state {
     CONNECTION_GREETING,
     CONNECTION_OUT,
     CONNECTION_RETIRED,
-    CONNECTION_STRANGER, /* accepted: tcp_accept.c */
+    CONNECTION_UNIDENTIFIED, /* accepted: tcp_accept.c */
     CONNECTION_SUCCESSOR,
     CONNECTION_IN,
     CONNECTION_CLOSING,
 };
 
-enum stranger_stage { STRANGER_SILENT, STRANGER_HEARD, STRANGER_SERVED };
+enum unidentified_stage { UNIDENTIFIED_SILENT, UNIDENTIFIED_HEARD, UNIDENTIFIED_SERVED };
 
 struct connection {
     uv_poll_t poll;
     struct tcp *tcp;
-    struct peer *peer; /* NULL for a STRANGER */
+    struct peer *peer; /* NULL for an UNIDENTIFIED connection */
     enum connection_state state;
     struct tls_socket socket;
     int events;           /* events that uv_poll waits for */
-    uint64_t deadline_ms; /* for an attempt or a STRANGER */
+    uint64_t deadline_ms; /* for an attempt or an UNIDENTIFIED connection */
     size_t filled;        /* bytes of `greeting` that have arrived */
     uint8_t greeting[REPLY_MESSAGE_BYTES];
 
@@ -64,9 +64,9 @@ struct connection {
     bool renewal_requested;
     uint64_t invalid_since_ms; /* P4; 0 = the other end's certificate is valid */
 
-    struct in6_addr host; /* of a STRANGER */
+    struct in6_addr host; /* of an UNIDENTIFIED connection */
     bool from_peer_host, has_pass;
-    enum stranger_stage stage;
+    enum unidentified_stage stage;
 };
 
 struct peer {
@@ -119,12 +119,12 @@ struct tcp {
     const struct tls_policy *tls; /* NULL without [tls] */
     uint64_t look_ms;             /* when to look at the certificates of all connections; UINT64_MAX = never */
     struct tcp_reporter reporter;
-    struct complaints about_peers, about_strangers;
+    struct complaints about_peers, about_unidentified;
 
-    struct connection *strangers[STRANGERS_MAX]; /* the oldest first */
-    unsigned stranger_count;
-    uint64_t strangers_spent_ns;      /* P3: since the last rest */
-    uint64_t strangers_rest_until_ms; /* 0 = strangers are served */
+    struct connection *unidentified[UNIDENTIFIED_MAX]; /* the oldest first */
+    unsigned unidentified_count;
+    uint64_t unidentified_spent_ns;      /* P3: since the last rest */
+    uint64_t unidentified_rest_until_ms; /* 0 = unidentified connections are served */
 
     uv_poll_t listener;
     int listen_fd;
@@ -183,8 +183,8 @@ void tcp_out_check_certificates(struct peer *peer);
 
 /* --- tcp_accept.c --- */
 
-/* Continue a stranger's TLS handshake or handshake. */
-void tcp_stranger_read(struct connection *c);
+/* Continue the TLS handshake or peer handshake of an unidentified connection. */
+void tcp_unidentified_read(struct connection *c);
 void tcp_successor_event(struct peer *peer, bool failed);
 void tcp_in_event(struct peer *peer, bool failed);
 /* Close the accepted connections. Complete messages that have arrived are still handed out. */
@@ -194,12 +194,12 @@ void tcp_in_check_certificates(struct peer *peer);
 /* --- tcp_unidentified.c --- */
 
 void tcp_listener_event(uv_poll_t *poll, int status, int events);
-void tcp_stranger_event(struct connection *c);
-/* The stranger becomes a connection of this peer. */
-void tcp_stranger_admit(struct connection *c, struct peer *peer, enum connection_state state);
-void tcp_stranger_refuse(struct connection *c);
-/* When to call tcp_strangers_tick(); UINT64_MAX = never. */
-uint64_t tcp_strangers_due_ms(const struct tcp *tcp);
-void tcp_strangers_tick(struct tcp *tcp);
+void tcp_unidentified_event(struct connection *c);
+/* The connection belongs to this peer from now on. */
+void tcp_unidentified_admit(struct connection *c, struct peer *peer, enum connection_state state);
+void tcp_unidentified_refuse(struct connection *c);
+/* When to call tcp_unidentified_tick(); UINT64_MAX = never. */
+uint64_t tcp_unidentified_due_ms(const struct tcp *tcp);
+void tcp_unidentified_tick(struct tcp *tcp);
 
 #endif

@@ -86,7 +86,7 @@ struct transport_known {
 struct transport_message {
     unsigned peer;         /* number of the peer */
     raft_member member_id; /* of the peer, from its handshake */
-    uint8_t type;          /* enum transport_message_type, except the two handshakes */
+    uint8_t type;          /* enum transport_message_type, except the handshake and its reply */
     bool partial;
     struct raft_message raft; /* for MESSAGE_RAFT */
     const uint8_t *body;      /* MESSAGE_RAFT: entries, not checked yet; other types: the checked body */

@@ -17,7 +17,7 @@ enum { TOP_TITLE_COLUMNS = 11, TOP_VALUE_COLUMNS = 10 }; /* left and right of a 
 
 enum { CLIENTS, COUNT };
 static const struct cli_flag flags[] = {
-    [CLIENTS] = {"clients", NULL, "show the clients of the asked node: connections, waiting requests, quotas"},
+    [CLIENTS] = {"clients", NULL, "show the clients of the asked node: connections, waiting requests, client quotas"},
     [COUNT] = {"count", "N", "print N pictures, one below the other, and end"},
     {NULL, NULL, NULL},
 };

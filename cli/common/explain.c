@@ -22,7 +22,7 @@ static const struct error_text {
     int error;
     const char *meaning, *by_itself, *to_do;
 } error_texts[] = {
-    {LOCKSTEP_EFULL, "A queue, a limit of the node, or this client's quota is used up. The request was not taken.",
+    {LOCKSTEP_EFULL, "A queue, a limit of the node, or the client quota is used up. The request was not taken.",
      CLIENT_RETRIES,
      "Send fewer requests at a time. 'lockstep top' shows the fullest queue, and 'lockstep top --clients' shows the "
      "quotas."},

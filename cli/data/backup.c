@@ -17,7 +17,7 @@
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
 
-/* Backups of versions without incarnations have the cluster id only in the bootstrap record. */
+/* Backups from builds without incarnations have the cluster id only in the bootstrap record. */
 static uint64_t backup_cluster_id(const struct backup_summary *s)
 {
     uint64_t id = s->configuration.configuration.cluster_id;
@@ -323,18 +323,18 @@ static int restore_run(struct cli *cli)
     static struct backup_plan plan;
     const struct backup_summary *summary = &plan.summary;
     struct backup_until until;
-    struct epoch_options options;
-    struct epoch_result result;
+    struct restore_options options;
+    struct restore_result result;
     const char *config = cli->values[RESTORE_CONFIG] != NULL ? cli->values[RESTORE_CONFIG] : "lockstep.toml";
     char why[BACKUP_WHY_BYTES];
     int code = backup_until_read(cli, RESTORE_UNTIL, &until);
-    if (code == EXIT_OK) code = offline_epoch(cli, config, cli->values[RESTORE_NODE], &server, &options);
+    if (code == EXIT_OK) code = offline_restore_options(cli, config, cli->values[RESTORE_NODE], &server, &options);
     if (code != EXIT_OK) return code;
     const char *input = backup_input_path(cli);
     if (input == NULL) return EXIT_FAILED;
     int rc = backup_open_input(cli, input, until, &plan, why);
     const struct archive_path folder = plan.archive.folder;
-    if (rc == 0) rc = epoch_restore(&options, &plan, &result, why, sizeof why);
+    if (rc == 0) rc = restore_from_backup(&options, &plan, &result, why, sizeof why);
     backup_plan_close(&plan);
     if (rc != 0) return offline_fail(cli, rc, why);
     struct json json = json_to(stdout);
@@ -353,12 +353,12 @@ static int restore_run(struct cli *cli)
         printf("%s: restored from %s: all that was committed up to position %" PRIu64 ", %s\n",
                options.storage.directory, plan.is_folder ? folder.text : cli->words[0], summary->base.next_position - 1,
                offline_time(summary->base.time_ns));
-        printf("cluster %s begins again as %016" PRIx64 " (it was %016" PRIx64
+        printf("cluster %s has a new id: %016" PRIx64 " (it was %016" PRIx64
                "), with %s alone; members of the old one are refused\n",
                result.bootstrap.cluster, result.configuration.configuration.cluster_id, backup_cluster_id(summary),
                options.node);
     }
-    offline_epoch_next(cli, &json, &server, config);
+    offline_restore_next(cli, &json, &server, config);
     if (cli->json) json_end(&json);
     return EXIT_OK;
 }

@@ -278,7 +278,7 @@ const struct command command_backup_list = {
     .text = "the positions and times that a continuous backup can reach",
     .details =
         "A restore can go to every point of each range. After `recover` or a restore, the cluster's positions are\n"
-        "used anew, so each incarnation has a folder of its own, the newest last. Name such a folder to restore\n"
+        "reused, so each incarnation has a folder of its own, the newest last. Name such a folder to restore\n"
         "from an earlier incarnation.\n",
     .run = backup_list_run,
 };

@@ -132,8 +132,8 @@ void offline_machine(struct json *json, const struct configuration *committed, c
     }
 }
 
-int offline_epoch(const struct cli *cli, const char *config, const char *node, struct server_options *server,
-                  struct epoch_options *ret)
+int offline_restore_options(const struct cli *cli, const char *config, const char *node, struct server_options *server,
+                  struct restore_options *ret)
 {
     char why[SERVER_WHY_BYTES_MAX];
     const char *what = cli->command->name;
@@ -142,11 +142,11 @@ int offline_epoch(const struct cli *cli, const char *config, const char *node, s
     if (rc != 0) return cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, what, "", "%s", why);
     if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random || random[0] == 0 || random[1] == 0)
         return cli_fail(cli, EXIT_FAILED, what, "run it again", "the system gives no random numbers");
-    server_epoch_options(server, random[0], random[1], ret);
+    server_restore_options(server, random[0], random[1], ret);
     return EXIT_OK;
 }
 
-void offline_epoch_next(const struct cli *cli, struct json *json, const struct server_options *server,
+void offline_restore_next(const struct cli *cli, struct json *json, const struct server_options *server,
                         const char *config)
 {
     const struct node_options *o = &server->node;

@@ -28,13 +28,13 @@ int offline_fail(const struct cli *cli, int error, const char *why);
  * ret  the exit code; EXIT_OK if nothing is corrupt */
 int offline_issues(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json);
 
-/* Fill the options for beginning a new epoch on the node named by --config and --node: sizes and addresses from the
+/* Fill the options for a new incarnation on the node named by --config and --node: sizes and addresses from the
  * configuration, new random ids.
  * ret  points into *ret_server. Returns EXIT_OK, or the exit code after writing the error */
-int offline_epoch(const struct cli *cli, const char *config, const char *node, struct server_options *ret_server,
-                  struct epoch_options *ret);
+int offline_restore_options(const struct cli *cli, const char *config, const char *node, struct server_options *ret_server,
+                  struct restore_options *ret);
 /* Print the commands that come next: start the node, admit the others. */
-void offline_epoch_next(const struct cli *cli, struct json *json, const struct server_options *server,
+void offline_restore_next(const struct cli *cli, struct json *json, const struct server_options *server,
                         const char *config);
 
 /* Print the format level, the active version, the count of skipped commands, and the versions whose files are needed.

@@ -88,7 +88,7 @@ int recover_confirm(const struct cli *cli, const char *cluster)
 }
 
 /* Read the directory. Refuses a directory that cannot be read completely. */
-static int recover_look(const struct cli *cli, const struct epoch_options *options, struct plan *ret)
+static int recover_look(const struct cli *cli, const struct restore_options *options, struct plan *ret)
 {
     const char *word = options->storage.directory;
     struct inspection *inspection;
@@ -97,7 +97,7 @@ static int recover_look(const struct cli *cli, const struct epoch_options *optio
     size_t count;
     (void)inspect_issues(inspection, &count);
     *ret = (struct plan){.directory = options->storage.directory, .view = *inspect_view(inspection)};
-    if (count > ret->view.power_lost) /* a loss of power also counts as an issue, but is no corruption */
+    if (count > ret->view.power_lost) /* a loss of power also counts as an issue, but is not corruption */
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
                         "'lockstep log verify' says where; recover another survivor, or restore a backup",
                         "%s is corrupt", word);
@@ -116,8 +116,8 @@ static int recover_run(struct cli *cli)
 {
     static struct server_options server;
     static struct plan plan;
-    struct epoch_options options;
-    struct epoch_result result;
+    struct restore_options options;
+    struct restore_result result;
     const char *config = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
     char why[1024];
     if (cli->values[ONLINE] != NULL && (cli->values[CONFIG] != NULL || cli->values[NODE] != NULL))
@@ -127,7 +127,7 @@ static int recover_run(struct cli *cli)
     if (cli->to != NULL)
         return cli_fail(cli, EXIT_USAGE, "recover", "to ask a running node, give --online too",
                         "--to is of a node that runs");
-    int code = offline_epoch(cli, config, cli->values[NODE], &server, &options);
+    int code = offline_restore_options(cli, config, cli->values[NODE], &server, &options);
     if (code == EXIT_OK) code = recover_look(cli, &options, &plan);
     if (code != EXIT_OK) return code;
     if (strcmp(plan.view.identity.bootstrap.cluster, options.cluster) != 0)
@@ -145,7 +145,7 @@ static int recover_run(struct cli *cli)
     }
     code = recover_confirm(cli, plan.view.identity.bootstrap.cluster);
     if (code != EXIT_OK) return code;
-    int rc = epoch_recover(&options, &result, why, sizeof why);
+    int rc = restore_from_survivor(&options, &result, why, sizeof why);
     if (rc != 0) return offline_fail(cli, rc, why);
     if (cli->json) {
         json_object(&json, NULL);
@@ -157,7 +157,7 @@ static int recover_run(struct cli *cli)
         printf("done: cluster %s is %016" PRIx64 " from now on, with %s alone\n", result.bootstrap.cluster,
                result.configuration.configuration.cluster_id, options.node);
     }
-    offline_epoch_next(cli, &json, &server, config);
+    offline_restore_next(cli, &json, &server, config);
     if (cli->json) json_end(&json);
     return EXIT_OK;
 }

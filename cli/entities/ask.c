@@ -59,7 +59,7 @@ const struct command command_ask = {
                "Prints the entity's phase after the message, and the fields of its answer.\n"
                "An entity that was stopped after a fault takes only these messages, from an operator:\n"
                "  .resume    go on with the record as it is\n"
-               "  .restart   begin again in the first phase, with an empty record\n"
+               "  .restart   start over in the first phase, with an empty record\n"
                "  .end       remove the entity\n"
                "Exit: 5 where the message is refused, 6 where the outcome is still unknown at --timeout.\n",
     .talks = true,

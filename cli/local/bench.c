@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* bench.c - `lockstep bench`: measures throughput, latency and processor time.
  * Thread: main, for all connections. Without --to, bench starts its own cluster in a temporary directory, so that
- * the servers' processor time can be measured too. At level fsync this directory must not be in memory.
+ * the servers' processor time can be measured too. With durability "fsync" this directory must not be in memory.
  *
  * A closed loop: a fixed number of commands is in flight, and each answer starts the next command. The latency of a
  * command is the time from its send to its answer; in a stream, the time of its message. Only answers after the

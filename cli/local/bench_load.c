@@ -221,7 +221,7 @@ static int open_connection(struct load *load, struct connection *connection, uin
     int rc = lockstep_client_open(&options, &connection->client, load->why, load->why_capacity);
     if (rc == 0) rc = make_commands(connection);
     if (rc != 0) return rc;
-    /* Connect now, before the clock starts: hundreds of handshakes at once would outlast their dials. */
+    /* Connect now, before the clock starts: hundreds of TLS handshakes at once would outlast their dials. */
     struct lockstep_result health; /* the load reports a failure that lasts */
     if (!cluster_interrupted()) (void)lockstep_health_wait(connection->client, "", 0, &health);
     if (o->stream) {

@@ -29,7 +29,7 @@ static const struct cli_flag flags[] = {
     [PORT] = {"port", "BASE",
               "the first client port; 7401 if not given. Peers are 100 above; with --tls, pages 200 above"},
     [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},
-    [TLS] = {"tls", NULL, "require TLS; makes a CA, the nodes' certificates, and the client admin"},
+    [TLS] = {"tls", NULL, "require mTLS; makes a CA, the nodes' certificates, and the client admin"},
     [NO_RESTART] = {"no-restart", NULL, "do not start a node again that died"},
     {NULL, NULL, NULL},
 };

@@ -364,7 +364,7 @@ struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_
 
 /* --- processes --- */
 
-/* Whether no node of the cluster has a log. Only then may a node found the cluster: an empty directory is not a lost
+/* Whether no node of the cluster has a log. Only then may a node bootstrap the cluster: an empty directory is not a lost
  * one. */
 static bool is_new(const struct local_cluster *cluster)
 {

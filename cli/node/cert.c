@@ -264,7 +264,7 @@ const struct command command_cert_ca = {
     .words = "",
     .text = "make the certificate authority (CA) of a cluster",
     .details =
-        "Writes ca.pem and ca.key, and never overwrites a CA (exit 5). To use TLS, run this beside lockstep.toml:\n"
+        "Writes ca.pem and ca.key, and never overwrites a CA (exit 5). For mTLS, run this beside lockstep.toml:\n"
         "\n  lockstep cert ca\n  lockstep cert node n1\n  lockstep cert client ops\n\n"
         "and add to that file:\n"
         "\n  [tls]\n  [access]\n  ops = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", "

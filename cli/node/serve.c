@@ -9,7 +9,7 @@ enum { SUBSTITUTE_DIGITS_MIN = 12 };
 enum { BOOTSTRAP = SERVE_FLAG_COUNT, SUBSTITUTE_FOR };
 static const struct cli_flag flags[] = {
     SERVE_FLAGS,
-    [BOOTSTRAP] = {"bootstrap", NULL, "the cluster is new, and this node may found it; for its first start alone"},
+    [BOOTSTRAP] = {"bootstrap", NULL, "let this node bootstrap a new cluster; only for its first start"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
                         "run the configured file in place of this broken version, also for old commands"},
     {NULL, NULL, NULL},

@@ -24,11 +24,11 @@
  *     again, in order, to the new leader. Without a session, a stream repeats nothing, because later commands may be in
  *     the log already, and reports each unanswered command with its fate.
  * C4  named-cause: the text of a failure names the cause for each endpoint: resolve, connect, TLS, protocol, no leader.
- * C5  ended-session: the cluster ends a session after a minute without a command or a keep-alive, or when the
- *     cluster begins again. Commands that may have been applied in the ended session then fail with ENOTFOUND. The
+ * C5  ended-session: the cluster ends a session after a minute without a command or a keep-alive, or when the cluster
+ *     is restored or recovered. Commands that may have been applied in the ended session then fail with ENOTFOUND. The
  *     rest get a new session.
- * C6  index-of-one-cluster: an index or a position is valid only together with its cluster_id. A cluster that begins
- *     again, from a backup or from a surviving node, has a new cluster_id and may have lost acknowledged commands. Such
+ * C6  index-of-one-cluster: an index or a position is valid only together with its cluster_id. A cluster that is
+ *     restored from a backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged commands. Such
  *     a cluster refuses older sessions and indexes with ENOTFOUND.
  *
  * Functions return 0 or an error of errors.h. Nothing that a server sends can abort the program. Strings are UTF-8 and
@@ -457,7 +457,7 @@ void lockstep_tail_close(struct lockstep_tail *tail); /* takes NULL */
  *                  not share its memory
  * EFULL            the node has 16 tails already
  * EGONE            the log no longer has this position; the tail's status has the oldest position
- * EFOREIGN         another cluster answers at this address, or the cluster began again (C6)
+ * EFOREIGN         another cluster answers at this address, or the cluster was restored or recovered (C6)
  * EVERSION         the versions of node and library do not fit together
  * ECORRUPT, EPROTO the node's data is corrupt
  * ETIMEDOUT        the node was not found in time

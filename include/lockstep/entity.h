@@ -48,7 +48,7 @@ struct lockstep_address {
 /* The next step of an entity after a fault. */
 enum lockstep_strategy {
     LOCKSTEP_RESUME = 0,  /* go on as if the message had never come */
-    LOCKSTEP_RESTART = 1, /* begin again in the first phase, with an empty record */
+    LOCKSTEP_RESTART = 1, /* start over in the first phase, with an empty record */
     LOCKSTEP_STOP = 2,    /* refuse all messages until a person sends .resume, .restart or .end */
     LOCKSTEP_ESCALATE = 3 /* stop, and tell the supervisor, which calls lockstep_decide() */
 };

@@ -19,7 +19,7 @@ enum {
     ADMISSION_GRACE_S = 3,
 };
 
-/* --- handshakes --- */
+/* --- TLS handshakes --- */
 
 static void admission_move_on(struct connection *connection, enum connection_kind next)
 {
@@ -58,13 +58,13 @@ void admission_refuse(struct connection *connection, const char *why)
     audit_refusal(connection, "handshake", GRPC_UNAUTHENTICATED, why);
     if (api_now_ns(api) < api->admission.quiet_until_ns) return;
     api->admission.quiet_until_ns = api_now_ns(api) + (uint64_t)ADMISSION_QUIET_MS * API_MS;
-    snprintf(text, sizeof text, "no handshake with the client at %s: %s", connection->address, why);
+    snprintf(text, sizeof text, "no TLS handshake with the client at %s: %s", connection->address, why);
     api->options.log(api->options.log_context, NODE_LOG_WARN, "tls", text);
 }
 
 void admission_leave(struct connection *connection)
 {
-    if (connection->kind == CONNECTION_WAITING && connection->stranger.speaks_tls)
+    if (connection->kind == CONNECTION_WAITING && connection->unidentified.speaks_tls)
         admission_refuse(connection, "the handshake could not begin, because too many others were running");
     else if (connection->kind == CONNECTION_HANDSHAKE)
         admission_refuse(connection,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admission.h - TLS and permissions on the client port: handshakes, and what a connection may do, for how long.
+/* admission.h - admission control on the client port: TLS handshakes, and what a connection may do, for how long.
  * Thread: loop. api.c does the reading and writing. The rules F1 to F11 are worded in docs/security.md. */
 #ifndef LOCKSTEP_SERVER_API_ADMISSION_H
 #define LOCKSTEP_SERVER_API_ADMISSION_H
@@ -32,9 +32,9 @@ struct admission_denial {
     char text[320];
 };
 
-/* --- handshakes --- */
+/* --- TLS handshakes --- */
 
-/* Begin the handshake of a stranger that has got a slot. */
+/* Begin the handshake of an unidentified connection that has got a slot. */
 void admission_begin(struct connection *connection);
 /* The handshake is complete: count the connection for its client. Returns false if the connection must be closed. */
 bool admission_welcome(struct connection *connection);

@@ -4,10 +4,10 @@
  * Thread: loop. Owns: the sockets, and the pool for all memory that clients use.
  *
  *   accept -> NEW -> WAITING -+---------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
- *             (unidentified.h)   +-> HANDSHAKE -+->         -> HTTP1 (http_answer) ->
- *                                 (admission.h)   +-> REFUSED
+ *          (unidentified.h) +-> HANDSHAKE -+->         -> HTTP1 (http_answer) ->
+ *                            (admission.h) +-> REFUSED
  *
- *   - F11: a connection is a stranger until connection_admit() counts the connection for a client.
+ *   - F11: a connection is unidentified until connection_admit() counts the connection for a client.
  *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
  *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open entry;
  *     consensus starts later, in the node's turn. All output is written by api_flush(), once a turn.
@@ -101,7 +101,7 @@ static void api_connection_close(struct connection *connection)
     grpc_conn_close(connection->grpc); /* cancels the connection's calls */
     connection->grpc = NULL;
     admission_leave(connection);
-    strangers_remove(connection);
+    unidentified_remove(connection);
     pool_give(&connection->budget, connection->in);
     pool_give(&connection->budget, connection->http.bytes);
     lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
@@ -110,7 +110,7 @@ static void api_connection_close(struct connection *connection)
     LIST_REMOVE(connection, link);
     if (connection->port == PORT_MONITOR)
         TAILQ_REMOVE(&api->monitors, connection, monitor_link);
-    else if (connection->quota != NULL && !connection->quota->is_of_strangers)
+    else if (connection->quota != NULL && !connection->quota->is_unidentified)
         api->connection_count--;
     uv_close((uv_handle_t *)&connection->tcp, on_connection_closed);
 }
@@ -251,7 +251,7 @@ static bool sniff(struct connection *connection, const uint8_t *bytes, size_t n)
     case SNIFF_HTTP2: break;
     }
     /* F4: where plain text has permissions, the preface of HTTP/2 is all that a client can show. */
-    if (connection->stranger.is_listed && admission_permissions(connection) != 0 &&
+    if (connection->unidentified.is_listed && admission_permissions(connection) != 0 &&
         !connection_admit(connection, NULL)) {
         api_connection_close(connection);
         return true;
@@ -284,7 +284,7 @@ static bool records_take(struct connection *connection, const uint8_t *bytes, si
     struct api *api = connection->api;
     int rc = tls_decrypt(connection->tls, &(struct tls_input){bytes, n}, api->decrypted, sizeof api->decrypted, &n);
     const char *why = tls_why(connection->tls);
-    strangers_note_read(connection);
+    unidentified_note_read(connection);
     if (tls_has_output(connection->tls)) connection_touch(connection);
     if (connection->kind == CONNECTION_HANDSHAKE) {
         if (why != NULL) admission_refuse(connection, why);
@@ -302,13 +302,13 @@ static bool first_record_has_come(struct connection *connection, int fd, const u
 {
     enum { HEADER_BYTES = 5 };
     int awaited = HEADER_BYTES + (n < HEADER_BYTES ? 0 : MIN(bytes[3] << 8 | bytes[4], TLS_RECORD_BYTES));
-    bool has_come = n >= awaited || awaited == connection->stranger.bytes_awaited;
-    if (has_come && connection->stranger.bytes_awaited == 0) return true;
-    connection->stranger.bytes_awaited = has_come ? 1 : awaited;
-    return setsockopt(fd, SOL_SOCKET, SO_RCVLOWAT, &connection->stranger.bytes_awaited, sizeof(int)) != 0 || has_come;
+    bool has_come = n >= awaited || awaited == connection->unidentified.bytes_awaited;
+    if (has_come && connection->unidentified.bytes_awaited == 0) return true;
+    connection->unidentified.bytes_awaited = has_come ? 1 : awaited;
+    return setsockopt(fd, SOL_SOCKET, SO_RCVLOWAT, &connection->unidentified.bytes_awaited, sizeof(int)) != 0 || has_come;
 }
 
-/* F1: tell TLS from plain text. The bytes stay in the socket, so a waiting stranger needs no memory. */
+/* F1: tell TLS from plain text. The bytes stay in the socket, so a waiting unidentified connection needs no memory. */
 static void first_bytes_peek(struct connection *connection)
 {
     uv_os_fd_t fd;
@@ -316,14 +316,14 @@ static void first_bytes_peek(struct connection *connection)
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return;
     ssize_t n = recv(fd, bytes, API_IN_BYTES, MSG_PEEK | MSG_DONTWAIT);
     if (n < 0 && errno == EAGAIN) return;
-    connection->stranger.speaks_tls = n > 0 && bytes[0] == TLS_FIRST_BYTE;
+    connection->unidentified.speaks_tls = n > 0 && bytes[0] == TLS_FIRST_BYTE;
     if (n <= 0) {
         connection->kind = CONNECTION_SNIFFING; /* the next read ends the connection */
-    } else if (connection->stranger.speaks_tls && connection->api->options.tls == NULL) {
+    } else if (connection->unidentified.speaks_tls && connection->api->options.tls == NULL) {
         (void)send(fd, PLAIN_ANSWER_TO_TLS, sizeof PLAIN_ANSWER_TO_TLS - 1, MSG_NOSIGNAL | MSG_DONTWAIT);
         admission_refuse(connection, TLS_WHY_TLS_CAME);
-    } else if (!connection->stranger.speaks_tls || first_record_has_come(connection, fd, bytes, n)) {
-        strangers_enqueue(connection);
+    } else if (!connection->unidentified.speaks_tls || first_record_has_come(connection, fd, bytes, n)) {
+        unidentified_enqueue(connection);
     }
 }
 
@@ -428,7 +428,7 @@ static void connection_linger(struct connection *connection)
 {
     uv_os_fd_t fd;
     admission_leave(connection);
-    strangers_release(connection);
+    unidentified_release(connection);
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) == 0) (void)shutdown(fd, SHUT_WR);
 }
 
@@ -469,7 +469,7 @@ static bool write_later(struct connection *connection, const uint8_t *bytes, siz
     return true;
 }
 
-/* A connection's quota of a turn: handle a slice of kept input and write up to a buffer of output. ret  false: close
+/* A connection's share of a turn: handle a slice of kept input and write up to a buffer of output. ret  false: close
  * the connection */
 static bool connection_flush(struct connection *connection)
 {
@@ -591,8 +591,8 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
         strcpy(network, connection->host);
     else
         (void)uv_inet_ntop(AF_INET6, &connection->network, network, sizeof network);
-    if (!quota_join(connection, network, QUOTA_OF_STRANGERS)) return false;
-    strangers_add(connection);
+    if (!quota_join(connection, network, QUOTA_OF_UNIDENTIFIED)) return false;
+    unidentified_add(connection);
     connection->api->counters.accepted++;
     return true;
 }
@@ -627,7 +627,7 @@ static bool connection_accept_own(struct connection *connection, uv_stream_t *li
         return false;
     snprintf(connection->address, sizeof connection->address, "user %u, process %d", client.uid, client.pid);
     strcpy(connection->host, "unix");
-    return quota_join(connection, connection->host, QUOTA_OF_STRANGERS) && connection_admit(connection, NULL);
+    return quota_join(connection, connection->host, QUOTA_OF_UNIDENTIFIED) && connection_admit(connection, NULL);
 }
 
 static const struct {
@@ -730,7 +730,7 @@ static void look_at(struct connection *connection, uint64_t now_ns)
 static void api_memory_return(struct api *api)
 {
     struct pool *pool = &api->pool, *monitor = &api->quotas.monitor.memory;
-    size_t others = (size_t)(api->connection_count + api->strangers.slots_used) * CONNECTION_HEAP_BYTES;
+    size_t others = (size_t)(api->connection_count + api->unidentified.slots_used) * CONNECTION_HEAP_BYTES;
     size_t bytes = others + pool->bytes + monitor->bytes;
     api->heap_peak_bytes = MAX(api->heap_peak_bytes, others + pool->peak_bytes + monitor->peak_bytes);
     pool_age(pool);
@@ -915,7 +915,7 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     defaults(&api->options);
     TAILQ_INIT(&api->watchers.queues[false]);
     TAILQ_INIT(&api->watchers.queues[true]);
-    strangers_open(&api->strangers);
+    unidentified_open(&api->unidentified);
     TAILQ_INIT(&api->monitors);
     TAILQ_INIT(&api->waiting);
     audit_open(api);
@@ -976,7 +976,7 @@ void api_flush(struct api *api)
     connections_serve(api);
     bool offered = ports_catch_up(api);
     api->begun_ns = 0; /* the next read starts the time for reading */
-    strangers_seat(api);
+    unidentified_assign_slots(api);
     if (quotas_are_due(&api->quotas) || watchers_wait || offered)
         uv_idle_start(&api->busy, on_busy);
     else

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* api.h - the client port: connections, gRPC and HTTP/1.1, and the calls that wait for the node. Thread: loop.
- * Order of a server's life: api_open (listens, accepts no connection yet) -> node_open with api_node_owner ->
+/* api.h - the API server on the client port: connections, gRPC and HTTP/1.1, and the calls that wait for the node. Thread: loop.
+ * Lifecycle: api_open (listens, accepts no connection yet) -> node_open with api_node_owner ->
  * api_attach (accepts) -> turns -> api_stop -> api_close -> the loop runs until the API server's handles are
  * closed.
  *
@@ -24,7 +24,7 @@
 struct api;
 
 enum { API_MONITOR_CONNECTIONS_MAX = 64 };
-/* F11: how many connections of strangers there may be beyond connections_max. */
+/* F11: how many unidentified connections there may be beyond connections_max. */
 #define API_SPARE(connections_max) ((connections_max) / 16 + 8)
 
 /* The files of a support bundle that only the process around the API server can write. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* audit.c - see audit.h. Thread: loop; the files are written in libuv's pool. Owns: the lines that wait.
- * 1  Anybody can cause refusals, so refusals quota neither memory nor a file with the calls of operators.
+ * 1  Anybody can cause refusals, so refusals share neither memory nor a file with the calls of operators.
  * 2  A file is opened for each batch of lines, so that an operator may move the file away at any time.
  * 3  A full disk must not prevent the repair of a cluster: lines that cannot be written go to the node's log. */
 #include "server/api/audit.h"

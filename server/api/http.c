@@ -128,7 +128,7 @@ static void http_serve(struct connection *connection, struct http1_request *requ
         http_refuse(ret, 403,
                     "this port is for this computer alone; ask for localhost or an address, not for a public "
                     "name (a proxy must send Host: localhost)");
-    } else if (route->permission != 0 && connection->stranger.is_listed && !connection_admit(connection, NULL)) {
+    } else if (route->permission != 0 && connection->unidentified.is_listed && !connection_admit(connection, NULL)) {
         http_refuse(ret, 503, "all connections are in use; try again, or ask the port that listen_monitor opens");
         request->keep_alive = false;
     } else {

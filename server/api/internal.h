@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* internal.h - shared by the files of the client port: api.c (connections), http.c (HTTP/1.1),
+/* internal.h - shared by the files of the API server: api.c (connections), http.c (HTTP/1.1),
  * service.c (calls, errors) and service_*.c (the methods). Thread: loop. */
 #ifndef LOCKSTEP_SERVER_API_INTERNAL_H
 #define LOCKSTEP_SERVER_API_INTERNAL_H
@@ -84,7 +84,7 @@ struct connection {
     uv_tcp_t tcp;
     struct api *api;
     enum port_kind port;
-    LIST_ENTRY(connection) link; /* in front.connections, then in front.closed */
+    LIST_ENTRY(connection) link; /* in api.connections, then in api.closed */
     struct quota *quota;         /* of the connection's client */
     enum connection_queue queue;
     TAILQ_ENTRY(connection) quota_link, idle_link, monitor_link;
@@ -105,7 +105,7 @@ struct connection {
     struct in6_addr network;     /* tcp_network_of() the host */
     struct tls *tls;             /* NULL: plain text */
     struct admission_state pass;
-    struct stranger stranger;
+    struct unidentified unidentified;
     struct grpc_conn *grpc;
     struct http_output http;
     uint8_t *in; /* input that was read and not handled yet; memory of the pool */
@@ -175,7 +175,7 @@ struct call {
     size_t proposed_bytes;             /* size of their messages */
     uint32_t outstanding;              /* commands of all batches that are in the node */
     TAILQ_ENTRY(call) waiting_link;
-    bool waiting; /* in front's list of streams that wait for space in the node */
+    bool waiting; /* in the API server's list of streams that wait for space in the node */
     bool half_closed;
     bool too_many; /* a message had too many commands, which ended the call */
     /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
@@ -231,11 +231,11 @@ struct api {
     struct node *node; /* NULL before api_attach() */
     struct pool pool;
     struct quotas quotas;
-    struct strangers strangers;
+    struct unidentified_set unidentified;
     struct admission admission;
     struct audit audit;
     LIST_HEAD(, connection) connections, closed;
-    uint32_t connection_count;                   /* of clients, without strangers and the monitor port */
+    uint32_t connection_count;                   /* of clients, without unidentified connections and the monitor port */
     TAILQ_HEAD(, connection) monitors;           /* the connections of the monitor port, the oldest first */
     struct call_list calls[API_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
     uint64_t ticked;                             /* the last tick that was checked */
@@ -265,12 +265,12 @@ struct api {
 
 /* api.c */
 uint64_t api_now_ns(const struct api *api);
-void api_handle_closed(struct api *api);              /* may free a closing api */
+void api_handle_closed(struct api *api);              /* may free a closing API server */
 void connection_touch(struct connection *connection); /* flush the connection in the next turn */
-/* Turn a stranger into a connection of the client with this name; NULL = of the client that has only its address. Call
+/* Turn an unidentified connection into a connection of the client with this name; NULL = of the client that has only its address. Call
  * this before any call opens. May close an idle connection. Returns false if the connection must be closed. */
 bool connection_admit(struct connection *connection, const char *name);
-/* Close an idle connection or a stranger for the sake of another connection. */
+/* Close an idle or unidentified connection for the sake of another connection. */
 void connection_evict(struct connection *connection);
 /* The node has finished a request of this connection. Frees a closed connection after its last request. */
 void connection_answered(struct connection *connection);
@@ -285,11 +285,11 @@ size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 /* service.c */
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */
 void service_tick(struct api *api, uint64_t now_ns);
-/* Whether this connection's streams must wait, because the connection or its client has its quota of the node's capacity. */
-bool has_its_quota(const struct connection *connection);
-/* Register a request to the node and count it in the connection's quota; the commands of a WORK_BATCH are counted
+/* Whether this connection's streams must wait, because the connection or its client has used its part of the node's capacity. */
+bool has_reached_limit(const struct connection *connection);
+/* Register a request to the node and count it for the connection; the commands of a WORK_BATCH are counted
  * separately.
- * ret  its index in front->works; WORK_NONE: no slot is free, or the connection's quota is used up */
+ * ret  its index in front->works; WORK_NONE: no slot is free, or the connection has reached its limit */
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call);
 /* The same for a unary call's command or query of this size, within the client's quota. WORK_NONE: the call has ended. */
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);

@@ -117,7 +117,7 @@ struct quota_text quota_refusal(const struct connection *connection, enum quota_
     struct quota_text why;
     connection->api->counters.over_quota++;
     snprintf(why.text, sizeof why.text,
-             "client %s has its quota of %" PRIu64 " %s; use fewer, or raise limits.client_quota",
+             "client %s has reached its quota of %" PRIu64 " %s; use fewer, or raise limits.client_quota",
              connection->quota->client, quota_limit(connection->api, kind), quota_units[kind]);
     return why;
 }
@@ -132,7 +132,7 @@ const char *quota_name(const struct quota *quota)
 static int quota_compare(const void *left, const void *right)
 {
     const struct quota *a = left, *b = right;
-    if (a->is_of_strangers != b->is_of_strangers) return a->is_of_strangers - b->is_of_strangers;
+    if (a->is_unidentified != b->is_unidentified) return a->is_unidentified - b->is_unidentified;
     return a->is_named != b->is_named ? a->is_named - b->is_named : strcmp(a->client, b->client);
 }
 
@@ -143,11 +143,11 @@ static struct quota *quota_find(struct api *api, const char *client, enum quota_
     if (fresh == NULL) return NULL;
     snprintf(fresh->client, sizeof fresh->client, "%s", client);
     fresh->is_named = holder == QUOTA_OF_NAME;
-    fresh->is_of_strangers = holder == QUOTA_OF_STRANGERS;
+    fresh->is_unidentified = holder == QUOTA_OF_UNIDENTIFIED;
     pool_open_part(&fresh->memory, &api->pool, quota_limit(api, QUOTA_MEMORY));
     TAILQ_INIT(&fresh->dirty);
     TAILQ_INIT(&fresh->idle);
-    TAILQ_INIT(&fresh->strangers);
+    TAILQ_INIT(&fresh->unidentified);
     TAILQ_INIT(&fresh->waiting);
     struct quota **found = tsearch(fresh, &api->quotas.tree, quota_compare);
     struct quota *quota = found != NULL ? *found : NULL;
@@ -160,7 +160,7 @@ bool quota_join(struct connection *connection, const char *client, enum quota_ho
     lk_assert(connection->grpc == NULL);
     struct quota *quota = quota_find(connection->api, client, holder);
     if (quota == NULL) return false;
-    strangers_remove(connection);
+    unidentified_remove(connection);
     quota->references++;
     quota->used[QUOTA_CONNECTIONS]++;
     pool_budget_move(&connection->budget, &quota->memory);
@@ -228,7 +228,7 @@ static void quota_rank(const void *tree_node, VISIT visit, void *context)
     if (visit != postorder && visit != leaf) return; /* an inner node is visited three times */
     struct quota_ranking *ranking = context;
     struct quota_use use = quota_use_of(ranking->quotas, *(struct quota *const *)tree_node);
-    if (use.quota->is_of_strangers) return;
+    if (use.quota->is_unidentified) return;
     size_t at = ranking->count;
     while (at > 0 && quota_use_exceeds(use, ranking->uses[at - 1])) at--;
     if (at == ranking->capacity) return;
@@ -250,10 +250,10 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
 {
     struct quotas *all = &connection->api->quotas;
     struct quota *quota = connection->quota;
-    /* Idle connections make space for clients, and strangers and the monitor port have none of their capacity. */
-    if (queue == QUEUE_IDLE && (connection->port == PORT_MONITOR || quota->is_of_strangers)) queue = QUEUE_NONE;
+    /* Idle connections make space for clients, and unidentified connections and the monitor port have none of their capacity. */
+    if (queue == QUEUE_IDLE && (connection->port == PORT_MONITOR || quota->is_unidentified)) queue = QUEUE_NONE;
     if (connection->queue == queue) return;
-    struct quota_list *due = &all->due[quota->is_of_strangers];
+    struct quota_list *due = &all->due[quota->is_unidentified];
     if (connection->queue == QUEUE_DIRTY) {
         TAILQ_REMOVE(&quota->dirty, connection, quota_link);
         if (TAILQ_EMPTY(&quota->dirty)) TAILQ_REMOVE(due, quota, link);
@@ -277,10 +277,10 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
 
 struct connection *quotas_next(struct quotas *quotas)
 {
-    /* Z2: while clients wait, all strangers together get half of the time, however many addresses they have. */
-    bool strangers_go =
-        TAILQ_EMPTY(&quotas->due[false]) || (!TAILQ_EMPTY(&quotas->due[true]) && quotas->strangers_lead_ns < 0);
-    struct quota_list *due = &quotas->due[strangers_go];
+    /* Z2: while clients wait, all unidentified connections together get half of the time, however many addresses they have. */
+    bool unidentified_go =
+        TAILQ_EMPTY(&quotas->due[false]) || (!TAILQ_EMPTY(&quotas->due[true]) && quotas->unidentified_lead_ns < 0);
+    struct quota_list *due = &quotas->due[unidentified_go];
     struct quota *quota;
     while ((quota = TAILQ_FIRST(due)) != NULL && quota->credit_ns <= 0) {
         if (quota->credit_ns < -QUOTA_DEBT_NS_MAX) quota->credit_ns = -QUOTA_DEBT_NS_MAX;
@@ -293,8 +293,8 @@ struct connection *quotas_next(struct quotas *quotas)
 
 void quota_charge(struct quotas *quotas, struct quota *quota, int64_t spent_ns)
 {
-    int64_t lead_ns = quotas->strangers_lead_ns + (quota->is_of_strangers ? spent_ns : -spent_ns);
-    quotas->strangers_lead_ns = MAX(-QUOTA_QUANTUM_NS, MIN(lead_ns, QUOTA_DEBT_NS_MAX));
+    int64_t lead_ns = quotas->unidentified_lead_ns + (quota->is_unidentified ? spent_ns : -spent_ns);
+    quotas->unidentified_lead_ns = MAX(-QUOTA_QUANTUM_NS, MIN(lead_ns, QUOTA_DEBT_NS_MAX));
     quota->credit_ns -= spent_ns;
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* quotas.h - the table of clients: how much of this node each client uses, and which client is served next.
+/* quotas.h - client quotas: how much of this node each client uses, and which client is served next.
  * Thread: loop. A client is the name in a certificate; a connection without a name counts for its address. A client has a
  * struct quota while it has connections, or requests in the node. The rules are worded in docs/security.md. */
 #ifndef LOCKSTEP_SERVER_API_QUOTAS_H
@@ -29,19 +29,19 @@ enum quota_kind {
 };
 
 /* Whose connections a quota counts. */
-enum quota_holder { QUOTA_OF_NAME, QUOTA_OF_ADDRESS, QUOTA_OF_STRANGERS };
+enum quota_holder { QUOTA_OF_NAME, QUOTA_OF_ADDRESS, QUOTA_OF_UNIDENTIFIED };
 
 struct quota {
     char client[QUOTA_CLIENT_BYTES];
     bool is_named;        /* false: `client` is an address */
-    bool is_of_strangers; /* counts the strangers of the address, apart from its client */
+    bool is_unidentified; /* counts the unidentified connections of the address, apart from its client */
     uint32_t references;  /* connections, including closed connections that wait for the node */
     uint64_t used[QUOTA_FORWARDS];
     struct pool memory;
     TAILQ_HEAD(, connection) dirty, idle;      /* the oldest first */
     TAILQ_ENTRY(quota) link;                   /* in quotas.due, while `dirty` has a connection */
     int64_t credit_ns;                         /* time left until the next client is served */
-    struct connection_list strangers, waiting; /* for unidentified.c; the stalest first */
+    struct connection_list unidentified, waiting; /* for unidentified.c; the stalest first */
     TAILQ_ENTRY(quota) waiting_link;
 };
 
@@ -49,8 +49,8 @@ struct quotas {
     void *tree;           /* of tsearch() */
     struct quota monitor; /* O6: of all connections of the monitor port; not in the tree */
     uint64_t limits[QUOTA_SESSIONS], wholes[QUOTA_SESSIONS]; /* for one client, and for all together */
-    TAILQ_HEAD(quota_list, quota) due[2];                    /* by is_of_strangers */
-    int64_t strangers_lead_ns;     /* how much more time the strangers have had than the clients */
+    TAILQ_HEAD(quota_list, quota) due[2];                    /* by is_unidentified */
+    int64_t unidentified_lead_ns;     /* how much more time the unidentified connections have had than the clients */
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
     uint64_t quiet_until_ns;       /* no refused connection is logged before this time */
     /* The client of the newest unary request, and until when that client and any other client count as asking. */

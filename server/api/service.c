@@ -22,7 +22,7 @@ static bool connection_has_its_commands(const struct connection *connection)
     return connection->asked >= connection->api->options.proposals_max / API_CONN_SHARE;
 }
 
-bool has_its_quota(const struct connection *connection)
+bool has_reached_limit(const struct connection *connection)
 {
     return connection_has_its_commands(connection) || quota_holds_streams(connection);
 }
@@ -116,7 +116,7 @@ static void work_abandon(struct api *api, uint32_t work)
     api->works_waiting--;
 }
 
-/* ---- the life of a call ---- */
+/* ---- the lifecycle of a call ---- */
 
 /* The list of calls with a deadline in this tick, or a multiple of API_TICKS_AHEAD_MAX ticks later. */
 static struct call_list *tick_of(struct api *api, uint64_t deadline_ns)

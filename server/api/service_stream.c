@@ -20,7 +20,7 @@
  *   - A stream may have STREAM_BATCHES_MAX unanswered messages. A client that does not read gets no more credit.
  *   - A stream may have STREAM_COMMANDS_MAX commands and STREAM_BYTES_MAX bytes of messages in the node; a single
  *     message always fits. That is a part of the node's capacity, so that a busy stream waits before others have to.
- *   - All streams and calls of a connection together may use a quota of the node's capacity (has_its_quota()).
+ *   - All streams and calls of a connection together may use a part of the node's capacity (has_reached_limit()).
  *   - A message may have MESSAGE_COMMANDS_MAX commands. Its answer has at most ANSWER_BYTES_MAX bytes, the default
  *     limit of gRPC's clients: every outcome is sent, but a reply that does not fit is left out, with an error that
  *     says so.
@@ -175,7 +175,7 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
     struct api *api = api_of(batch->call);
     int rc = admission_check_request(batch->call, request->entity, request->command, request->command_bytes);
     if (rc != 0) return rc;
-    if (has_its_window(batch->call) || has_its_quota(batch->call->connection)) return LOCKSTEP_EFULL;
+    if (has_its_window(batch->call) || has_reached_limit(batch->call->connection)) return LOCKSTEP_EFULL;
     if (batch->work == WORK_NONE) {
         batch->work = work_take(api, WORK_BATCH, batch->call);
         if (batch->work == WORK_NONE) return LOCKSTEP_EFULL;
@@ -410,7 +410,7 @@ static bool propose_waiting_of(struct call *call)
             return true;
         }
         if (!batch->complete)
-            return batch->waits_for_answers || has_its_window(call) || has_its_quota(call->connection);
+            return batch->waits_for_answers || has_its_window(call) || has_reached_limit(call->connection);
     }
     wait_no_more(call);
     stream_answer_due(call);

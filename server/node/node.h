@@ -72,7 +72,7 @@ struct node_options {
     char data_directory[4096];
     char journal_directory[4096]; /* "" = the same as data_directory */
     uint64_t election_timeout_ns, heartbeat_ns;
-    bool bootstrap; /* I2: the operator allows this node to found a new cluster */
+    bool bootstrap; /* I2: the operator allows this node to bootstrap a new cluster */
     /* I2: how long an empty node listens first. Members dial each peer once a second (transport/tcp_dial.c). With 0, the
      * first listed node of a new cluster does not wait for an election timeout either. */
     uint64_t bootstrap_wait_ns;
@@ -368,7 +368,7 @@ size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_M
  * within an election timeout. So a caller that has time may wait instead of failing. */
 bool node_hands_over(const struct node *node);
 
-/* Whether this node may begin a new epoch of its cluster alone. It must be a running member that hears neither a
+/* Whether this node may begin a new incarnation of its cluster alone. It must be a running member that hears neither a
  * leader nor a majority of the voters. Returns 0, or EINVAL with the reason in `why`. */
 int node_recover_check(const struct node *node, char *why, size_t why_capacity);
 

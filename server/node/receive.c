@@ -51,11 +51,11 @@ static void receive_hangup(struct node *node, const struct transport_message *me
 static const struct message_rule {
     bool is_known;         /* receive_from_peer() has a case for the type */
     bool while_starting;   /* also handled by a node that is not operational; other messages are dropped then */
-    bool from_stranger;    /* I1: the sender need not have proven that it belongs to the cluster */
+    bool from_outsider;    /* I1: the sender need not have proven that it belongs to the cluster */
     bool from_provisional; /* I4: needed to follow a leader that the log does not know; other messages need a member */
 } rules[] = {
     [MESSAGE_RAFT] = {.is_known = true, .from_provisional = true},
-    [MESSAGE_BOOTSTRAP] = {.is_known = true, .while_starting = true, .from_stranger = true},
+    [MESSAGE_BOOTSTRAP] = {.is_known = true, .while_starting = true, .from_outsider = true},
     [MESSAGE_FORWARD] = {.is_known = true},
     [MESSAGE_FORWARD_REPLY] = {.is_known = true, .from_provisional = true},
     [MESSAGE_FETCH] = {.is_known = true},
@@ -72,12 +72,12 @@ static void receive_dispatch(struct node *node, const struct transport_message *
     }
     node_member_heard(node, message->peer);
     const struct message_rule *rule = &rules[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
-    bool may_speak = rule->from_stranger || node_peer_is_proven(node, message->peer);
+    bool may_speak = rule->from_outsider || node_peer_is_proven(node, message->peer);
     const struct node_peer *peer = node_peer_at(node, message->peer);
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
     if (!rule->is_known || !may_speak) {
         node->counters.frames_refused++;
-    } else if (is_member || rule->from_stranger ||
+    } else if (is_member || rule->from_outsider ||
                (rule->from_provisional && node_peer_may_lead(node, message->peer))) {
         if (rule->while_starting || node_is_operational(node)) receive_from_peer(node, message);
     } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {

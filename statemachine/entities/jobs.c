@@ -269,7 +269,7 @@ void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed)
     memcpy(&number, cell_key(cell), sizeof number);
     (void)job_load(e, number, &job);
     uint64_t resumed_end_ns = e->resumed_ns + LOCKSTEP_MILLISECONDS(job.head.lease_ms);
-    if (job.head.state == JOB_TAKEN && resumed_end_ns > e->time_ns) { /* Y16: the lease began again after an outage */
+    if (job.head.state == JOB_TAKEN && resumed_end_ns > e->time_ns) { /* Y16: the lease restarted after an outage */
         if (job.head.lease_ms > LEASE_MS_RESUMED_AGAIN) job.head.lease_ms = LEASE_MS_RESUMED_AGAIN;
         job_store(e, &job, JOB_TAKEN, resumed_end_ns);
         return;

@@ -114,7 +114,7 @@ static uint8_t *part(uint8_t *at, uint32_t kind, const void *bytes, uint32_t cou
     return at + PART_BYTES + count;
 }
 
-/* Builds a backup (bootstrap, two entries, a file, end) that is valid except for magic, numbers and checksums.
+/* Builds a backup (bootstrap record, two entries, a file, end) that is valid except for magic, numbers and checksums.
  * file_end  the last two bytes of the file, whose true content is "abcd"; NULL = leave the file out */
 static size_t whole(uint8_t *to, const char *file_end)
 {

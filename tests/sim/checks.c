@@ -637,7 +637,7 @@ void checks_started(struct member *m)
     if (m->id == 0) m->id = m->host.node->identity.member_id;
     if (m->id != m->host.node->identity.member_id) world_violated(world, "n%u has forgotten who it is", m->i + 1);
     if (m->host.node->raft == NULL && m->died_term != 0 && !node_repair_runs(m->host.node))
-        world_violated(world, "A7: n%u has forgotten its bootstrap", m->i + 1);
+        world_violated(world, "A7: n%u has forgotten its bootstrap record", m->i + 1);
     checks_turned(m);
 }
 

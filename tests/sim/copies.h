@@ -12,7 +12,7 @@
 
 struct copies;
 
-/* Load `count` copies of the file. Errors and `why` as plugin_load. Allocates; for the life of the process. */
+/* Load `count` copies of the file. Errors and `why` as plugin_load. Allocates; for the lifetime of the process. */
 int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_capacity);
 /* Load as many copies of a second version of the same machine. Errors as above. */
 int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_capacity);

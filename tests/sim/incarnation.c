@@ -41,11 +41,11 @@ static int recover(struct member *m)
 {
     const struct sim_plan *plan = &m->world->plan;
     char name[8], client[8], peer[8], why[1024];
-    struct epoch_result result;
+    struct restore_result result;
     snprintf(name, sizeof name, "n%u", m->i + 1);
     snprintf(client, sizeof client, "n%u:1", m->i + 1);
     snprintf(peer, sizeof peer, "%u:2", m->i); /* sim_net's address format */
-    const struct epoch_options options = {.storage = {.directory = name,
+    const struct restore_options options = {.storage = {.directory = name,
                                                       .ring_bytes = world_growth(m->world) * plan->ring_bytes,
                                                       .journal_bytes = world_growth(m->world) * plan->journal_bytes,
                                                       .map_bytes = 1 << 30,
@@ -59,7 +59,7 @@ static int recover(struct member *m)
                                           .peer = peer,
                                           .cluster_id = random_u64(&m->world->random),
                                           .random_id = random_u64(&m->world->random)};
-    int rc = epoch_recover(&options, &result, why, sizeof why);
+    int rc = restore_from_survivor(&options, &result, why, sizeof why);
     bool full = rc == LOCKSTEP_ENOSPC && m->full_until_ns != 0; /* the operator frees space and tries again */
     if (rc != 0 && !full && sim_disk_powered(m->host.disk))
         world_violated(m->world, "n%u cannot go on alone: error %d: %s", m->i + 1, rc, why);
@@ -98,7 +98,7 @@ static bool incarnation_begins(struct member *m)
 void majority_lost(struct world *world, struct member *m)
 {
     struct survivor *survivor = &world->survivor;
-    /* The survivor must be a listed node. Otherwise the emptied nodes would found a cluster of their own. */
+    /* The survivor must be a listed node. Otherwise the emptied nodes would bootstrap a cluster of their own. */
     if (survivor->m != NULL || m->i >= world->plan.listed || !m->was_member || m->id == 0) return;
     if (world->rot.on || m->full_until_ns != 0) return;
     if (m->host.node != NULL) world_crash(world, m->i, random_chance(&world->random, 1, 2), SIM_NEVER);

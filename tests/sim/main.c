@@ -46,7 +46,7 @@ struct shared {
 
 static struct options options;
 static struct shared *shared;
-static struct copies *copies; /* for the life of the process */
+static struct copies *copies; /* for the lifetime of the process */
 static struct workload *workload;
 static uint64_t seed_now;
 

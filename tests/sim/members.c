@@ -43,7 +43,7 @@ static void ask(struct world *world, enum node_change_kind kind, unsigned i)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MEMBERS, kind, i, (uint64_t)(int64_t)rc, request.force);
 }
 
-/* Make node i lose its data. At level memory a power cut has that effect, although the files remain. */
+/* Make node i lose its data. With durability "memory" a power cut has that effect, although the files remain. */
 static void take_directory(struct world *world, unsigned i)
 {
     uint64_t restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 2 * SIM_S);

@@ -120,7 +120,7 @@ static void plan_clients(struct sim_plan *plan, struct random *r)
     plan->client_timeout_ns = spread(r, 200 * SIM_MS, 10 * SIM_S);
 }
 
-/* At level memory, processes are killed and stopped as at every level. But a power cut loses the node's data, and a
+/* With durability "memory", processes are killed and stopped as with any other. But a power cut loses the node's data, and a
  * failed flush may too. Only a minority may be lost before being replaced, so members.c controls those losses. All
  * hosts go down at the end (run.c). */
 static void plan_level(struct sim_plan *plan, struct random *r)
@@ -181,7 +181,7 @@ static void plan_growth(struct sim_plan *plan, struct random *r)
     bool small = random_chance(r, 1, 3);
     unsigned listed = 1 + (unsigned)random_below(r, 2);
     uint64_t members_ns = spread(r, 200, 2000) * SIM_MS;
-    plan->keeps_word = random_chance(r, 1, 2);
+    plan->keeps_flag = random_chance(r, 1, 2);
     if (small && plan->fault_ns[FAULT_MEMBERS] != 0 && plan->nodes > 2 && plan->level == DURABILITY_LEVEL_FSYNC) {
         plan->listed = listed;
         plan->fault_ns[FAULT_MEMBERS] = members_ns;
@@ -190,7 +190,7 @@ static void plan_growth(struct sim_plan *plan, struct random *r)
     plan->hears = (unsigned)random_below(r, plan->listed);
 }
 
-/* Plan no new incarnation at level memory, where a directory is not durable. */
+/* Plan no new incarnation with durability "memory", where a directory is not durable. */
 static void plan_incarnations(struct sim_plan *plan, struct random *r)
 {
     if (plan->level != DURABILITY_LEVEL_FSYNC || plan->laps) return;
@@ -292,7 +292,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         plan->lease_reads ? " leases" : "", plan->level == DURABILITY_LEVEL_MEMORY ? " memory" : "", plan->clients,
         plan->think_ns_max / SIM_MS, plan->large_per_1000, plan->query_per_1000, plan->sessions_per_100,
         plan->sessions.expiry_ns / SIM_MS, plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S,
-        plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_word ? " bootstrap" : "");
+        plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_flag ? " bootstrap" : "");
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)
         fprintf(to, " call_timeout=%" PRIu64 "ms%s%s%s", plan->call_timeout_ns / SIM_MS,

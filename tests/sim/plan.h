@@ -57,7 +57,7 @@ enum plan_fault {
 struct sim_plan {
     uint64_t seed;
     unsigned nodes;  /* the total */
-    unsigned listed; /* the nodes that found the cluster; the others may be added */
+    unsigned listed; /* the nodes that bootstrap the cluster; the others may be added */
     uint64_t ring_bytes, journal_bytes;
     uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and entries (R10); 0 = none has */
     uint64_t snapshot_after_bytes;           /* 0 = no snapshot is taken */
@@ -77,9 +77,9 @@ struct sim_plan {
     uint32_t drift_ppm_max;       /* of a node's clock; leases allow 5 % */
     int64_t clock_error_ns;       /* a minority of the listed nodes starts with wall clocks that are wrong by so much */
     bool lease_reads;
-    bool keeps_word; /* every start has --bootstrap, as in a service file; false: only before the bootstrap */
+    bool keeps_flag; /* every start has --bootstrap, as in a service file; false: only before the bootstrap */
     unsigned hears;  /* the listed node that hears of the existing cluster as soon as it starts empty */
-    enum durability_level level; /* at level memory, a node whose host goes down is lost */
+    enum durability_level level; /* with durability "memory", a node whose host goes down is lost */
     bool faults_from_bootstrap;  /* false: faults begin only after the bootstrap */
     uint64_t safety_ns;          /* how long faults go on */
     unsigned clients;

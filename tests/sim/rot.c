@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rot.c - corrupts bytes of a member's files (J7, T54). Only one member at a time is corrupt, so only a minority.
+/* rot.c - corrupts bytes of a member's files (J7, T54). Only one member at a time is affected, so only a minority.
  * Usually the member is down. The next start finds all data, fetches missing data from peers, or refuses. If no peer
  * can help, the simulator restores the bytes from a copy. Snapshots and log entries also rot while the member runs; the
  * member goes on and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to refuse a

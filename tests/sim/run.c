@@ -9,7 +9,7 @@
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
  *   drain      for the accounts, the limits are lifted, and no message may wait any longer
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
- *   outage     at level memory, in half of the seeds instead: all hosts go down, and nothing may be deleted */
+ *   outage     with durability "memory", in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
 
 #include "server/node/apply/machine.h"
@@ -31,7 +31,7 @@ static uint64_t bound_ns(const struct world *world)
     return machine_ns + 20 * SIM_S + 20 * world->plan.election_timeout_ns + 4 * world->plan.client_timeout_ns;
 }
 
-static bool bootstrapped(const struct world *world)
+static bool is_bootstrapped(const struct world *world)
 {
     for (unsigned i = 0; i < world->plan.listed; i++)
         if (world->members[i].seen.commit == 0) return false;
@@ -100,7 +100,7 @@ static bool level(struct world *world)
             return false;
     }
     if (!hashes_are_level(world, machines)) return false;
-    /* At level memory, every lost node must also have been replaced. */
+    /* With durability "memory", every lost node must also have been replaced. */
     return world->plan.level != DURABILITY_LEVEL_MEMORY || any_given_up(world) || !checks_strangers(world);
 }
 
@@ -120,9 +120,9 @@ static void run_bootstrap(struct world *world)
     sim_links_faults_set(world->links, &(struct sim_link_faults){.delay_ns_min = plan->doorbell_ns_min,
                                                                  .delay_ns_max = plan->doorbell_ns_max});
     if (plan->faults_from_bootstrap) return;
-    while (!bootstrapped(world) && world_step(world, end_ns)) {
+    while (!is_bootstrapped(world) && world_step(world, end_ns)) {
     }
-    if (!bootstrapped(world))
+    if (!is_bootstrapped(world))
         world_violated(world, "no cluster is bootstrapped in %llu s", (unsigned long long)(bound_ns(world) / SIM_S));
 }
 
@@ -242,7 +242,7 @@ static void run_set_up_anew(struct world *world)
     if (hears == plan->listed || others == 0) return;
     phase(world, "anew", 4);
     plan->hears = SIM_NODES_MAX; /* handshakes now arrive only through the network */
-    plan->keeps_word = random_chance(&world->random, 1, 2);
+    plan->keeps_flag = random_chance(&world->random, 1, 2);
     for (unsigned i = 0; i < plan->listed; i++) {
         if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
         world->members[i].restart_ns = SIM_NEVER;
@@ -261,7 +261,7 @@ static void run_set_up_anew(struct world *world)
     }
 }
 
-/* At level memory, take all hosts down at once, so that no node knows the last acknowledged command. Then no cluster
+/* With durability "memory", take all hosts down at once, so that no node knows the last acknowledged command. Then no cluster
  * may go on or be bootstrapped, and no start may change a member's files. Does nothing and returns false if no listed node is a
  * member, because only such a member keeps the listed nodes from bootstrapping a cluster. */
 static bool run_outage(struct world *world)

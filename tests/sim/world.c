@@ -53,7 +53,7 @@ static void net_sent(void *context, unsigned from, unsigned to, const struct tra
     checks_sent(context, from, to, send);
 }
 
-/* --- life and death ------------------------------------------------------------------------------------------- */
+/* --- start and stop ------------------------------------------------------------------------------------------- */
 
 static void doors_open(struct member *m)
 {
@@ -130,7 +130,7 @@ static void options_of(const struct member *m, struct node_options *options)
         .bootstrap_wait_ns = 2 * SIM_S,
         .election_timeout_ns = plan->election_timeout_ns,
         .heartbeat_ns = plan->heartbeat_ns,
-        .bootstrap = plan->keeps_word || checks_committed(m->world) == 0,
+        .bootstrap = plan->keeps_flag || checks_committed(m->world) == 0,
         .command_bytes_max = plan->command_bytes_max,
         .entry_bytes_max = growth * plan->entry_bytes_max,
         .ring_bytes = growth * plan->ring_bytes,
@@ -165,7 +165,7 @@ static bool was_removed(const struct member *m)
     return m->was_member && checks_role(m->world, m->i) == 0;
 }
 
-/* At level memory the node has lost all data, and comes back as another member. */
+/* With durability "memory" the node has lost all data, and comes back as another member. */
 static void host_went_down(struct member *m)
 {
     if (m->world->plan.level == DURABILITY_LEVEL_MEMORY) checks_wiped(m);
@@ -190,7 +190,7 @@ static void start_failed(struct member *m, int error, const char *why)
     m->restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 500 * SIM_MS);
 }
 
-/* A node that belongs to the living cluster, and can dial others now. */
+/* A node that belongs to the existing cluster, and can dial others now. */
 static struct member *speaker(struct world *world)
 {
     for (unsigned k = 0; k < world->plan.nodes; k++) {
@@ -356,9 +356,9 @@ static void ended(struct member *m, int error, const char *why)
 {
     struct world *world = m->world;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_EXIT, (uint64_t)(int64_t)error);
-    bool unbootstrapped = error == LOCKSTEP_ENOSPC && m->full_until_ns != 0 && m->seen.term == 0;
+    bool starting = error == LOCKSTEP_ENOSPC && m->full_until_ns != 0 && m->seen.term == 0;
     bool rotten = rot_excuses(m, error);
-    if (m->flush_failed_ns == 0 && !m->stopping && !unbootstrapped && !was_removed(m) && !rotten)
+    if (m->flush_failed_ns == 0 && !m->stopping && !starting && !was_removed(m) && !rotten)
         world_violated(world, "n%u ends by itself: error %d: %s", m->i + 1, error, why);
     world_crash(world, m->i, false, restart_soon(world));
     if (rotten) rot_undo(world);

@@ -164,10 +164,10 @@ struct lease_promise {
     uint64_t until_ns;
 };
 
-/* Corruption to a member's files whose outcome is not known yet. */
+/* Corruption of a member's files whose outcome is not known yet. */
 struct rot {
     bool on;
-    bool runs;       /* the member was running when corrupt, and keeps running */
+    bool runs;       /* the member was running when its files were corrupted, and keeps running */
     uint64_t starts; /* member.starts at the time of the corruption */
     unsigned i;
     unsigned where;
@@ -244,7 +244,7 @@ struct admin {
     bool is_raised;      /* the newest committed configuration has that level */
 };
 
-/* The events in the machine's life that the summary counts. */
+/* The events in the machine's lifecycle that the summary counts. */
 enum count {
     COUNT_FAILURES,
     COUNT_FORMAT_RAISES,

@@ -204,7 +204,7 @@ static void owner_changed(void *context)
     (void)context;
 }
 
-/* --- life ----------------------------------------------------------------------------------------------------- */
+/* --- lifecycle ------------------------------------------------------------------------------------------------ */
 
 struct cluster *cluster_open(const struct cluster_options *options)
 {
@@ -434,10 +434,10 @@ int cluster_restore(struct cluster *cluster, unsigned i, struct backup_plan *bac
 {
     struct member *m = &cluster->members[i];
     struct node_member_options self;
-    struct epoch_result result;
+    struct restore_result result;
     for (unsigned k = 0; k < cluster->options.nodes; k++) lk_assert(cluster->members[k].host.node == NULL);
     sim_host_describe(i, cluster->members[i].port, &self);
-    const struct epoch_options options = {.storage = {.directory = self.name,
+    const struct restore_options options = {.storage = {.directory = self.name,
                                                       .ring_bytes = cluster->options.ring_bytes,
                                                       .journal_bytes = 4 * cluster->options.ring_bytes,
                                                       .map_bytes = 1 << 30,
@@ -451,8 +451,8 @@ int cluster_restore(struct cluster *cluster, unsigned i, struct backup_plan *bac
                                           .peer = self.peer,
                                           .cluster_id = random_u64(&cluster->random),
                                           .random_id = random_u64(&cluster->random)};
-    int rc = backup != NULL ? epoch_restore(&options, backup, &result, cluster->why, sizeof cluster->why)
-                            : epoch_recover(&options, &result, cluster->why, sizeof cluster->why);
+    int rc = backup != NULL ? restore_from_backup(&options, backup, &result, cluster->why, sizeof cluster->why)
+                            : restore_from_survivor(&options, &result, cluster->why, sizeof cluster->why);
     if (rc == 0) leaders_forget(cluster);
     for (unsigned k = 0; rc == 0 && k < cluster->options.nodes; k++) {
         cluster_replica_free(cluster->members[k].replica);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* exerciser.h - uses a storage as a node would, driven by a seed, and checks the storage after any crash. A run here is
+/* exerciser.h - uses a storage as a node would, driven by a seed, and checks the storage after any crash. A run is
  * the time from one opening of the storage to its crash or close.
  *
  * The promise lists the submitted steps in order; a step is a hard state or an entry. After a crash, the log and the
@@ -8,7 +8,7 @@
  * (T53). LMDB keeps everything that it held before the crash.
  *
  * A run also takes snapshots and compacts the log. The log is then compared from its base on, and the snapshot's bytes
- * must be those of its entry (T43). At most once a run, a leader's snapshot replaces the whole log. Once the install
+ * must be those of its entry (T43). At most once in a run, a leader's snapshot replaces the whole log. Once the install
  * is requested, the log after the snapshot may be empty. Once the install is reported, that log must be empty. Nothing
  * of the old log comes back, however much of the journal was not flushed (J4, T38, T40, T50).
  *

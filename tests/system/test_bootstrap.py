@@ -26,7 +26,7 @@ class Clusters(Case):
         cluster.wait_hashes()
 
 
-class Bootstrap(Clusters):
+class DuringBootstrap(Clusters):
     def test_nodes_that_are_killed_while_the_cluster_is_bootstrapped_are_bootstrapped_once(self):
         for number in range(ROUNDS):
             cluster = self.cluster(nodes=self.random.choice([3, 5]), directory=f"{self.directory}/{number}",
@@ -58,7 +58,7 @@ class Bootstrap(Clusters):
         self.assert_one_cluster(cluster)
 
 
-class Bootstrapped(Clusters):
+class AfterBootstrap(Clusters):
     """An emptied node never bootstraps a second cluster beside the running one, regardless of its configuration file."""
 
     def assert_waits(self, node, *words):
@@ -84,7 +84,7 @@ class Bootstrapped(Clusters):
             cluster.change("add", name, "--client", node.client_endpoint, "--peer", node.peer_endpoint)
             cluster.nodes.append(node)
 
-    def test_a_node_that_is_listed_alone_waits_for_the_operators_word(self):
+    def test_a_node_that_is_listed_alone_waits_for_the_bootstrap_flag(self):
         cluster = self.cluster(nodes=1)
         node = cluster["n1"]
         node.start(bootstrap=False)

@@ -54,7 +54,7 @@ class Corruption(Case):
         until(settled, settings.timeout(60), lambda: f"{node.name} is ready or ends\n{node.tail()}")
         return None if node.running() else node.wait_exit()
 
-    def test_corruptions_of_a_minority_are_repaired_by_the_others_or_named(self):
+    def test_corruption_on_a_minority_is_repaired_by_the_others_or_named(self):
         cluster, load, node, copy = self.begin(300)
         seen = {"as if nothing was": 0, "repaired": 0, "named": 0}
         for _ in range(settings.by_length(2, 5, 1000)):

@@ -229,7 +229,7 @@ class Pods(Case):
         self.assertIn(code, codes, errors)
         return out.strip()
 
-    def test_pods_found_a_cluster_and_get_new_addresses_and_a_new_volume(self):
+    def test_pods_bootstrap_a_cluster_and_get_new_addresses_and_a_new_volume(self):
         self.assertIn("docker.io/library/" + CONTAINER["image"], self.image.tags)
         self.start(NAMES[0], "a")  # the other pods' names are not known yet
         self.wait(NAMES[0], "startup")

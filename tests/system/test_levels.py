@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The durability levels below fsync acknowledge without a flush. Killed processes lose nothing, but a host that goes
-down without a clean stop loses the node. At level os an operator replaces the node; at level memory the leader does. A
+down without a clean stop loses the node. With durability "os" an operator replaces the node; with durability "memory" the leader does. A
 reboot is simulated by a new boot id in a private mount namespace."""
 import json
 import shutil

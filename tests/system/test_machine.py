@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The life of a machine, with real processes. The author of examples/own-machine/bank.c ships a second version;
+"""The lifecycle of a machine, with real processes. The author of examples/own-machine/bank.c ships a second version;
 faulty.c breaks in every way that docs/machine.md names."""
 import contextlib
 import hashlib

@@ -137,7 +137,7 @@ class Expiry(PeerCase):
 
 
 class Hostile(PeerCase):
-    def test_a_true_handshake_is_worthless_without_the_certificate_of_its_member(self):  # P1, P6
+    def test_a_true_peer_handshake_is_worthless_without_the_certificate_of_its_member(self):  # P1, P6
         seconds = settings.timeout(20)
         cluster = self.cluster(nodes=2).start()
         cluster.wait_equal()

@@ -58,8 +58,8 @@ class PowerCuts(Case):
             load.wait_writable(time.monotonic())
         node.kill()
         say(f"{load.acknowledged} acknowledged, {KILLS} kills; a trace of {trace.stat().st_size >> 20} MiB")
-        bootstrapped = self.look_at_images(node, load.commands, trace)
-        say(f"{IMAGES} images, {bootstrapped} of them after the first acknowledgement")
+        acknowledging = self.look_at_images(node, load.commands, trace)
+        say(f"{IMAGES} images, {acknowledging} of them after the first acknowledgement")
         with self.assertRaises(AssertionError, msg="a disk whose flushes do nothing goes unnoticed"):
             self.look_at_images(node, load.commands, trace, "flushes-lie")
 
@@ -103,16 +103,16 @@ class PowerCuts(Case):
         folder = pathlib.Path(tempfile.mkdtemp(prefix="lockstep-power-", dir=memory))
         self.addCleanup(shutil.rmtree, folder, ignore_errors=True)
         command = process.dies_with_us([settings.CUT, trace, folder, IMAGES, self.seed(), *lie])
-        bootstrapped = number = 0
+        acknowledging = number = 0
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as cut:
             for line in cut.stdout:
                 number, nanoseconds = map(int, line.split())
-                bootstrapped += self.judge_image(node, folder / str(number), commands, nanoseconds / 1e9) > 0
+                acknowledging += self.judge_image(node, folder / str(number), commands, nanoseconds / 1e9) > 0
                 shutil.rmtree(folder / str(number))
                 cut.stdin.write("\n")
                 cut.stdin.flush()
         self.assertEqual((cut.returncode, number + 1), (0, IMAGES))
-        return bootstrapped
+        return acknowledging
 
     def judge_image(self, node, image, commands, cut_at):
         """Check one image. Return how many commands were acknowledged before the cut."""

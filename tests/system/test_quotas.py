@@ -60,7 +60,7 @@ class Quotas(Case):
         context = greedy.ssl(["h2"])
         kept = [connection for _ in range(quota + 20) if (connection := self.open_stream(node, context))]
         self.assertEqual(len(kept), quota - 1)
-        until(lambda: f"client greedy has its quota of {quota} connections" in node.output.read_text(), settings.timeout(20), node.tail)
+        until(lambda: f"client greedy has reached its quota of {quota} connections" in node.output.read_text(), settings.timeout(20), node.tail)
 
         calls = b"".join(http2.call(2 * number + 3, LOCKSTEP + method, data, (b"grpc-timeout", b"600S"))
                          for number, (method, data) in enumerate(CALLS))
@@ -72,7 +72,7 @@ class Quotas(Case):
             "4096 streams and watchers": lambda: list(probe.lockstep.ProposeStream(iter([]), timeout=CALL_SECONDS)),
             "100 sessions": lambda: probe.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS),
         }.items():
-            expected = f"RESOURCE_EXHAUSTED: client greedy has its quota of {limit};"
+            expected = f"RESOURCE_EXHAUSTED: client greedy has reached its quota of {limit};"
             until(lambda: expected in refusal(call), settings.timeout(20), lambda: f"{expected} and not {refusal(call)}")
 
         client = self.connect(node, honest)  # no call is repeated, so a single refusal fails the test

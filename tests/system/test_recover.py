@@ -94,7 +94,7 @@ class RecoverOnline(Case):
         plan, done = self.recovered(cluster, keep)
         self.assertEqual(sorted(plan["left_behind"]), sorted(n.name for n in others))
         for node in others:  # these nodes hold the old cluster's data, so the operator empties them
-            until(lambda: b"the cluster began again without it" in node.output.read_bytes(), settings.timeout(20), node.tail)
+            until(lambda: b"the cluster was restored or recovered without it" in node.output.read_bytes(), settings.timeout(20), node.tail)
             node.kill()
             shutil.rmtree(node.data)
             node.start()

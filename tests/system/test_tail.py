@@ -438,7 +438,7 @@ class Ends(TailCase):
         shutil.rmtree(node.data)
         node.start()
         self.assertEqual(tail.popen.wait(settings.timeout(60)), 5, tail.errors.read_text())
-        self.assertIn("the cluster began again", tail.errors.read_text())
+        self.assertIn("the cluster was restored or recovered", tail.errors.read_text())
         # A saved position with the old cluster id is refused too.
         kept = ("--from", "6", "--cluster-id", tail.records()[0]["cluster_id"])
         code, _, errors = self.run_tail(node, *kept)

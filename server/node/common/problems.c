@@ -77,7 +77,7 @@ const struct problem_kind problem_kinds[] = {
             .command = "lockstep member replace NODE",
             .meaning = "The cluster exists, but does not know the node's data directory. A node whose directory was "
                        "emptied has forgotten its votes and its log entries, so it must not count as the old member.",
-            .by_itself = "The node waits. At level memory the leader replaces the old member unasked.",
+            .by_itself = "The node waits. With durability \"memory\" the leader replaces the old member unasked.",
             .to_do = "If the directory is only not mounted, mount it and restart the node. Otherwise run `lockstep "
                      "member replace`, or `lockstep member add` for a new name.",
         },

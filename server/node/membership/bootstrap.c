@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* bootstrap.c - bootstraps a cluster, once, and brings a node without a cluster into an existing one.
  * Thread: loop. Owns: the identity until it is complete.
- * I2 (README.md) says when the first listed node may found the cluster. That node makes a bootstrap record, or goes on
+ * I2 (README.md) says when the first listed node may bootstrap the cluster. That node makes a bootstrap record, or goes on
  * with its pending record if all ids in that record still match. A node is fresh while it has no complete record.
  *
  *   fresh --store--> pending --all acknowledged / complete record seen--> complete
@@ -143,7 +143,7 @@ void node_bootstrap_begin(struct node *node)
                         o->cluster, node->listed_count);
     else if (o->bootstrap)
         bootstrap_waits(node, NODE_LOG_INFO,
-                        "no cluster yet: \"%s\" is bootstrapped in %g s, unless a member of a living one speaks to %s",
+                        "no cluster yet: \"%s\" is bootstrapped in %g s, unless a member of an existing one contacts %s",
                         o->cluster, (double)o->bootstrap_wait_ns / 1e9, self->name);
     else
         bootstrap_waits(
@@ -154,7 +154,7 @@ void node_bootstrap_begin(struct node *node)
             self->name, o->cluster, self->name, self->client, self->peer);
 }
 
-/* Whether this node may found a cluster or take part in bootstrapping one. */
+/* Whether this node may bootstrap a cluster or take part in a bootstrap. */
 static bool may_found(const struct node *node)
 {
     return !node->bootstrap->heard && node->bootstrap->listen_rounds == 0 &&
@@ -406,7 +406,7 @@ static void bootstrap_refused(struct node *node, bool wiped)
     else if (node->bootstrap->old_cluster_id != 0)
         bootstrap_waits(
             node, NODE_LOG_WARN,
-            "%s is no member of cluster \"%s\" any more: it was removed, or the cluster began again without it; "
+            "%s is no member of cluster \"%s\" any more: it was removed, or the cluster was restored or recovered without it; "
             "give it an empty data directory, then: lockstep member add %s --client %s --peer %s",
             self->name, o->cluster, self->name, self->client, self->peer);
     else if (wiped)

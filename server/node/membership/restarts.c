@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* restarts.c - level memory: a node that lost its data takes its own place again as a new member, without an
+/* restarts.c - durability "memory": a node that lost its data takes its own place again as a new member, without an
  * operator.
  * A node has lost its data when its host went down without a clean stop of the node, because this level flushes
  * nothing. The same is true when its data directory is gone, for example because the directory was in memory (tmpfs)

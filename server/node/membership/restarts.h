@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* restarts.h - level memory: a node that lost its data becomes a new member. Thread: loop. */
+/* restarts.h - durability "memory": a node that lost its data becomes a new member. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_RESTARTS_H
 #define LOCKSTEP_SERVER_NODE_RESTARTS_H
 

@@ -3,9 +3,9 @@
  * Raft core. The first turn starts the machine.
  * Thread: loop. These functions block on the disk.
  *
- *   no complete bootstrap record ──> bootstrap.c ────────────────┐
- *   corrupt entries or snapshot ─> repair.c ─────────────┼──> node_become_operational() ──> operational
- *   level memory, data lost ──> restarts.c ──> bootstrap.c ──┘ */
+ *   no complete bootstrap record ──> bootstrap.c ────────────────────┐
+ *   corrupt entries or snapshot ──> repair.c ────────────────────────┼──> node_become_operational()
+ *   durability "memory", data lost ──> restarts.c ──> bootstrap.c ───┘ */
 #include "server/node/membership/start.h"
 
 #include <stdlib.h>
@@ -238,7 +238,7 @@ int node_start(struct node *node, char *why, size_t why_capacity)
     if (options->bootstrap)
         node_log(node, NODE_LOG_WARN,
                  "--bootstrap changes nothing: this node belongs to cluster \"%s\" already; leave it out, because it "
-                 "would let this node found another cluster if its directory were lost",
+                 "would let this node bootstrap another cluster if its directory were lost",
                  options->cluster);
     return 0;
 }

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* handshake.h - checks of the handshake with which every connection between nodes begins (I1). Thread: loop. */
+/* handshake.h - checks of the peer handshake with which every connection between nodes begins (I1). Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_HANDSHAKE_H
 #define LOCKSTEP_SERVER_NODE_HANDSHAKE_H
 
 #include "server/node/core.h"
 
-/* Refuse a handshake, and log why. The peer receives the reason and may be a stranger, so the text reveals nothing about
+/* Refuse a handshake, and log why. The peer receives the reason and may be an outsider, so the text reveals nothing about
  * this node or its cluster that the handshake did not contain. A reason that was logged lately is not logged again: a node
  * that waits to be admitted repeats its handshake all the time. Returns `code`. */
 int node_handshake_refuse(struct node *node, char *reason, int code, const char *format, ...)

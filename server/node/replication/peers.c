@@ -6,12 +6,12 @@
  *   - A peer's number means something in this process alone. A number is given to another peer only between turns, when no
  *     message and no send of the turn refers to it.
  *
- *   FREE -> LISTED   in the file; before bootstrap             -> MEMBER  when a configuration names the peer
- *   FREE -> PROVISIONAL    I4: may lead a node with an old log    -> MEMBER, or FREE when we have one that does not name it
- *   FREE -> JOINING  dialled by `member add`               -> MEMBER, or FREE when the change ends
- *   MEMBER -> FREE   neither the committed configuration nor a later one names the peer
- *   PROVISIONAL -> FREE    also when a member leads, when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
- *                    for another PROVISIONAL only if no node answers at the address that the old provisional peer named */
+ *   FREE -> LISTED       in the file; before bootstrap        -> MEMBER  when a configuration names the peer
+ *   FREE -> PROVISIONAL  I4: may lead a node with an old log  -> MEMBER, or FREE when we have one that does not name it
+ *   FREE -> JOINING      dialled by `member add`              -> MEMBER, or FREE when the change ends
+ *   MEMBER -> FREE       neither the committed configuration nor a later one names the peer
+ *   PROVISIONAL -> FREE  also when a member leads, when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
+ *                        for another PROVISIONAL only if no node answers at the address that the old one named */
 #include "server/node/replication/peers.h"
 
 #include <stdio.h>
@@ -292,7 +292,7 @@ static bool provisional_answers(const struct node *node, unsigned number)
 }
 
 /* Free the number of a provisional peer and end its connections. For a member or a joining node any provisional peer may lose its number; for
- * another provisional peer, only a provisional peer that does not answer. Returns the number, or RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
+ * another provisional peer, only one that does not answer. Returns the number, or RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
 static unsigned provisional_evict(struct node *node, bool for_provisional)
 {
     unsigned peer = 0;
@@ -772,7 +772,7 @@ void node_peer_known(void *context, const struct transport_handshake *handshake,
 {
     struct node *node = context;
     unsigned peer = node_peer_of(node, handshake->member_id), leader = node_peer_of(node, node->leader);
-    /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: a stranger is told nothing. */
+    /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: an outsider is told nothing. */
     if (node->options.names_are_proven && handshake->cluster_id == 0 &&
         strcmp(handshake->cluster, node->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
         node->peers->table[leader].kind == NODE_PEER_MEMBER)

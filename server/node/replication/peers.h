@@ -56,7 +56,7 @@ void node_peer_release(struct node *node, unsigned number); /* does nothing unle
 bool node_member_is_silent(const struct node *node, unsigned peer);
 /* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
 bool node_peer_is_proven(const struct node *node, unsigned number);
-/* I4: whether this peer is a provisional peer, and no member has led this node for a while. */
+/* I4: whether this peer is provisional, and no member has led this node for a while. */
 bool node_peer_may_lead(const struct node *node, unsigned number);
 /* I4: a member has sent a message as the leader of this node. */
 void node_peers_led(struct node *node);

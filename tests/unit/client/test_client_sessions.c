@@ -119,7 +119,7 @@ static int read_after(uint64_t index, uint64_t cluster_id)
     return lockstep_query_wait(client, &query, &result);
 }
 
-START_TEST(an_index_from_before_the_cluster_began_again_is_refused)
+START_TEST(an_index_from_an_earlier_incarnation_is_refused)
 {
     struct lockstep_result old = propose(client, "echo a", 0);
     ck_assert_uint_ne(old.cluster_id, 0);
@@ -458,7 +458,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_node_that_hangs_is_left_for_another_try);
     tcase_add_test(tests, unknown_is_left_for_the_deadline);
     tcase_add_test(tests, a_connection_that_breaks_loses_nothing);
-    tcase_add_test(tests, an_index_from_before_the_cluster_began_again_is_refused);
+    tcase_add_test(tests, an_index_from_an_earlier_incarnation_is_refused);
     tcase_add_test(tests, a_session_that_ended_is_replaced_for_what_surely_was_not_applied);
     tcase_add_test(tests, a_session_that_ended_is_told_to_what_may_have_been_applied);
     tcase_add_test(tests, an_idle_session_is_kept);

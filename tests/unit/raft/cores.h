@@ -36,7 +36,7 @@ enum {
 struct cores_entry {
     raft_term term;
     uint32_t bytes;
-    uint32_t configuration; /* in force at this entry: an index of cores.configurations, 0 = the bootstrap's */
+    uint32_t configuration; /* in force at this entry: an index of cores.configurations, 0 = the bootstrap configuration */
     uint64_t chain;
 };
 
@@ -112,7 +112,7 @@ struct cores {
     uint32_t count;
     uint64_t now_ns;
     struct raft_options options;             /* for every core; change before cores_start */
-    struct raft_configuration configuration; /* of the bootstrap; cores outside it start with no configuration */
+    struct raft_configuration configuration; /* of the bootstrap configuration; cores outside it start with no configuration */
     struct cores_configuration configurations[CORES_CONFIGURATIONS_MAX]; /* [1..configuration_count] */
     uint32_t configuration_count;
     struct cores_core cores[CORES_MAX]; /* [id - 1] */
@@ -138,7 +138,7 @@ struct cores {
 /* The last `learners` of `count` cores are learners. Nothing runs yet; logs may be laid with cores_lay_log. */
 struct cores *cores_open(uint32_t count, uint32_t learners, uint64_t seed);
 void cores_close(struct cores *c); /* takes NULL */
-/* Take the last `count` cores out of the bootstrap's configuration: they run and wait to be added. */
+/* Take the last `count` cores out of the bootstrap configuration: they run and wait to be added. */
 void cores_leave_out(struct cores *c, uint32_t count);
 /* Give a core that is down a durable log of these terms, and a hard state. */
 void cores_lay_log(struct cores *c, raft_member id, const raft_term *terms, uint32_t count, raft_index commit,

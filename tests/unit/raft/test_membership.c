@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_membership.c - tests changes of members. Core 1 leads unless said otherwise. Cores outside the bootstrap's
+/* test_membership.c - tests changes of members. Core 1 leads unless said otherwise. Cores outside the bootstrap
  * configuration run and wait to be added. cores.c checks R6 and the durability of commits at every step. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"

@@ -167,7 +167,7 @@ START_TEST(one_corrupt_frame_loses_no_vote) /* J1 */
     append_durable(1, 1, 100);
     storage_commit(store.storage, 1);
     store_run_log(&store, 1000000000);
-    term_durable(5, 77); /* this frame will be corrupt */
+    term_durable(5, 77); /* this frame will be corrupted */
     store_run_journal(&store, 5000000);
     store_close(&store);
     flip(frame_at(2, &header) + 100, 3);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_identity.c - a data directory has one bootstrap and a lock; a foreign directory is refused (I1 to I3). */
+/* test_identity.c - a data directory has one bootstrap record and a lock; a foreign directory is refused (I1 to I3). */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>

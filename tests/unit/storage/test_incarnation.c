@@ -259,7 +259,7 @@ START_TEST(the_power_goes_while_an_incarnation_begins_and_it_has_begun_or_not)
 }
 END_TEST
 
-/* Level os: frames were written and not flushed, and the host went down. */
+/* Durability "os": frames were written and not flushed, and the host went down. */
 START_TEST(after_a_power_cut_at_level_os_an_incarnation_begins_with_what_is_left)
 {
     static struct exerciser_view after;

@@ -348,7 +348,7 @@ START_TEST(files_that_are_missing_are_named)
 }
 END_TEST
 
-START_TEST(corruption_to_both_copies_of_small_files_is_named_and_the_log_is_still_read)
+START_TEST(corruption_of_both_copies_of_small_files_is_named_and_the_log_is_still_read)
 {
     static const char *const names[] = {"identity", "boot"};
     for (size_t copy = 0; copy < 2; copy++) {
@@ -497,7 +497,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, every_corrupt_entry_is_named_not_the_first_alone);
     tcase_add_test(tests, a_corrupt_frame_that_was_flushed_is_named_with_its_place);
     tcase_add_test(tests, files_that_are_missing_are_named);
-    tcase_add_test(tests, corruption_to_both_copies_of_small_files_is_named_and_the_log_is_still_read);
+    tcase_add_test(tests, corruption_of_both_copies_of_small_files_is_named_and_the_log_is_still_read);
     tcase_add_test(tests, a_newer_identity_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_bootstrap_record_is_refused_with_both_numbers);
     tcase_add_test(tests, a_newer_configuration_in_the_bootstrap_record_is_refused_with_both_numbers);

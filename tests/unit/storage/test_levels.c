@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_levels.c - at the levels os and memory, data counts without a flush. A killed process loses nothing. After a
- * host crash without a clean stop, the storage reports the directory as wiped. At level memory the node then gets a new
+/* test_levels.c - with durability "os" and "memory", data counts without a flush. A killed process loses nothing. After a
+ * host crash without a clean stop, the storage reports the directory as wiped. With durability "memory" the node then gets a new
  * identity in the same directory, and the old member's files are removed. */
 #include <string.h>
 
@@ -29,7 +29,7 @@ static void open_store(void)
     ck_assert_msg(rc == 0, "%s", store.why);
 }
 
-/* Open a new directory at level os (0) or memory (1). Loop tests call this function first. */
+/* Open a new directory with durability "os" (0) or "memory" (1). Loop tests call this function first. */
 static void begin(int i)
 {
     static const enum durability_level levels[] = {DURABILITY_LEVEL_OS, DURABILITY_LEVEL_MEMORY};

@@ -158,12 +158,12 @@ static struct inspection *look(const char *directory)
     return inspection;
 }
 
-static int restore_file(const struct epoch_options *options, const char *file, struct backup_summary *ret_summary,
-                        struct epoch_result *ret)
+static int restore_file(const struct restore_options *options, const char *file, struct backup_summary *ret_summary,
+                        struct restore_result *ret)
 {
     static struct backup_plan plan;
     int rc = backup_plan_open(&plan, disk_posix(), file, (struct backup_until){BACKUP_UNTIL_END, 0}, why, sizeof why);
-    if (rc == 0) rc = epoch_restore(options, &plan, ret, why, sizeof why);
+    if (rc == 0) rc = restore_from_backup(options, &plan, ret, why, sizeof why);
     *ret_summary = plan.summary;
     backup_plan_close(&plan);
     return rc;
@@ -180,9 +180,9 @@ static void backup_make(const char *directory, const char *file)
     inspect_close(inspection);
 }
 
-static struct epoch_options epoch_of(const char *directory)
+static struct restore_options epoch_of(const char *directory)
 {
-    return (struct epoch_options){.storage = sizes(directory),
+    return (struct restore_options){.storage = sizes(directory),
                                   .cluster = "again",
                                   .node = "n1",
                                   .client = "x:1",
@@ -228,13 +228,13 @@ START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_clus
     for (int snapshot = 0; snapshot < 2; snapshot++) {
         char old[128], file[128], again[128];
         struct backup_summary summary;
-        struct epoch_result result;
+        struct restore_result result;
         snprintf(old, sizeof old, "%s/old%d", folder, snapshot);
         snprintf(file, sizeof file, "%s/file%d", folder, snapshot);
         snprintf(again, sizeof again, "%s/again%d", folder, snapshot);
         old_directory(old, snapshot != 0, &bootstrap.configuration);
         backup_make(old, file);
-        const struct epoch_options options = epoch_of(again);
+        const struct restore_options options = epoch_of(again);
         int rc = restore_file(&options, file, &summary, &result);
         ck_assert_msg(rc == 0, "%s", why);
         struct inspection *before = look(old), *after = look(again);
@@ -265,7 +265,7 @@ START_TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
 {
     char old[128], file[128], again[128], disk[128], journals[160];
     struct backup_summary summary;
-    struct epoch_result result;
+    struct restore_result result;
     snprintf(old, sizeof old, "%s/journal-old", folder);
     snprintf(file, sizeof file, "%s/journal-file", folder);
     snprintf(again, sizeof again, "%s/journal-again", folder);
@@ -273,7 +273,7 @@ START_TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
     snprintf(journals, sizeof journals, "%s/n1", disk);
     old_directory(old, false, &bootstrap.configuration);
     backup_make(old, file);
-    struct epoch_options options = epoch_of(again);
+    struct restore_options options = epoch_of(again);
     options.storage.journal_directory = journals;
     ck_assert_int_ne(restore_file(&options, file, &summary, &result), 0); /* the disk is not mounted */
     ck_assert_msg(strstr(why, "make the folder above it") != NULL, "%s", why);
@@ -290,7 +290,7 @@ START_TEST(the_members_in_a_backups_snapshot_are_those_who_leave) /* R6 */
 {
     char old[128], file[128], again[128];
     struct backup_summary summary;
-    struct epoch_result result;
+    struct restore_result result;
     struct configuration later = bootstrap.configuration;
     struct storage_configuration there;
     later.members[2] = (struct configuration_member){
@@ -300,7 +300,7 @@ START_TEST(the_members_in_a_backups_snapshot_are_those_who_leave) /* R6 */
     snprintf(again, sizeof again, "%s/again", folder);
     old_directory_at(old, true, &later, SNAPSHOT_AT - 2);
     backup_make(old, file);
-    const struct epoch_options options = epoch_of(again);
+    const struct restore_options options = epoch_of(again);
     int rc = restore_file(&options, file, &summary, &result);
     ck_assert_msg(rc == 0, "%s", why);
     struct inspection *after = look(again);
@@ -320,12 +320,12 @@ START_TEST(a_directory_that_holds_a_node_is_not_restored_into)
 {
     char old[128], file[128];
     struct backup_summary summary;
-    struct epoch_result result;
+    struct restore_result result;
     snprintf(old, sizeof old, "%s/old", folder);
     snprintf(file, sizeof file, "%s/file", folder);
     old_directory(old, false, &bootstrap.configuration);
     backup_make(old, file);
-    const struct epoch_options options = epoch_of(old);
+    const struct restore_options options = epoch_of(old);
     ck_assert_int_eq(restore_file(&options, file, &summary, &result), LOCKSTEP_EEXIST);
     ck_assert_ptr_nonnull(strstr(why, "nothing was changed"));
     struct inspection *inspection = look(old);
@@ -355,11 +355,11 @@ END_TEST
 START_TEST(a_survivor_goes_on_alone_with_all_that_it_has)
 {
     char old[128];
-    struct epoch_result result;
+    struct restore_result result;
     snprintf(old, sizeof old, "%s/old", folder);
     old_directory(old, true, &bootstrap.configuration);
-    const struct epoch_options options = epoch_of(old);
-    int rc = epoch_recover(&options, &result, why, sizeof why);
+    const struct restore_options options = epoch_of(old);
+    int rc = restore_from_survivor(&options, &result, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
     ck_assert_uint_eq(result.last.index, ENTRIES + 2);
     struct inspection *inspection = look(old);
@@ -382,7 +382,7 @@ START_TEST(without_flushes_what_restore_and_recover_wrote_still_outlives_the_hos
     static const enum durability_level levels[] = {DURABILITY_LEVEL_OS, DURABILITY_LEVEL_MEMORY};
     char old[128], file[128], again[128];
     struct backup_summary summary;
-    struct epoch_result result;
+    struct restore_result result;
     struct boot boot;
     bootstrap.configuration.level = levels[_i];
     snprintf(old, sizeof old, "%s/old", folder);
@@ -390,10 +390,10 @@ START_TEST(without_flushes_what_restore_and_recover_wrote_still_outlives_the_hos
     snprintf(again, sizeof again, "%s/again", folder);
     old_directory(old, true, &bootstrap.configuration);
     backup_make(old, file);
-    struct epoch_options options = epoch_of(again);
+    struct restore_options options = epoch_of(again);
     ck_assert_int_eq(restore_file(&options, file, &summary, &result), 0);
     options = epoch_of(old);
-    ck_assert_int_eq(epoch_recover(&options, &result, why, sizeof why), 0);
+    ck_assert_int_eq(restore_from_survivor(&options, &result, why, sizeof why), 0);
     ck_assert_int_eq(boot_read(disk_posix(), again, &boot), 0);
     ck_assert(boot.clean);
     ck_assert_int_eq(boot_read(disk_posix(), old, &boot), 0);
@@ -404,15 +404,15 @@ END_TEST
 START_TEST(a_change_of_members_that_was_under_way_is_ended_first) /* R6 */
 {
     char old[128];
-    struct epoch_result result;
+    struct restore_result result;
     struct configuration joint = bootstrap.configuration;
     joint.members[1].role = CONFIGURATION_LEAVING;
     joint.members[joint.member_count++] = (struct configuration_member){
         .id = 0x4444, .role = CONFIGURATION_INCOMING, .name = "n4", .client = "d:1", .peer = "d:2"};
     snprintf(old, sizeof old, "%s/old", folder);
     old_directory(old, false, &joint);
-    const struct epoch_options options = epoch_of(old);
-    ck_assert_int_eq(epoch_recover(&options, &result, why, sizeof why), 0);
+    const struct restore_options options = epoch_of(old);
+    ck_assert_int_eq(restore_from_survivor(&options, &result, why, sizeof why), 0);
     ck_assert_uint_eq(result.last.index, ENTRIES + 3);
     struct inspection *inspection = look(old);
     struct configuration ended = configuration_in(inspection, ENTRIES + 1),
@@ -511,13 +511,13 @@ START_TEST(a_corrupt_backup_makes_no_directory)
     size_t count;
     char file[128], again[128];
     struct backup_summary summary;
-    struct epoch_result result;
+    struct restore_result result;
     struct stat status;
     snprintf(file, sizeof file, "%s/file", folder);
     snprintf(again, sizeof again, "%s/again", folder);
     free(backup_bytes(&count));
     ck_assert_int_eq(truncate(file, (off_t)count - 1), 0);
-    const struct epoch_options options = epoch_of(again);
+    const struct restore_options options = epoch_of(again);
     ck_assert_int_eq(restore_file(&options, file, &summary, &result), LOCKSTEP_ECORRUPT);
     ck_assert_int_ne(stat(again, &status), 0);
 }
@@ -627,12 +627,12 @@ START_TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
 {
     char directories[2][128];
     struct backup_summary summary;
-    struct epoch_result result;
+    struct restore_result result;
     for (int i = 0; i < 2; i++) snprintf(directories[i], sizeof directories[i], "%s/%d", folder, i);
     struct machine_record record = upgraded_directory(directories[0], CONFIGURATION_AT);
     backup_make(directories[0], path_of("file"));
-    struct epoch_options options = epoch_of(directories[0]);
-    ck_assert_msg(epoch_recover(&options, &result, why, sizeof why) == 0, "%s", why);
+    struct restore_options options = epoch_of(directories[0]);
+    ck_assert_msg(restore_from_survivor(&options, &result, why, sizeof why) == 0, "%s", why);
     options = epoch_of(directories[1]);
     ck_assert_msg(restore_file(&options, path_of("file"), &summary, &result) == 0, "%s", why);
     for (int i = 0; i < 2; i++) {

@@ -55,7 +55,7 @@ static void append_durable(int count, raft_term term, uint32_t payload_bytes)
     ck_assert_uint_eq(storage_persisted(store.storage), seq);
 }
 
-START_TEST(new_directory_is_bootstrapped_empty)
+START_TEST(new_directory_starts_empty)
 {
     open_store();
     ck_assert_uint_eq(boot_counter(store.recovered.boot), 1);
@@ -700,7 +700,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, new_directory_is_bootstrapped_empty);
+    tcase_add_test(tests, new_directory_starts_empty);
     tcase_add_test(tests, nothing_is_durable_before_the_flush);
     tcase_add_test(tests, entries_and_hard_state_come_back);
     tcase_add_test(tests, everything_queued_becomes_one_frame);

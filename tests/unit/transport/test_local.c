@@ -105,8 +105,8 @@ END_TEST
 START_TEST(before_bootstrap_nobody_is_found_and_nothing_is_touched)
 {
     for (unsigned i = 0; i < RIG_NODES; i++) {
-        const struct transport_handshake unbootstrapped = {.member_id = rig_member(i)};
-        rig[i].transport->ops->handshake_set(rig[i].transport, &unbootstrapped);
+        const struct transport_handshake starting = {.member_id = rig_member(i)};
+        rig[i].transport->ops->handshake_set(rig[i].transport, &starting);
         rig[i].ring_shown = NULL;
     }
     rig_settle();
@@ -139,7 +139,7 @@ START_TEST(a_name_that_is_taken_is_said_once_and_tried_again)
 }
 END_TEST
 
-/* This happens when a node gets a new member id at level memory, a number is reused, or a peer is removed. */
+/* This happens when a node gets a new member id with durability "memory", a number is reused, or a peer is removed. */
 START_TEST(a_number_that_goes_to_another_member_loses_its_connections)
 {
     rig_follow(3);
@@ -817,7 +817,7 @@ END_TEST
 /* --- garbage (S5) --------------------------------------------------------------------------------------------------------- */
 
 /* Connect a fake follower to node 0. The test may write anything to the page. Returns the connection at node 0. */
-static unsigned stranger(unsigned connection, struct ring_reader_page **ret_page)
+static unsigned unidentified(unsigned connection, struct ring_reader_page **ret_page)
 {
     const struct local_handshake handshake = {.kind = LOCAL_FOLLOWER,
                                               .cluster_id = RIG_CLUSTER,
@@ -843,7 +843,7 @@ START_TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_
     rig_now_ns += LOCAL_LOOK_MS * MS;
     rig_turn(0);
     rig_forget();
-    unsigned connection = stranger(50, &page);
+    unsigned connection = unidentified(50, &page);
     rig[0].connections[connection].used = true; /* the fake follower is no rig node; nobody reads its doorbells */
     rig[0].connections[connection].granted = true;
     rig[0].connections[connection].node = 2;

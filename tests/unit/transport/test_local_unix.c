@@ -272,30 +272,30 @@ START_TEST(a_process_that_was_paused_itself_waits_anew)
 }
 END_TEST
 
-START_TEST(many_strangers_crowd_each_other_out_and_a_member_still_gets_in)
+START_TEST(many_unidentified_connections_crowd_each_other_out_and_a_member_still_gets_in)
 {
-    int fds[3 * LOCAL_STRANGERS_MAX];
+    int fds[3 * LOCAL_UNIDENTIFIED_MAX];
     listen_as_2();
-    for (unsigned i = 0; i < 3 * LOCAL_STRANGERS_MAX; i++) fds[i] = dial_raw();
+    for (unsigned i = 0; i < 3 * LOCAL_UNIDENTIFIED_MAX; i++) fds[i] = dial_raw();
     const struct local_handshake h = handshake();
     unsigned connection;
     ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
     ck_assert(run_until(&sides[0].granted, 1));
-    ck_assert_uint_ge(sides[1].link->ops->refused(sides[1].link), 2 * LOCAL_STRANGERS_MAX - 1);
-    for (unsigned i = 0; i < 3 * LOCAL_STRANGERS_MAX; i++) close(fds[i]);
+    ck_assert_uint_ge(sides[1].link->ops->refused(sides[1].link), 2 * LOCAL_UNIDENTIFIED_MAX - 1);
+    for (unsigned i = 0; i < 3 * LOCAL_UNIDENTIFIED_MAX; i++) close(fds[i]);
 }
 END_TEST
 
 START_TEST(a_crowd_that_comes_right_after_a_member_does_not_displace_the_member)
 {
-    int fds[3 * LOCAL_STRANGERS_MAX];
+    int fds[3 * LOCAL_UNIDENTIFIED_MAX];
     const struct local_handshake h = handshake();
     unsigned connection;
     listen_as_2();
     ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
-    for (unsigned i = 0; i < 3 * LOCAL_STRANGERS_MAX; i++) fds[i] = dial_raw();
+    for (unsigned i = 0; i < 3 * LOCAL_UNIDENTIFIED_MAX; i++) fds[i] = dial_raw();
     ck_assert(run_until(&sides[0].granted, 1));
-    for (unsigned i = 0; i < 3 * LOCAL_STRANGERS_MAX; i++) close(fds[i]);
+    for (unsigned i = 0; i < 3 * LOCAL_UNIDENTIFIED_MAX; i++) close(fds[i]);
 }
 END_TEST
 
@@ -446,7 +446,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, who_says_nothing_is_turned_away_after_a_while);
     tcase_add_test(tests, a_process_that_was_paused_itself_waits_anew);
     tcase_add_test(tests, a_crowd_that_comes_right_after_a_member_does_not_displace_the_member);
-    tcase_add_test(tests, many_strangers_crowd_each_other_out_and_a_member_still_gets_in);
+    tcase_add_test(tests, many_unidentified_connections_crowd_each_other_out_and_a_member_still_gets_in);
     tcase_add_test(tests, where_no_descriptor_is_free_the_listener_rests_and_goes_on);
     tcase_add_test(tests, a_flood_of_doorbells_ends_the_connection_and_a_few_do_not);
     tcase_add_test(tests, a_peer_that_never_reads_its_doorbells_makes_nobody_wait);

@@ -401,7 +401,7 @@ START_TEST(address_where_another_node_answers_is_named)
 }
 END_TEST
 
-START_TEST(new_handshake_is_said_on_new_connections)
+START_TEST(new_handshake_is_sent_on_new_connections)
 {
     ends_connect(&ends);
     struct transport_handshake handshake = end_options(&ends.end[0]).handshake;
@@ -481,10 +481,10 @@ START_TEST(code_of_a_refusal_is_told_and_forgotten_when_accepted)
 }
 END_TEST
 
-/* --- strangers --- */
+/* --- unidentified connections --- */
 
 /* A raw socket and the bytes received so far. is_closed() tells whether the node has closed the connection. */
-struct stranger {
+struct unidentified {
     int fd;
     uint8_t got[2048];
     size_t filled;
@@ -493,7 +493,7 @@ struct stranger {
 static bool is_closed(struct ends *unused, const void *context)
 {
     (void)unused;
-    struct stranger *s = (struct stranger *)(uintptr_t)context;
+    struct unidentified *s = (struct unidentified *)(uintptr_t)context;
     ssize_t n = recv(s->fd, s->got + s->filled, sizeof s->got - s->filled, MSG_DONTWAIT);
     if (n > 0) s->filled += (size_t)n;
     return n == 0 || (n < 0 && errno != EAGAIN);
@@ -506,7 +506,7 @@ static uint64_t refused(void)
 
 static void closed_after(const void *bytes, size_t count)
 {
-    struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
+    struct unidentified s = {.fd = end_dial_raw(&ends.end[1])};
     uint64_t before = refused();
     if (count > 0) ck_assert_int_eq(send(s.fd, bytes, count, MSG_NOSIGNAL), (ssize_t)count);
     ck_assert(ends_run(&ends, is_closed, &s));
@@ -538,7 +538,7 @@ START_TEST(garbage_is_closed_and_counted)
 }
 END_TEST
 
-START_TEST(silent_stranger_is_closed_at_its_deadline)
+START_TEST(silent_unidentified_connection_is_closed_at_its_deadline)
 {
     ends_connect(&ends);
     closed_after(NULL, 0);
@@ -571,7 +571,7 @@ START_TEST(handshake_in_small_chunks_is_read)
     ends_connect(&ends);
     uint8_t message[2048];
     size_t bytes = handshake_message(message, "nobody");
-    struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
+    struct unidentified s = {.fd = end_dial_raw(&ends.end[1])};
     for (size_t i = 0, chunk; i < bytes; i += chunk) {
         chunk = i < PEER_HEADER_BYTES + 16 ? 1 : 32; /* the handshake must arrive within two seconds */
         if (chunk > bytes - i) chunk = bytes - i;
@@ -588,12 +588,12 @@ START_TEST(handshake_in_small_chunks_is_read)
 }
 END_TEST
 
-/* Say handshake to n2 by hand, and read the answer. */
+/* Send a handshake to n2 by hand, and read the answer. */
 static struct peer_handshake_reply answer_to(const struct transport_handshake *handshake)
 {
     uint8_t message[2048];
     struct peer_handshake_reply reply;
-    struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
+    struct unidentified s = {.fd = end_dial_raw(&ends.end[1])};
     peer_handshake_write(handshake, message + PEER_HEADER_BYTES);
     peer_header_seal(message, MESSAGE_HANDSHAKE, 0, PEER_HANDSHAKE_BYTES, 0, 0);
     size_t bytes = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES;
@@ -634,7 +634,7 @@ static bool has_refused_a_crowd(struct ends *unused, const void *context)
     return refused() >= 100 - 32;
 }
 
-START_TEST(crowd_of_strangers_does_not_keep_a_member_out)
+START_TEST(crowd_of_unidentified_connections_does_not_keep_a_member_out)
 {
     end_open(&ends.end[1]);
     int crowd[100];
@@ -647,11 +647,11 @@ START_TEST(crowd_of_strangers_does_not_keep_a_member_out)
 END_TEST
 
 /* Connect a raw socket that sends a handshake as n1, and read the reply. */
-static struct stranger impostor(void)
+static struct unidentified impostor(void)
 {
     uint8_t message[2048];
     size_t bytes = handshake_message(message, "n1");
-    struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
+    struct unidentified s = {.fd = end_dial_raw(&ends.end[1])};
     ck_assert_int_eq(send(s.fd, message, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
     while (s.filled < PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES) {
         ends_run_ms(&ends, 1);
@@ -663,8 +663,8 @@ static struct stranger impostor(void)
 START_TEST(second_connection_of_a_member_replaces_the_first)
 {
     end_open(&ends.end[1]);
-    struct stranger first = impostor();
-    struct stranger second = impostor();
+    struct unidentified first = impostor();
+    struct unidentified second = impostor();
     ck_assert(ends_run(&ends, is_closed, &first));
     struct transport_peer_status status = end_status(&ends.end[1], 0);
     ck_assert(status.connected_in);
@@ -685,7 +685,7 @@ START_TEST(message_of_a_newer_version_leaves_the_connection_open)
 {
     static const uint16_t types[] = {MESSAGE_TYPES, UINT16_MAX, 256 + MESSAGE_RAFT, MESSAGE_BOOTSTRAP};
     end_open(&ends.end[1]);
-    struct stranger newer = impostor();
+    struct unidentified newer = impostor();
     for (unsigned i = 0; i < 4; i++) {
         uint8_t encoded[PEER_HEADER_BYTES];
         peer_header_seal(encoded, types[i], 0, 0, 0, 0);
@@ -705,7 +705,7 @@ START_TEST(corrupt_message_of_a_member_closes_its_connection_and_is_counted)
     size_t fields = peer_message_write(&message, encoded + PEER_HEADER_BYTES);
     size_t bytes = PEER_HEADER_BYTES + fields;
     for (unsigned bit = 0; bit < 8 * bytes; bit += 13) {
-        struct stranger s = impostor();
+        struct unidentified s = impostor();
         uint64_t before = refused();
         peer_header_seal(encoded, MESSAGE_RAFT, 0, fields, 0, 0);
         encoded[bit / 8] ^= (uint8_t)(1u << bit % 8);
@@ -729,18 +729,18 @@ START_TEST(hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = 42, .to = end_member(1), .term = 8};
     size_t fields = peer_message_write(&message, encoded + PEER_HEADER_BYTES);
     peer_header_seal(encoded, MESSAGE_RAFT, 0, fields, 0, 0);
-    struct stranger first = impostor();
+    struct unidentified first = impostor();
     ck_assert_int_eq(send(first.fd, encoded, 40, 0), 40);
     close(first.fd);
     ck_assert(arrive(&ends.end[1], 1));
     ck_assert_uint_eq(ends.end[1].messages[0].type, MESSAGE_HANGUP);
     ck_assert_uint_eq(ends.end[1].messages[0].member_id, 42);
 
-    struct stranger second = impostor();
+    struct unidentified second = impostor();
     ends.end[1].deaf = true;
     close(second.fd);
     ck_assert(ends_run(&ends, has_lost_n1, NULL));
-    struct stranger third = impostor();
+    struct unidentified third = impostor();
     ends.end[1].deaf = false;
     ends_run_ms(&ends, 50);
     ck_assert_uint_eq(ends.end[1].message_count, 1);
@@ -751,7 +751,7 @@ END_TEST
 START_TEST(a_hang_up_sent_as_a_message_is_refused) /* only the local transport creates hang-ups */
 {
     end_open(&ends.end[1]);
-    struct stranger s = impostor();
+    struct unidentified s = impostor();
     uint8_t message[PEER_HEADER_BYTES];
     uint64_t before = refused();
     peer_header_seal(message, MESSAGE_HANGUP, 0, 0, 0, 0);
@@ -766,7 +766,7 @@ END_TEST
 START_TEST(corrupt_body_of_a_forwarded_command_is_refused)
 {
     end_open(&ends.end[1]);
-    struct stranger s = impostor();
+    struct unidentified s = impostor();
     uint8_t message[PEER_HEADER_BYTES + 8] = {0};
     uint64_t before = refused();
     peer_header_seal(message, MESSAGE_FORWARD, 0, 0, 8, 0x12345678);
@@ -821,7 +821,7 @@ START_TEST(addresses_that_only_this_computer_reaches_are_known)
 }
 END_TEST
 
-START_TEST(strangers_count_by_ipv4_address_or_by_ipv6_network) /* F11, P3 */
+START_TEST(unidentified_connections_count_by_ipv4_address_or_by_ipv6_network) /* F11, P3 */
 {
     static const char *const hosts_and_networks[][2] = {{"2001:db8:1:2:ffff:4:5:6", "2001:db8:1:2::"},
                                                         {"::ffff:192.0.2.7", "::ffff:192.0.2.7"}};
@@ -880,16 +880,16 @@ static void add(TCase *tests)
     tcase_add_test(tests, refused_handshake_is_answered_with_the_reason);
     tcase_add_test(tests, dialler_judges_who_answers_too);
     tcase_add_test(tests, address_where_another_node_answers_is_named);
-    tcase_add_test(tests, new_handshake_is_said_on_new_connections);
+    tcase_add_test(tests, new_handshake_is_sent_on_new_connections);
     tcase_add_test(tests, garbage_is_closed_and_counted);
-    tcase_add_test(tests, silent_stranger_is_closed_at_its_deadline);
+    tcase_add_test(tests, silent_unidentified_connection_is_closed_at_its_deadline);
     tcase_add_test(tests, peers_come_and_go_while_it_runs);
     tcase_add_test(tests, peer_in_a_slot_that_was_never_used_is_dialled);
     tcase_add_test(tests, code_of_a_refusal_is_told_and_forgotten_when_accepted);
     tcase_add_test(tests, handshake_with_hostile_lengths_or_corruption_is_closed_at_once);
     tcase_add_test(tests, handshake_in_small_chunks_is_read);
     tcase_add_test(tests, who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id);
-    tcase_add_test(tests, crowd_of_strangers_does_not_keep_a_member_out);
+    tcase_add_test(tests, crowd_of_unidentified_connections_does_not_keep_a_member_out);
     tcase_add_test(tests, second_connection_of_a_member_replaces_the_first);
     tcase_add_test(tests, message_of_a_newer_version_leaves_the_connection_open);
     tcase_add_test(tests, corrupt_message_of_a_member_closes_its_connection_and_is_counted);
@@ -900,7 +900,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, addresses_are_split_or_refused);
     tcase_add_test(tests, addresses_that_nobody_can_connect_to_are_known);
     tcase_add_test(tests, addresses_that_only_this_computer_reaches_are_known);
-    tcase_add_test(tests, strangers_count_by_ipv4_address_or_by_ipv6_network);
+    tcase_add_test(tests, unidentified_connections_count_by_ipv4_address_or_by_ipv6_network);
     tcase_add_test(tests, address_in_use_and_bad_addresses_are_named);
     tcase_add_test(tests, host_name_is_resolved_when_dialled);
 }

@@ -141,32 +141,32 @@ static bool is_answered(int fd)
 }
 
 /* Accept a connection at n2. No time passes. */
-static int stranger_from(unsigned host)
+static int unidentified_from(unsigned host)
 {
     struct tcp *tcp = inside(n2);
-    uint64_t before = tcp->stranger_count + tcp->refused;
+    uint64_t before = tcp->unidentified_count + tcp->refused;
     int fd = dial_from(host);
-    while (tcp->stranger_count + tcp->refused == before) uv_run(&ends.loop, UV_RUN_NOWAIT);
+    while (tcp->unidentified_count + tcp->refused == before) uv_run(&ends.loop, UV_RUN_NOWAIT);
     return fd;
 }
 
-START_TEST(flood_does_not_displace_the_handshake_of_a_member) /* P3 */
+START_TEST(flood_does_not_displace_the_tls_handshake_of_a_member) /* P3 */
 {
     static const struct {
         unsigned member_host, first_host, hosts;
         bool speaks;
     } floods[] = {{1, 1, 1, false}, {2, 3, 1, true}, {1, 2, 100, true}};
-    int flood[STRANGERS_MAX + 8];
+    int flood[UNIDENTIFIED_MAX + 8];
     end_open(n2);
     ends_run_ms(&ends, 1); /* n2 dials n1, and so learns the member's host */
-    int member = stranger_from(floods[_i].member_host);
-    const struct connection *connection = inside(n2)->strangers[0];
+    int member = unidentified_from(floods[_i].member_host);
+    const struct connection *connection = inside(n2)->unidentified[0];
     tls_begin(member);
     RUN_UNTIL(is_answered(member));
     for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) {
-        flood[i] = stranger_from(floods[_i].first_host + i % floods[_i].hosts);
+        flood[i] = unidentified_from(floods[_i].first_host + i % floods[_i].hosts);
         if (floods[_i].speaks) tls_begin(flood[i]);
-        ck_assert_ptr_eq(inside(n2)->strangers[0], connection);
+        ck_assert_ptr_eq(inside(n2)->unidentified[0], connection);
     }
     for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) close(flood[i]);
     close(member);
@@ -175,24 +175,24 @@ END_TEST
 
 START_TEST(flood_from_a_members_own_address_does_not_keep_the_member_out) /* P3 */
 {
-    int flood[3 * STRANGERS_MAX];
+    int flood[3 * UNIDENTIFIED_MAX];
     struct tls_context *outsider = certificates_context(&certificates, HOLDER_NODE, "n9");
     tls_context_use_secret(outsider, "guess", 5);
     n1->secret = n2->secret = "secret";
     end_open(n2);
-    inside(n2)->strangers_rest_until_ms = UINT64_MAX; /* the flood has used up the time for TLS handshakes */
+    inside(n2)->unidentified_rest_until_ms = UINT64_MAX; /* the flood has used up the time for TLS handshakes */
     end_open(n1);
-    RUN_UNTIL(inside(n2)->stranger_count == 1 && inside(n2)->strangers[0]->stage == STRANGER_HEARD);
-    const struct connection *member = inside(n2)->strangers[0];
+    RUN_UNTIL(inside(n2)->unidentified_count == 1 && inside(n2)->unidentified[0]->stage == UNIDENTIFIED_HEARD);
+    const struct connection *member = inside(n2)->unidentified[0];
     for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) {
         struct tls_socket socket;
-        flood[i] = stranger_from(1);
+        flood[i] = unidentified_from(1);
         ck_assert_int_eq(tls_socket_dial(&socket, flood[i], outsider, TLS_PEER_DIALS, NULL), 0);
         tls_socket_close(&socket);
-        ck_assert_ptr_eq(inside(n2)->strangers[0], member);
+        ck_assert_ptr_eq(inside(n2)->unidentified[0], member);
     }
-    inside(n2)->strangers_rest_until_ms = 0;
-    tcp_strangers_tick(inside(n2));
+    inside(n2)->unidentified_rest_until_ms = 0;
+    tcp_unidentified_tick(inside(n2));
     RUN_UNTIL(ends_connected(&ends, NULL));
     for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) close(flood[i]);
     tls_context_close(outsider);
@@ -210,23 +210,23 @@ START_TEST(the_kernel_is_asked_to_keep_silent_connections) /* P3 */
 }
 END_TEST
 
-START_TEST(handshakes_are_spread_over_turns_and_a_member_comes_first) /* P3 */
+START_TEST(tls_handshakes_are_spread_over_turns_and_a_member_comes_first) /* P3 */
 {
-    enum { MEMBER = STRANGERS_MAX - 1 };
-    int fds[STRANGERS_MAX];
+    enum { MEMBER = UNIDENTIFIED_MAX - 1 };
+    int fds[UNIDENTIFIED_MAX];
     end_open(n2);
-    for (unsigned i = 0; i < STRANGERS_MAX; i++) fds[i] = stranger_from(i == MEMBER ? 1 : 2);
-    inside(n2)->strangers_rest_until_ms = UINT64_MAX;
-    for (unsigned i = 0; i < STRANGERS_MAX; i++) tls_begin(fds[i]);
-    for (unsigned i = 0; i < STRANGERS_MAX; i++) RUN_UNTIL(inside(n2)->strangers[i]->stage != STRANGER_SILENT);
-    inside(n2)->strangers_rest_until_ms = 0;
+    for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) fds[i] = unidentified_from(i == MEMBER ? 1 : 2);
+    inside(n2)->unidentified_rest_until_ms = UINT64_MAX;
+    for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) tls_begin(fds[i]);
+    for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) RUN_UNTIL(inside(n2)->unidentified[i]->stage != UNIDENTIFIED_SILENT);
+    inside(n2)->unidentified_rest_until_ms = 0;
     clock_charge_readings(500000); /* the cost of a TLS handshake */
-    tcp_strangers_tick(inside(n2));
+    tcp_unidentified_tick(inside(n2));
     clock_charge_readings(0);
-    ck_assert_int_eq(inside(n2)->strangers[MEMBER]->stage, STRANGER_SERVED);
-    ck_assert_int_eq(inside(n2)->strangers[MEMBER - 1]->stage, STRANGER_HEARD);
+    ck_assert_int_eq(inside(n2)->unidentified[MEMBER]->stage, UNIDENTIFIED_SERVED);
+    ck_assert_int_eq(inside(n2)->unidentified[MEMBER - 1]->stage, UNIDENTIFIED_HEARD);
     RUN_UNTIL(is_answered(fds[MEMBER - 1]));
-    for (unsigned i = 0; i < STRANGERS_MAX; i++) close(fds[i]);
+    for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) close(fds[i]);
 }
 END_TEST
 
@@ -297,10 +297,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, certificate_of_another_member_is_refused_in_both_directions);
     tcase_add_loop_test(tests, neighbouring_modes_connect, 0, 16);
     tcase_add_test(tests, bad_certificate_does_not_lead_to_plain_text);
-    tcase_add_loop_test(tests, flood_does_not_displace_the_handshake_of_a_member, 0, 3);
+    tcase_add_loop_test(tests, flood_does_not_displace_the_tls_handshake_of_a_member, 0, 3);
     tcase_add_test(tests, flood_from_a_members_own_address_does_not_keep_the_member_out);
     tcase_add_test(tests, the_kernel_is_asked_to_keep_silent_connections);
-    tcase_add_test(tests, handshakes_are_spread_over_turns_and_a_member_comes_first);
+    tcase_add_test(tests, tls_handshakes_are_spread_over_turns_and_a_member_comes_first);
     tcase_add_test(tests, failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted);
     tcase_add_loop_test(tests, renewal_loses_no_message_and_the_node_notices_nothing, 0, 2);
     tcase_add_test(tests, input_that_waits_inside_tls_is_read_without_new_bytes);

@@ -92,12 +92,12 @@ static unsigned lines_with(const char *name, const char *words)
     return count;
 }
 
-/* --- handshakes --- */
+/* --- TLS handshakes --- */
 
 /* The ways to hold a connection without a certificate. */
 enum stall { STALL_SILENT, STALL_BYTE, STALL_HALF_HANDSHAKE, STALL_HANDSHAKE, STALL_HTTP, STALL_PREFACE, STALLS };
 
-/* The same ClientHello at every call, as a stranger would replay it. */
+/* The same ClientHello at every call, as an attacker would replay it. */
 static struct iovec client_hello(void)
 {
     static uint8_t bytes[TLS_ENCRYPTED_BYTES(0)];
@@ -126,8 +126,8 @@ static int crowd_add(enum stall stall, unsigned host)
 static void crowd_leave(void)
 {
     while (crowd.count > 0) close(crowd.fds[--crowd.count]);
-    RIG_RUN_UNTIL(&rig, rig.api->strangers.count == 0);
-    ck_assert_uint_eq(rig.api->strangers.slots_used + rig.api->admission.handshakes, 0);
+    RIG_RUN_UNTIL(&rig, rig.api->unidentified.count == 0);
+    ck_assert_uint_eq(rig.api->unidentified.slots_used + rig.api->admission.handshakes, 0);
 }
 
 static bool was_closed(int fd)
@@ -146,33 +146,33 @@ static struct client *served_client_open(unsigned index)
     return client;
 }
 
-START_TEST(strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it) /* F2, F11 */
+START_TEST(unidentified_connections_at_a_clients_address_neither_keep_it_out_nor_displace_it) /* F2, F11 */
 {
     rig.api->options.connections_max = 2;
     rig.api->quotas.limits[QUOTA_CONNECTIONS] = 2;
-    rig.api->strangers.slots = 4;
+    rig.api->unidentified.slots = 4;
     const struct client *idle = served_client_open(0);
     for (int i = 0; i < 30; i++) crowd_add((enum stall)_i, 0);
-    ck_assert_uint_eq(rig.api->strangers.count, 1 + API_SPARE(2));
-    ck_assert_uint_eq(rig.api->strangers.slots_used > 0, _i >= STALL_HANDSHAKE);
-    ck_assert_uint_le(rig.api->strangers.slots_used, 4);
+    ck_assert_uint_eq(rig.api->unidentified.count, 1 + API_SPARE(2));
+    ck_assert_uint_eq(rig.api->unidentified.slots_used > 0, _i >= STALL_HANDSHAKE);
+    ck_assert_uint_le(rig.api->unidentified.slots_used, 4);
     served_client_open(1);
     ck_assert(!idle->closed);
     crowd_leave();
 }
 END_TEST
 
-START_TEST(a_slot_is_given_for_a_whole_handshake_and_taken_from_the_stalest_after_its_grace) /* F2 */
+START_TEST(a_slot_is_given_for_a_whole_client_hello_and_taken_from_the_stalest_after_its_grace) /* F2 */
 {
     const struct iovec handshake = client_hello();
     const size_t half = handshake.iov_len / 2;
-    rig.api->strangers.slots = 2;
+    rig.api->unidentified.slots = 2;
     int slow = crowd_add(STALL_HALF_HANDSHAKE, 0), stalest = crowd_add(STALL_HANDSHAKE, 0);
     ck_assert_uint_eq(rig.api->admission.handshakes, 1);
     ck_assert_int_gt(send(slow, (char *)handshake.iov_base + half, handshake.iov_len - half, 0), 0);
     RIG_IDLE_UNTIL(&rig, rig.api->admission.handshakes == 2);
     crowd_add(STALL_HANDSHAKE, 0);
-    rig_wait(&rig, STRANGER_GRACE_MS / 2);
+    rig_wait(&rig, UNIDENTIFIED_GRACE_MS / 2);
     ck_assert(!was_closed(stalest));
     ck_assert_int_eq(send(stalest, "\x17", 1, 0), 1); /* buys no time */
     RIG_RUN_UNTIL(&rig, was_closed(stalest));
@@ -182,12 +182,12 @@ START_TEST(a_slot_is_given_for_a_whole_handshake_and_taken_from_the_stalest_afte
 }
 END_TEST
 
-START_TEST(a_handshake_that_is_completed_later_buys_no_time) /* F2 */
+START_TEST(a_client_hello_that_is_completed_later_buys_no_time) /* F2 */
 {
     const struct iovec handshake = client_hello();
     const uint8_t *bytes = handshake.iov_base;
     const size_t rest = handshake.iov_len - 6;
-    rig.api->strangers.slots = 2;
+    rig.api->unidentified.slots = 2;
     int split = crowd_add(STALL_SILENT, 0);
     ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, 0, 1, bytes[5]}, 6, 0), 6);
     RIG_IDLE_UNTIL(&rig, rig.api->admission.handshakes == 1);
@@ -207,12 +207,12 @@ END_TEST
 START_TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another) /* F2, F11 */
 {
     rig.api->options.connections_max = 10;
-    rig.api->strangers.slots = 1;
+    rig.api->unidentified.slots = 1;
     int slow = crowd_add(STALL_SILENT, 2);
     for (int i = 0; i < 40; i++) crowd_add(STALL_HANDSHAKE, 1);
     ck_assert(!was_closed(slow));
     served_client_open(0);
-    ck_assert_uint_gt(rig.api->strangers.count, 10); /* most of the crowd came earlier, and still waits */
+    ck_assert_uint_gt(rig.api->unidentified.count, 10); /* most of the crowd came earlier, and still waits */
     crowd_leave();
 }
 END_TEST
@@ -227,7 +227,7 @@ START_TEST(a_late_handshake_is_ended) /* F2 */
 }
 END_TEST
 
-START_TEST(a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory) /* F2 */
+START_TEST(an_unidentified_connection_that_opens_calls_without_end_is_closed_at_its_limit_of_memory) /* F2 */
 {
     static uint8_t frames[9 + API_CALLS_MAX * 15] = {0, 0, 0, 4}; /* SETTINGS, then the HEADERS of each call */
     for (unsigned i = 0, stream = 1; i < API_CALLS_MAX; i++, stream += 2)
@@ -238,7 +238,7 @@ START_TEST(a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_mem
     rig.api->options.turn_ns_max = UINT64_MAX; /* no call is answered before all are read */
     ck_assert_int_eq(send(fd, frames, sizeof frames, 0), sizeof frames);
     RIG_RUN_UNTIL(&rig, was_closed(fd));
-    ck_assert_uint_le(rig.api->pool.peak_bytes, 2 * STRANGER_BYTES_MAX);
+    ck_assert_uint_le(rig.api->pool.peak_bytes, 2 * UNIDENTIFIED_BYTES_MAX);
     crowd_leave();
 }
 END_TEST
@@ -624,12 +624,12 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_loop_test(tests, strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0, STALLS);
-    tcase_add_test(tests, a_slot_is_given_for_a_whole_handshake_and_taken_from_the_stalest_after_its_grace);
-    tcase_add_test(tests, a_handshake_that_is_completed_later_buys_no_time);
+    tcase_add_loop_test(tests, unidentified_connections_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0, STALLS);
+    tcase_add_test(tests, a_slot_is_given_for_a_whole_client_hello_and_taken_from_the_stalest_after_its_grace);
+    tcase_add_test(tests, a_client_hello_that_is_completed_later_buys_no_time);
     tcase_add_test(tests, a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another);
     tcase_add_test(tests, a_late_handshake_is_ended);
-    tcase_add_test(tests, a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory);
+    tcase_add_test(tests, an_unidentified_connection_that_opens_calls_without_end_is_closed_at_its_limit_of_memory);
     tcase_add_loop_test(tests, each_rpc_needs_exactly_its_permission_before_any_message, 0,
                         __builtin_popcount(PERMISSIONS_ALL));
     tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);

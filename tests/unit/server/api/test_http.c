@@ -123,7 +123,7 @@ START_TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* 
 }
 END_TEST
 
-START_TEST(strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out) /* O6 */
+START_TEST(unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_clients_out) /* O6 */
 {
     int fds[2 * API_MONITOR_CONNECTIONS_MAX];
     ports_set_up();
@@ -211,7 +211,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, a_loopback_port_tells_a_public_name_nothing, 0, 2);
     tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);
     tcase_add_test(tests, probes_are_answered_when_clients_have_all_connections_and_memory);
-    tcase_add_test(tests, strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out);
+    tcase_add_test(tests, unidentified_connections_on_the_monitor_port_keep_neither_probes_nor_clients_out);
     tcase_add_test(tests, a_flood_from_another_host_does_not_disconnect_a_slow_probe);
     tcase_add_test(tests, a_probe_on_a_full_client_port_is_answered_and_displaces_no_client);
     tcase_add_test(tests, a_link_leads_to_the_monitor_port_if_others_can_reach_it);

@@ -55,7 +55,7 @@ static const struct {
     uint64_t limit;
     const char *path, *refusal;
 } kinds[] = {
-    {QUOTA_COMMANDS, 1, LOCKSTEP "Propose", "client 127.0.0.2 has its quota of 1 waiting commands;"},
+    {QUOTA_COMMANDS, 1, LOCKSTEP "Propose", "client 127.0.0.2 has reached its quota of 1 waiting commands;"},
     {QUOTA_COMMAND_BYTES, 2, LOCKSTEP "Propose", "2 bytes of waiting commands"},
     {QUOTA_QUERIES, 1, LOCKSTEP "Query", "1 waiting queries"},
     {QUOTA_QUERY_BYTES, 2, LOCKSTEP "Query", "2 bytes of waiting queries"},
@@ -195,22 +195,22 @@ START_TEST(a_named_connection_leaves_the_quota_of_its_address)
 }
 END_TEST
 
-START_TEST(strangers_get_half_of_the_time_however_many_addresses_they_have) /* Z2 */
+START_TEST(unidentified_connections_get_half_of_the_time_however_many_addresses_they_have) /* Z2 */
 {
     int fds[30];
     int64_t spent_ns[2] = {0, 0};
     set_up();
     for (rig.host = 0; rig.host < 30; rig.host++) fds[rig.host] = rig_connect(&rig);
-    RIG_IDLE_UNTIL(&rig, rig.api->strangers.count == 30);
+    RIG_IDLE_UNTIL(&rig, rig.api->unidentified.count == 30);
     for (struct connection *c = LIST_FIRST(&rig.api->connections); c != NULL; c = LIST_NEXT(c, link))
         connection_touch(c);
     while (spent_ns[0] + spent_ns[1] < 1000 * API_MS) {
         struct connection *next = quotas_next(&rig.api->quotas);
-        int64_t cost_ns = next->stranger.is_listed ? API_MS : 10000;
+        int64_t cost_ns = next->unidentified.is_listed ? API_MS : 10000;
         quota_enqueue(next, QUEUE_NONE);
         connection_touch(next);
         quota_charge(&rig.api->quotas, next->quota, cost_ns);
-        spent_ns[next->stranger.is_listed] += cost_ns;
+        spent_ns[next->unidentified.is_listed] += cost_ns;
     }
     ck_assert_int_gt(spent_ns[0], 480 * API_MS);
     ck_assert_int_gt(spent_ns[1], 480 * API_MS);
@@ -301,7 +301,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, a_connection_over_the_quota_replaces_only_an_idle_one_of_the_same_client, 0, 2);
     tcase_add_test(tests, a_full_table_closes_the_longest_idle_connection);
     tcase_add_test(tests, a_named_connection_leaves_the_quota_of_its_address);
-    tcase_add_test(tests, strangers_get_half_of_the_time_however_many_addresses_they_have);
+    tcase_add_test(tests, unidentified_connections_get_half_of_the_time_however_many_addresses_they_have);
     tcase_add_test(tests, memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open);
     tcase_add_test(tests, memory_that_is_used_every_second_stays_in_the_pool);
     tcase_add_test(tests, clients_get_equal_time_however_many_connections_they_have);

@@ -1089,14 +1089,14 @@ START_TEST(connections_that_come_or_go_at_once_take_several_turns)
     rig_settle(&rig);
     for (int i = 0; i < CONNECTIONS; i++) fds[i] = rig_connect(&rig);
     rig_turn(&rig);
-    ck_assert_uint_lt(rig.api->strangers.count, CONNECTIONS / 2);
+    ck_assert_uint_lt(rig.api->unidentified.count, CONNECTIONS / 2);
     for (int i = 0; i < 100; i++) rig_settle(&rig);
-    ck_assert_uint_eq(rig.api->strangers.count, CONNECTIONS);
+    ck_assert_uint_eq(rig.api->unidentified.count, CONNECTIONS);
     for (int i = 0; i < CONNECTIONS; i++) close(fds[i]);
     rig_turn(&rig);
-    ck_assert_uint_gt(rig.api->strangers.count, CONNECTIONS / 2);
+    ck_assert_uint_gt(rig.api->unidentified.count, CONNECTIONS / 2);
     for (int i = 0; i < 100; i++) rig_settle(&rig);
-    ck_assert_uint_eq(rig.api->strangers.count, 0);
+    ck_assert_uint_eq(rig.api->unidentified.count, 0);
     rig_close(&rig);
 }
 END_TEST

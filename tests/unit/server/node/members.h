@@ -8,7 +8,7 @@
 
 #include "tests/unit/server/node/nodes.h"
 
-/* The first `listed` nodes found a cluster and elect a leader. The other nodes wait to be added. */
+/* The first `listed` nodes bootstrap a cluster and elect a leader. The other nodes wait to be added. */
 static inline struct cluster *start_compacting(unsigned nodes, unsigned listed, uint64_t seed,
                                                uint64_t snapshot_after_bytes)
 {

@@ -11,7 +11,7 @@ static struct cluster *start(unsigned nodes, uint64_t seed)
     return nodes_start(&(struct cluster_options){.nodes = nodes, .seed = unit_seed(seed)});
 }
 
-/* Found a cluster of the first `listed` nodes, which all configuration files name, and grow it to `nodes`. */
+/* Bootstrap a cluster of the first `listed` nodes, which all configuration files name, and grow it to `nodes`. */
 static struct cluster *start_grown(unsigned nodes, unsigned listed, uint64_t seed)
 {
     struct cluster *cluster =
@@ -147,7 +147,7 @@ START_TEST(a_wiped_node_is_no_voter_and_is_told_so) /* I2, T52 */
 }
 END_TEST
 
-START_TEST(listed_nodes_found_a_cluster_without_the_operators_word_once_they_have_listened)
+START_TEST(listed_nodes_bootstrap_a_cluster_without_the_flag_once_they_have_listened)
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(4)});
     cluster_bootstrap(cluster, false);
@@ -160,7 +160,7 @@ START_TEST(listed_nodes_found_a_cluster_without_the_operators_word_once_they_hav
 }
 END_TEST
 
-START_TEST(node_that_is_listed_alone_bootstraps_a_cluster_by_the_operators_word_only)
+START_TEST(node_that_is_listed_alone_bootstraps_a_cluster_only_with_the_flag)
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 1, .seed = unit_seed(5)});
     cluster_bootstrap(cluster, false);
@@ -198,7 +198,7 @@ START_TEST(emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted)
 }
 END_TEST
 
-START_TEST(node_that_has_heard_of_a_living_cluster_never_bootstraps_one)
+START_TEST(node_that_has_heard_of_an_existing_cluster_never_bootstraps_one)
 {
     struct cluster *cluster = start_grown(3, 1, 30);
     empty(cluster, 0);
@@ -215,7 +215,7 @@ START_TEST(node_that_has_heard_of_a_living_cluster_never_bootstraps_one)
 }
 END_TEST
 
-START_TEST(emptied_nodes_of_the_first_file_found_no_cluster_beside_the_one_that_outgrew_it)
+START_TEST(emptied_nodes_of_the_first_file_bootstrap_no_cluster_beside_the_one_that_outgrew_it)
 {
     /* With 3 of 7 nodes emptied the cluster goes on. With 3 of 5 it stalls, and no new cluster is bootstrapped. */
     for (unsigned nodes = 5; nodes <= 7; nodes += 2) {
@@ -230,7 +230,7 @@ START_TEST(emptied_nodes_of_the_first_file_found_no_cluster_beside_the_one_that_
 }
 END_TEST
 
-START_TEST(one_emptied_node_that_hears_of_the_living_cluster_is_enough)
+START_TEST(one_emptied_node_that_hears_of_the_existing_cluster_is_enough)
 {
     struct cluster *cluster = start_grown(7, 3, 20);
     for (unsigned i = 0; i < 3; i++) empty(cluster, i);
@@ -256,12 +256,12 @@ static void add(TCase *tests)
     tcase_add_test(tests, no_cluster_is_bootstrapped_while_a_listed_node_is_missing);
     tcase_add_test(tests, bootstrap_survives_a_crash_of_any_node_at_any_moment);
     tcase_add_test(tests, a_wiped_node_is_no_voter_and_is_told_so);
-    tcase_add_test(tests, listed_nodes_found_a_cluster_without_the_operators_word_once_they_have_listened);
-    tcase_add_test(tests, node_that_is_listed_alone_bootstraps_a_cluster_by_the_operators_word_only);
+    tcase_add_test(tests, listed_nodes_bootstrap_a_cluster_without_the_flag_once_they_have_listened);
+    tcase_add_test(tests, node_that_is_listed_alone_bootstraps_a_cluster_only_with_the_flag);
     tcase_add_test(tests, emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted);
-    tcase_add_test(tests, node_that_has_heard_of_a_living_cluster_never_bootstraps_one);
-    tcase_add_test(tests, emptied_nodes_of_the_first_file_found_no_cluster_beside_the_one_that_outgrew_it);
-    tcase_add_test(tests, one_emptied_node_that_hears_of_the_living_cluster_is_enough);
+    tcase_add_test(tests, node_that_has_heard_of_an_existing_cluster_never_bootstraps_one);
+    tcase_add_test(tests, emptied_nodes_of_the_first_file_bootstrap_no_cluster_beside_the_one_that_outgrew_it);
+    tcase_add_test(tests, one_emptied_node_that_hears_of_the_existing_cluster_is_enough);
 }
 
 int main(void)

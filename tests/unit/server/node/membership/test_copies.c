@@ -80,7 +80,7 @@ START_TEST(copy_of_the_running_member_that_lacks_what_it_acked_ends)
 }
 END_TEST
 
-START_TEST(member_goes_on_whoever_says_handshake_in_its_name)
+START_TEST(member_goes_on_whoever_sends_a_handshake_in_its_name)
 {
     struct cluster *cluster = start(3);
     unsigned member = (leader_of(cluster) + 1) % 3, peer = (leader_of(cluster) + 2) % 3;
@@ -166,7 +166,7 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, copy_from_before_the_last_start_ends_at_each_start);
     tcase_add_test(tests, copy_of_the_running_member_that_lacks_what_it_acked_ends);
-    tcase_add_test(tests, member_goes_on_whoever_says_handshake_in_its_name);
+    tcase_add_test(tests, member_goes_on_whoever_sends_a_handshake_in_its_name);
     tcase_add_test(tests, member_ends_by_what_it_held_and_not_by_less);
     tcase_add_test(tests, member_ends_at_a_strangers_word_and_is_taken_again);
 }

@@ -9,7 +9,7 @@
 
 enum { COMPACT_AFTER_BYTES = 20000 };
 
-START_TEST(new_node_waits_and_tries_no_bootstrap) /* I2 */
+START_TEST(new_node_waits_and_does_not_bootstrap) /* I2 */
 {
     struct cluster *cluster = start(4, 3, 1);
     cluster_run(cluster, 2 * SECOND);
@@ -928,7 +928,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, new_node_waits_and_tries_no_bootstrap);
+    tcase_add_test(tests, new_node_waits_and_does_not_bootstrap);
     tcase_add_test(tests, added_node_learns_catches_up_and_votes);
     tcase_add_test(tests, learner_holds_the_log_and_counts_for_nothing);
     tcase_add_test(tests, a_learner_that_goes_on_alone_leads_while_members_are_added);
