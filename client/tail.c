@@ -189,11 +189,11 @@ static void tail_status_came(void *context, const struct lockstep_result *result
         tail_say(tail, "%s: the node waits for the other nodes of its cluster; start them", tail->endpoint);
         pause_then_look(tail);
     } else if (tail->cluster_id != 0 && status->cluster_id != tail->cluster_id) {
-        tail_say(
-            tail,
-            "%s: cluster %016" PRIx64 " answers there, not %016" PRIx64
-            ": the cluster was restored or recovered, and old positions may now have other commands; begin a new tail at position 1",
-            tail->endpoint, status->cluster_id, tail->cluster_id);
+        tail_say(tail,
+                 "%s: cluster %016" PRIx64 " answers there, not %016" PRIx64
+                 ": the cluster was restored or recovered, and old positions may now have other commands; begin a new "
+                 "tail at position 1",
+                 tail->endpoint, status->cluster_id, tail->cluster_id);
         tail_fail(tail, LOCKSTEP_EFOREIGN);
     } else {
         tail->cluster_id = status->cluster_id;

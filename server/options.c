@@ -954,7 +954,7 @@ out:
 }
 
 void server_restore_options(const struct server_options *options, uint64_t cluster_id, uint64_t random_id,
-                          struct restore_options *ret)
+                            struct restore_options *ret)
 {
     const struct node_options *o = &options->node;
     const struct node_member_options *self = &o->members[o->self];

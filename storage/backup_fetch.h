@@ -72,13 +72,13 @@ int backup_fetch_entries(struct backup_fetch *fetch, struct entry_base *base, ra
 /* Get a version's file. The caller frees ret->bytes. */
 int backup_fetch_file(struct backup_fetch *fetch, const struct version_id *id, struct version_file *ret);
 /* Write the backup that has this head. Also returns the errors of a backup_writer.
- * EGONE: the snapshot was replaced or taken back meanwhile; begin again with a new head. */
+ * EGONE: the snapshot was replaced or taken back meanwhile; start over with a new head. */
 int backup_fetch_whole(struct backup_fetch *fetch, const struct backup_head *head, const struct backup_target *target,
                        struct backup_summary *ret);
 /* BK5: tell the cluster that the backup is durable up to fetch->newest. A failure only leaves `status` outdated. */
 void backup_fetch_done(struct backup_fetch *fetch);
 
-/* All steps of a single backup. A file is begun again a few times if its snapshot is replaced; a stream cannot be. */
+/* All steps of a single backup. A file starts over a few times if its snapshot is replaced; a stream cannot be. */
 int backup_fetch_create(struct backup_fetch *fetch, bool is_stale, const struct backup_target *target,
                         struct backup_summary *ret);
 

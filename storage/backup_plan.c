@@ -127,8 +127,7 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
     if (change->is.kind == MACHINE_CHANGE_SKIP) {
         memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
         record->skipped[0] = change->skipped;
-        record->skipped[0].last =
-            MIN(change->skipped.last, base->next_position - 1); /* later positions are reused */
+        record->skipped[0].last = MIN(change->skipped.last, base->next_position - 1); /* later positions are reused */
         record->skipped_count++;
     } else {
         record->previous = change->previous;

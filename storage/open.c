@@ -21,7 +21,7 @@
  *   boot_store                       {5, 5}     5          5
  *
  * A first start writes {1, none} and the id of its future journal, before it creates data.mdb and the journal. Until it
- * writes {1, 1}, the node has promised nothing, and the next start begins again. */
+ * writes {1, 1}, the node has promised nothing, and the next start repeats the work. */
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>

@@ -25,8 +25,8 @@ static struct storage_options storage_of(const struct restore_options *options, 
 }
 
 /* Open the storage once; that start begins the new incarnation. */
-static int restore_begin(const struct restore_options *options, const struct identity *identity, struct restore_result *ret,
-                       char *why, size_t why_capacity)
+static int restore_begin(const struct restore_options *options, const struct identity *identity,
+                         struct restore_result *ret, char *why, size_t why_capacity)
 {
     struct incarnation incarnation = {.cluster_id = options->cluster_id,
                                       .member = {.id = identity->member_id, .role = CONFIGURATION_VOTER},
@@ -42,9 +42,9 @@ static int restore_begin(const struct restore_options *options, const struct ide
     if (rc != 0) return rc;
     const struct storage_recovered *recovered = builder_recovered(builder);
     *ret = (struct restore_result){.bootstrap = identity->bootstrap,
-                                 .member_id = identity->member_id,
-                                 .configuration = recovered->configurations[recovered->configuration_count - 1],
-                                 .last = recovered->last};
+                                   .member_id = identity->member_id,
+                                   .configuration = recovered->configurations[recovered->configuration_count - 1],
+                                   .last = recovered->last};
     /* The new incarnation has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the node
      * stores them later. */
     struct entry_base last;
@@ -129,8 +129,8 @@ static int journal_directory_make(const struct storage_options *storage, char *w
     return rc;
 }
 
-int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret, char *why,
-                  size_t why_capacity)
+int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret,
+                        char *why, size_t why_capacity)
 {
     const struct disk *disk = options->storage.disk;
     struct identity_directory *directory = NULL;
@@ -170,7 +170,8 @@ int restore_from_backup(const struct restore_options *options, struct backup_pla
 
 /* --- recover ------------------------------------------------------------------------------------------------------ */
 
-int restore_from_survivor(const struct restore_options *options, struct restore_result *ret, char *why, size_t why_capacity)
+int restore_from_survivor(const struct restore_options *options, struct restore_result *ret, char *why,
+                          size_t why_capacity)
 {
     const char *path = options->storage.directory;
     struct identity_directory *directory;

@@ -16,9 +16,9 @@
 
 struct restore_options {
     struct storage_options
-        storage;                /* restore_from_backup() and restore_from_survivor() set member_id, random_id, level and bootstrap */
-    const char *cluster, *node; /* names */
-    const char *client, *peer;  /* addresses of the node */
+        storage; /* restore_from_backup() and restore_from_survivor() set member_id, random_id, level and bootstrap */
+    const char *cluster, *node;     /* names */
+    const char *client, *peer;      /* addresses of the node */
     uint64_t cluster_id, random_id; /* new random numbers */
 };
 
@@ -32,13 +32,14 @@ struct restore_result {
 /* Make a data directory from a backup. The directory must be new, or hold no files of a node. Its identity is written
  * in the last step, so every start refuses a half-built directory.
  * EEXIST, EIO, ENOSPC, EINVAL, ENOMEM; ECORRUPT: the backup has changed since the plan was made. */
-int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret, char *why,
-                  size_t why_capacity);
+int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret,
+                        char *why, size_t why_capacity);
 
 /* Make the directory's node the only member. After an error or a crash, either nothing has changed or the new incarnation has
  * fully begun. Also accepts a directory that counts as wiped with durability "os" or "memory".
  * Errors of storage_open and identity_open; EFULL: the old configuration has too many voters to add a step of the
  * change. */
-int restore_from_survivor(const struct restore_options *options, struct restore_result *ret, char *why, size_t why_capacity);
+int restore_from_survivor(const struct restore_options *options, struct restore_result *ret, char *why,
+                          size_t why_capacity);
 
 #endif

@@ -11,7 +11,7 @@
  *   name; then the older file is removed. After a crash at any point, the state record names a complete file, and the next
  *   start removes the others.
  * - A snapshot is in force only once data.mdb holds its entry, so the log always reaches its base. If data.mdb has no
- *   space for this entry, the log begins again after the snapshot (J8).
+ *   space for this entry, the log restarts after the snapshot (J8).
  * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes the
  *   newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none that
  *   is older than the snapshot by more than `keep_ns` of log time.

@@ -116,7 +116,7 @@ void storage_install(struct storage *storage, const struct storage_install_confi
 /* J7: the log holds the snapshot's entry, so the log stays and only the newest snapshot is replaced. storage_incoming()
  * returns true when this is done. If there was no space to rename the file, the newest snapshot is unchanged. */
 void storage_install_beside(struct storage *storage);
-/* Returns true once, when the install is durable. Ring and journal then begin again after *ret. Call between
+/* Returns true once, when the install is durable. Ring and journal then restart after *ret. Call between
  * ring_epoch_begin and ring_epoch_end. */
 bool storage_install_done(struct storage *storage, struct entry_base *ret);
 bool storage_installing(const struct storage *storage);

@@ -237,7 +237,7 @@ static int link_judge(void *context, unsigned connection, const struct local_han
                        "this node has no memory or descriptor left for another reader");
         return LOCKSTEP_ENOMEM;
     }
-    reader_end(local, reader); /* the newer connection belongs to the living process */
+    reader_end(local, reader); /* the newer connection belongs to the running process */
     raft_member member = handshake->kind == LOCAL_FOLLOWER ? handshake->member_id : 0;
     *reader = (struct reader){.connection = connection, .member = member, .page = page, .page_fd = page_fd};
     local->parties[connection] = (struct party){PARTY_READER, (uint8_t)(reader - local->readers)};

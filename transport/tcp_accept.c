@@ -127,7 +127,7 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
     struct tcp *tcp = peer->tcp;
     lk_assert(peer->number != tcp->self);
     lk_assert(peer->name[0] != 0); /* the owner accepts only peers with a number */
-    tcp_in_lost(peer);             /* the newer connection belongs to the living process */
+    tcp_in_lost(peer);             /* the newer connection belongs to the running process */
     tcp_unidentified_admit(c, peer, CONNECTION_IN);
     peer->in = c;
     peer->hung_up = false;

@@ -20,7 +20,8 @@
 #include "transport/tcp_internal.h"
 
 enum {
-    CONNECT_MS = 1000, /* from connect() to the accepted peer handshake; a finished TLS handshake starts this time again */
+    CONNECT_MS =
+        1000, /* from connect() to the accepted peer handshake; a finished TLS handshake starts this time again */
     BACKOFF_MS_MAX = 1000,
     IOV_MAX_A_WRITE = 64,
 };

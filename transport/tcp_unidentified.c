@@ -9,10 +9,11 @@
 #include "transport/tcp_internal.h"
 
 enum {
-    HANDSHAKE_MS = 2000,    /* for the TLS handshake and the peer handshake */
-    LISTEN_PAUSE_MS = 100,  /* after accept() failed for want of descriptors */
-    ACCEPTS_A_TURN_MAX = 8, /* well below UNIDENTIFIED_MAX, so that an unidentified connection is heard before being displaced */
-    WORK_NS = 2000000,      /* this much work for unidentified connections is followed by a rest */
+    HANDSHAKE_MS = 2000,   /* for the TLS handshake and the peer handshake */
+    LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
+    ACCEPTS_A_TURN_MAX =
+        8, /* well below UNIDENTIFIED_MAX, so that an unidentified connection is heard before being displaced */
+    WORK_NS = 2000000, /* this much work for unidentified connections is followed by a rest */
     REST_MS = 8,
 };
 
@@ -171,7 +172,8 @@ uint64_t tcp_unidentified_due_ms(const struct tcp *tcp)
 void tcp_unidentified_tick(struct tcp *tcp)
 {
     uint64_t now_ms = uv_now(tcp->loop);
-    while (tcp->unidentified_count > 0 && now_ms >= tcp->unidentified[0]->deadline_ms) tcp_unidentified_refuse(tcp->unidentified[0]);
+    while (tcp->unidentified_count > 0 && now_ms >= tcp->unidentified[0]->deadline_ms)
+        tcp_unidentified_refuse(tcp->unidentified[0]);
     if (tcp->listen_paused_until_ms != 0 && now_ms >= tcp->listen_paused_until_ms) {
         tcp->listen_paused_until_ms = 0;
         (void)uv_poll_start(&tcp->listener, UV_READABLE, tcp_listener_event);

@@ -186,7 +186,7 @@ const struct command command_time_rewind = {
     .words = "",
     .text = "most clocks were ahead: set log time back to the corrected clocks",
     .details = "Use it when `status` shows log_time_ahead and the hosts' clocks are right again. Sessions and leases\n"
-               "begin again. The timers of entities move back with log time. Timers that fired are not undone,\n"
+               "restart. The timers of entities move back with log time. Timers that fired are not undone,\n"
                "and times that the machine has stored stay as they are. Exit: 5 not confirmed.\n\n"
                "  lockstep time rewind --confirm demo\n",
     .talks = true,

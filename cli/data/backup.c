@@ -412,13 +412,12 @@ const struct command command_backup_verify = {
     .words_min = 1,
     .words_max = 1,
     .text = "check every byte of a backup, and say what it holds",
-    .details =
-        "DIR is the folder of a continuous backup; - is standard input.\n"
-        "With --restore, the machine in the backup runs in a child process, with your rights and with the memory\n"
-        "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log\n"
-        "with its upgrades and skipped commands. Nothing is written.\n"
-        "Exit: 7 corrupt, with the place, or the machine fails; 1 of another version, or it cannot be read.\n\n"
-        "  lockstep backup verify --restore /backup/demo-2026-11-21\n",
+    .details = "DIR is the folder of a continuous backup; - is standard input.\n"
+               "With --restore, the machine in the backup runs in a child process, as your user and with the memory\n"
+               "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log\n"
+               "with its upgrades and skipped commands. Nothing is written.\n"
+               "Exit: 7 corrupt, with the place, or the machine fails; 1 of another version, or it cannot be read.\n\n"
+               "  lockstep backup verify --restore /backup/demo-2026-11-21\n",
     .flags = verify_flags,
     .run = backup_verify_run,
 };

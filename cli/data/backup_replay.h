@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backup_replay.h - `backup verify --restore`: does with a backup what a node would do at its start, and stores nothing.
- * The backup's code runs in child processes, with the user's rights. Thread: main. */
+ * The backup's code runs in child processes, with the user's privileges. Thread: main. */
 #ifndef LOCKSTEP_CLI_DATA_BACKUP_REPLAY_H
 #define LOCKSTEP_CLI_DATA_BACKUP_REPLAY_H
 

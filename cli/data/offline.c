@@ -133,7 +133,7 @@ void offline_machine(struct json *json, const struct configuration *committed, c
 }
 
 int offline_restore_options(const struct cli *cli, const char *config, const char *node, struct server_options *server,
-                  struct restore_options *ret)
+                            struct restore_options *ret)
 {
     char why[SERVER_WHY_BYTES_MAX];
     const char *what = cli->command->name;
@@ -147,7 +147,7 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
 }
 
 void offline_restore_next(const struct cli *cli, struct json *json, const struct server_options *server,
-                        const char *config)
+                          const char *config)
 {
     const struct node_options *o = &server->node;
     const struct node_member_options *self = &o->members[o->self];

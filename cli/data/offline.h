@@ -31,11 +31,11 @@ int offline_issues(const struct cli *cli, const struct inspection *inspection, c
 /* Fill the options for a new incarnation on the node named by --config and --node: sizes and addresses from the
  * configuration, new random ids.
  * ret  points into *ret_server. Returns EXIT_OK, or the exit code after writing the error */
-int offline_restore_options(const struct cli *cli, const char *config, const char *node, struct server_options *ret_server,
-                  struct restore_options *ret);
+int offline_restore_options(const struct cli *cli, const char *config, const char *node,
+                            struct server_options *ret_server, struct restore_options *ret);
 /* Print the commands that come next: start the node, admit the others. */
 void offline_restore_next(const struct cli *cli, struct json *json, const struct server_options *server,
-                        const char *config);
+                          const char *config);
 
 /* Print the format level, the active version, the count of skipped commands, and the versions whose files are needed.
  * json  NULL = print for people */

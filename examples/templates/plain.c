@@ -56,7 +56,7 @@ static void on_command(struct state *state, const struct lockstep_command *comma
 /* A tick may come although nothing is due. */
 static void on_tick(struct state *state, const struct lockstep_command *tick, struct lockstep_replies *replies)
 {
-    /* Nobody could add during an outage, so the ten seconds begin again after it. */
+    /* Nobody could add during an outage, so the ten seconds start over after it. */
     if (state->reset_ns < tick->resumed_ns + IDLE_NS) state->reset_ns = tick->resumed_ns + IDLE_NS;
     /* An operator may have set log time back. */
     if (state->reset_ns != NEVER && state->reset_ns > tick->time_ns + IDLE_NS)

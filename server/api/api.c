@@ -4,8 +4,8 @@
  * Thread: loop. Owns: the sockets, and the pool for all memory that clients use.
  *
  *   accept -> NEW -> WAITING -+---------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
- *          (unidentified.h) +-> HANDSHAKE -+->         -> HTTP1 (http_answer) ->
- *                            (admission.h) +-> REFUSED
+ *           (unidentified.h)  +-> HANDSHAKE -+->         -> HTTP1 (http_answer) ->
+ *                              (admission.h) +-> REFUSED
  *
  *   - F11: a connection is unidentified until connection_admit() counts the connection for a client.
  *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
@@ -305,7 +305,8 @@ static bool first_record_has_come(struct connection *connection, int fd, const u
     bool has_come = n >= awaited || awaited == connection->unidentified.bytes_awaited;
     if (has_come && connection->unidentified.bytes_awaited == 0) return true;
     connection->unidentified.bytes_awaited = has_come ? 1 : awaited;
-    return setsockopt(fd, SOL_SOCKET, SO_RCVLOWAT, &connection->unidentified.bytes_awaited, sizeof(int)) != 0 || has_come;
+    return setsockopt(fd, SOL_SOCKET, SO_RCVLOWAT, &connection->unidentified.bytes_awaited, sizeof(int)) != 0 ||
+           has_come;
 }
 
 /* F1: tell TLS from plain text. The bytes stay in the socket, so a waiting unidentified connection needs no memory. */

@@ -304,7 +304,8 @@ static void observer_metrics(const struct api *api, struct buffer *to)
 static void client_metrics(struct api *api, struct buffer *to)
 {
     const struct api_counters *c = &api->counters;
-    gauge(to, "client_unidentified_connections", "Connections that are not yet known to belong to a client.", api->unidentified.count);
+    gauge(to, "client_unidentified_connections", "Connections that are not yet known to belong to a client.",
+          api->unidentified.count);
     gauge(to, "client_connections", "Open client connections.", api->connection_count);
     gauge(to, "client_calls", "Open gRPC calls.", api->call_count);
     gauge(to, "client_memory_bytes", "Memory that clients hold.", api->pool.bytes);

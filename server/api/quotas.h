@@ -38,9 +38,9 @@ struct quota {
     uint32_t references;  /* connections, including closed connections that wait for the node */
     uint64_t used[QUOTA_FORWARDS];
     struct pool memory;
-    TAILQ_HEAD(, connection) dirty, idle;      /* the oldest first */
-    TAILQ_ENTRY(quota) link;                   /* in quotas.due, while `dirty` has a connection */
-    int64_t credit_ns;                         /* time left until the next client is served */
+    TAILQ_HEAD(, connection) dirty, idle;         /* the oldest first */
+    TAILQ_ENTRY(quota) link;                      /* in quotas.due, while `dirty` has a connection */
+    int64_t credit_ns;                            /* time left until the next client is served */
     struct connection_list unidentified, waiting; /* for unidentified.c; the stalest first */
     TAILQ_ENTRY(quota) waiting_link;
 };
@@ -50,7 +50,7 @@ struct quotas {
     struct quota monitor; /* O6: of all connections of the monitor port; not in the tree */
     uint64_t limits[QUOTA_SESSIONS], wholes[QUOTA_SESSIONS]; /* for one client, and for all together */
     TAILQ_HEAD(quota_list, quota) due[2];                    /* by is_unidentified */
-    int64_t unidentified_lead_ns;     /* how much more time the unidentified connections have had than the clients */
+    int64_t unidentified_lead_ns;  /* how much more time the unidentified connections have had than the clients */
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
     uint64_t quiet_until_ns;       /* no refused connection is logged before this time */
     /* The client of the newest unary request, and until when that client and any other client count as asking. */

@@ -54,11 +54,11 @@ void propose_answered(struct call *call, const struct reply *outcome)
 static void fail_other_cluster(struct call *call, uint64_t cluster_id)
 {
     char text[API_ERROR_TEXT_BYTES_MAX];
-    snprintf(
-        text, sizeof text,
-        "min_index is of cluster %016llx, and this is cluster %016llx: it was restored or recovered, and may lack what was written "
-        "before; read without min_index, and use the indexes of new answers",
-        (unsigned long long)cluster_id, (unsigned long long)node_cluster_id(call->connection->api->node));
+    snprintf(text, sizeof text,
+             "min_index is of cluster %016llx, and this is cluster %016llx: it was restored or recovered, and may lack "
+             "what was written "
+             "before; read without min_index, and use the indexes of new answers",
+             (unsigned long long)cluster_id, (unsigned long long)node_cluster_id(call->connection->api->node));
     call_finish(call, GRPC_NOT_FOUND, text);
 }
 

@@ -27,7 +27,7 @@ TAILQ_HEAD(connection_list, connection);
 
 struct unidentified_set {
     struct connection_list all, in_slots; /* the stalest first */
-    TAILQ_HEAD(, quota) waiting;          /* addresses with an unidentified connection that waits for a slot; they take turns */
+    TAILQ_HEAD(, quota) waiting; /* addresses with an unidentified connection that waits for a slot; they take turns */
     uint32_t count, slots_used, slots;
 };
 

@@ -152,7 +152,7 @@ struct node_owner_warning {
     char line[NODE_WARNING_BYTES]; /* "FACT; ADVICE" */
 };
 
-/* The callbacks of the client front. All are called from node_drain(). A callback only notes what happened. It may
+/* The callbacks of the API server. All are called from node_drain(). A callback only notes what happened. It may
  * call functions that read, like node_leader() and node_status_read(), but it proposes and queries nothing before
  * the turn has ended. */
 struct node_owner {

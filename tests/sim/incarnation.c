@@ -46,19 +46,19 @@ static int recover(struct member *m)
     snprintf(client, sizeof client, "n%u:1", m->i + 1);
     snprintf(peer, sizeof peer, "%u:2", m->i); /* sim_net's address format */
     const struct restore_options options = {.storage = {.directory = name,
-                                                      .ring_bytes = world_growth(m->world) * plan->ring_bytes,
-                                                      .journal_bytes = world_growth(m->world) * plan->journal_bytes,
-                                                      .map_bytes = 1 << 30,
-                                                      .entry_bytes_max = ENTRY_BYTES_MAX,
-                                                      .keep_bytes = UINT64_MAX,
-                                                      .disk = sim_disk(m->host.disk),
-                                                      .kv = sim_kv(m->host.kv)},
-                                          .cluster = "sim",
-                                          .node = name,
-                                          .client = client,
-                                          .peer = peer,
-                                          .cluster_id = random_u64(&m->world->random),
-                                          .random_id = random_u64(&m->world->random)};
+                                                        .ring_bytes = world_growth(m->world) * plan->ring_bytes,
+                                                        .journal_bytes = world_growth(m->world) * plan->journal_bytes,
+                                                        .map_bytes = 1 << 30,
+                                                        .entry_bytes_max = ENTRY_BYTES_MAX,
+                                                        .keep_bytes = UINT64_MAX,
+                                                        .disk = sim_disk(m->host.disk),
+                                                        .kv = sim_kv(m->host.kv)},
+                                            .cluster = "sim",
+                                            .node = name,
+                                            .client = client,
+                                            .peer = peer,
+                                            .cluster_id = random_u64(&m->world->random),
+                                            .random_id = random_u64(&m->world->random)};
     int rc = restore_from_survivor(&options, &result, why, sizeof why);
     bool full = rc == LOCKSTEP_ENOSPC && m->full_until_ns != 0; /* the operator frees space and tries again */
     if (rc != 0 && !full && sim_disk_powered(m->host.disk))

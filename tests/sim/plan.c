@@ -175,7 +175,7 @@ static void plan_hosts(struct sim_plan *plan, struct random *r)
     plan->observer_ns_max = spread(r, 10 * SIM_US, 100 * SIM_MS);
 }
 
-/* Some clusters begin small: then all nodes of the first file may be emptied while a majority of today's members lives. */
+/* Some clusters begin small: then all nodes of the first file may be emptied while a majority of today's members runs. */
 static void plan_growth(struct sim_plan *plan, struct random *r)
 {
     bool small = random_chance(r, 1, 3);

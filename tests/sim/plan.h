@@ -99,7 +99,7 @@ struct sim_plan {
     uint64_t observer_ns_max;                                  /* between two looks of an observer */
     uint64_t doorbell_ns_min, doorbell_ns_max;                 /* until a doorbell wakes a sleeping process */
     uint32_t refused_per_1000, late_per_1000, broken_per_1000; /* of dials and handshakes on a host */
-    /* The life of the machine. */
+    /* The machine's lifecycle. */
     bool troubles_machine; /* false: the faults from FAULT_CALL on, and the fields below, are zero */
     bool gets_new_build;   /* the operator installs a build with the next format level */
     bool hides_snapshots;  /* the machine's snapshot functions are left out */

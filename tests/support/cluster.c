@@ -438,19 +438,19 @@ int cluster_restore(struct cluster *cluster, unsigned i, struct backup_plan *bac
     for (unsigned k = 0; k < cluster->options.nodes; k++) lk_assert(cluster->members[k].host.node == NULL);
     sim_host_describe(i, cluster->members[i].port, &self);
     const struct restore_options options = {.storage = {.directory = self.name,
-                                                      .ring_bytes = cluster->options.ring_bytes,
-                                                      .journal_bytes = 4 * cluster->options.ring_bytes,
-                                                      .map_bytes = 1 << 30,
-                                                      .entry_bytes_max = ENTRY_BYTES_MAX,
-                                                      .keep_bytes = UINT64_MAX,
-                                                      .disk = sim_disk(m->host.disk),
-                                                      .kv = sim_kv(m->host.kv)},
-                                          .cluster = "test",
-                                          .node = self.name,
-                                          .client = self.client,
-                                          .peer = self.peer,
-                                          .cluster_id = random_u64(&cluster->random),
-                                          .random_id = random_u64(&cluster->random)};
+                                                        .ring_bytes = cluster->options.ring_bytes,
+                                                        .journal_bytes = 4 * cluster->options.ring_bytes,
+                                                        .map_bytes = 1 << 30,
+                                                        .entry_bytes_max = ENTRY_BYTES_MAX,
+                                                        .keep_bytes = UINT64_MAX,
+                                                        .disk = sim_disk(m->host.disk),
+                                                        .kv = sim_kv(m->host.kv)},
+                                            .cluster = "test",
+                                            .node = self.name,
+                                            .client = self.client,
+                                            .peer = self.peer,
+                                            .cluster_id = random_u64(&cluster->random),
+                                            .random_id = random_u64(&cluster->random)};
     int rc = backup != NULL ? restore_from_backup(&options, backup, &result, cluster->why, sizeof cluster->why)
                             : restore_from_survivor(&options, &result, cluster->why, sizeof cluster->why);
     if (rc == 0) leaders_forget(cluster);

@@ -142,9 +142,10 @@ void node_bootstrap_begin(struct node *node)
                         "no cluster yet: \"%s\" is bootstrapped when all %u nodes of the configuration file have met",
                         o->cluster, node->listed_count);
     else if (o->bootstrap)
-        bootstrap_waits(node, NODE_LOG_INFO,
-                        "no cluster yet: \"%s\" is bootstrapped in %g s, unless a member of an existing one contacts %s",
-                        o->cluster, (double)o->bootstrap_wait_ns / 1e9, self->name);
+        bootstrap_waits(
+            node, NODE_LOG_INFO,
+            "no cluster yet: \"%s\" is bootstrapped in %g s, unless a member of an existing one contacts %s",
+            o->cluster, (double)o->bootstrap_wait_ns / 1e9, self->name);
     else
         bootstrap_waits(
             node, NODE_LOG_WARN,
@@ -404,11 +405,11 @@ static void bootstrap_refused(struct node *node, bool wiped)
             node->bootstrap->old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
             o->cluster);
     else if (node->bootstrap->old_cluster_id != 0)
-        bootstrap_waits(
-            node, NODE_LOG_WARN,
-            "%s is no member of cluster \"%s\" any more: it was removed, or the cluster was restored or recovered without it; "
-            "give it an empty data directory, then: lockstep member add %s --client %s --peer %s",
-            self->name, o->cluster, self->name, self->client, self->peer);
+        bootstrap_waits(node, NODE_LOG_WARN,
+                        "%s is no member of cluster \"%s\" any more: it was removed, or the cluster was restored or "
+                        "recovered without it; "
+                        "give it an empty data directory, then: lockstep member add %s --client %s --peer %s",
+                        self->name, o->cluster, self->name, self->client, self->peer);
     else if (wiped)
         bootstrap_waits(
             node, NODE_LOG_WARN,

@@ -144,7 +144,7 @@ static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a
 /* --- asking ----------------------------------------------------------------------------------------------------- */
 
 /* A request for the next chunk goes at once to the member that gave the last chunk. A request that is repeated, or that
- * begins again, waits and goes to the next member. The wait doubles while the same member is asked, because the copies
+ * starts over, waits and goes to the next member. The wait doubles while the same member is asked, because the copies
  * of a large chunk would fill a slow link. */
 void node_fetch(struct node *node, const struct fetch_request *request, raft_member from)
 {

@@ -60,7 +60,7 @@ struct fetch_progress {
     bool has_failed;   /* the peer has begun this snapshot again, so the snapshot is no longer kept for the peer */
 };
 const struct fetch_progress *node_fetch_progress(const struct node *node, unsigned peer);
-/* T63: whether a peer fetches or restores the newest snapshot. A newer snapshot would make the peer begin again. */
+/* T63: whether a peer fetches or restores the newest snapshot. A newer snapshot would make the peer start over. */
 bool node_fetch_holds_snapshot(const struct node *node);
 
 void node_fetch_request_message(struct node *node, const struct transport_message *message);

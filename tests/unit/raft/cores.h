@@ -36,7 +36,8 @@ enum {
 struct cores_entry {
     raft_term term;
     uint32_t bytes;
-    uint32_t configuration; /* in force at this entry: an index of cores.configurations, 0 = the bootstrap configuration */
+    uint32_t
+        configuration; /* in force at this entry: an index of cores.configurations, 0 = the bootstrap configuration */
     uint64_t chain;
 };
 
@@ -111,8 +112,9 @@ struct cores_term {
 struct cores {
     uint32_t count;
     uint64_t now_ns;
-    struct raft_options options;             /* for every core; change before cores_start */
-    struct raft_configuration configuration; /* of the bootstrap configuration; cores outside it start with no configuration */
+    struct raft_options options; /* for every core; change before cores_start */
+    struct raft_configuration
+        configuration; /* of the bootstrap configuration; cores outside it start with no configuration */
     struct cores_configuration configurations[CORES_CONFIGURATIONS_MAX]; /* [1..configuration_count] */
     uint32_t configuration_count;
     struct cores_core cores[CORES_MAX]; /* [id - 1] */

@@ -183,12 +183,12 @@ static void backup_make(const char *directory, const char *file)
 static struct restore_options epoch_of(const char *directory)
 {
     return (struct restore_options){.storage = sizes(directory),
-                                  .cluster = "again",
-                                  .node = "n1",
-                                  .client = "x:1",
-                                  .peer = "x:2",
-                                  .cluster_id = 4711,
-                                  .random_id = 0xabc};
+                                    .cluster = "again",
+                                    .node = "n1",
+                                    .client = "x:1",
+                                    .peer = "x:2",
+                                    .cluster_id = 4711,
+                                    .random_id = 0xabc};
 }
 
 static void check_same(struct inspection *one, struct inspection *other, raft_index index)

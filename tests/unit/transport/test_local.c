@@ -490,7 +490,7 @@ START_TEST(entries_that_the_node_did_not_take_are_the_transports_beneath_again)
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(goes_beneath(0, 1, 1));
     /* But in the turn that delivers an entry, an ack may leave before the node has checked that entry. */
-    rig_ack(1, 0, 1, 3, 3, 8); /* the pull begins again */
+    rig_ack(1, 0, 1, 3, 3, 8); /* the pull starts over */
     struct transport_message message;
     ck_assert(rig[1].transport->ops->next(rig[1].transport, &message));
     rig[1].transport->ops->consume(rig[1].transport);

@@ -218,7 +218,8 @@ START_TEST(tls_handshakes_are_spread_over_turns_and_a_member_comes_first) /* P3 
     for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) fds[i] = unidentified_from(i == MEMBER ? 1 : 2);
     inside(n2)->unidentified_rest_until_ms = UINT64_MAX;
     for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) tls_begin(fds[i]);
-    for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++) RUN_UNTIL(inside(n2)->unidentified[i]->stage != UNIDENTIFIED_SILENT);
+    for (unsigned i = 0; i < UNIDENTIFIED_MAX; i++)
+        RUN_UNTIL(inside(n2)->unidentified[i]->stage != UNIDENTIFIED_SILENT);
     inside(n2)->unidentified_rest_until_ms = 0;
     clock_charge_readings(500000); /* the cost of a TLS handshake */
     tcp_unidentified_tick(inside(n2));

@@ -95,7 +95,7 @@ static unsigned lines_with(const char *name, const char *words)
 /* --- TLS handshakes --- */
 
 /* The ways to hold a connection without a certificate. */
-enum stall { STALL_SILENT, STALL_BYTE, STALL_HALF_HANDSHAKE, STALL_HANDSHAKE, STALL_HTTP, STALL_PREFACE, STALLS };
+enum stall { STALL_SILENT, STALL_BYTE, STALL_HALF_HELLO, STALL_HELLO, STALL_HTTP, STALL_PREFACE, STALLS };
 
 /* The same ClientHello at every call, as an attacker would replay it. */
 static struct iovec client_hello(void)
@@ -113,11 +113,11 @@ static struct iovec client_hello(void)
 static int crowd_add(enum stall stall, unsigned host)
 {
     static const char *const texts[] = {"", "\x16", NULL, NULL, "GET /", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"};
-    const struct iovec handshake = client_hello();
-    size_t bytes = texts[stall] != NULL ? strlen(texts[stall]) : handshake.iov_len / (stall == STALL_HANDSHAKE ? 1 : 2);
+    const struct iovec hello = client_hello();
+    size_t bytes = texts[stall] != NULL ? strlen(texts[stall]) : hello.iov_len / (stall == STALL_HELLO ? 1 : 2);
     rig.host = host;
     int fd = crowd.fds[crowd.count++] = rig_connect(&rig);
-    ck_assert_int_eq(send(fd, texts[stall] != NULL ? texts[stall] : handshake.iov_base, bytes, 0), (ssize_t)bytes);
+    ck_assert_int_eq(send(fd, texts[stall] != NULL ? texts[stall] : hello.iov_base, bytes, 0), (ssize_t)bytes);
     rig.host = 0;
     rig_settle(&rig);
     return fd;
@@ -154,7 +154,7 @@ START_TEST(unidentified_connections_at_a_clients_address_neither_keep_it_out_nor
     const struct client *idle = served_client_open(0);
     for (int i = 0; i < 30; i++) crowd_add((enum stall)_i, 0);
     ck_assert_uint_eq(rig.api->unidentified.count, 1 + API_SPARE(2));
-    ck_assert_uint_eq(rig.api->unidentified.slots_used > 0, _i >= STALL_HANDSHAKE);
+    ck_assert_uint_eq(rig.api->unidentified.slots_used > 0, _i >= STALL_HELLO);
     ck_assert_uint_le(rig.api->unidentified.slots_used, 4);
     served_client_open(1);
     ck_assert(!idle->closed);
@@ -164,14 +164,14 @@ END_TEST
 
 START_TEST(a_slot_is_given_for_a_whole_client_hello_and_taken_from_the_stalest_after_its_grace) /* F2 */
 {
-    const struct iovec handshake = client_hello();
-    const size_t half = handshake.iov_len / 2;
+    const struct iovec hello = client_hello();
+    const size_t half = hello.iov_len / 2;
     rig.api->unidentified.slots = 2;
-    int slow = crowd_add(STALL_HALF_HANDSHAKE, 0), stalest = crowd_add(STALL_HANDSHAKE, 0);
+    int slow = crowd_add(STALL_HALF_HELLO, 0), stalest = crowd_add(STALL_HELLO, 0);
     ck_assert_uint_eq(rig.api->admission.handshakes, 1);
-    ck_assert_int_gt(send(slow, (char *)handshake.iov_base + half, handshake.iov_len - half, 0), 0);
+    ck_assert_int_gt(send(slow, (char *)hello.iov_base + half, hello.iov_len - half, 0), 0);
     RIG_IDLE_UNTIL(&rig, rig.api->admission.handshakes == 2);
-    crowd_add(STALL_HANDSHAKE, 0);
+    crowd_add(STALL_HELLO, 0);
     rig_wait(&rig, UNIDENTIFIED_GRACE_MS / 2);
     ck_assert(!was_closed(stalest));
     ck_assert_int_eq(send(stalest, "\x17", 1, 0), 1); /* buys no time */
@@ -184,20 +184,20 @@ END_TEST
 
 START_TEST(a_client_hello_that_is_completed_later_buys_no_time) /* F2 */
 {
-    const struct iovec handshake = client_hello();
-    const uint8_t *bytes = handshake.iov_base;
-    const size_t rest = handshake.iov_len - 6;
+    const struct iovec hello = client_hello();
+    const uint8_t *bytes = hello.iov_base;
+    const size_t rest = hello.iov_len - 6;
     rig.api->unidentified.slots = 2;
     int split = crowd_add(STALL_SILENT, 0);
     ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, 0, 1, bytes[5]}, 6, 0), 6);
     RIG_IDLE_UNTIL(&rig, rig.api->admission.handshakes == 1);
     rig_settle(&rig);
-    int later = crowd_add(STALL_HANDSHAKE, 0);
+    int later = crowd_add(STALL_HELLO, 0);
     RIG_IDLE_UNTIL(&rig, recv(later, &(char){0}, 1, 0) == 1);
     ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, (uint8_t)(rest >> 8), (uint8_t)rest}, 5, 0), 5);
     ck_assert_int_eq(send(split, bytes + 6, rest, 0), (ssize_t)rest);
     RIG_IDLE_UNTIL(&rig, recv(split, &(char){0}, 1, 0) == 1);
-    crowd_add(STALL_HANDSHAKE, 0);
+    crowd_add(STALL_HELLO, 0);
     RIG_RUN_UNTIL(&rig, was_closed(split) || was_closed(later));
     ck_assert(!was_closed(later));
     crowd_leave();
@@ -209,7 +209,7 @@ START_TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another)
     rig.api->options.connections_max = 10;
     rig.api->unidentified.slots = 1;
     int slow = crowd_add(STALL_SILENT, 2);
-    for (int i = 0; i < 40; i++) crowd_add(STALL_HANDSHAKE, 1);
+    for (int i = 0; i < 40; i++) crowd_add(STALL_HELLO, 1);
     ck_assert(!was_closed(slow));
     served_client_open(0);
     ck_assert_uint_gt(rig.api->unidentified.count, 10); /* most of the crowd came earlier, and still waits */
@@ -220,7 +220,7 @@ END_TEST
 START_TEST(a_late_handshake_is_ended) /* F2 */
 {
     rig.api->options.handshake_ns_max = 1;
-    int fd = crowd_add(STALL_HANDSHAKE, 0);
+    int fd = crowd_add(STALL_HELLO, 0);
     RIG_RUN_UNTIL(&rig, was_closed(fd));
     ck_assert_uint_eq(lines_with("refusals.log", "did not finish the handshake in time"), 1);
     crowd_leave();
@@ -624,7 +624,8 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_loop_test(tests, unidentified_connections_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0, STALLS);
+    tcase_add_loop_test(tests, unidentified_connections_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0,
+                        STALLS);
     tcase_add_test(tests, a_slot_is_given_for_a_whole_client_hello_and_taken_from_the_stalest_after_its_grace);
     tcase_add_test(tests, a_client_hello_that_is_completed_later_buys_no_time);
     tcase_add_test(tests, a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another);

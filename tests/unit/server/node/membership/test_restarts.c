@@ -170,7 +170,7 @@ START_TEST(any_restarts_lose_nothing_while_a_majority_lives)
                 if (leader >= 0 && random_chance(random, 1, 3) && !runs)
                     refused = cluster_transfer(cluster, (unsigned)leader, "") != 0;
             }
-            ck_assert(wait_role(cluster, victim, CONFIGURATION_VOTER)); /* a majority lives, always */
+            ck_assert(wait_role(cluster, victim, CONFIGURATION_VOTER)); /* a majority always runs */
         }
         propose_some(cluster, 10);
         check_whole(cluster, options.nodes);
