@@ -56,7 +56,7 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
     printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->bootstrap.cluster, backup_cluster_id(s),
            head->bootstrap.machine);
     printf("made      %s, from %s\n", offline_time(head->made_ns), head->node);
-    printf("holds     all committed log entries up to %" PRIu64 ", position %" PRIu64 ", %s\n", head->last,
+    printf("holds     committed entries up to %" PRIu64 ", position %" PRIu64 ", %s\n", head->last,
            s->base.next_position - 1, offline_time(s->base.time_ns));
     if (head->snapshot.base.index != 0)
         printf("          a snapshot of entry %" PRIu64 ", %s, and the %" PRIu64 " entries after it\n",
