@@ -110,7 +110,7 @@ static void progress_lost(struct progress *p, const struct raft_append_entries_r
 void raft_progress_again(struct progress *p)
 {
     if (p->state == RAFT_PROGRESS_PROBE)
-        p->probe_sent = false; /* keep `next`: match may still be 0 after an election */
+        p->probe_sent = false; /* keep next_index: match_index may still be 0 after an election */
     else
         to_probe(p, p->match_index + 1);
 }

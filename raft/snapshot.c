@@ -2,7 +2,8 @@
 /* snapshot.c - tells peers that need compacted entries to fetch a snapshot, and replaces our log with such a snapshot.
  * Thread: the core's. Owns: the snapshot being installed here.
  *
- *   leader     next <= base: InstallSnapshot names the base, once a heartbeat, until an ack shows that the peer's log reaches it
+ *   leader     next_index <= base: InstallSnapshot names the base, once a heartbeat, until an ack shows that the peer's
+ *              log reaches it
  *   follower   result.install: the caller fetches a snapshot and checks it
  *              [INSTALL]: no entries, no campaign; then durable [INSTALLED]: the new log is empty
  *
