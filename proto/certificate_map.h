@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* certificate_map.h - the names that another issuer writes into certificates, and the node or client that each name
- * stands for (TL7 in docs/security.md). Thread: the owner's. */
+ * stands for (TL7 in README.md). Thread: the owner's. */
 #ifndef LOCKSTEP_PROTO_CERTIFICATE_MAP_H
 #define LOCKSTEP_PROTO_CERTIFICATE_MAP_H
 

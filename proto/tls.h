@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tls.h - TLS 1.3 as a codec: bytes in, bytes out, no socket. docs/security.md has the rules TL1 to TL7.
+/* tls.h - TLS 1.3 as a codec: bytes in, bytes out, no socket. README.md has the rules TL1 to TL7.
  * Thread: a context and all connections made from the context belong to one thread at a time.
  *
  *   socket -> tls_decrypt() -> plain text          plain text -> tls_encrypt() -> socket

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* confinement.h - takes from a process all that a machine does not need, before the process loads a machine's file.
- * Rule X12 (confined) is worded in docs/machine.md. */
+ * Rule X12 (confined) is worded in server/node/apply/README.md. */
 #ifndef LOCKSTEP_STATEMACHINE_CONFINEMENT_H
 #define LOCKSTEP_STATEMACHINE_CONFINEMENT_H
 

@@ -2,7 +2,7 @@
 /* runner_events.c - writes the machine's events, and each command with its answer, into the mailbox `events`.
  * Thread: the machine's.
  * A record is published at once, because the events of one command may be larger than the mailbox. The node hides the
- * records until their command is finished (W2 in docs/watch.md). */
+ * records until their command is finished (W2 in README.md). */
 #include <string.h>
 
 #include "statemachine/runner_internal.h"

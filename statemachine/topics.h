@@ -3,7 +3,7 @@
  * A topic is what subscribers ask for: a prefix or a whole name. Each new record is looked up once in an index of the topics,
  * and a matching topic keeps a copy, which other records do not overwrite. Only that topic's subscribers are woken.
  * Thread: the node's loop. Owns: the history, the log of names, the topics. Nothing here waits for a subscriber.
- * Rules, worded in docs/watch.md: W1 once-and-in-order; W5 slows-nobody; W7 own-events-only.
+ * Rules, worded in README.md: W1 once-and-in-order; W5 slows-nobody; W7 own-events-only.
  *
  *   topics_work(), then for each topics_take_ready():  topics_next() ... topics_wait() */
 #ifndef LOCKSTEP_STATEMACHINE_TOPICS_H

@@ -11,7 +11,8 @@
   7.  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one place.
   8.  The files and functions that docs/tour.md names are there.
   9.  Comments name their nouns: pronouns stay below PRONOUNS_MAX.
-  10. A numbered rule is worded once, as **R6 short-name**.
+  10. A numbered rule is worded once, as **R6 short-name**, and each label that the product or a README cites has a rule.
+  11. A user meets no rule's label: neither in USER_FILES nor in a string of the product.
 
 Prints `file:line: what; what instead` for each violation and exits 1. First it shows itself that each rule still bites.
 """
@@ -225,17 +226,49 @@ def pronouns_in(texts, subject):
                                                 f"here; the limit is {limit}: name the noun")
 
 
+LABEL = re.compile(r"(?<![\w/%.-])(?!C11\b)([A-Z]{1,2})\d{1,2}\b")
+# The wording of a rule in a README or in a comment, and the first row of a bug in tests/scenarios.md.
+WORDINGS = {
+    ".md": re.compile(r"\*\*([A-Z]{1,2}\d+)( [^*]+)?\*\*|^\| (T\d+) \| \w"),
+    ".c": re.compile(r"^ \* ([A-Z]{1,2}\d+)( +\w+(?:-\w+)+): "),
+}
+USER_FILES = re.compile(r"(docs|dist|examples|include|cli/completion)/|[^/]*\.md$|.*\.(proto|html|rs)$")
+COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\\n])+'|"(?:\\.|[^"\\\n])*\"""", re.DOTALL)
+
+
 def rule_labels(files):
-    """Check 10: yields (path, line number, what)."""
+    """Checks 10 and 11: yields (path, line number, what)."""
+    texts = {path: files[path].decode("utf-8", "replace") for path in sorted(files) if not path.startswith(NOT_TEXT)}
     places = {}
-    for path in sorted(path for path in files if path.endswith(".md")):
-        for number, line in enumerate(files[path].decode("utf-8", "replace").splitlines(), 1):
-            for label, name in re.findall(r"\*\*([A-Z]\d+)( [^*]+)?\*\*", line):
-                if not name:
+    for path, text in texts.items():
+        wording = WORDINGS.get(".c" if path.endswith(".h") else os.path.splitext(path)[1])
+        for number, line in enumerate(text.splitlines() if wording else [], 1):
+            for match in wording.finditer(line):
+                label = match[1] or match[3]
+                if match[1] and not match[2]:
                     yield path, number, f"rule {label} has no short name; write **{label} short-name**"
                 elif label in places:
                     yield path, number, f"{places[label]} words rule {label}, too; cite that rule, or take another label"
                 places[label] = path
+    series = {label.rstrip("0123456789") for label in places}
+
+    def labels(text, start, end):
+        return [(text.count("\n", 0, m.start()) + 1, m[0]) for m in LABEL.finditer(text, start, end) if m[1] in series]
+
+    for path, text in texts.items():
+        seen, cited = [], []  # by a user; by a reader of the code
+        if USER_FILES.match(path):
+            seen = labels(text, 0, len(text))
+        elif path.endswith("README.md"):
+            cited = labels(text, 0, len(text))
+        elif path.endswith((".c", ".h")) and not path.startswith("tests/"):
+            for match in COMMENT_OR_LITERAL.finditer(text):
+                (cited if match[0].startswith("/*") else seen).extend(labels(text, *match.span()))
+        for number, label in seen:
+            yield path, number, f"a user would meet the label {label}; say in plain words what the rule means here"
+        for number, label in cited:
+            if label not in places:
+                yield path, number, f"no README words a rule {label}; cite a rule that exists"
 
 
 def check(files):
@@ -340,10 +373,19 @@ def self_test():
     for path, line, expected in violations:
         found = check(encoded({**clean, path: spdx + line + "\n"}))
         assert found and all(expected in f for f in found), f"{path}: {line!r}: {found}"
+    ruled = {**clean, "raft/README.md": "**R1 one**\n", "raft/b.c": spdx + '/* R1: "R1" */\n', "docs/b.md": "C11, seat/R1, -R1, H2\n"}
+    assert check(encoded(ruled)) == [], check(encoded(ruled))
     others = [
         ({**clean, "base/a.c": spdx + "/* who asks waits */\n"}, '"who" per 1,000 words'),
         ({**clean, "base/a.md": "**R1** text\n"}, "has no short name"),
         ({**clean, "base/a.md": "**R1 one**\n", "raft/a.md": "**R1 other**\n"}, "base/a.md words rule R1, too"),
+        ({**ruled, "base/a.h": spdx + " * R1  keep-order: text\n"}, "words rule R1, too"),
+        ({**clean, "base/a.md": "**T1 one**\n", "tests/scenarios.md": "| T1 | bug |\n| T1 |  |\n"}, "words rule T1, too"),
+        ({**ruled, "raft/a.c": spdx + "/* R2 */\n"}, "no README words a rule R2"),
+        ({**ruled, "base/README.md": "see R2\n"}, "no README words a rule R2"),
+        ({**ruled, "cli/a.c": spdx + "char quote = '\"', *text = \"refused (R1)\";\n"}, "cli/a.c:2: a user would meet the label R1"),
+        *(({**ruled, path: spdx + "/* R1 */\n"}, f"{path}:2: a user would meet the label R1")
+          for path in ("docs/a.md", "dist/a.yml", "examples/a.c", "include/lockstep/a.h", "proto/a.proto", "server/a.html", "README.md")),
         ({**clean, "base/a.c": "int a;\n"}, "no licence line"),
         ({**clean, "base/a.md": "no end"}, "the last line has no end"),
         ({path: text for path, text in clean.items() if path != "raft/README.md"}, "raft/README.md:1: is missing"),

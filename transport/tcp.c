@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tcp.c - messages between nodes over TCP. Thread: loop. Owns: the listener, all connections, each peer's queues.
  * This file has the table of connections, the timer and the interface. tcp_dial.c and tcp_accept.c have the two
- * directions. docs/security.md has the rules P1 to P6.
+ * directions. README.md has the rules P1 to P6.
  *
  * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() a turn,
  * a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.

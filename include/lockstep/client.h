@@ -10,26 +10,31 @@
  * uses lockstep_client_fd() and lockstep_client_timeout_ms(). A program without an event loop uses the functions
  * that end in _wait.
  *
- * C1  fate-of-a-failure: when a proposal fails, the result's *fate* says whether the command may have been applied.
- *     The library reports LOCKSTEP_NOT_APPENDED in two cases only: the server's trailer says so, or no byte of the
- *     command was given to a connection. LOCKSTEP_SKIPPED, too, needs the word of the server. Every other failure is
- *     LOCKSTEP_UNKNOWN: the command may be applied already, later, or never.
- * C2  apply-once: the library opens a session and numbers the commands. The cluster applies each command once, however
- *     often the library sends it. After a failure the library sends the command again with the same number, also to a
- *     new leader, until the deadline. So a proposal ends with fate UNKNOWN only at the deadline, when the client is
- *     closed, or by C5. Without a session (no_session), a command with an unknown outcome is never sent again. Queries,
- *     status and health calls change nothing, so they are repeated freely. The exception: after two connections ended
- *     during the same query, no third node gets that query, because the query may be crashing the nodes.
- * C3  stream-order: a stream has its own session. After the loss of its server, a stream sends all unanswered commands
- *     again, in order, to the new leader. Without a session, a stream repeats nothing, because later commands may be in
- *     the log already, and reports each unanswered command with its fate.
- * C4  named-cause: the text of a failure names the cause for each endpoint: resolve, connect, TLS, protocol, no leader.
- * C5  ended-session: the cluster ends a session after a minute without a command or a keep-alive, or when the cluster
- *     is restored or recovered. Commands that may have been applied in the ended session then fail with ENOTFOUND. The
- *     rest get a new session.
- * C6  index-of-one-cluster: an index or a position is valid only together with its cluster_id. A cluster that is
- *     restored from a backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged commands. Such
- *     a cluster refuses older sessions and indexes with ENOTFOUND.
+ * Failures. When a proposal fails, the result's *fate* says whether the command may have been applied.
+ * The library reports LOCKSTEP_NOT_APPENDED in two cases only: the server's trailer says so, or no byte of the
+ * command was given to a connection. LOCKSTEP_SKIPPED, too, needs the word of the server. Every other failure is
+ * LOCKSTEP_UNKNOWN: the command may be applied already, later, or never.
+ *
+ * Retries. The library opens a session and numbers the commands. The cluster applies each command once, however
+ * often the library sends it. After a failure the library sends the command again with the same number, also to a
+ * new leader, until the deadline. So a proposal ends with fate UNKNOWN only at the deadline, when the client is
+ * closed, or when the session has ended. Without a session (no_session), a command with an unknown outcome is never sent again. Queries,
+ * status and health calls change nothing, so they are repeated freely. The exception: after two connections ended
+ * during the same query, no third node gets that query, because the query may be crashing the nodes.
+ *
+ * Streams. A stream has its own session. After the loss of its server, a stream sends all unanswered commands
+ * again, in order, to the new leader. Without a session, a stream repeats nothing, because later commands may be in
+ * the log already, and reports each unanswered command with its fate.
+ *
+ * Causes. The text of a failure names the cause for each endpoint: resolve, connect, TLS, protocol, no leader.
+ *
+ * Sessions. The cluster ends a session after a minute without a command or a keep-alive, or when the cluster
+ * is restored or recovered. Commands that may have been applied in the ended session then fail with ENOTFOUND. The
+ * rest get a new session.
+ *
+ * Cluster ids. An index or a position is valid only together with its cluster_id. A cluster that is
+ * restored from a backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged commands. Such
+ * a cluster refuses older sessions and indexes with ENOTFOUND.
  *
  * Functions return 0 or an error of errors.h. Nothing that a server sends can abort the program. Strings are UTF-8 and
  * end with a zero byte. */
@@ -118,7 +123,7 @@ const char *lockstep_client_trouble(struct lockstep_client *client);
 enum lockstep_fate {
     /* proposal: committed by a majority at the cluster's durability level, and applied. Query: answered */
     LOCKSTEP_APPLIED = 1,
-    /* proposal: certainly not applied (C1), and may be proposed again. Query: not answered */
+    /* proposal: certainly not applied, and may be proposed again. Query: not answered */
     LOCKSTEP_NOT_APPENDED = 2,
     LOCKSTEP_UNKNOWN = 3, /* the command may be applied already, later, or never */
     LOCKSTEP_SKIPPED = 4, /* the command is in the log, but never applied: it breaks the machine */
@@ -156,7 +161,7 @@ struct lockstep_query {
     enum lockstep_consistency consistency;
     uint32_t deadline_ms;      /* 0 = the client's default */
     uint64_t min_index;        /* wait until the node has applied this index, then answer. 0 = do not wait */
-    uint64_t cluster_id;       /* the cluster_id of the result that min_index comes from (C6) */
+    uint64_t cluster_id;       /* the cluster_id of the result that min_index comes from */
     uint32_t max_staleness_ms; /* for LOCKSTEP_BOUNDED_STALE */
     uint32_t reserved;
 };
@@ -172,8 +177,8 @@ struct lockstep_result {
      * ETOOBIG, EINVAL, EPROTO
      * EUNKNOWN      the connection or the leader was lost, and without a session the proposal cannot be sent again
      * ETIMEDOUT     no answer before the deadline
-     * ECLOSED       the client was closed, or two connections ended during this query (C2)
-     * ENOTFOUND     the session has ended (C5), or min_index belongs to another cluster (C6)
+     * ECLOSED       the client was closed, or two connections ended during this query
+     * ENOTFOUND     the session has ended, or min_index belongs to another cluster
      * EREPLIED      the command was applied, but the cluster no longer keeps the reply
      * ESKIPPED      the machine cannot apply the command; `text` has the reason, and `position` is set
      * EQUARANTINED  a command of this client with the same bytes was skipped within the last minute
@@ -184,7 +189,7 @@ struct lockstep_result {
     int32_t code;            /* when error is 0: 0 = done; else the machine refused, with this code */
     enum lockstep_durability durability;
     uint64_t index, position; /* when error is 0 */
-    uint64_t cluster_id;      /* when error is 0: the cluster that index and position belong to (C6) */
+    uint64_t cluster_id;      /* when error is 0: the cluster that index and position belong to */
     const uint8_t *reply;     /* when error is 0: the machine's reply */
     size_t reply_bytes;
     const char *endpoint;    /* the node that answered, or that was asked last. "" = no node was asked */
@@ -403,7 +408,7 @@ struct lockstep_tail_options {
      * set, 127.0.0.1:7401. */
     const char *endpoint;
     uint64_t from_position; /* of the first command wanted, from 1, or LOCKSTEP_TAIL_NOW */
-    /* the cluster that from_position belongs to (C6). 0 = any, allowed only for a from_position up to 1 */
+    /* the cluster that from_position belongs to. 0 = any, allowed only for a from_position up to 1 */
     uint64_t cluster_id;
     const char *ca, *certificate, *key, *crl, *node_uris; /* for the client port, as in lockstep_client_options */
 };
@@ -457,7 +462,7 @@ void lockstep_tail_close(struct lockstep_tail *tail); /* takes NULL */
  *                  not share its memory
  * EFULL            the node has 16 tails already
  * EGONE            the log no longer has this position; the tail's status has the oldest position
- * EFOREIGN         another cluster answers at this address, or the cluster was restored or recovered (C6)
+ * EFOREIGN         another cluster answers at this address, or the cluster was restored or recovered
  * EVERSION         the versions of node and library do not fit together
  * ECORRUPT, EPROTO the node's data is corrupt
  * ETIMEDOUT        the node was not found in time
@@ -483,7 +488,7 @@ struct lockstep_watch;
 
 /* A place among the events. The place after an event is the event's bookmark with number + 1. */
 struct lockstep_bookmark {
-    uint64_t cluster_id; /* C6; may be 0 for the positions 0 and 1 */
+    uint64_t cluster_id; /* the cluster of the position; may be 0 for the positions 0 and 1 */
     uint64_t position;   /* of a command. 0 = from now on */
     uint32_t number;     /* among all events of that command, from 0 */
 };
@@ -526,7 +531,7 @@ struct lockstep_watch_options {
     void (*progress)(void *context, const struct lockstep_bookmark *next);
     /* No further callback follows; close the watch. The result has a text, and one of these errors:
      * EGONE      no member that answers keeps the next event; the result's position is the oldest that is kept
-     * ENOTFOUND  the position belongs to another cluster (C6)
+     * ENOTFOUND  the position belongs to another cluster
      * EINVAL     the request was refused, or the member is too old for watches
      * EDENIED, EHANDSHAKE  see lockstep_client_options
      * Before the first call of progress(), also the errors of a query that finds no member. */

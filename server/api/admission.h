@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* admission.h - admission control on the client port: TLS handshakes, and what a connection may do, for how long.
- * Thread: loop. api.c does the reading and writing. The rules F1 to F11 are worded in docs/security.md. */
+ * Thread: loop. api.c does the reading and writing. The rules F1 to F11 are worded in README.md. */
 #ifndef LOCKSTEP_SERVER_API_ADMISSION_H
 #define LOCKSTEP_SERVER_API_ADMISSION_H
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* quotas.h - client quotas: how much of this node each client uses, and which client is served next.
  * Thread: loop. A client is the name in a certificate; a connection without a name counts for its address. A client has a
- * struct quota while it has connections, or requests in the node. The rules are worded in docs/security.md. */
+ * struct quota while it has connections, or requests in the node. The rules are worded in README.md. */
 #ifndef LOCKSTEP_SERVER_API_QUOTAS_H
 #define LOCKSTEP_SERVER_API_QUOTAS_H
 

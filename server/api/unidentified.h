@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* unidentified.h - limits for connections of the client port that are not yet known to belong to a client.
- * Thread: loop. The rules F2 and F11 are worded in docs/security.md.
+ * Thread: loop. The rules F2 and F11 are worded in README.md.
  *
  *   unidentified_add() -> silent -> unidentified_enqueue() -> waits -> unidentified_assign_slots() -> has a slot -> unidentified_remove()
  *

@@ -4,11 +4,11 @@
  *
  *   send -> [throw_dice] -> delayed, by peer -> inner send      next <- delayed, by peer <- [throw_dice] <- inner next
  *
- * F1  keep-order: a message never overtakes an earlier message of the same peer and direction, as in a TCP
- *     connection.
- * F2  no-rule-no-copy: without a rule for their direction, messages pass without a copy as soon as earlier messages
- *     have left.
- * F3  bounded-delay: when a direction holds FAULT_HELD_BYTES_MAX, further messages are lost.
+ * - A message never overtakes an earlier message of the same peer and direction, as in a TCP
+ *   connection.
+ * - Without a rule for their direction, messages pass without a copy as soon as earlier messages
+ *   have left.
+ * - When a direction holds FAULT_HELD_BYTES_MAX, further messages are lost.
  * Source: netem(8), which is not part of every kernel. */
 #include "tests/support/fault_filter.h"
 
@@ -241,7 +241,7 @@ static void lane_hold(struct fault *fault, unsigned peer, enum direction directi
     *held = head;
     held->next = NULL;
     held->due_ns = uv_hrtime() + fault->rules.behaviour[peer][direction].delay_ns;
-    /* F1: the delay may have become shorter since the previous message. */
+    /* Keep the order: the delay may have become shorter since the previous message. */
     if (lane->last != NULL && held->due_ns < lane->last->due_ns) held->due_ns = lane->last->due_ns;
     size_t at = 0;
     for (size_t i = 0; i < part_count; i++) {

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""TLS between real nodes: the rules P1 to P6 of docs/security.md. The clients use plain text here."""
+"""TLS between real nodes: the rules P1 to P6 of transport/README.md. The clients use plain text here."""
 import shutil
 import signal
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Quotas, clients' names in the log, and folders that others may write: Z1 to Z6 of docs/security.md."""
+"""Quotas, clients' names in the log, and folders that others may write: Z1 to Z6 of server/api/README.md."""
 import contextlib
 import json
 import shutil

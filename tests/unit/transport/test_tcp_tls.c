@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_tcp_tls.c - the rules P1 to P6 of docs/security.md, between two transports over loopback. */
+/* test_tcp_tls.c - the rules P1 to P6 of transport/README.md, between two transports over loopback. */
 #include "tests/unit/transport/ends.h"
 
 #include <fcntl.h>
