@@ -23,8 +23,10 @@ import sys
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-# The layers of server/node/, the lowest first.
+# The layers of server/node/, the lowest first. A layer includes only the layers before it.
 NODE_LAYERS = ["common", "replication", "apply", "requests", "membership", "health"]
+NODE_PUBLIC = ["server/node/node.h", "server/node/node_env.h"]
+BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"]
 
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
 FOR_ALL = ["lockstep/errors.h"]
@@ -40,7 +42,9 @@ FOLDERS = {
     "statemachine/entities": ["base/", "lockstep/"],
     "statemachine/sandbox": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/entry.h", "storage/configuration.h", "storage/version_file.h"],
-    "server/node": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
+    "server/node": BELOW_NODE,
+    **{f"server/node/{layer}": BELOW_NODE + NODE_PUBLIC + [f"server/node/{lower}/" for lower in NODE_LAYERS[:height]]
+       for height, layer in enumerate(NODE_LAYERS)},
     "server/api": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/node/node.h",
                      "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h"],
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
@@ -132,7 +136,7 @@ def includes(path, text, known):
                 yield number, f'"{header}" is not written from the root'
         if path.startswith("raft/") and quote == "<" and header not in CORE_SYSTEM:
             yield number, f"raft/ computes and nothing else, <{header}> reaches outside; hand it in as an event"
-        if folder == "server/node" and header.startswith(NODE_NEVER):
+        if path.startswith("server/node/") and header.startswith(NODE_NEVER):
             yield number, f"server/node/ is run by the simulator too, without <{header}>; put it beside the node"
         if path.startswith("statemachine/machines/") and quote == "<" and header[:-2] not in C_LIBRARY:
             yield number, f"a machine is deterministic: <{header}> is not of the C library; take it from the host"
@@ -321,6 +325,7 @@ def self_test():
         "raft/raft.c": '#include "raft/raft.h"\n#include "base/ids.h"\n#include "lockstep/errors.h"\n#include <stdint.h>\n',
         "server/loop.c": '#include "server/node/node.h"\n#include <uv.h>\n#include <pthread.h>\n#include "storage/disk.h"\n',
         "server/node/node.c": '#include "transport/transport.h"\n#include <string.h>\n',
+        "server/node/apply/machine.c": '#include "server/node/common/layer.h"\n#include "server/node/replication/peers.h"\n',
         "storage/kv.c": '#include "proto/entry.h"\n#include <lmdb.h>\n#include <sys/uio.h>\n',
         "include/lockstep/machine.h": '#include "lockstep/errors.h"\n#include <stdint.h>\n',
         "statemachine/machines/kv.c": '#include "lockstep/machine.h"\n#include <string.h>\n',
@@ -351,6 +356,13 @@ def self_test():
         ("server/a.c", "#include <lmdb.h>", "lives in storage/"),
         ("server/a.c", '#include "client/client.h"', "server/ may not include"),
         ("server/node/a.c", "#include <uv.h>", "run by the simulator too"),
+        ("server/node/apply/a.c", "#include <uv.h>", "run by the simulator too"),
+        ("server/node/common/a.c", '#include "server/node/replication/peers.h"', "common/ may not include"),
+        ("server/node/replication/a.c", '#include "server/node/apply/layer.h"', "replication/ may not include"),
+        ("server/node/apply/a.c", '#include "server/node/requests/proposals.h"', "apply/ may not include"),
+        ("server/node/requests/a.c", '#include "server/node/membership/change.h"', "requests/ may not include"),
+        ("server/node/membership/a.c", '#include "server/node/health/overview.h"', "membership/ may not include"),
+        ("server/node/health/a.c", '#include "server/node/layers.h"', "health/ may not include"),
         ("server/node/node.h", "#include <pthread.h>", "run by the simulator too"),
         ("statemachine/runner.c", "#include <dlfcn.h>", "lives in statemachine/plugin.c"),
         ("proto/a.c", "#include <check.h>", "lives in tests/"),

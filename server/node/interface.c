@@ -5,6 +5,7 @@
 #include "server/node/apply/replica.h"
 #include "server/node/apply/versions.h"
 #include "server/node/health/health.h"
+#include "server/node/layers.h"
 #include "server/node/membership/change.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/disk.h"
@@ -16,34 +17,35 @@
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_turn);
-    int rc = node_propose_from(node, command, NODE_ORIGIN_HERE, tag);
+    int rc = node_propose_from(&node->requests, command, NODE_ORIGIN_HERE, tag);
     /* A stream repeats a refused command after every turn. A full disk may last for hours, so the loop must sleep. */
-    if (rc != LOCKSTEP_EFULL || node_disk_trouble(node) == NULL) node_wake(node, NODE_LOOP);
+    if (rc != LOCKSTEP_EFULL || node_disk_trouble(&node->replication) == NULL) node_wake(&node->common, NODE_LOOP);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
-    return node_forward_command(node, command, tag);
+    return node_forward_command(&node->requests, command, tag);
 }
 
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_turn);
-    node_wake(node, NODE_LOOP);
-    int rc = node_query_from(node, query, NODE_ORIGIN_HERE, tag);
+    node_wake(&node->common, NODE_LOOP);
+    int rc = node_query_from(&node->requests, query, NODE_ORIGIN_HERE, tag);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
-    return node_forward_query(node, query, tag);
+    return node_forward_query(&node->requests, query, tag);
 }
 
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 {
     lk_assert(!node->in_turn);
-    node_wake(node, NODE_LOOP);
-    if (place >= node->options.queries_max) return node_forward_cancel(node, place - node->options.queries_max);
-    return node_reads_cancel(node, place, NODE_ORIGIN_HERE, tag);
+    node_wake(&node->common, NODE_LOOP);
+    if (place >= node->options.queries_max)
+        return node_forward_cancel(&node->requests, place - node->options.queries_max);
+    return node_reads_cancel(&node->requests, place, NODE_ORIGIN_HERE, tag);
 }
 
 bool node_hands_over(const struct node *node)
 {
-    return node_is_operational(node) && !node->stopping && raft_is_transferring(node->raft);
+    return node_is_operational(&node->common) && !node->stopping && raft_is_transferring(node->raft);
 }
 
 void node_host_set(struct node *node, const struct node_host *host)
@@ -68,37 +70,39 @@ enum node_machine_kind node_machine_kind_of(const struct node *node)
 
 uint64_t node_machine_resident_bytes(const struct node *node)
 {
-    const struct child *child = node_machine_child(node);
+    const struct child *child = node->machine->child;
     return child != NULL && child->process != NULL ? child->process->resident_bytes(child->process) : 0;
 }
 
 uint64_t node_machine_allocated_bytes(const struct node *node)
 {
-    const struct child *child = node_machine_child(node);
+    const struct child *child = node->machine->child;
     return child != NULL && child->process != NULL ? child->process->allocated_bytes(child->process) : 0;
 }
 
 size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])
 {
-    const struct child *child = node_machine_child(node);
+    const struct child *child = node->machine->child;
     return child_runs(child) ? metrics_read(child->channel.metrics, ret) : 0;
 }
 
 void node_machine_request(struct node *node, const struct node_machine_request *request,
                           struct node_machine_result *ret)
 {
-    requests_machine_request(node, request, node_change_runs(node), ret);
+    requests_machine_request(&node->requests, request, node_change_runs(&node->membership), ret);
 }
 
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret)
 {
-    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
-    *ret = (struct node_machine_overview){
-        .format_level = node_format_level(node), .record = *node_record(node), .stored = *node_versions_stored(node)};
-    ret->commands_skipped = node_machine_skipped(node);
+    if (!node_is_operational(&node->common)) return LOCKSTEP_EUNAVAILABLE;
+    *ret = (struct node_machine_overview){.format_level = node_format_level(&node->replication),
+                                          .record = *node_record(&node->apply),
+                                          .stored = *node_versions_stored(&node->apply)};
+    ret->commands_skipped = node_machine_skipped(&node->apply);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report =
-            node_report_of(node, peer == node->options.self ? node->identity.member_id : node_peer_at(node, peer)->id);
+            node_report_of(&node->apply, peer == node->options.self ? node->identity.member_id
+                                                                    : node_peer_at(&node->replication, peer)->id);
         if (report == NULL) continue;
         ret->members[peer].is_heard = true;
         ret->members[peer].has_active = (report->flags & REPORT_HAS_ACTIVE) != 0;
@@ -110,8 +114,8 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 
 void node_finish(struct node *node)
 {
-    if (node != NULL && node_is_operational(node) && !storage_installing(node->storage))
-        storage_finish(node->storage, node_clock_ns(node));
+    if (node != NULL && node_is_operational(&node->common) && !storage_installing(node->storage))
+        storage_finish(node->storage, node_clock_ns(&node->common));
 }
 
 uint32_t node_retry_after_ms(const struct node *node)
@@ -135,5 +139,90 @@ const struct overview *node_overview(struct node *node)
 {
     struct node_status status;
     node_status_read(node, &status);
-    return node_overview_read(node, &status);
+    return node_overview_read(&node->health, &status);
+}
+
+void node_transport_handshake(const struct node *node, struct transport_handshake *ret)
+{
+    replication_transport_handshake(&node->replication, ret);
+}
+
+struct node_watch_view node_watch_view(struct node *node)
+{
+    return requests_watch_view(&node->requests);
+}
+
+int node_transfer(struct node *node, const char *target, uint64_t tag)
+{
+    return replication_transfer(&node->replication, target, tag);
+}
+
+int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag)
+{
+    return membership_change_members(&node->membership, request, tag);
+}
+
+int node_backup(struct node *node, const struct backup_request *request, uint64_t tag)
+{
+    return requests_backup(&node->requests, request, tag);
+}
+
+bool node_machine_refuses(const struct node *node)
+{
+    return apply_machine_refuses(&node->apply);
+}
+
+bool node_machine_has_caught_up(const struct node *node)
+{
+    return health_machine_has_caught_up(&node->health);
+}
+
+int node_recover_check(const struct node *node, char *why, size_t why_capacity)
+{
+    return membership_recover_check(&node->membership, why, why_capacity);
+}
+
+unsigned node_leader(const struct node *node)
+{
+    return replication_leader(&node->replication);
+}
+
+uint64_t node_cluster_id(const struct node *node)
+{
+    return replication_cluster_id(&node->replication);
+}
+
+uint32_t node_command_bytes_max(const struct node *node)
+{
+    return replication_command_bytes_max(&node->replication);
+}
+
+bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX])
+{
+    return membership_limits_why(&node->membership, ret);
+}
+
+void node_stop(struct node *node)
+{
+    membership_stop(&node->membership);
+}
+
+bool node_drained(const struct node *node)
+{
+    return membership_drained(&node->membership);
+}
+
+bool node_removed(const struct node *node)
+{
+    return replication_removed(&node->replication);
+}
+
+const struct session_limits *node_sessions(const struct node *node)
+{
+    return apply_sessions(&node->apply);
+}
+
+struct node_gauges node_gauges_read(const struct node *node)
+{
+    return health_gauges_read(&node->health);
 }

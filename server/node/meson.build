@@ -1,4 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
+# The struct of a layer has the struct below it as an unnamed member (common/layer.h).
+layer_args = ['-fms-extensions'] + cc.get_supported_arguments('-Wno-microsoft-anon-tag')
+
 # The node alone, without loop, threads or sockets: what the simulator runs too.
 lib_node = static_library('node',
   'common/common.c',
@@ -54,9 +57,11 @@ lib_node = static_library('node',
   'health/member_health.c',
   'health/overview.c',
   'interface.c',
+  'modules.c',
   'node.c',
   'receive.c',
+  c_args: layer_args,
   include_directories: inc,
   dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_statemachine])
-dep_node = declare_dependency(include_directories: inc, link_with: lib_node,
+dep_node = declare_dependency(include_directories: inc, link_with: lib_node, compile_args: layer_args,
   dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_transport, dep_statemachine])

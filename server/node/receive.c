@@ -4,6 +4,7 @@
 #include "server/node/apply/install.h"
 #include "server/node/apply/versions.h"
 #include "server/node/health/health.h"
+#include "server/node/layers.h"
 #include "server/node/membership/bootstrap.h"
 #include "server/node/membership/repair.h"
 #include "server/node/replication/leadership.h"
@@ -17,24 +18,25 @@ enum { NODE_MESSAGES_A_TURN_MAX = 256 };
 static int receive_chunk(void *listener, const struct fetch_chunk *chunk)
 {
     struct node *node = listener;
-    if (chunk->head.request.kind == FETCH_ENTRY) return node_repair_entry(node, chunk);
-    if (chunk->head.request.kind == FETCH_FILE) return node_version_chunk(node, chunk);
-    return node_is_operational(node) ? node_install_chunk(node, chunk) : node_repair_chunk(node, chunk);
+    if (chunk->head.request.kind == FETCH_ENTRY) return node_repair_entry(&node->membership, chunk);
+    if (chunk->head.request.kind == FETCH_FILE) return node_version_chunk(&node->apply, chunk);
+    return node_is_operational(&node->common) ? node_install_chunk(&node->apply, chunk)
+                                              : node_repair_chunk(&node->membership, chunk);
 }
 
 static void receive_from_peer(struct node *node, const struct transport_message *message)
 {
     switch (message->type) {
     case MESSAGE_RAFT:
-        if (node_raft_message(node, message)) node_install_announced(node, &message->raft);
+        if (node_raft_message(&node->replication, message)) node_install_announced(&node->apply, &message->raft);
         break;
-    case MESSAGE_BOOTSTRAP: node_bootstrap_message(node, message); break;
-    case MESSAGE_FORWARD: node_forward_request_message(node, message); break;
-    case MESSAGE_FORWARD_REPLY: node_forward_reply_message(node, message); break;
-    case MESSAGE_FETCH: node_fetch_request_message(node, message); break;
-    case MESSAGE_FETCH_REPLY: node_fetch_reply_message(node, message, receive_chunk); break;
-    case MESSAGE_REPORT: node_report_message(node, message); break;
-    default: lk_assert(!"a known type of message has no case");
+    case MESSAGE_BOOTSTRAP: node_bootstrap_message(&node->membership, message); break;
+    case MESSAGE_FORWARD: node_forward_request_message(&node->requests, message); break;
+    case MESSAGE_FORWARD_REPLY: node_forward_reply_message(&node->requests, message); break;
+    case MESSAGE_FETCH: node_fetch_request_message(&node->replication, message); break;
+    case MESSAGE_FETCH_REPLY: node_fetch_reply_message(&node->replication, message, receive_chunk); break;
+    case MESSAGE_REPORT: node_report_message(&node->health, message); break;
+    default: lk_assert(false); /* rules[] calls the type known */
     }
 }
 
@@ -42,9 +44,9 @@ static void receive_from_peer(struct node *node, const struct transport_message 
  * Raft repeats any other message that was lost. */
 static void receive_hangup(struct node *node, const struct transport_message *message)
 {
-    if (message->member_id == node->leader) node_leader_hangup(node);
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_HANGUP, .as.hangup.from = message->member_id});
-    node_forwards_hangup(node, message->peer);
+    if (message->member_id == node->leader) node_leader_hangup(&node->replication);
+    node_step(&node->replication, (struct raft_event){.type = RAFT_EVENT_HANGUP, .as.hangup.from = message->member_id});
+    node_forwards_hangup(&node->requests, message->peer);
 }
 
 /* Who may send each message that the transport delivers. The transport itself handles the two handshakes. */
@@ -67,21 +69,22 @@ static_assert(sizeof rules / sizeof rules[0] == MESSAGE_TYPES, "every type of me
 static void receive_dispatch(struct node *node, const struct transport_message *message)
 {
     if (message->type == MESSAGE_HANGUP) {
-        if (node_is_operational(node)) receive_hangup(node, message);
+        if (node_is_operational(&node->common)) receive_hangup(node, message);
         return;
     }
-    node_member_heard(node, message->peer);
+    node_member_heard(&node->requests, message->peer);
     const struct message_rule *rule = &rules[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
-    bool may_speak = rule->from_outsider || node_peer_is_proven(node, message->peer);
-    const struct node_peer *peer = node_peer_at(node, message->peer);
+    bool may_speak = rule->from_outsider || node_peer_is_proven(&node->replication, message->peer);
+    const struct node_peer *peer = node_peer_at(&node->replication, message->peer);
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
     if (!rule->is_known || !may_speak) {
         node->counters.frames_refused++;
     } else if (is_member || rule->from_outsider ||
-               (rule->from_provisional && node_peer_may_lead(node, message->peer))) {
-        if (rule->while_starting || node_is_operational(node)) receive_from_peer(node, message);
+               (rule->from_provisional && node_peer_may_lead(&node->replication, message->peer))) {
+        if (rule->while_starting || node_is_operational(&node->common)) receive_from_peer(node, message);
     } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {
-        node_peer_request_refused(node, message->peer); /* a newer member sends the other types in good faith */
+        node_peer_request_refused(&node->replication,
+                                  message->peer); /* a newer member sends the other types in good faith */
     }
 }
 
@@ -91,14 +94,15 @@ void node_messages_receive(struct node *node)
     const struct transport_ops *ops = node->transport->ops;
     for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
         /* A step may need a persist. Without space for one, messages wait in the transport. */
-        if (node_is_operational(node) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ) return;
+        if (node_is_operational(&node->common) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ)
+            return;
         if (!ops->next(node->transport, &message)) return;
         /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
          * turn began. */
-        node->now_ns = node_clock_ns(node);
+        node->now_ns = node_clock_ns(&node->common);
         receive_dispatch(node, &message);
         ops->consume(node->transport);
         if (node->failed != 0) return;
     }
-    node_wake(node, NODE_LOOP); /* more messages are waiting for the next turn */
+    node_wake(&node->common, NODE_LOOP); /* more messages are waiting for the next turn */
 }

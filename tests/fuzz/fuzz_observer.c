@@ -11,6 +11,7 @@
 #include "lockstep/errors.h"
 #include "proto/ring_reader.h"
 #include "server/node/requests/observers.c" /* the part's private state and functions */
+#include "server/node/layers.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/cluster.h"
 #include "transport/local.h"
@@ -371,9 +372,9 @@ static void turn(void)
 {
     struct transport_message message;
     while (node->transport->ops->next(node->transport, &message)) node->transport->ops->consume(node->transport);
-    node_observers_step(node);
+    node_observers_step(&node->requests);
     node->transport->ops->flush(node->transport);
-    observers_control_work(node);
+    observers_control_work(&node->requests);
 }
 
 static bool anybody_owed(void)

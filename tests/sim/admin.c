@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "server/node/apply/divergence.h"
+#include "server/node/layers.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/machine_changes.h"
 #include "server/node/apply/versions.h"
@@ -27,12 +28,12 @@ static struct member *admin_leader(struct world *world)
 
 static bool admin_may_confirm(const struct member *m)
 {
-    const struct machine_halt *halt = node_machine_halt(m->host.node);
-    const struct machine_record *record = node_record(m->host.node);
+    const struct machine_halt *halt = &m->host.node->machine->halt;
+    const struct machine_record *record = node_record(&m->host.node->apply);
     if (halt->at.index == 0) return false;
     if (halt->fault.call == CALL_APPLY) return defects_stop_everybody(m->world, halt->at.position);
     return version_same(&record->active.id, &m->world->files[SIM_VERSION_PASSES_DRY_RUNS].file.id) &&
-           node_upgrade_begins_at(m->host.node, halt->at);
+           node_upgrade_begins_at(&m->host.node->apply, halt->at);
 }
 
 static void admin_ask(struct member *m, const struct node_machine_request *request, unsigned version,
@@ -75,7 +76,7 @@ static void admin_repeat(struct world *world)
     if (world->now_ns >= admin->give_up_ns) admin->asked = NULL;
     if (m == NULL || !world_serves(m)) return;
     unsigned version = witness_version(world, &admin->request.id);
-    admin->request.position = node_machine_halt(m->host.node)->at.position;
+    admin->request.position = m->host.node->machine->halt.at.position;
     admin->request.confirmed = admin_may_confirm(m);
     admin_ask(m, &admin->request, version, &result);
     if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
@@ -132,8 +133,8 @@ static void admin_help_leader(struct world *world)
 {
     struct member *m = admin_leader(world);
     const char *why;
-    if (m == NULL || node_skip_safety(m->host.node, &why) < SKIP_IN_DOUBT) return;
-    bool skips = node_machine_halt(m->host.node)->fault.call == CALL_APPLY &&
+    if (m == NULL || node_skip_safety(&m->host.node->requests, &why) < SKIP_IN_DOUBT) return;
+    bool skips = m->host.node->machine->halt.fault.call == CALL_APPLY &&
                  (!world->faults_on || random_chance(&world->random, 2, 3));
     unsigned other = machine_changes_version(world, UINT64_MAX) + 1 + (unsigned)random_below(&world->random, 2);
     admin_begin(m, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
@@ -156,7 +157,7 @@ static void admin_help_member(struct member *m)
 {
     struct world *world = m->world;
     struct node *node = m->host.node;
-    const struct child *child = node_machine_child(node);
+    const struct child *child = node->machine->child;
     unsigned files = 0, donors = 0;
     for (const struct member *other = world->members; other < world->members + world->plan.nodes; other++) {
         if (other->given_up || checks_role(world, other->i) == 0) continue;
@@ -164,9 +165,10 @@ static void admin_help_member(struct member *m)
         for (unsigned v = 0; v < SIM_VERSIONS; v++) files |= (unsigned)defects_file_is_intact(other, v) << v;
     }
     for (unsigned v = 0; v < SIM_VERSIONS; v++)
-        if ((files >> v & 1) == 0 && !node_version_is_stored(node, &world->files[v].file.id)) admin_store(m, v);
-    if (child != NULL ? node_child_fails_snapshots(node, child) || node_child_writes_slowly(node, child)
-                      : node_state_differs(node) && (donors == 0 || !node_divergence_wants_state(node))) {
+        if ((files >> v & 1) == 0 && !node_version_is_stored(&node->apply, &world->files[v].file.id)) admin_store(m, v);
+    if (child != NULL
+            ? node_child_fails_snapshots(&node->apply, child) || node_child_writes_slowly(&node->apply, child)
+            : node_state_differs(&node->apply) && (donors == 0 || !node_divergence_wants_state(&node->apply))) {
         admin_restart(m);
         admin_restart_diverged(world);
     }
@@ -203,8 +205,9 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
             world_violated(world, "L9: the upgrade to version %u is not done in time: %s", version + 1, result.text);
         struct member *m = admin_leader(world);
         if (m == NULL) continue;
-        if (term == 0 && node_upgrade_has_priority(m->host.node)) continue; /* an upgrade of an earlier phase */
-        uint64_t appended = node_configuration(m->host.node)->configuration.machine.skipped_count;
+        if (term == 0 && node_upgrade_has_priority(&m->host.node->requests))
+            continue; /* an upgrade of an earlier phase */
+        uint64_t appended = node_configuration(&m->host.node->replication)->configuration.machine.skipped_count;
         if (m->seen.term == term && appended != skips)
             world_violated(world, "L9: n%u skips a command while an upgrade waits", m->i + 1);
         request.confirmed = admin_may_confirm(m);

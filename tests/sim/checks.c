@@ -16,6 +16,7 @@
 #include "base/assert.h"
 #include "lockstep/client.h"
 #include "server/node/membership/bootstrap.h"
+#include "server/node/layers.h"
 #include "server/node/requests/skip_promises.h"
 #include "server/node/membership/repair.h"
 #include "storage/table.h"
@@ -477,7 +478,8 @@ static void note_role(struct member *m)
 
 void checks_dies(struct member *m)
 {
-    if (node_bootstrap_is_again(m->host.node)) checks_wiped(m); /* the new id was only in memory; see restarts.c */
+    if (node_bootstrap_is_again(&m->host.node->membership))
+        checks_wiped(m); /* the new id was only in memory; see restarts.c */
     if (m->host.node->raft == NULL) return;
     struct raft_status status;
     raft_status_read(m->host.node->raft, &status);
@@ -636,7 +638,7 @@ void checks_started(struct member *m)
     struct world *world = m->world;
     if (m->id == 0) m->id = m->host.node->identity.member_id;
     if (m->id != m->host.node->identity.member_id) world_violated(world, "n%u has forgotten who it is", m->i + 1);
-    if (m->host.node->raft == NULL && m->died_term != 0 && !node_repair_runs(m->host.node))
+    if (m->host.node->raft == NULL && m->died_term != 0 && !node_repair_runs(&m->host.node->membership))
         world_violated(world, "A7: n%u has forgotten its bootstrap record", m->i + 1);
     checks_turned(m);
 }

@@ -3,6 +3,7 @@
  * A25: no leader writes a log time that the clocks of a majority have not reached, so no timer fires early. A clock that
  * was set back counts with its highest offset, because log time does not follow it back. */
 #include "server/node/replication/configurations.h"
+#include "server/node/layers.h"
 #include "tests/sim/world.h"
 
 /* The highest offset that the clocks of a majority of the leader's voters have reached; INT64_MIN = no majority runs.
@@ -10,7 +11,7 @@
 static int64_t clocks_majority_offset_ns(const struct member *leader, bool after_change, bool ever)
 {
     const struct world *world = leader->world;
-    const struct configuration *c = &node_configuration(leader->host.node)->configuration;
+    const struct configuration *c = &node_configuration(&leader->host.node->replication)->configuration;
     int64_t offsets_ns[RAFT_MEMBERS_MAX], reached_ns = INT64_MIN;
     unsigned voters = 0, count = 0;
     for (const struct configuration_member *v = c->members; v < c->members + c->member_count; v++) {

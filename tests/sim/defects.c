@@ -6,6 +6,7 @@
 #include <stdio.h>
 
 #include "server/node/apply/machine.h"
+#include "server/node/layers.h"
 #include "tests/sim/world.h"
 
 enum { EVERY = 0xff }; /* as a set of nodes or of versions */
@@ -153,8 +154,8 @@ static bool defect_has_donor(const struct world *world, const struct defect *d)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if ((d->nodes >> m->i & 1) == 0 && world_serves(m) && world->plan.snapshot_after_bytes != 0 &&
-            node_machine_can_snapshot(m->host.node) &&
-            node_machine_status(m->host.node)->applied_position >= d->position)
+            m->host.node->machine->can_snapshot &&
+            node_machine_status(&m->host.node->apply)->applied_position >= d->position)
             return true;
     return false;
 }

@@ -12,6 +12,7 @@
 #include "base/ids.h"
 #include "lockstep/errors.h"
 #include "server/node/replication/peers.h"
+#include "server/node/layers.h"
 #include "storage/boot.h"
 #include "storage/frame.h"
 #include "tests/sim/world.h"
@@ -107,9 +108,9 @@ static uint64_t handshakes(const struct world *world, unsigned i)
     const struct earlier *earlier = &world->earlier;
     const struct member *peer = &world->members[i];
     if (i == earlier->i || peer->host.node == NULL || !peer->seen.operational) return 0;
-    unsigned number = node_peer_of(peer->host.node, earlier->id);
+    unsigned number = node_peer_of(&peer->host.node->replication, earlier->id);
     if (number == RAFT_MEMBERS_MAX) return 0;
-    const struct node_peer *known = node_peer_at(peer->host.node, number);
+    const struct node_peer *known = node_peer_at(&peer->host.node->replication, number);
     bool knows = boot_counter(known->boot_seen) > earlier->start || known->acked > earlier->last;
     return knows ? known->handshake_number : 0;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* health.c - A22, A23: compares the cluster health that the nodes report (O2) with the world, and takes voters away. run.c gives the order. */
 #include "server/node/apply/machine.h"
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "server/node/health/overview.h"
 #include "tests/sim/world.h"
 
@@ -114,7 +114,7 @@ void health_expect_refusal(struct world *world, uint64_t bound_ns)
 
 static bool member_has_applied(const struct member *m, raft_index index)
 {
-    return node_machine_status(m->host.node)->applied_index >= index;
+    return node_machine_status(&m->host.node->apply)->applied_index >= index;
 }
 
 /* A follower that needs a snapshot has a problem of level info. */

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "server/node/apply/divergence.h"
+#include "server/node/layers.h"
 #include "server/node/apply/machine.h"
 #include "server/node/apply/machine_changes.h"
 #include "tests/sim/world.h"
@@ -150,9 +151,9 @@ bool machine_changes_outdate(const struct member *m, log_position position)
     for (unsigned i = m->world->machine_change_count; i-- > 0;) {
         const struct known_change *d = &m->world->machine_changes[i];
         if (!d->reaches_back || d->position > position) continue;
-        const struct child *child = node_machine_child(m->host.node);
-        return node_machine_change_index(m->host.node) < d->is.index || child == NULL || child_has_ended(child) ||
-               child->process != sim_process_self();
+        const struct child *child = m->host.node->machine->child;
+        return node_machine_change_index(&m->host.node->apply) < d->is.index || child == NULL ||
+               child_has_ended(child) || child->process != sim_process_self();
     }
     return false;
 }
@@ -192,7 +193,7 @@ void machine_changes_check_alarm(struct member *m)
     bool is_minority = (world->diverged & (world->diverged - 1)) == 0 && world->plan.fault_ns[FAULT_MEMBERS] == 0;
     bool only_replays =
         world->has_diverged_replay && !world->divergence_has_spread && world->plan.fault_ns[FAULT_MEMBERS] == 0;
-    if ((is_minority || only_replays) && (world->diverged >> m->i & 1) == 0 && node_state_differs(m->host.node))
+    if ((is_minority || only_replays) && (world->diverged >> m->i & 1) == 0 && node_state_differs(&m->host.node->apply))
         world_violated(world, "A17: n%u is stopped, though another replica differs", m->i + 1);
 }
 
@@ -201,8 +202,8 @@ void machine_changes_check_replay(struct member *m)
     const struct node *node = m->host.node;
     const struct diverged_replay *replay = &m->replay;
     if (replay->goal != 0 && replay->starts == m->starts && replay->machine_starts == node->counters.machine_starts &&
-        replay->change_index == node_machine_change_index(node) &&
-        node_machine_status(node)->hash_index >= replay->goal && node_machine_child(node)->base.index == replay->base &&
-        node->counters.state_differs == 0)
+        replay->change_index == node_machine_change_index(&node->apply) &&
+        node_machine_status(&node->apply)->hash_index >= replay->goal &&
+        node->machine->child->base.index == replay->base && node->counters.state_differs == 0)
         world_violated(m->world, "A24: n%u's replay differs, and the node raises no alarm", m->i + 1);
 }

@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "tests/sim/world.h"
 
 static void ask(struct world *world, enum node_change_kind kind, unsigned i)

@@ -9,7 +9,7 @@
 #include <stdlib.h>
 
 #include "base/assert.h"
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "tests/sim/world.h"
 #include "transport/local.h"
 

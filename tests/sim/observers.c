@@ -11,7 +11,7 @@
 
 #include "base/assert.h"
 #include "client/tail_reader.h"
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "tests/sim/world.h"
 
 enum { RETRY_MS = 100, FAULT_ONE_IN = 300 };

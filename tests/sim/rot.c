@@ -11,6 +11,7 @@
 
 #include "base/assert.h"
 #include "server/node/membership/repair.h"
+#include "server/node/layers.h"
 #include "storage/frame.h"
 #include "storage/snapshot_file.h"
 #include "storage/table.h"
@@ -172,7 +173,7 @@ void rot_survived(struct member *m)
     if (!world->rot.on || world->rot.i != m->i) return;
     if (world->rot.runs && world->rot.starts == m->starts) return; /* the corruption may still be unnoticed */
     world->rot.on = false;
-    world->repaired += node_repair_count(m->host.node);
+    world->repaired += node_repair_count(&m->host.node->membership);
 }
 
 void rot_work(struct world *world)

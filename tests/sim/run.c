@@ -13,6 +13,7 @@
 #include <string.h>
 
 #include "server/node/apply/machine.h"
+#include "server/node/layers.h"
 #include "server/node/apply/replays.h"
 #include "tests/sim/audit.h"
 #include "tests/sim/workload.h"
@@ -62,7 +63,8 @@ static bool log_is_on_time(const struct world *world)
 static bool timers_wait(const struct world *world)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
-        if (world_serves(m) && node_machine_status(m->host.node)->tick_due_ns <= world->timers_end_ns) return true;
+        if (world_serves(m) && node_machine_status(&m->host.node->apply)->tick_due_ns <= world->timers_end_ns)
+            return true;
     return false;
 }
 
@@ -78,7 +80,7 @@ static bool hashes_are_level(const struct world *world, const struct runner_stat
             if (!a->has_state_hash || !b->has_state_hash) continue;
             bool agrees = memcmp(&a->state_hash, &b->state_hash, sizeof a->state_hash) == 0;
             agreeing += agrees && checks_role(world, i) != RAFT_LEARNER &&
-                        node_replay_abstains(world->members[i].host.node) == 0;
+                        node_replay_abstains(&world->members[i].host.node->apply) == 0;
             differing += !agrees;
         }
         if (differing > 0 && (world->diverged == 0 || agreeing > checks_voters(world) / 2)) return false;
@@ -95,7 +97,7 @@ static bool level(struct world *world)
         if (m->given_up || checks_role(world, i) == 0) continue;
         if (m->host.node == NULL || m->seen.commit != checks_committed(world)) return false;
         if (!m->seen.operational || node_machine_refuses(m->host.node)) return false;
-        node_machine_status_read(m->host.node, &machines[i]);
+        node_machine_status_read(&m->host.node->apply, &machines[i]);
         if (machines[i].applied_index != checks_committed(world) || machines[i].hash_index != checks_committed(world))
             return false;
     }

@@ -9,6 +9,7 @@
 
 #include "base/assert.h"
 #include "server/node/apply/machine.h"
+#include "server/node/layers.h"
 #include "server/node/apply/machine_changes.h"
 #include "server/node/apply/replays.h"
 #include "statemachine/entities/entities.h"
@@ -191,17 +192,17 @@ static void witness_diverge_replay(struct witness *w, const struct lockstep_comm
 {
     struct member *m = w->m;
     const struct node *node = m->host.node;
-    const struct child *child = node_machine_child(node);
+    const struct child *child = node->machine->child;
     if (!m->world->diverges_replays || m->has_lacked_hash || w->state.divergence != 0 ||
-        command->index > node_replay_goal(node) || child == NULL || child->process != sim_process_self())
+        command->index > node_replay_goal(&node->apply) || child == NULL || child->process != sim_process_self())
         return;
     trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_DIVERGENCE, command->position);
     m->world->counts[COUNT_DIVERGED_REPLAYS]++;
     m->world->has_diverged_replay = true;
     if ((m->world->diverged >> m->i & 1) == 0) /* otherwise the earlier hashes may have diverged, too */
         m->replay =
-            (struct diverged_replay){node_replay_goal(node), node_machine_change_index(node),
-                                     node_machine_child(node)->base.index, m->starts, node->counters.machine_starts};
+            (struct diverged_replay){node_replay_goal(&node->apply), node_machine_change_index(&node->apply),
+                                     node->machine->child->base.index, m->starts, node->counters.machine_starts};
     m->world->diverged |= 1u << m->i;
     w->state.divergence = 1;
 }
@@ -393,7 +394,7 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
     world->counts[COUNT_CONVERSIONS] += converts && !w->is_dry_run;
     state.version = w->state.version;
     w->state = state;
-    world->divergence_has_spread |= state.divergence != 0 && node_replay_differs(w->m->host.node) == 0;
+    world->divergence_has_spread |= state.divergence != 0 && node_replay_differs(&w->m->host.node->apply) == 0;
     world->diverged |= (unsigned)state.divergence << w->m->i;
     reader->version = copies_version(written_by); /* the real machine knows only real versions */
     int rc = w->inner_table->restore(w->inner, reader);

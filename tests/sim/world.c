@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/core.h"
+#include "server/node/layers.h"
 
 enum { STEPS_WITHOUT_TIME_MAX = 100000 };
 

@@ -5,6 +5,7 @@
 
 #include "base/assert.h"
 #include "server/node/apply/machine.h"
+#include "server/node/layers.h"
 #include "server/node/replication/configurations.h"
 #include "statemachine/runner_internal.h"
 #include "tests/support/cluster_internal.h"
@@ -34,7 +35,7 @@ static void machine_forge(const struct member *m)
     begin->base.index += m->fault.how == CLUSTER_FORGES_LATER_INDEX ? 1000000 : 0;
     begin->base_crc = channel_base_crc(&begin->base);
     if (m->fault.how != CLUSTER_FORGES_MEMBERS) return;
-    struct configuration forged = node_configuration(m->host.node)->configuration;
+    struct configuration forged = node_configuration(&m->host.node->replication)->configuration;
     forged.members[0].peer[0] = 'X';
     named->count = configuration_write(&forged, named->bytes);
     if (named->index == 0) named->index = 1;
@@ -87,7 +88,7 @@ static int machine_open(const struct lockstep_host *host, void **ret_machine)
 
 void cluster_replica_follow(struct member *m)
 {
-    const struct child *child = m->open != NULL ? node_machine_child(m->host.node) : NULL;
+    const struct child *child = m->open != NULL ? m->host.node->machine->child : NULL;
     for (struct replica *replica = m->open; child != NULL && replica != NULL; replica = replica->next) {
         if (replica->process != child->process) continue;
         if (m->replica != NULL && m->replica->closed) cluster_replica_free(m->replica);

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/replica.h"
+#include "server/node/apply/children.h"
 
 enum {
     /* Answers of the machine handled in one turn; one answer is always handled. */
@@ -31,18 +31,18 @@ struct node_answers {
     struct quarantine commands, queries;
 };
 
-static void quarantine_add(const struct node *node, struct quarantine *quarantine, struct command_mark mark)
+static void quarantine_add(const struct apply *apply, struct quarantine *quarantine, struct command_mark mark)
 {
     quarantine->newest = (quarantine->newest + 1) % QUARANTINE_MAX;
     quarantine->marks[quarantine->newest] = mark;
-    quarantine->until_ns[quarantine->newest] = node->now_ns + QUARANTINE_NS;
+    quarantine->until_ns[quarantine->newest] = apply->now_ns + QUARANTINE_NS;
 }
 
 /* A repetition of the skipped command itself is not quarantined: its session knows the answer. */
-static bool quarantine_has(const struct node *node, const struct quarantine *quarantine,
+static bool quarantine_has(const struct apply *apply, const struct quarantine *quarantine,
                            const struct node_command *request)
 {
-    if (node->now_ns >= quarantine->until_ns[quarantine->newest]) return false;
+    if (apply->now_ns >= quarantine->until_ns[quarantine->newest]) return false;
     uint64_t hash = channel_request_hash(request->entity, request->client != NULL ? request->client : "",
                                          request->payload, request->payload_bytes);
     bool found = false;
@@ -50,41 +50,41 @@ static bool quarantine_has(const struct node *node, const struct quarantine *qua
         const struct command_mark *mark = &quarantine->marks[i];
         if (mark->hash != hash) continue;
         if (request->session != 0 && mark->session == request->session && mark->seq == request->seq) return false;
-        found |= node->now_ns < quarantine->until_ns[i];
+        found |= apply->now_ns < quarantine->until_ns[i];
     }
     return found;
 }
 
-void node_quarantine_command(struct node *node, const struct command_mark *mark)
+void node_quarantine_command(struct apply *apply, const struct command_mark *mark)
 {
-    quarantine_add(node, &node->answers->commands, *mark);
+    quarantine_add(apply, &apply->answers->commands, *mark);
 }
 
-void node_quarantine_lift(struct node *node)
+void node_quarantine_lift(struct apply *apply)
 {
-    node->answers->commands = node->answers->queries = (struct quarantine){.newest = 0};
+    apply->answers->commands = apply->answers->queries = (struct quarantine){.newest = 0};
 }
 
-bool node_command_is_quarantined(const struct node *node, const struct node_command *command)
+bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command)
 {
-    return command->kind == COMMAND_MACHINE && quarantine_has(node, &node->answers->commands, command);
+    return command->kind == COMMAND_MACHINE && quarantine_has(apply, &apply->answers->commands, command);
 }
 
 /* --- queries ---------------------------------------------------------------------------------------------------- */
 
-static void queries_give(struct node *node)
+static void queries_give(struct apply *apply)
 {
-    struct node_answers *a = node->answers;
-    struct child *child = node_machine_child(node);
+    struct node_answers *a = apply->answers;
+    struct child *child = apply->machine->child;
     struct mailbox_record record;
     uint64_t before = a->given.position;
-    while (child_runs(child) && !node_machine_refuses(node) && mailbox_peek(&a->given, &record)) {
+    while (child_runs(child) && !apply_machine_refuses(apply) && mailbox_peek(&a->given, &record)) {
         struct query_record query;
         uint8_t *place = mailbox_claim(&child->channel.queries, record.count);
         if (place == NULL) break;
         /* A machine that has started again must not show an older state than its predecessor did. */
         memcpy(&query, record.bytes, sizeof query);
-        if (query.min_index < node_machine_reached(node).index) query.min_index = node_machine_reached(node).index;
+        if (query.min_index < apply->machine->reached.index) query.min_index = apply->machine->reached.index;
         memcpy(place, record.bytes, record.count);
         memcpy(place, &query, sizeof query);
         mailbox_publish(&child->channel.queries, RECORD_QUERY, record.count);
@@ -93,73 +93,73 @@ static void queries_give(struct node *node)
     if (a->given.position != before) child->process->wake(child->process, RUNNER_MACHINE);
 }
 
-int node_queries_add(struct node *node, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
+int node_queries_add(struct apply *apply, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
                      uint32_t count)
 {
-    struct node_answers *a = node->answers;
+    struct node_answers *a = apply->answers;
     const struct node_command request = {
         .entity = record->entity, .client = record->client, .payload = bytes, .payload_bytes = count};
-    if (record->session == 0 && quarantine_has(node, &a->queries, &request)) return LOCKSTEP_EMACHINE;
+    if (record->session == 0 && quarantine_has(apply, &a->queries, &request)) return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
     uint8_t *place = mailbox_claim(&a->added, sizeof *record + count);
     if (place == NULL) return LOCKSTEP_EFULL;
     memcpy(place, record, sizeof *record);
     if (count > 0) memcpy(place + sizeof *record, bytes, count);
     mailbox_publish(&a->added, tag, sizeof *record + count);
-    queries_give(node);
+    queries_give(apply);
     return 0;
 }
 
-void node_queries_rewind(struct node *node)
+void node_queries_rewind(struct apply *apply)
 {
-    node->answers->given = node->answers->open;
+    apply->answers->given = apply->answers->open;
 }
 
 /* Answer the oldest open query. false = there is none. */
-static bool queries_answer(struct node *node, const struct reply *reply)
+static bool queries_answer(struct apply *apply, const struct reply *reply)
 {
     struct mailbox_record record;
-    if (!mailbox_peek(&node->answers->open, &record)) return false;
-    mailbox_pass(&node->answers->open);
-    (void)mailbox_release(&node->answers->open);
-    node->on_query_answered(node->listener, record.type, reply);
+    if (!mailbox_peek(&apply->answers->open, &record)) return false;
+    mailbox_pass(&apply->answers->open);
+    (void)mailbox_release(&apply->answers->open);
+    apply->on_query_answered(apply->listener, record.type, reply);
     return true;
 }
 
-bool node_queries_blame(struct node *node, struct machine_fault fault)
+bool node_queries_blame(struct apply *apply, struct machine_fault fault)
 {
-    struct node_answers *a = node->answers;
+    struct node_answers *a = apply->answers;
     struct mailbox_record record;
     struct query_record query;
     if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return false;
     memcpy(&query, record.bytes, sizeof query);
     quarantine_add(
-        node, &a->queries,
+        apply, &a->queries,
         (struct command_mark){.hash = channel_request_hash(query.entity, query.client, record.bytes + sizeof query,
                                                            record.count - sizeof query)});
     struct fault_text why = fault_text(fault);
     return queries_answer(
-        node,
+        apply,
         &(struct reply){.error = LOCKSTEP_EMACHINE, .body = (const uint8_t *)why.text, .body_bytes = strlen(why.text)});
 }
 
 /* --- answers ---------------------------------------------------------------------------------------------------- */
 
-static bool answers_peek(struct node *node, struct runner_answer *ret)
+static bool answers_peek(struct apply *apply, struct runner_answer *ret)
 {
-    struct child *child = node_machine_child(node);
-    if (child == NULL || child->process == NULL || node_state_differs(node)) return false;
+    struct child *child = apply->machine->child;
+    if (child == NULL || child->process == NULL || node_state_differs(apply)) return false;
     return child->fault.cause != CAUSE_OUTDATED && child->fault.cause != CAUSE_GARBAGE &&
            channel_peek_answer(&child->channel, ret);
 }
 
-bool node_answers_wait(struct node *node)
+bool node_answers_wait(struct apply *apply)
 {
     struct runner_answer answer;
-    return answers_peek(node, &answer);
+    return answers_peek(apply, &answer);
 }
 
-static void answer_hand_out(struct node *node, struct runner_answer *answer)
+static void answer_hand_out(struct apply *apply, struct runner_answer *answer)
 {
     struct reply reply = answer->reply;
     struct fault_text why;
@@ -170,47 +170,47 @@ static void answer_hand_out(struct node *node, struct runner_answer *answer)
         reply.body = (const uint8_t *)why.text;
         reply.body_bytes = strlen(why.text);
     }
-    if (answer->query_ns != 0) histogram_add(&node->durations.query, answer->query_ns, 1);
+    if (answer->query_ns != 0) histogram_add(&apply->durations.query, answer->query_ns, 1);
     if (answer->position != 0)
-        node->on_command_applied(node->listener, answer->position, &reply);
-    else if (node->answers->open.position != node->answers->given.position)
-        (void)queries_answer(node, &reply);
+        apply->on_command_applied(apply->listener, answer->position, &reply);
+    else if (apply->answers->open.position != apply->answers->given.position)
+        (void)queries_answer(apply, &reply);
 }
 
 /* The machine can produce long replies faster than clients receive them. Replies beyond the limit wait for the next
  * turn, so that peers and timers are served in time. */
-void node_answers_step(struct node *node)
+void node_answers_step(struct apply *apply)
 {
-    struct child *child = node_machine_child(node);
+    struct child *child = apply->machine->child;
     struct runner_answer answer;
     size_t bytes = 0;
-    while (bytes < ANSWERS_BYTES_MAX && answers_peek(node, &answer)) {
+    while (bytes < ANSWERS_BYTES_MAX && answers_peek(apply, &answer)) {
         bytes += ANSWER_BYTES_MIN + answer.reply.body_bytes;
-        answer_hand_out(node, &answer);
+        answer_hand_out(apply, &answer);
         mailbox_pass(&child->channel.answers);
     }
     if (bytes > 0) child_answers_release(child);
-    if (bytes >= ANSWERS_BYTES_MAX) node_wake(node, NODE_LOOP);
-    if (node_machine_refuses(node)) { /* the process that has these queries never answers again */
-        while (queries_answer(node, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE})) continue;
-        node_queries_rewind(node);
+    if (bytes >= ANSWERS_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
+    if (apply_machine_refuses(apply)) { /* the process that has these queries never answers again */
+        while (queries_answer(apply, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE})) continue;
+        node_queries_rewind(apply);
     }
-    queries_give(node);
+    queries_give(apply);
 }
 
-static void answers_close(struct node *node)
+static void answers_close(struct apply *apply)
 {
-    free(node->answers->added.bytes);
+    free(apply->answers->added.bytes);
 }
 
-static int answers_open(struct node *node)
+static int answers_open(struct apply *apply)
 {
-    struct node_answers *a = node->answers;
+    struct node_answers *a = apply->answers;
     /* The queue is large and need not be zeroed. */
     a->added = a->given = a->open = (struct mailbox){.counters = &a->counters,
-                                                     .bytes = malloc(node->options.queries_bytes),
-                                                     .capacity = node->options.queries_bytes};
+                                                     .bytes = malloc(apply->options.queries_bytes),
+                                                     .capacity = apply->options.queries_bytes};
     return a->added.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_answers_part = {.state = NODE_STATE(answers), .open = answers_open, .close = answers_close};
+const struct apply_module node_answers_module = {NODE_STATE(answers), .open = answers_open, .close = answers_close};

@@ -83,15 +83,15 @@ static struct child_private *child_private(struct child *child)
 
 /* --- jobs: thread NODE_MACHINE --------------------------------------------------------------------------------- */
 
-static int job_head(struct node *node, struct child_private *c)
+static int job_head(struct apply *apply, struct child_private *c)
 {
     static const enum storage_which files[] = {[CHILD_FROM_NEWEST] = STORAGE_SNAPSHOT_NEWEST,
                                                [CHILD_FROM_INCOMING] = STORAGE_SNAPSHOT_INCOMING,
                                                [CHILD_FROM_WRITTEN] = STORAGE_SNAPSHOT_WRITTEN};
-    int rc = storage_content_open(node->machine_reader, files[c->child.plan.source], &c->content);
+    int rc = storage_content_open(apply->machine_reader, files[c->child.plan.source], &c->content);
     if (rc == 0) rc = storage_content_read(c->content, c->head, sizeof c->head, &c->head_bytes);
     return rc != 0 ? rc
-                   : runner_snapshot_peek(c->head, c->head_bytes, node->options.plugin->name, &c->child.base,
+                   : runner_snapshot_peek(c->head, c->head_bytes, apply->options.plugin->name, &c->child.base,
                                           &c->child.configuration);
 }
 
@@ -111,36 +111,36 @@ static int job_state(struct child_private *c)
     return 0;
 }
 
-static int job_entries(struct node *node, struct child_private *c)
+static int job_entries(struct apply *apply, struct child_private *c)
 {
     const uint8_t *entry;
     struct entry_header header;
     int rc = 0;
     for (size_t sent = 0; sent < TURN_BYTES_MAX && c->given < c->child.granted; sent += header.bytes, c->given++) {
-        rc = storage_read(node->machine_reader, c->given + 1, &entry, &header);
+        rc = storage_read(apply->machine_reader, c->given + 1, &entry, &header);
         if (rc != 0 || !channel_put_entry(&c->child.channel, entry, &header, c->skips, c->skip_count)) break;
     }
-    storage_read_end(node->machine_reader);
+    storage_read_end(apply->machine_reader);
     return rc;
 }
 
-void node_children_work(struct node *node)
+void node_children_work(struct apply *apply)
 {
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {
         /* acquire and release: pair with those in node_children_step() */
-        int job = atomic_load_explicit(&node->children->jobs[i], memory_order_acquire);
+        int job = atomic_load_explicit(&apply->children->jobs[i], memory_order_acquire);
         if (job == JOB_NONE) continue;
-        struct child_private *c = node->children->of[i];
-        c->error = job == JOB_HEAD ? job_head(node, c) : job == JOB_STATE ? job_state(c) : job_entries(node, c);
+        struct child_private *c = apply->children->of[i];
+        c->error = job == JOB_HEAD ? job_head(apply, c) : job == JOB_STATE ? job_state(c) : job_entries(apply, c);
         c->job_ran = true;
-        atomic_store_explicit(&node->children->jobs[i], JOB_NONE, memory_order_release);
-        node_wake(node, NODE_LOOP);
+        atomic_store_explicit(&apply->children->jobs[i], JOB_NONE, memory_order_release);
+        node_wake(&apply->common, NODE_LOOP);
     }
 }
 
 /* --- the end of a child ---------------------------------------------------------------------------------------- */
 
-static void child_end(struct node *node, struct child *child, struct machine_fault fault, const char *details)
+static void child_end(struct apply *apply, struct child *child, struct machine_fault fault, const char *details)
 {
     if (child_has_ended(child)) return;
     child->fault = fault;
@@ -150,26 +150,26 @@ static void child_end(struct node *node, struct child *child, struct machine_fau
         text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
     /* An error is split at a semicolon, and the machine's words must not pass for our advice. */
     for (char *at = child->why; is_quote && (at = strchr(at, ';')) != NULL;) *at = ',';
-    node_wake(node, NODE_LOOP);
+    node_wake(&apply->common, NODE_LOOP);
 }
 
 /* End a child for a reason outside the machine. */
-static void child_give_up(struct node *node, struct child *child, enum fault_cause cause, int error,
+static void child_give_up(struct apply *apply, struct child *child, enum fault_cause cause, int error,
                           const char *details)
 {
-    child_end(node, child, (struct machine_fault){.cause = (uint16_t)cause, .detail = error}, details);
+    child_end(apply, child, (struct machine_fault){.cause = (uint16_t)cause, .detail = error}, details);
 }
 
-static void child_job_failed(struct node *node, struct child_private *c)
+static void child_job_failed(struct apply *apply, struct child_private *c)
 {
     char entry[32];
     snprintf(entry, sizeof entry, "entry %" PRIu64, c->given + 1);
     if (c->error == LOCKSTEP_EGONE || c->error == LOCKSTEP_ENOTFOUND)
-        child_give_up(node, &c->child, CAUSE_OUTDATED, 0, "");
+        child_give_up(apply, &c->child, CAUSE_OUTDATED, 0, "");
     else if (c->step == STEP_ENTRIES)
-        child_give_up(node, &c->child, CAUSE_LOG, c->error, entry);
+        child_give_up(apply, &c->child, CAUSE_LOG, c->error, entry);
     else
-        child_give_up(node, &c->child, CAUSE_STATE, c->error,
+        child_give_up(apply, &c->child, CAUSE_STATE, c->error,
                       c->error == LOCKSTEP_ECORRUPT ? "its file is corrupt" : "");
 }
 
@@ -185,18 +185,18 @@ static enum memory_fault child_memory_fault(const struct child *child, struct ma
 
 /* End a child for a fault of its machine. X8: the writer's thread is to blame if the child says so, or if the
  * child was killed while only that thread was in the machine. */
-static void child_blame(struct node *node, struct child *child, struct machine_fault fault, const char *details)
+static void child_blame(struct apply *apply, struct child *child, struct machine_fault fault, const char *details)
 {
-    struct node_children *all = node->children;
+    struct node_children *all = apply->children;
     bool writes_alone = child->status.writer_steps % 2 == 1 && fault.call == CALL_NONE;
     if ((fault.cause == CAUSE_SIGNAL || fault.cause == CAUSE_EXIT) &&
         (child->channel.board->writer_failed || writes_alone))
         fault.call = CALL_SNAPSHOT;
     if (fault.cause == CAUSE_NONE) fault.cause = CAUSE_GARBAGE;
     if (fault.cause == CAUSE_FILE && (fault.detail == LOCKSTEP_ECORRUPT || fault.detail == LOCKSTEP_ENOTFOUND))
-        node_version_lost(node, &child->version);
+        node_version_lost(apply, &child->version);
     child->memory_fault = child_memory_fault(child, fault);
-    child_end(node, child, fault, details);
+    child_end(apply, child, fault, details);
     if (child->plan.is_dry_run) return;
     if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;
     all->faulty = child->version.id;
@@ -214,21 +214,21 @@ bool child_is_blamed(const struct child *child)
     return cause != CAUSE_NONE && cause != CAUSE_PROCESS && cause != CAUSE_FILE && cause != CAUSE_OUTDATED;
 }
 
-bool node_child_fails_snapshots(const struct node *node, const struct child *child)
+bool node_child_fails_snapshots(const struct apply *apply, const struct child *child)
 {
-    return node->children->snapshot_faults >= FAULTS_TO_GIVE_UP &&
-           version_same(&node->children->faulty, &child->version.id);
+    return apply->children->snapshot_faults >= FAULTS_TO_GIVE_UP &&
+           version_same(&apply->children->faulty, &child->version.id);
 }
 
-bool node_child_writes_slowly(const struct node *node, const struct child *child)
+bool node_child_writes_slowly(const struct apply *apply, const struct child *child)
 {
-    return child->writer_stuck_ns >= node->options.call_timeout_ns;
+    return child->writer_stuck_ns >= apply->options.call_timeout_ns;
 }
 
-static bool child_fails_hash(const struct node *node, const struct child *child)
+static bool child_fails_hash(const struct apply *apply, const struct child *child)
 {
-    return node->children->hash_faults >= FAULTS_TO_GIVE_UP &&
-           version_same(&node->children->faulty, &child->version.id);
+    return apply->children->hash_faults >= FAULTS_TO_GIVE_UP &&
+           version_same(&apply->children->faulty, &child->version.id);
 }
 
 /* End the runner's pause for the snapshot of this entry. Returns whether the runner was paused until now. */
@@ -240,7 +240,7 @@ static bool child_resume(struct child *child, raft_index index)
 }
 
 /* Read the board, and count the time without progress (X9). */
-static void child_look(const struct node *node, struct child_private *c)
+static void child_look(const struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
     const struct runner_status before = child->status, *now = &child->status;
@@ -249,17 +249,17 @@ static void child_look(const struct node *node, struct child_private *c)
     if (now->started && !before.started && child->plan.runs_candidate)
         text_printable(child->version.text, sizeof child->version.text, board->version,
                        strnlen(board->version, sizeof board->version));
-    if (now->started && !before.started) child->start_ns = node->now_ns - c->opened_ns;
+    if (now->started && !before.started) child->start_ns = apply->now_ns - c->opened_ns;
     raft_index paused_index = board->paused_index;
-    c->paused_ns = paused_index != 0 && now->writer_steps == before.writer_steps ? c->paused_ns + node->passed_ns : 0;
-    if (c->paused_ns >= node->options.call_timeout_ns) (void)child_resume(child, paused_index);
+    c->paused_ns = paused_index != 0 && now->writer_steps == before.writer_steps ? c->paused_ns + apply->passed_ns : 0;
+    if (c->paused_ns >= apply->options.call_timeout_ns) (void)child_resume(child, paused_index);
     bool has_input = board->inbox.head != board->inbox.tail && now->started && !now->parked && !now->at_end &&
                      board->answers.wanted == 0 && paused_index == 0;
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
-    child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + node->passed_ns : 0;
+    child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + apply->passed_ns : 0;
     bool writer_stalls = now->writer_steps % 2 == 1 && now->writer_steps == before.writer_steps;
-    child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + node->passed_ns : 0;
+    child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + apply->passed_ns : 0;
 }
 
 /* X1: whether the words that only the node writes are unchanged. Otherwise answers could be missing for ever. */
@@ -271,41 +271,41 @@ static bool child_orders_are_intact(const struct child *child)
 }
 
 /* Whether the board shows something that no runner would write. */
-static bool child_shows_garbage(const struct node *node, const struct child *child, bool had_started)
+static bool child_shows_garbage(const struct apply *apply, const struct child *child, bool had_started)
 {
     const struct runner_status *status = &child->status;
     if (status->applied_index > child->granted || status->call.at.index > child->granted) return true;
-    if (child->plan.applies && status->applied_position >= ring_last(node->ring).next_position) return true;
+    if (child->plan.applies && status->applied_position >= ring_last(apply->ring).next_position) return true;
     return (had_started && !status->started) || (status->at_end && child->end.index == 0);
 }
 
-static void child_judge(struct node *node, struct child_private *c, bool had_started)
+static void child_judge(struct apply *apply, struct child_private *c, bool had_started)
 {
     struct child *child = &c->child;
     const struct channel *channel = &child->channel;
     uint16_t call = (uint16_t)child->status.call.kind;
-    if (child_shows_garbage(node, child, had_started)) {
+    if (child_shows_garbage(apply, child, had_started)) {
         child->status = (struct runner_status){.started = false};
-        child_blame(node, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
+        child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
     } else if (child->status.failed) {
         char why[CHANNEL_TEXT_BYTES_MAX];
         text_printable(why, sizeof why, channel->board->why, strnlen(channel->board->why, sizeof why));
-        child_blame(node, child, channel->board->fault, why);
+        child_blame(apply, child, channel->board->fault, why);
     } else if (child->process->ended != CAUSE_NONE) {
-        child_blame(node, child, (struct machine_fault){call, (uint16_t)child->process->ended, child->process->detail},
+        child_blame(apply, child, (struct machine_fault){call, (uint16_t)child->process->ended, child->process->detail},
                     "");
     } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
                !child_orders_are_intact(child)) {
-        child_blame(node, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
-    } else if (child->stuck_ns >= node->options.call_timeout_ns) {
-        child_blame(node, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
-    } else if (node_child_writes_slowly(node, child) && (child->status.at_end || child->plan.is_dry_run)) {
+        child_blame(apply, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
+    } else if (child->stuck_ns >= apply->options.call_timeout_ns) {
+        child_blame(apply, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
+    } else if (node_child_writes_slowly(apply, child) && (child->status.at_end || child->plan.is_dry_run)) {
         /* X9: a slow snapshot is a fault only while a successor or the end of a dry run waits for that snapshot. */
-        child_blame(node, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_CALL_TIMEOUT, 0}, "");
+        child_blame(apply, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_CALL_TIMEOUT, 0}, "");
     }
 }
 
-static void child_log_lines(struct node *node, struct child *child)
+static void child_log_lines(struct apply *apply, struct child *child)
 {
     struct mailbox_record record;
     bool is_last_look = child->status.failed || child->process->ended != CAUSE_NONE;
@@ -315,12 +315,12 @@ static void child_log_lines(struct node *node, struct child *child)
         size_t bytes = record.count < sizeof line ? record.count : sizeof line - 1;
         memcpy(line, record.bytes, bytes);
         line[bytes] = 0;
-        node->env.log(node->env.context, child->plan.source == CHILD_FROM_WRITTEN ? NODE_LOG_DEBUG : NODE_LOG_INFO,
-                      child->plan.is_dry_run ? NODE_PART_DRY_RUN : NODE_PART_MACHINE, line);
+        apply->env.log(apply->env.context, child->plan.source == CHILD_FROM_WRITTEN ? NODE_LOG_DEBUG : NODE_LOG_INFO,
+                       child->plan.is_dry_run ? NODE_PART_DRY_RUN : NODE_PART_MACHINE, line);
         mailbox_pass(&child->channel.lines);
         (void)mailbox_release(&child->channel.lines);
     }
-    node_wake(node, NODE_LOOP);
+    node_wake(&apply->common, NODE_LOOP);
 }
 
 /* --- snapshots that a child writes ------------------------------------------------------------------------------- */
@@ -346,15 +346,15 @@ static void child_state_ready(struct child *child)
 }
 
 /* Drop the rest of the snapshot that this child is writing. */
-static void stream_drop(struct node *node, struct child_private *c)
+static void stream_drop(struct apply *apply, struct child_private *c)
 {
-    if (c->sink != NULL && c->successor == NULL) node_snapshots_abort(node);
+    if (c->sink != NULL && c->successor == NULL) node_snapshots_abort(apply);
     c->sink = NULL;
     c->successor = NULL;
 }
 
 /* Find the receiver of a snapshot. false = not yet. */
-static bool stream_begin(struct node *node, struct child_private *c, const struct mailbox_record *record)
+static bool stream_begin(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
 {
     struct state_begin begin = {.purpose = STATE_UNWANTED};
     if (record->count == sizeof begin) memcpy(&begin, record->bytes, sizeof begin);
@@ -364,9 +364,9 @@ static bool stream_begin(struct node *node, struct child_private *c, const struc
     c->child.channel.state.broken |=
         begin.base.index > c->child.granted || (c->child.plan.is_dry_run && begin.purpose < STATE_FOR_DRY_RUN);
     if (c->child.channel.state.broken) return false;
-    if (begin.purpose < STATE_FOR_DRY_RUN && !node_snapshots_begin(node, &begin, &c->sink)) return false;
+    if (begin.purpose < STATE_FOR_DRY_RUN && !node_snapshots_begin(apply, &begin, &c->sink)) return false;
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {
-        struct child_private *successor = node->children->of[i];
+        struct child_private *successor = apply->children->of[i];
         if (successor == NULL || successor->child.plan.parent != &c->child || successor->step != STEP_STATE ||
             successor_purpose(successor) != begin.purpose)
             continue;
@@ -383,54 +383,55 @@ static bool stream_begin(struct node *node, struct child_private *c, const struc
 }
 
 /* Pass a record of the snapshot on. false = the receiver has no space. */
-static bool stream_forward(struct node *node, struct child_private *c, const struct mailbox_record *record)
+static bool stream_forward(struct apply *apply, struct child_private *c, const struct mailbox_record *record)
 {
     struct child *successor = c->successor != NULL ? &c->successor->child : NULL;
     c->child.channel.state.broken =
         record->count > CHANNEL_STATE_BYTES_MAX || record->type < RECORD_STATE || record->type > RECORD_STATE_ABORT;
     if (c->child.channel.state.broken) return false;
     bool fits = c->sink == NULL || mailbox_put(c->sink, record->type, record->bytes, record->count);
-    if (successor == NULL && c->sink != NULL) node_wake(node, NODE_SNAPSHOTS);
+    if (successor == NULL && c->sink != NULL) node_wake(&apply->common, NODE_SNAPSHOTS);
     if (successor != NULL && (!fits || record->type == RECORD_STATE_END || successor->channel.board->state_ready))
         child_state_ready(successor);
     if (successor != NULL && fits) successor->state_bytes += record->count;
     if (!fits || record->type == RECORD_STATE) return fits;
 
     if (successor != NULL && record->type == RECORD_STATE_ABORT)
-        child_give_up(node, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND,
+        child_give_up(apply, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND,
                       "the running version could not take a snapshot");
     if (successor != NULL) successor->plan.parent = NULL;
     if (record->type == RECORD_STATE_END) c->has_written = true;
     bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
     if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
-        node_verification_expect(node, &c->child, record->type == RECORD_STATE_END, was_paused);
+        node_verification_expect(apply, &c->child, record->type == RECORD_STATE_END, was_paused);
     c->streaming = STATE_UNWANTED;
     c->sink = NULL;
     c->successor = NULL;
-    node_wake(node, NODE_LOOP);
+    node_wake(&apply->common, NODE_LOOP);
     return true;
 }
 
-static void child_stream(struct node *node, struct child_private *c)
+static void child_stream(struct apply *apply, struct child_private *c)
 {
     struct mailbox *state = &c->child.channel.state;
     struct mailbox_record record;
     size_t bytes = 0;
     /* Commands wait for the successor, so a snapshot for the disk must give way. */
-    if (c->wanted == STATE_FOR_SUCCESSOR && c->streaming == STATE_FOR_STORAGE) stream_drop(node, c);
+    if (c->wanted == STATE_FOR_SUCCESSOR && c->streaming == STATE_FOR_STORAGE) stream_drop(apply, c);
     for (; bytes < TURN_BYTES_MAX && mailbox_peek(state, &record);
          bytes += MAILBOX_RECORD_HEADER_BYTES + record.count) {
-        if (c->streaming == STATE_UNWANTED ? !stream_begin(node, c, &record) : !stream_forward(node, c, &record)) break;
+        if (c->streaming == STATE_UNWANTED ? !stream_begin(apply, c, &record) : !stream_forward(apply, c, &record))
+            break;
         mailbox_pass(state);
     }
     if (bytes > 0 && mailbox_release(state)) c->child.process->wake(c->child.process, RUNNER_WRITER);
-    if (bytes >= TURN_BYTES_MAX) node_wake(node, NODE_LOOP);
+    if (bytes >= TURN_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
 }
 
 /* --- starting and feeding ------------------------------------------------------------------------------------- */
 
 /* U1: the log names the version, whichever file is configured. */
-static void child_choose_version(struct node *node, struct child_private *c)
+static void child_choose_version(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
     const struct child *parent = child->plan.parent;
@@ -439,40 +440,41 @@ static void child_choose_version(struct node *node, struct child_private *c)
         child->start = parent->end;
     } else {
         struct configuration configuration;
-        node_snapshot_configuration(node, &child->configuration, &configuration);
+        node_snapshot_configuration(apply, &child->configuration, &configuration);
         c->writer = configuration.machine.active;
         child->start = (struct log_point){child->base.index + 1, 0};
         child->granted = c->given = child->base.index;
-        if (node_machine_changes_reach_back(node, child->base.index, child->base.index))
-            child_give_up(node, child, CAUSE_STATE, LOCKSTEP_EINVAL, "a later skip or upgrade affects a command in it");
+        if (node_machine_changes_reach_back(apply, child->base.index, child->base.index))
+            child_give_up(apply, child, CAUSE_STATE, LOCKSTEP_EINVAL,
+                          "a later skip or upgrade affects a command in it");
     }
     child->version = c->writer;
     if (child->plan.source != CHILD_FROM_WRITTEN)
-        node_version_at(node, child->base.index, child->start, &child->version);
+        node_version_at(apply, child->base.index, child->start, &child->version);
     if (child->plan.runs_candidate) child->version = (struct machine_version){.id = child->plan.candidate};
-    if (node_machine_changes_skips(node, child->base.index, &c->skips, &c->skip_count) != 0)
-        child_give_up(node, child, CAUSE_PROCESS, LOCKSTEP_ENOMEM, "");
+    if (node_machine_changes_skips(apply, child->base.index, &c->skips, &c->skip_count) != 0)
+        child_give_up(apply, child, CAUSE_PROCESS, LOCKSTEP_ENOMEM, "");
     c->step = STEP_FILE;
 }
 
-static void child_set_end(struct node *node, struct child *child)
+static void child_set_end(struct apply *apply, struct child *child)
 {
     child->end =
-        child->plan.runs_candidate ? child->plan.end : node_version_end(node, child->start, &child->version.id);
+        child->plan.runs_candidate ? child->plan.end : node_version_end(apply, child->start, &child->version.id);
     if (child->end.index == 0) child->end = child->plan.end;
     child->channel.board->end_position = child->end.position;
     child->channel.board->end_index = child->end.index;
 }
 
-static void child_spawn(struct node *node, struct child_private *c, const struct version_id *file)
+static void child_spawn(struct apply *apply, struct child_private *c, const struct version_id *file)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &apply->options;
     struct child *child = &c->child;
     bool verifies = child->plan.source == CHILD_FROM_WRITTEN;
-    const struct version_id *writer = child->plan.parent != NULL ? node_version_file(node, &c->writer) : &c->writer.id;
+    const struct version_id *writer = child->plan.parent != NULL ? node_version_file(apply, &c->writer) : &c->writer.id;
     raft_index before = child->plan.suspect_index - 1;
-    bool saves_replay = child->plan.suspect_index != 0 && !node_child_fails_snapshots(node, child) &&
-                        !node_machine_changes_reach_back(node, before, before);
+    bool saves_replay = child->plan.suspect_index != 0 && !node_child_fails_snapshots(apply, child) &&
+                        !node_machine_changes_reach_back(apply, before, before);
     struct runner_setup setup = {
         .file = *file,
         .memory_bytes = o->memory_bytes,
@@ -480,9 +482,9 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .has_reserve = child->plan.follows_fault || child->plan.is_dry_run,
         .replies_bytes = o->replies_bytes,
         .queries_bytes = o->queries_bytes,
-        .sessions = *node_sessions(node),
-        .constants = node->identity.bootstrap.configuration.constants,
-        .cluster_id = node->identity.bootstrap.cluster_id,
+        .sessions = *apply_sessions(apply),
+        .constants = apply->identity.bootstrap.configuration.constants,
+        .cluster_id = apply->identity.bootstrap.cluster_id,
         .restores = c->content != NULL || child->plan.parent != NULL,
         .converts = !verifies && !version_same(writer, file),
         .first_position = child->plan.is_dry_run ? 0 : child->start.position,
@@ -490,40 +492,40 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,
         .snapshot_age_ns = o->snapshot_age_ns,
         .snapshot_index = saves_replay ? before : 0,
-        .snapshot_worth_ns = node_snapshot_worth_ns(node),
+        .snapshot_worth_ns = node_snapshot_worth_ns(apply),
         .verifies = verifies,
         .suspects_first = child->plan.suspects_first,
         .suspects_last = child->plan.suspects_last,
-        .replay_goal = node_replay_goal(node),
+        .replay_goal = node_replay_goal(apply),
         .keeps_events = !child->plan.is_dry_run,
-        .without_hash = child_fails_hash(node, child),
+        .without_hash = child_fails_hash(apply, child),
         .is_dry_run = child->plan.is_dry_run,
         .checks_libraries = child->plan.runs_candidate,
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);
     memcpy(setup.written_by, c->writer.text, sizeof setup.written_by);
-    int rc = node->env.process_start(node->env.context, o->data_directory, &setup, &child->process);
+    int rc = apply->env.process_start(apply->env.context, o->data_directory, &setup, &child->process);
     if (rc != 0) {
-        child_give_up(node, child, CAUSE_PROCESS, rc, "");
+        child_give_up(apply, child, CAUSE_PROCESS, rc, "");
         return;
     }
-    ++*(verifies ? &node->counters.snapshots_restored : &node->counters.machine_starts);
+    ++*(verifies ? &apply->counters.snapshots_restored : &apply->counters.machine_starts);
     child->channel = channel_at(child->process->memory, &setup);
     child_answer_from(child, child->plan.answer_from);
-    child_set_end(node, child);
+    child_set_end(apply, child);
     if (c->content != NULL) (void)mailbox_put(&child->channel.inbox, RECORD_STATE, c->head, c->head_bytes);
     c->step = STEP_STATE;
 }
 
-static void child_find_file(struct node *node, struct child_private *c)
+static void child_find_file(struct apply *apply, struct child_private *c)
 {
-    const struct version_id *file = node_version_file(node, &c->child.version);
+    const struct version_id *file = node_version_file(apply, &c->child.version);
     char why[NODE_WHY_BYTES_MAX];
-    int rc = node_version_want(node, file, c->opened_ns, why);
+    int rc = node_version_want(apply, file, c->opened_ns, why);
     if (rc == 0)
-        child_spawn(node, c, file);
+        child_spawn(apply, c, file);
     else if (rc != LOCKSTEP_EUNAVAILABLE)
-        child_give_up(node, &c->child, CAUSE_FILE, rc, why);
+        child_give_up(apply, &c->child, CAUSE_FILE, rc, why);
 }
 
 static bool child_has_space_for_job(struct child *child)
@@ -545,17 +547,17 @@ static enum child_job child_send_state(struct child_private *c)
 }
 
 /* The last entry that this child may get. No client sees the answers of a dry run, so a skip promise does not bind a dry run. */
-static raft_index child_limit(const struct node *node, const struct child *child)
+static raft_index child_limit(const struct apply *apply, const struct child *child)
 {
-    return child->plan.is_dry_run && !node_machine_change_is_pending(node) ? node->effects.commit
-                                                                           : node_machine_limit(node);
+    return child->plan.is_dry_run && !node_machine_change_is_pending(apply) ? apply->effects.commit
+                                                                            : node_machine_limit(apply);
 }
 
 /* Copy committed entries from the ring. The ring drops an entry only after the log has stored it. */
-static enum child_job child_send_entries(struct node *node, struct child_private *c)
+static enum child_job child_send_entries(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
-    raft_index limit = child_limit(node, child), in_ring = ring_first_index(node->ring);
+    raft_index limit = child_limit(apply, child), in_ring = ring_first_index(apply->ring);
     if (child->end.index != 0 && limit > child->end.index) limit = child->end.index;
     if (c->given >= limit) return JOB_NONE;
     if (c->given + 1 < in_ring) {
@@ -564,8 +566,8 @@ static enum child_job child_send_entries(struct node *node, struct child_private
     }
     size_t bytes = 0;
     struct ring_slot slot;
-    while (bytes < TURN_BYTES_MAX && c->given < limit && ring_find(node->ring, c->given + 1, &slot) == 0) {
-        const uint8_t *entry = ring_at(node->ring, slot.pos);
+    while (bytes < TURN_BYTES_MAX && c->given < limit && ring_find(apply->ring, c->given + 1, &slot) == 0) {
+        const uint8_t *entry = ring_at(apply->ring, slot.pos);
         struct entry_header header;
         memcpy(&header, entry, sizeof header);
         if (!channel_put_entry(&child->channel, entry, &header, c->skips, c->skip_count)) break;
@@ -573,46 +575,46 @@ static enum child_job child_send_entries(struct node *node, struct child_private
         child->granted = ++c->given;
     }
     c->wake_due |= bytes > 0;
-    if (bytes >= TURN_BYTES_MAX) node_wake(node, NODE_LOOP);
+    if (bytes >= TURN_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
     return JOB_NONE;
 }
 
 /* Take the child's next steps, while no job runs. Returns the job to begin. */
-static enum child_job child_advance(struct node *node, struct child_private *c)
+static enum child_job child_advance(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
-    if (c->error != 0) child_job_failed(node, c);
+    if (c->error != 0) child_job_failed(apply, c);
     if (c->job_ran && child->process != NULL) child->process->wake(child->process, RUNNER_MACHINE);
     c->job_ran = false;
     if (c->step == STEP_HEAD && !child_has_ended(child)) {
         bool is_stored =
             child->plan.source == CHILD_FROM_NEWEST ? child->start.index > 1 : child->plan.source != CHILD_FROM_PARENT;
         if (is_stored && c->content == NULL) return JOB_HEAD;
-        child_choose_version(node, c);
+        child_choose_version(apply, c);
     }
-    if (c->step == STEP_FILE && !child_has_ended(child)) child_find_file(node, c);
+    if (c->step == STEP_FILE && !child_has_ended(child)) child_find_file(apply, c);
     if (child_has_ended(child)) return JOB_NONE;
     enum child_job job = c->step == STEP_STATE ? child_send_state(c) : JOB_NONE;
-    return c->step == STEP_ENTRIES && child->plan.applies ? child_send_entries(node, c) : job;
+    return c->step == STEP_ENTRIES && child->plan.applies ? child_send_entries(apply, c) : job;
 }
 
 /* X6: a child must not go on with a history that a machine change has rewritten, or is about to rewrite. */
-static void child_follow_machine_changes(struct node *node, struct child_private *c)
+static void child_follow_machine_changes(struct apply *apply, struct child_private *c)
 {
     struct child *child = &c->child;
     if (c->step != STEP_HEAD && child->plan.source != CHILD_FROM_WRITTEN) {
         raft_index known = c->change_index > child->base.index ? c->change_index : child->base.index;
-        bool is_ahead = child->granted > child->base.index && child->granted > child_limit(node, child);
-        bool has_news = c->change_index != node_machine_change_index(node);
+        bool is_ahead = child->granted > child->base.index && child->granted > child_limit(apply, child);
+        bool has_news = c->change_index != node_machine_change_index(apply);
         struct machine_version version = child->version;
-        if (has_news && !child->plan.runs_candidate) node_version_at(node, known, child->start, &version);
-        if (is_ahead || (has_news && node_machine_changes_reach_back(node, known, UINT64_MAX)) ||
+        if (has_news && !child->plan.runs_candidate) node_version_at(apply, known, child->start, &version);
+        if (is_ahead || (has_news && node_machine_changes_reach_back(apply, known, UINT64_MAX)) ||
             !version_same(&version.id, &child->version.id))
-            child_give_up(node, child, CAUSE_OUTDATED, 0, "");
+            child_give_up(apply, child, CAUSE_OUTDATED, 0, "");
         else if (has_news && child->process != NULL)
-            child_set_end(node, child);
+            child_set_end(apply, child);
     }
-    c->change_index = node_machine_change_index(node);
+    c->change_index = node_machine_change_index(apply);
 }
 
 /* --- the part ------------------------------------------------------------------------------------------------- */
@@ -628,19 +630,20 @@ static void child_free(struct child_private **place)
     *place = NULL;
 }
 
-static void child_wake_for_entries(struct node *node, struct child_private *c)
+static void child_wake_for_entries(struct apply *apply, struct child_private *c)
 {
-    if (!c->wake_due || (c->child.plan.answer_from == UINT64_MAX && node->now_ns < c->woken_ns + CHILD_WAKE_NS)) return;
+    if (!c->wake_due || (c->child.plan.answer_from == UINT64_MAX && apply->now_ns < c->woken_ns + CHILD_WAKE_NS))
+        return;
     c->wake_due = false;
-    c->woken_ns = node->now_ns;
+    c->woken_ns = apply->now_ns;
     c->child.process->wake(c->child.process, RUNNER_MACHINE);
 }
 
-static uint64_t children_deadline_ns(const struct node *node)
+static uint64_t children_deadline_ns(const struct apply *apply)
 {
     uint64_t first_ns = UINT64_MAX;
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {
-        const struct child_private *c = node->children->of[i];
+        const struct child_private *c = apply->children->of[i];
         if (c != NULL && c->wake_due && !c->closed && !child_has_ended(&c->child) &&
             c->woken_ns + CHILD_WAKE_NS < first_ns)
             first_ns = c->woken_ns + CHILD_WAKE_NS;
@@ -648,63 +651,63 @@ static uint64_t children_deadline_ns(const struct node *node)
     return first_ns;
 }
 
-void node_children_step(struct node *node)
+void node_children_step(struct apply *apply)
 {
-    struct node_children *all = node->children;
-    for (unsigned i = 0; i < CHILDREN_MAX && node->failed == 0; i++) {
+    struct node_children *all = apply->children;
+    for (unsigned i = 0; i < CHILDREN_MAX && apply->failed == 0; i++) {
         struct child_private *c = all->of[i];
         if (c == NULL) continue;
         bool is_idle = atomic_load_explicit(&all->jobs[i], memory_order_acquire) == JOB_NONE;
         if (c->closed && is_idle) child_free(&all->of[i]);
         if (all->of[i] == NULL || c->closed || child_has_ended(&c->child)) continue;
-        child_follow_machine_changes(node, c);
+        child_follow_machine_changes(apply, c);
         if (c->child.process != NULL && !child_has_ended(&c->child)) {
             bool had_started = c->child.status.started;
-            child_look(node, c);
+            child_look(apply, c);
             if (c->child.status.started && !had_started)
-                node_wake(node, NODE_LOOP); /* the owner may have had its turn */
-            child_log_lines(node, &c->child);
-            child_stream(node, c);
-            child_judge(node, c, had_started);
+                node_wake(&apply->common, NODE_LOOP); /* the owner may have had its turn */
+            child_log_lines(apply, &c->child);
+            child_stream(apply, c);
+            child_judge(apply, c, had_started);
         }
-        enum child_job job = is_idle ? child_advance(node, c) : JOB_NONE;
-        child_wake_for_entries(node, c);
+        enum child_job job = is_idle ? child_advance(apply, c) : JOB_NONE;
+        child_wake_for_entries(apply, c);
         if (job == JOB_NONE) continue;
         atomic_store_explicit(&all->jobs[i], job, memory_order_release);
-        node_wake(node, NODE_MACHINE);
+        node_wake(&apply->common, NODE_MACHINE);
     }
 }
 
-struct child *node_child_open(struct node *node, const struct child_plan *plan)
+struct child *node_child_open(struct apply *apply, const struct child_plan *plan)
 {
     unsigned i = 0;
-    while (i < CHILDREN_MAX && node->children->of[i] != NULL) i++;
+    while (i < CHILDREN_MAX && apply->children->of[i] != NULL) i++;
     struct child_private *c = i < CHILDREN_MAX ? calloc(1, sizeof *c) : NULL;
     if (c == NULL) return NULL;
     c->child.plan = *plan;
-    c->child.start.index = node_snapshot_index(node) + 1; /* until the snapshot's head is read */
-    c->opened_ns = node->now_ns;
-    node->children->of[i] = c;
-    node_wake(node, NODE_LOOP);
+    c->child.start.index = node_snapshot_index(apply) + 1; /* until the snapshot's head is read */
+    c->opened_ns = apply->now_ns;
+    apply->children->of[i] = c;
+    node_wake(&apply->common, NODE_LOOP);
     return &c->child;
 }
 
-void node_child_close(struct node *node, struct child **child)
+void node_child_close(struct apply *apply, struct child **child)
 {
     if (*child == NULL) return;
     struct child_private *c = child_private(*child);
-    stream_drop(node, c);
+    stream_drop(apply, c);
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {
-        struct child_private *other = node->children->of[i];
-        if (other != NULL && other->successor == c) stream_drop(node, other);
+        struct child_private *other = apply->children->of[i];
+        if (other != NULL && other->successor == c) stream_drop(apply, other);
         if (other == NULL || other->child.plan.parent != *child) continue;
         other->child.plan.parent = NULL;
-        child_give_up(node, &other->child, CAUSE_OUTDATED, 0, "");
+        child_give_up(apply, &other->child, CAUSE_OUTDATED, 0, "");
     }
     c->child.plan.parent = NULL;
     c->closed = true; /* the next turn without a job frees the child */
     *child = NULL;
-    node_wake(node, NODE_LOOP);
+    node_wake(&apply->common, NODE_LOOP);
 }
 
 void child_answer_from(struct child *child, log_position first)
@@ -718,32 +721,30 @@ void child_answers_release(struct child *child)
     if (mailbox_release(&child->channel.answers)) child->process->wake(child->process, RUNNER_MACHINE);
 }
 
-static void children_status(const struct node *node, struct node_status *ret)
+static void children_status(const struct apply *apply, struct node_status *ret)
 {
-    const struct child *child = node_machine_child(node);
+    const struct child *child = apply->machine->child;
     if (child == NULL) return;
-    if (child_fails_hash(node, child))
+    if (child_fails_hash(apply, child))
         node_warn(
             ret, PROBLEM_MACHINE_IMPAIRED,
             "the machine has failed twice in hash(), so only its replies are compared; upgrade to a repaired machine");
-    if (node_child_writes_slowly(node, child))
+    if (node_child_writes_slowly(apply, child))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "
                   "hangs, restart this node; if it hangs again, " NODE_SUBSTITUTE_ADVICE,
                   text_about_duration(child->writer_stuck_ns / NODE_MS).text, version_hex(&child->version.id).text);
-    if (node_child_fails_snapshots(node, child))
+    if (node_child_fails_snapshots(apply, child))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine has failed twice in a snapshot call, so it takes no snapshots and the log "
                   "grows; " NODE_SUBSTITUTE_ADVICE,
                   version_hex(&child->version.id).text);
 }
 
-static void children_close(struct node *node)
+static void children_close(struct apply *apply)
 {
-    for (unsigned i = 0; i < CHILDREN_MAX; i++) child_free(&node->children->of[i]);
+    for (unsigned i = 0; i < CHILDREN_MAX; i++) child_free(&apply->children->of[i]);
 }
 
-const struct node_part node_children_part = {.state = NODE_STATE(children),
-                                             .close = children_close,
-                                             .deadline_ns = children_deadline_ns,
-                                             .status = children_status};
+const struct apply_module node_children_module = {NODE_STATE(children), .close = children_close,
+                                                  .deadline_ns = children_deadline_ns, .status = children_status};

@@ -5,7 +5,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_CHILDREN_H
 #define LOCKSTEP_SERVER_NODE_CHILDREN_H
 
-#include "server/node/core.h"
+#include "server/node/apply/layer.h"
 
 enum child_source {
     CHILD_FROM_NEWEST,   /* the newest snapshot on the disk, or an empty state if there is none */
@@ -38,7 +38,7 @@ enum memory_fault {
     MEMORY_FAULT_COMMAND, /* either of these, although memory was plentiful before the command */
 };
 
-/* The owner may read these fields, and change plan.applies and marked_ns. */
+/* The owner may read these fields, and change plan.applies, marked_ns and writes_history. */
 struct child {
     struct child_plan plan;
     struct machine_version version;
@@ -54,6 +54,7 @@ struct child {
     uint64_t start_ns;                         /* how long the child needed to start */
     uint64_t saved_ns, marked_ns; /* N1: status.apply_ns at the last snapshot for the disk, and at the last marker */
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
+    bool writes_history;          /* W4: events.c has begun to take this machine's records */
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
     enum memory_fault memory_fault;
@@ -80,9 +81,9 @@ static inline bool child_found_state_wrong(const struct child *child)
 }
 
 /* Begin to start a child. NULL: closed children still occupy all places; try again in a later turn. */
-struct child *node_child_open(struct node *node, const struct child_plan *plan);
+struct child *node_child_open(struct apply *apply, const struct child_plan *plan);
 /* Kill the child, and set *child to NULL. Does nothing if *child is NULL. */
-void node_child_close(struct node *node, struct child **child);
+void node_child_close(struct apply *apply, struct child **child);
 
 /* Change plan.answer_from. This counts for the entries that the child gets from now on. */
 void child_answer_from(struct child *child, log_position first);
@@ -91,11 +92,11 @@ void child_answers_release(struct child *child);
 /* Ask a running child for a snapshot, unless a more urgent request is open. */
 void child_want_state(struct child *child, enum state_purpose purpose);
 /* X9: whether snapshot_write() has written nothing for runner.call_timeout. */
-bool node_child_writes_slowly(const struct node *node, const struct child *child);
+bool node_child_writes_slowly(const struct apply *apply, const struct child *child);
 /* X8: whether this child's version has failed twice in snapshot calls. */
-bool node_child_fails_snapshots(const struct node *node, const struct child *child);
+bool node_child_fails_snapshots(const struct apply *apply, const struct child *child);
 
 /* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
-void node_children_work(struct node *node);
+void node_children_work(struct apply *apply);
 
 #endif

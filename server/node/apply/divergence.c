@@ -31,19 +31,19 @@ struct node_divergence {
     char why[NODE_WHY_BYTES_MAX];
 };
 
-bool node_divergence_wants_state(const struct node *node)
+bool node_divergence_wants_state(const struct apply *apply)
 {
-    return node_state_differs(node) && !node->divergence->stays && node_machine_child(node) == NULL;
+    return node_state_differs(apply) && !apply->divergence->stays && apply->machine->child == NULL;
 }
 
-void node_divergence_check(struct node *node)
+void node_divergence_check(struct apply *apply)
 {
     struct difference found;
-    if (node_state_differs(node) || !node_reports_judge(node, &found)) return;
-    struct node_divergence *d = node->divergence;
-    node->diverged_at = found.index;
-    d->donor_ns = node->now_ns;
-    d->stays = d->repaired_ns != 0 && node->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
+    if (node_state_differs(apply) || !node_reports_judge(apply, &found)) return;
+    struct node_divergence *d = apply->divergence;
+    apply->diverged_at = found.index;
+    d->donor_ns = apply->now_ns;
+    d->stays = d->repaired_ns != 0 && apply->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
     if (!d->stays) {
         d->kept = false;
         d->evidence_index = found.index;
@@ -52,23 +52,23 @@ void node_divergence_check(struct node *node)
     snprintf(
         d->why, sizeof d->why,
         "%s's state differs from that of %.512s at log entry %" PRIu64 "%s divergence-%" PRIu64 "/",
-        node->identity.name, found.names, found.index,
+        apply->identity.name, found.names, found.index,
         d->stays
             ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"
             : "; it refuses requests until it has another state, and keeps the evidence in",
         d->evidence_index);
-    node_log(node, NODE_LOG_ERROR, "%s", d->why);
-    node_reports_soon(node);
+    node_log(&apply->common, NODE_LOG_ERROR, "%s", d->why);
+    node_reports_soon(apply);
 }
 
-void node_divergence_end(struct node *node)
+void node_divergence_end(struct apply *apply)
 {
-    struct node_divergence *d = node->divergence;
+    struct node_divergence *d = apply->divergence;
     if (d->stays) return;
-    if (node->diverged_at != 0) d->repaired_ns = node->now_ns;
-    node->diverged_at = 0;
-    node_reports_forget(node);
-    node->changed = true;
+    if (apply->diverged_at != 0) d->repaired_ns = apply->now_ns;
+    apply->diverged_at = 0;
+    node_reports_forget(apply);
+    apply->changed = true;
 }
 
 struct evidence_search {
@@ -105,15 +105,15 @@ static int evidence_create(const struct disk *disk, const char *folder, const ch
     return disk->open(disk->context, path, DISK_CREATE, ret);
 }
 
-int node_evidence_open(struct node *node, raft_index index, struct disk_file **ret)
+int node_evidence_open(struct apply *apply, raft_index index, struct disk_file **ret)
 {
-    struct node_divergence *d = node->divergence;
-    const struct disk *disk = node->options.disk;
+    struct node_divergence *d = apply->divergence;
+    const struct disk *disk = apply->options.disk;
     struct disk_file *file = NULL;
     char folder[4096 + 64], line[48];
-    snprintf(folder, sizeof folder, "%s/divergence-%" PRIu64, node->options.data_directory, d->evidence_index);
+    snprintf(folder, sizeof folder, "%s/divergence-%" PRIu64, apply->options.data_directory, d->evidence_index);
     snprintf(line, sizeof line, "state: index=%" PRIu64 "\n", index);
-    evidence_delete_old(disk, node->options.data_directory);
+    evidence_delete_old(disk, apply->options.data_directory);
     const struct iovec parts[] = {{d->hashes, strlen(d->hashes)}, {line, strlen(line)}};
     int rc = disk->make_directory(disk->context, folder);
     if (rc == 0) rc = evidence_create(disk, folder, "hashes.txt", &file);
@@ -122,42 +122,43 @@ int node_evidence_open(struct node *node, raft_index index, struct disk_file **r
     return rc == 0 ? evidence_create(disk, folder, "state", ret) : rc;
 }
 
-void node_evidence_done(struct node *node)
+void node_evidence_done(struct apply *apply)
 {
-    node->divergence->kept = true;
+    apply->divergence->kept = true;
 }
 
-void node_divergence_step(struct node *node)
+void node_divergence_step(struct apply *apply)
 {
-    struct node_divergence *d = node->divergence;
-    struct child *child = node_machine_child(node);
+    struct node_divergence *d = apply->divergence;
+    struct child *child = apply->machine->child;
     struct runner_answer answer;
-    if (node->diverged_at == 0) return;
-    if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays && !node_child_writes_slowly(node, child)) {
+    if (apply->diverged_at == 0) return;
+    if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays &&
+        !node_child_writes_slowly(apply, child)) {
         /* The runner takes a snapshot only at the end of an entry, and needs space for its answers to get there. */
         child->plan.applies = false;
         while (channel_peek_answer(&child->channel, &answer)) mailbox_pass(&child->channel.answers);
         child_answers_release(child);
-        if (!node_snapshots_busy(node)) child_want_state(child, STATE_FOR_EVIDENCE);
+        if (!node_snapshots_busy(apply)) child_want_state(child, STATE_FOR_EVIDENCE);
         return;
     }
-    if (child != NULL) node_machine_end(node);
-    if (node_replay_differs(node) == 0 || node->leader == 0 ||
-        node_member_past(node, (struct log_point){node->diverged_at, 0}, false) != 0)
-        d->donor_ns = node->now_ns;
+    if (child != NULL) node_machine_end(apply);
+    if (node_replay_differs(apply) == 0 || apply->leader == 0 ||
+        node_member_past(apply, (struct log_point){apply->diverged_at, 0}, false) != 0)
+        d->donor_ns = apply->now_ns;
     bool is_lost =
-        node->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS; /* D5: waiting would not bring the old state back */
+        apply->now_ns - d->donor_ns > DIVERGENCE_DONOR_NS; /* D5: waiting would not bring the old state back */
     if (is_lost) d->stays = false;
     /* Without snapshots there is no state to take over, so the machine applies the whole log again. */
-    if (is_lost || !node_machine_can_snapshot(node) || node->options.snapshot_after_bytes == 0)
-        node_divergence_end(node);
+    if (is_lost || !apply->machine->can_snapshot || apply->options.snapshot_after_bytes == 0)
+        node_divergence_end(apply);
 }
 
-static void divergence_status(const struct node *node, struct node_status *ret)
+static void divergence_status(const struct apply *apply, struct node_status *ret)
 {
-    ret->state_differs = node_state_differs(node);
+    ret->state_differs = node_state_differs(apply);
     if (!ret->state_differs) return;
-    node_warn(ret, PROBLEM_STATE_DIFFERS, "%s", node->divergence->why);
+    node_warn(ret, PROBLEM_STATE_DIFFERS, "%s", apply->divergence->why);
 }
 
-const struct node_part node_divergence_part = {.state = NODE_STATE(divergence), .status = divergence_status};
+const struct apply_module node_divergence_module = {NODE_STATE(divergence), .status = divergence_status};

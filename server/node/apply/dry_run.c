@@ -41,107 +41,107 @@ struct node_dry_run {
     char lines[DRY_RUN_LINES_BYTES]; /* the differences that nobody has been told yet, as far as they fit */
 };
 
-const struct dry_run_report *node_dry_run_report(const struct node *node)
+const struct dry_run_report *node_dry_run_report(const struct apply *apply)
 {
     static const struct dry_run_report none;
-    return node->dry_run->is_try ? &none : &node->dry_run->is;
+    return apply->dry_run->is_try ? &none : &apply->dry_run->is;
 }
 
-struct machine_version node_dry_run_version(const struct node *node)
+struct machine_version node_dry_run_version(const struct apply *apply)
 {
-    return node->dry_run->version;
+    return apply->dry_run->version;
 }
 
-raft_index node_dry_run_compared(const struct node *node)
+raft_index node_dry_run_compared(const struct apply *apply)
 {
-    return node->dry_run->compared;
+    return apply->dry_run->compared;
 }
 
-static void dry_run_close_children(struct node *node)
+static void dry_run_close_children(struct apply *apply)
 {
-    node_child_close(node, &node->dry_run->reader);
-    node_child_close(node, &node->dry_run->candidate);
-    node_child_close(node, &node->dry_run->active);
+    node_child_close(apply, &apply->dry_run->reader);
+    node_child_close(apply, &apply->dry_run->candidate);
+    node_child_close(apply, &apply->dry_run->active);
 }
 
-void node_dry_run_end(struct node *node)
+void node_dry_run_end(struct apply *apply)
 {
-    dry_run_close_children(node);
-    *node->dry_run = (struct node_dry_run){.is.number = 0};
-    node_reports_soon(node);
+    dry_run_close_children(apply);
+    *apply->dry_run = (struct node_dry_run){.is.number = 0};
+    node_reports_soon(apply);
 }
 
-static void dry_run_set(struct node *node, uint64_t number, const struct version_id *id)
+static void dry_run_set(struct apply *apply, uint64_t number, const struct version_id *id)
 {
-    node_dry_run_end(node);
-    node->dry_run->is = (struct dry_run_report){.number = number, .id = *id};
+    node_dry_run_end(apply);
+    apply->dry_run->is = (struct dry_run_report){.number = number, .id = *id};
 }
 
-void node_dry_run_begin(struct node *node, const struct version_id *id, bool compares, struct log_point end)
+void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool compares, struct log_point end)
 {
-    dry_run_set(node, node->env.random(node->env.context) | 1, id);
-    node->dry_run->is_own = true;
-    node->dry_run->compares = compares;
-    node->dry_run->end = end;
+    dry_run_set(apply, apply->env.random(apply->env.context) | 1, id);
+    apply->dry_run->is_own = true;
+    apply->dry_run->compares = compares;
+    apply->dry_run->end = end;
 }
 
-static void dry_run_fail(struct node *node, const char *prefix, const char *why)
+static void dry_run_fail(struct apply *apply, const char *prefix, const char *why)
 {
-    struct dry_run_report *is = &node->dry_run->is;
+    struct dry_run_report *is = &apply->dry_run->is;
     is->state = DRY_RUN_FAILED;
     text_append(is->why, sizeof is->why, "%s%s", prefix, why);
-    dry_run_close_children(node);
-    node_reports_soon(node);
+    dry_run_close_children(apply);
+    node_reports_soon(apply);
 }
 
-static void dry_run_fail_active(struct node *node, const char *why)
+static void dry_run_fail_active(struct apply *apply, const char *why)
 {
-    dry_run_fail(node, "the active version ", why);
-    text_append(node->dry_run->is.why, sizeof node->dry_run->is.why, "; " NODE_SUBSTITUTE_ADVICE,
-                version_hex(&node_record(node)->active.id).text);
+    dry_run_fail(apply, "the active version ", why);
+    text_append(apply->dry_run->is.why, sizeof apply->dry_run->is.why, "; " NODE_SUBSTITUTE_ADVICE,
+                version_hex(&node_record(apply)->active.id).text);
 }
 
-static void dry_run_start(struct node *node)
+static void dry_run_start(struct apply *apply)
 {
-    struct node_dry_run *t = node->dry_run;
-    const struct runner_status *running = node_machine_status(node);
+    struct node_dry_run *t = apply->dry_run;
+    const struct runner_status *running = node_machine_status(apply);
     struct child_plan plan = {.is_dry_run = true, .applies = t->compares, .end = t->end};
     /* The upgrade will need a snapshot of the running machine, so a dry run without that snapshot would prove less.
      * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
-    if (!t->compares && !running->started && !node_machine_fails(node)) return;
+    if (!t->compares && !running->started && !node_machine_fails(apply)) return;
     if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
     bool is_verified = child_runs(t->active) || (t->active != NULL && child_is_blamed(t->active));
-    bool writes = !t->compares && running->can_snapshot && node_snapshot_flaw(node) != FLAW_NOT_FROZEN &&
-                  running->applied_index != 0 && !running->at_end && !node_machine_fails(node);
+    bool writes = !t->compares && running->can_snapshot && node_snapshot_flaw(apply) != FLAW_NOT_FROZEN &&
+                  running->applied_index != 0 && !running->at_end && !node_machine_fails(apply);
     bool loses = is_verified ? child_found_state_wrong(t->active)
-                             : !writes && !t->compares && node_snapshot_flaw(node) == FLAW_LOSES_STATE;
-    node_child_close(node, &t->active);
+                             : !writes && !t->compares && node_snapshot_flaw(apply) == FLAW_LOSES_STATE;
+    node_child_close(apply, &t->active);
     if (loses || (!is_verified && t->starts++ == DRY_RUN_STARTS_MAX)) {
-        dry_run_fail_active(node,
+        dry_run_fail_active(apply,
                             loses ? "cannot write its whole state (if it only forgets to freeze it, try without load)"
                                   : "has ended in each try, perhaps in a snapshot");
         return;
     }
     if (t->compares) {
-        t->active = node_child_open(node, &plan);
+        t->active = node_child_open(apply, &plan);
     } else if (writes) {
         plan.source = CHILD_FROM_PARENT;
-        plan.parent = node_machine_child(node);
+        plan.parent = apply->machine->child;
         if (running->has_state_hash && !running->has_entities && !is_verified) {
-            t->active = node_child_open(node, &plan);
+            t->active = node_child_open(apply, &plan);
             return;
         }
     }
     plan.runs_candidate = true;
     plan.candidate = t->is.id;
-    t->candidate = node_child_open(node, &plan);
-    if (t->candidate == NULL || (t->compares && t->active == NULL)) dry_run_close_children(node);
+    t->candidate = node_child_open(apply, &plan);
+    if (t->candidate == NULL || (t->compares && t->active == NULL)) dry_run_close_children(apply);
 }
 
 /* Whether the candidate has restored a snapshot of its own, or has nothing to write. */
-static bool dry_run_reads_own_snapshot(struct node *node)
+static bool dry_run_reads_own_snapshot(struct apply *apply)
 {
-    struct node_dry_run *t = node->dry_run;
+    struct node_dry_run *t = apply->dry_run;
     const struct runner_status *status = &t->candidate->status;
     if (!status->can_snapshot || status->at_end || child_runs(t->reader)) return true;
     if (status->applied_index == 0) return !t->compares;
@@ -150,31 +150,31 @@ static bool dry_run_reads_own_snapshot(struct node *node)
                               .is_dry_run = true,
                               .runs_candidate = true,
                               .candidate = t->is.id};
-    if (t->reader == NULL) t->reader = node_child_open(node, &plan);
+    if (t->reader == NULL) t->reader = node_child_open(apply, &plan);
     return false;
 }
 
-static void dry_run_pass(struct node *node)
+static void dry_run_pass(struct apply *apply)
 {
-    struct node_dry_run *t = node->dry_run;
+    struct node_dry_run *t = apply->dry_run;
     t->version = t->candidate->version;
     t->is.state = DRY_RUN_PASSED;
     t->is.start_ns = t->candidate->start_ns;
     t->is.resident_bytes = t->candidate->process->resident_bytes(t->candidate->process);
     t->is.state_bytes = t->candidate->state_bytes;
-    node_child_close(node, &t->reader);
-    if (!t->compares) dry_run_close_children(node);
-    node_reports_soon(node);
+    node_child_close(apply, &t->reader);
+    if (!t->compares) dry_run_close_children(apply);
+    node_reports_soon(apply);
 }
 
 /* --- comparing ---------------------------------------------------------------------------------------------------- */
 
-static void dry_run_describe(const struct node *node, const struct child *child, const struct reply *reply,
+static void dry_run_describe(const struct apply *apply, const struct child *child, const struct reply *reply,
                              char line[DRY_RUN_LINE_BYTES])
 {
     char body[48];
     text_printable(body, sizeof body, reply->body, reply->body_bytes);
-    text_append(line, DRY_RUN_LINE_BYTES, "%s %s ", node->options.plugin->name, child->version.text);
+    text_append(line, DRY_RUN_LINE_BYTES, "%s %s ", apply->options.plugin->name, child->version.text);
     if (reply->error != 0)
         text_append(line, DRY_RUN_LINE_BYTES, "says: %s", lockstep_error_text(reply->error));
     else if (reply->code != 0)
@@ -183,18 +183,18 @@ static void dry_run_describe(const struct node *node, const struct child *child,
         text_append(line, DRY_RUN_LINE_BYTES, "answers \"%s\"%s", body, reply->body_bytes >= sizeof body ? "..." : "");
 }
 
-static void dry_run_note_difference(struct node *node, const struct runner_answer *old,
+static void dry_run_note_difference(struct apply *apply, const struct runner_answer *old,
                                     const struct runner_answer *newer)
 {
-    struct node_dry_run *t = node->dry_run;
+    struct node_dry_run *t = apply->dry_run;
     char line[DRY_RUN_LINE_BYTES], command[CHANNEL_ECHO_BYTES_MAX + 1];
     t->differences++;
     if (strlen(t->lines) + sizeof line >= sizeof t->lines) return;
     text_printable(command, sizeof command, old->echo, old->echo_bytes);
     snprintf(line, sizeof line, "position %" PRIu64 " \"%s\": ", old->position, command);
-    dry_run_describe(node, t->active, &old->reply, line);
+    dry_run_describe(apply, t->active, &old->reply, line);
     text_append(line, sizeof line, ", ");
-    dry_run_describe(node, t->candidate, &newer->reply, line);
+    dry_run_describe(apply, t->candidate, &newer->reply, line);
     text_append(t->lines, sizeof t->lines, "%s\n", line);
 }
 
@@ -204,9 +204,9 @@ static bool dry_run_replies_equal(const struct reply *a, const struct reply *b)
            memcmp(a->body, b->body, a->body_bytes) == 0;
 }
 
-static void dry_run_compare(struct node *node)
+static void dry_run_compare(struct apply *apply)
 {
-    struct node_dry_run *t = node->dry_run;
+    struct node_dry_run *t = apply->dry_run;
     struct child *a = t->active, *b = t->candidate;
     struct runner_answer old, newer;
     size_t bytes = 0;
@@ -214,7 +214,7 @@ static void dry_run_compare(struct node *node)
            channel_peek_answer(&b->channel, &newer)) {
         bytes += DRY_RUN_ANSWER_BYTES_MIN + old.reply.body_bytes;
         t->commands++;
-        if (!dry_run_replies_equal(&old.reply, &newer.reply)) dry_run_note_difference(node, &old, &newer);
+        if (!dry_run_replies_equal(&old.reply, &newer.reply)) dry_run_note_difference(apply, &old, &newer);
         mailbox_pass(&a->channel.answers);
         mailbox_pass(&b->channel.answers);
     }
@@ -224,28 +224,28 @@ static void dry_run_compare(struct node *node)
     raft_index applied =
         a->status.applied_index < b->status.applied_index ? a->status.applied_index : b->status.applied_index;
     if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;
-    if (bytes >= DRY_RUN_TURN_BYTES_MAX || applied != t->compared) node_wake(node, NODE_LOOP);
+    if (bytes >= DRY_RUN_TURN_BYTES_MAX || applied != t->compared) node_wake(&apply->common, NODE_LOOP);
     if (bytes < DRY_RUN_TURN_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken)
         t->compared = applied;
 
     if (t->differences > 0 && !t->is_try) {
         t->lines[strcspn(t->lines, "\n")] = 0;
         dry_run_fail(
-            node, "a machine without snapshots must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS,
+            apply, "a machine without snapshots must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS,
             t->lines);
     } else if (a->status.at_end && log_point_compare(a->end, t->end) != 0) {
-        dry_run_fail(node, "", "the active version has changed since the newest snapshot; try again in a moment");
+        dry_run_fail(apply, "", "the active version has changed since the newest snapshot; try again in a moment");
     }
 }
 
 /* --- the turn ----------------------------------------------------------------------------------------------------- */
 
-static void dry_run_child_ended(struct node *node, const struct child *child)
+static void dry_run_child_ended(struct apply *apply, const struct child *child)
 {
     char prefix[80] = "";
-    if (child == node->dry_run->active)
+    if (child == apply->dry_run->active)
         text_append(prefix, sizeof prefix, "the active version: ");
-    else if (child == node->dry_run->reader)
+    else if (child == apply->dry_run->reader)
         text_append(prefix, sizeof prefix, "the file cannot read its own snapshot: ");
     else if (child->fault.call == CALL_RESTORE)
         text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
@@ -253,81 +253,81 @@ static void dry_run_child_ended(struct node *node, const struct child *child)
         text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
     /* Two faults deserve another start. If the active version fails at a command, the running machine will soon be
      * halted there, and the upgrade then compares up to that command. A file that was corrupt is fetched again (U5). */
-    struct node_dry_run *t = node->dry_run;
+    struct node_dry_run *t = apply->dry_run;
     bool may_pass = child == t->active ? child->fault.call == CALL_APPLY && t->is_own
-                                       : child->process != NULL && !node_version_is_stored(node, &t->is.id);
+                                       : child->process != NULL && !node_version_is_stored(apply, &t->is.id);
     may_pass &= t->starts < DRY_RUN_STARTS_MAX;
     if (may_pass) t->is.state = DRY_RUN_RUNS;
     if (may_pass || (child->fault.cause == CAUSE_OUTDATED && t->is.state == DRY_RUN_RUNS))
-        dry_run_close_children(node);
+        dry_run_close_children(apply);
     else
-        dry_run_fail(node, prefix, child->why);
+        dry_run_fail(apply, prefix, child->why);
 }
 
 /* A member runs the dry run that its leader reports. That dry run comes before `machine try`. */
-static void dry_run_follow_leader(struct node *node)
+static void dry_run_follow_leader(struct apply *apply)
 {
-    struct node_dry_run *t = node->dry_run;
+    struct node_dry_run *t = apply->dry_run;
     const struct report *leader =
-        node->leader != 0 && !raft_is_leader(node->raft) ? node_report_of(node, node->leader) : NULL;
+        apply->leader != 0 && !raft_is_leader(apply->raft) ? node_report_of(apply, apply->leader) : NULL;
     uint64_t asked = leader != NULL ? leader->dry_run.number : 0;
     if (asked != 0 && asked != t->is.number)
-        dry_run_set(node, asked, &leader->dry_run.id);
-    else if (asked != t->is.number && (!t->is_try || node->now_ns - t->asked_ns > DRY_RUN_UNASKED_NS))
-        node_dry_run_end(node);
+        dry_run_set(apply, asked, &leader->dry_run.id);
+    else if (asked != t->is.number && (!t->is_try || apply->now_ns - t->asked_ns > DRY_RUN_UNASKED_NS))
+        node_dry_run_end(apply);
 }
 
-static void dry_run_advance(struct node *node)
+static void dry_run_advance(struct apply *apply)
 {
-    struct node_dry_run *t = node->dry_run;
-    if (!t->is_own) dry_run_follow_leader(node);
-    if (t->is.number != 0 && t->is.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(node);
-    if (child_has_ended(t->candidate)) dry_run_child_ended(node, t->candidate);
-    if (child_has_ended(t->reader)) dry_run_child_ended(node, t->reader);
-    if (child_has_ended(t->active) && t->compares) dry_run_child_ended(node, t->active);
+    struct node_dry_run *t = apply->dry_run;
+    if (!t->is_own) dry_run_follow_leader(apply);
+    if (t->is.number != 0 && t->is.state == DRY_RUN_RUNS && t->candidate == NULL) dry_run_start(apply);
+    if (child_has_ended(t->candidate)) dry_run_child_ended(apply, t->candidate);
+    if (child_has_ended(t->reader)) dry_run_child_ended(apply, t->reader);
+    if (child_has_ended(t->active) && t->compares) dry_run_child_ended(apply, t->active);
     const struct child *successor = t->candidate != NULL ? t->candidate : t->active;
-    if (successor != NULL && successor->plan.parent != NULL && node_child_writes_slowly(node, successor->plan.parent))
-        dry_run_fail_active(node,
+    if (successor != NULL && successor->plan.parent != NULL && node_child_writes_slowly(apply, successor->plan.parent))
+        dry_run_fail_active(apply,
                             "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
     if (t->compares && t->active->base.index != t->candidate->base.index) {
-        dry_run_close_children(node); /* a new snapshot came between the two starts */
+        dry_run_close_children(apply); /* a new snapshot came between the two starts */
         return;
     }
-    if (t->is.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(node)) dry_run_pass(node);
-    if (t->compares) dry_run_compare(node);
+    if (t->is.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(apply)) dry_run_pass(apply);
+    if (t->compares) dry_run_compare(apply);
 }
 
-void node_dry_run_step(struct node *node)
+void node_dry_run_step(struct apply *apply)
 {
-    dry_run_advance(node);
-    if (node_dry_run_report(node)->number != 0) node_versions_keep(node);
+    dry_run_advance(apply);
+    if (node_dry_run_report(apply)->number != 0) node_versions_keep(apply);
 }
 
-void node_dry_run_request(struct node *node, const struct node_machine_request *request,
+void node_dry_run_request(struct apply *apply, const struct node_machine_request *request,
                           struct node_machine_result *ret)
 {
-    struct node_dry_run *t = node->dry_run;
+    struct node_dry_run *t = apply->dry_run;
     if (t->is.number != 0 && (!t->is_try || t->is.number != request->ticket)) {
         ret->error = LOCKSTEP_EINVAL;
         snprintf(ret->text, sizeof ret->text, "%s is trying another version; try again in a few seconds",
-                 node->identity.name);
+                 apply->identity.name);
         return;
     }
     if (t->is.number == 0) {
-        dry_run_set(node, request->ticket, &request->id);
+        dry_run_set(apply, request->ticket, &request->id);
         t->is_try = t->compares = true;
-        t->end = node_machine_halt(node)->at;
-        t->try_to = node_machine_limit(node);
+        t->end = apply->machine->halt.at;
+        t->try_to = node_machine_limit(apply);
     }
-    t->asked_ns = node->now_ns;
+    t->asked_ns = apply->now_ns;
     ret->commands = t->commands;
     ret->differences = t->differences;
     snprintf(ret->text, sizeof ret->text, "%s", t->lines[0] != 0 ? t->lines : t->is.why);
     if (t->is.state == DRY_RUN_FAILED && t->lines[0] == 0) ret->error = LOCKSTEP_EINVAL;
     t->lines[0] = 0;
     ret->done = t->is.state == DRY_RUN_PASSED && t->compared >= (request->follows ? UINT64_MAX : t->try_to);
-    if (ret->done || ret->error != 0) node_dry_run_end(node);
+    if (ret->done || ret->error != 0) node_dry_run_end(apply);
 }
 
-const struct node_part node_dry_run_part = {.state = NODE_STATE(dry_run)};
+const struct apply_module node_dry_run_module = {NODE_STATE(dry_run)};

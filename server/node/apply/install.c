@@ -43,235 +43,236 @@ struct node_install {
     char why[CHANNEL_TEXT_BYTES_MAX]; /* why the last machine did not start from a leader's snapshot; "" = it started */
 };
 
-void node_install_announced(struct node *node, const struct raft_message *message)
+void node_install_announced(struct apply *apply, const struct raft_message *message)
 {
-    node->install->announced = *message;
+    apply->install->announced = *message;
 }
 
-static bool install_log_lags(const struct node *node)
+static bool install_log_lags(const struct apply *apply)
 {
-    return node->install->announced.as.install.index > raft_commit_index(node->raft);
+    return apply->install->announced.as.install.index > raft_commit_index(apply->raft);
 }
 
 /* D3: the entry that another member's snapshot must contain; 0 = this replica needs no other state, or may take none. */
-static raft_index install_state_needed(const struct node *node)
+static raft_index install_state_needed(const struct apply *apply)
 {
-    raft_index needed = node_state_differs(node) ? node->diverged_at : node_machine_halt(node)->at.index;
-    if (needed == 0 || (node_state_differs(node) && !node_divergence_wants_state(node))) return 0;
-    if (node->skip_promise.at.index != 0 || node_machine_change_is_pending(node) ||
-        node->options.snapshot_after_bytes == 0)
+    raft_index needed = node_state_differs(apply) ? apply->diverged_at : apply->machine->halt.at.index;
+    if (needed == 0 || (node_state_differs(apply) && !node_divergence_wants_state(apply))) return 0;
+    if (apply->skip_promise.at.index != 0 || node_machine_change_is_pending(apply) ||
+        apply->options.snapshot_after_bytes == 0)
         return 0;
-    if (needed > node->effects.commit) needed = node->effects.commit;
-    if (needed < node_machine_change_index(node)) needed = node_machine_change_index(node);
-    return needed > node_snapshot_index(node) ? needed : node_snapshot_index(node);
+    if (needed > apply->effects.commit) needed = apply->effects.commit;
+    if (needed < node_machine_change_index(apply)) needed = node_machine_change_index(apply);
+    return needed > node_snapshot_index(apply) ? needed : node_snapshot_index(apply);
 }
 
-static void install_cancel(struct node *node, bool drops_chunks)
+static void install_cancel(struct apply *apply, bool drops_chunks)
 {
-    node_child_close(node, &node->install->child);
-    node->install->step = INSTALL_IDLE;
-    if (drops_chunks) storage_install_drop(node->storage);
+    node_child_close(apply, &apply->install->child);
+    apply->install->step = INSTALL_IDLE;
+    if (drops_chunks) storage_install_drop(apply->storage);
 }
 
-static void install_fail(struct node *node, const char *why)
+static void install_fail(struct apply *apply, const char *why)
 {
-    struct node_install *in = node->install;
+    struct node_install *in = apply->install;
     /* If the snapshot is not to blame, its chunks stay. */
     bool is_blamed = in->child->fault.cause != CAUSE_FILE && in->child->fault.cause != CAUSE_PROCESS;
     if (is_blamed || !in->for_log)
-        node_log(node, NODE_LOG_WARN, "install given up: index=%" PRIu64 ": %s; it is asked for again",
+        node_log(&apply->common, NODE_LOG_WARN, "install given up: index=%" PRIu64 ": %s; it is asked for again",
                  in->snapshot.base.index, why);
-    in->failed_ns = node->now_ns;
+    in->failed_ns = apply->now_ns;
     in->pause_ns = in->pause_ns == 0 || in->for_log ? INSTALL_PAUSE_NS : 2 * in->pause_ns;
     if (in->pause_ns > INSTALL_PAUSE_NS_MAX) in->pause_ns = INSTALL_PAUSE_NS_MAX;
-    install_cancel(node, is_blamed);
+    install_cancel(apply, is_blamed);
 }
 
-int node_install_chunk(struct node *node, const struct fetch_chunk *chunk)
+int node_install_chunk(struct apply *apply, const struct fetch_chunk *chunk)
 {
-    struct node_install *in = node->install;
+    struct node_install *in = apply->install;
     struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
     struct storage_incoming held;
-    if (in->step != INSTALL_FETCH || is.base.index < in->needed || !storage_incoming(node->storage, &held))
+    if (in->step != INSTALL_FETCH || is.base.index < in->needed || !storage_incoming(apply->storage, &held))
         return LOCKSTEP_EFULL;
     if (!snapshot_same(&in->snapshot, &is))
-        node_log(node, NODE_LOG_INFO, "install: index=%" PRIu64 " bytes=%" PRIu64 " held=%" PRIu64, is.base.index,
-                 is.bytes, chunk->head.offset);
+        node_log(&apply->common, NODE_LOG_INFO, "install: index=%" PRIu64 " bytes=%" PRIu64 " held=%" PRIu64,
+                 is.base.index, is.bytes, chunk->head.offset);
     in->snapshot = is;
-    in->chunk_ns = node->now_ns;
+    in->chunk_ns = apply->now_ns;
     if (chunk->count == 0) {
         if (held.complete && snapshot_same(&held.snapshot, &is))
-            in->child = node_child_open(node, &(struct child_plan){.source = CHILD_FROM_INCOMING});
+            in->child = node_child_open(apply, &(struct child_plan){.source = CHILD_FROM_INCOMING});
         if (in->child != NULL) in->step = INSTALL_RESTORE;
         return 0;
     }
-    int rc = storage_install_chunk(node->storage, &is, chunk->head.offset, chunk->bytes, chunk->count);
-    if (rc != 0) storage_install_drop(node->storage); /* the chunk does not fit the chunks that are stored */
+    int rc = storage_install_chunk(apply->storage, &is, chunk->head.offset, chunk->bytes, chunk->count);
+    if (rc != 0) storage_install_drop(apply->storage); /* the chunk does not fit the chunks that are stored */
     return rc;
 }
 
 /* Ask the core whether the snapshot may replace the log, and begin that. */
-static void install_replace_log(struct node *node, const struct entry_base *base)
+static void install_replace_log(struct apply *apply, const struct entry_base *base)
 {
-    const struct runner_configuration *from = &node->install->child->configuration;
+    const struct runner_configuration *from = &apply->install->child->configuration;
     struct storage_install_configuration configuration = {.index = from->index, .count = from->count};
     const struct raft_event event = {.type = RAFT_EVENT_INSTALL,
                                      .as.install = {.index = base->index, .term = base->term}};
-    const struct raft_result result = node_step(node, event);
+    const struct raft_result result = node_step(&apply->replication, event);
     if (result.error == LOCKSTEP_EPROTO)
-        node_fail(node, LOCKSTEP_ECORRUPT,
+        node_fail(&apply->common, LOCKSTEP_ECORRUPT,
                   "a snapshot of entry %" PRIu64
                   " contradicts what is committed here: the group's safety is lost; keep "
                   "all data directories as they are and find the corrupt one",
                   base->index);
-    if (result.error != 0 && result.error != LOCKSTEP_EUNAVAILABLE) install_cancel(node, true);
+    if (result.error != 0 && result.error != LOCKSTEP_EUNAVAILABLE) install_cancel(apply, true);
     if (result.error != 0) return;
     memcpy(configuration.bytes, from->bytes, from->count);
-    storage_install(node->storage, &configuration);
-    node->install->step = INSTALL_PLACE;
+    storage_install(apply->storage, &configuration);
+    apply->install->step = INSTALL_PLACE;
 }
 
-static void install_restore(struct node *node, const struct storage_status *status)
+static void install_restore(struct apply *apply, const struct storage_status *status)
 {
-    struct node_install *in = node->install;
+    struct node_install *in = apply->install;
     const struct entry_base *base = &in->snapshot.base;
     if (!child_runs(in->child) && !child_has_ended(in->child)) return;
     if (in->for_log) memcpy(in->why, in->child->why, sizeof in->why);
     if (child_has_ended(in->child)) {
-        install_fail(node, in->child->why);
+        install_fail(apply, in->child->why);
     } else if (!node_base_same(&in->child->base, base)) {
-        install_fail(node, "the snapshot is not what its sender says that it is");
+        install_fail(apply, "the snapshot is not what its sender says that it is");
     } else if (in->for_log) {
-        install_replace_log(node, base);
-    } else if (base->index <= status->stored && base->index >= status->snapshot && !node_snapshots_busy(node)) {
-        node_machine_end(node); /* a try of the halted machine must not store a snapshot meanwhile */
+        install_replace_log(apply, base);
+    } else if (base->index <= status->stored && base->index >= status->snapshot && !node_snapshots_busy(apply)) {
+        node_machine_end(apply); /* a try of the halted machine must not store a snapshot meanwhile */
         in->installs = status->installs;
         in->step = INSTALL_PLACE;
-        storage_install_beside(node->storage);
+        storage_install_beside(apply->storage);
     }
 }
 
 /* The snapshot has replaced the log on the disk: ring and core continue after it. False: the disk has failed. */
-static bool install_log_replaced(struct node *node)
+static bool install_log_replaced(struct apply *apply)
 {
-    struct node_install *in = node->install;
+    struct node_install *in = apply->install;
     raft_index configuration_index = in->child->configuration.index;
     struct configuration configuration;
     struct raft_configuration core;
     struct entry_base base;
     struct raft_result result;
-    node_take_and_perform(node); /* perform what refers to the old log while the log still exists */
-    ring_epoch_begin(node->ring);
-    bool done = storage_install_done(node->storage, &base);
-    ring_epoch_end(node->ring, node->ring_term, node->ring_leads);
+    node_take_and_perform(&apply->replication); /* perform what refers to the old log while the log still exists */
+    ring_epoch_begin(apply->ring);
+    bool done = storage_install_done(apply->storage, &base);
+    ring_epoch_end(apply->ring, apply->ring_term, apply->ring_leads);
     if (!done) return false;
-    node_snapshot_configuration(node, &in->child->configuration, &configuration);
-    node_configuration_install(node, configuration_index, &configuration);
+    node_snapshot_configuration(apply, &in->child->configuration, &configuration);
+    node_configuration_install(&apply->replication, configuration_index, &configuration);
     node_configuration_core(&configuration, &core);
     const struct raft_event event = {.type = RAFT_EVENT_INSTALLED,
-                                     .now_ns = node->now_ns,
+                                     .now_ns = apply->now_ns,
                                      .as.install = {base.index, base.term, &core, configuration_index}};
-    raft_step(node->raft, &event, &result);
-    node_snapshots_installed(node, base.index);
-    node_log(node, NODE_LOG_INFO, "installed: index=%" PRIu64 " term=%" PRIu64 " bytes=%" PRIu64, base.index, base.term,
-             in->snapshot.bytes);
+    raft_step(apply->raft, &event, &result);
+    node_snapshots_installed(apply, base.index);
+    node_log(&apply->common, NODE_LOG_INFO, "installed: index=%" PRIu64 " term=%" PRIu64 " bytes=%" PRIu64, base.index,
+             base.term, in->snapshot.bytes);
     return true;
 }
 
-static void install_placed(struct node *node, const struct storage_status *status)
+static void install_placed(struct apply *apply, const struct storage_status *status)
 {
-    struct node_install *in = node->install;
+    struct node_install *in = apply->install;
     if (in->for_log) {
-        if (!install_log_replaced(node)) return;
+        if (!install_log_replaced(apply)) return;
     } else if (status->installs == in->installs) {
-        install_fail(node, "the disk is full");
+        install_fail(apply, "the disk is full");
         return;
     } else {
-        node_log(node, NODE_LOG_INFO, "the state of another member is taken over: member=%016" PRIx64 " index=%" PRIu64,
-                 in->donor, in->snapshot.base.index);
-        node->counters.state_transfers++;
+        node_log(&apply->common, NODE_LOG_INFO,
+                 "the state of another member is taken over: member=%016" PRIx64 " index=%" PRIu64, in->donor,
+                 in->snapshot.base.index);
+        apply->counters.state_transfers++;
     }
-    node->on_state_replaced(node->listener, in->child->base.next_position, in->for_log);
-    node_machine_adopt(node, &in->child);
+    apply->on_state_replaced(apply->listener, in->child->base.next_position, in->for_log);
+    node_machine_adopt(apply, &in->child);
     in->step = INSTALL_IDLE;
     in->pause_ns = 0;
 }
 
-static void install_begin(struct node *node, bool for_log, raft_index needed)
+static void install_begin(struct apply *apply, bool for_log, raft_index needed)
 {
-    struct node_install *in = node->install;
-    if (in->pause_ns != 0 && node->now_ns - in->failed_ns < (for_log ? INSTALL_PAUSE_NS : in->pause_ns)) return;
-    in->donor = for_log ? in->announced.from : node_member_past(node, (struct log_point){needed, 0}, false);
+    struct node_install *in = apply->install;
+    if (in->pause_ns != 0 && apply->now_ns - in->failed_ns < (for_log ? INSTALL_PAUSE_NS : in->pause_ns)) return;
+    in->donor = for_log ? in->announced.from : node_member_past(apply, (struct log_point){needed, 0}, false);
     if (in->donor == 0) return;
     in->step = INSTALL_FETCH;
-    in->chunk_ns = for_log ? 0 : node->now_ns;
+    in->chunk_ns = for_log ? 0 : apply->now_ns;
     in->for_log = for_log;
     in->needed = needed;
 }
 
 /* Whether the running install still serves this need. The leader's log may have been compacted since it began. */
-static bool install_is_useful(const struct node *node, bool for_log, raft_index needed)
+static bool install_is_useful(const struct apply *apply, bool for_log, raft_index needed)
 {
-    const struct node_install *in = node->install;
+    const struct node_install *in = apply->install;
     if (needed == 0 || for_log != in->for_log) return false;
     if (in->step == INSTALL_RESTORE) return needed <= (for_log ? in->snapshot.base.index : in->needed);
     if (for_log) return needed == in->needed && in->donor == in->announced.from;
-    return needed <= in->needed && node->now_ns - in->chunk_ns <= INSTALL_SILENCE_NS;
+    return needed <= in->needed && apply->now_ns - in->chunk_ns <= INSTALL_SILENCE_NS;
 }
 
-void node_install_step(struct node *node)
+void node_install_step(struct apply *apply)
 {
-    struct node_install *in = node->install;
+    struct node_install *in = apply->install;
     struct storage_incoming held;
     struct storage_status status;
     /* A new leader may still have the entries, so fetching waits for its InstallSnapshot. */
     bool for_log =
-        install_log_lags(node) && (in->announced.term == raft_current_term(node->raft) || node_install_runs(node));
-    raft_index needed = for_log ? in->announced.as.install.index : install_state_needed(node);
-    if ((needed == 0 && in->step == INSTALL_IDLE) || !storage_incoming(node->storage, &held)) return;
-    storage_status_read(node->storage, &status);
+        install_log_lags(apply) && (in->announced.term == raft_current_term(apply->raft) || node_install_runs(apply));
+    raft_index needed = for_log ? in->announced.as.install.index : install_state_needed(apply);
+    if ((needed == 0 && in->step == INSTALL_IDLE) || !storage_incoming(apply->storage, &held)) return;
+    storage_status_read(apply->storage, &status);
     if (in->step == INSTALL_PLACE) {
-        install_placed(node, &status);
+        install_placed(apply, &status);
         return;
     }
-    if (in->step != INSTALL_IDLE && !install_is_useful(node, for_log, needed))
-        install_cancel(node, needed == 0 && !install_log_lags(node));
-    if (in->step == INSTALL_IDLE && needed != 0) install_begin(node, for_log, needed);
+    if (in->step != INSTALL_IDLE && !install_is_useful(apply, for_log, needed))
+        install_cancel(apply, needed == 0 && !install_log_lags(apply));
+    if (in->step == INSTALL_IDLE && needed != 0) install_begin(apply, for_log, needed);
     if (in->step != INSTALL_IDLE)
-        node_fetch_snapshot(node, &held, in->needed, for_log ? in->announced.from : in->donor);
-    if (in->step == INSTALL_RESTORE) install_restore(node, &status);
+        node_fetch_snapshot(&apply->replication, &held, in->needed, for_log ? in->announced.from : in->donor);
+    if (in->step == INSTALL_RESTORE) install_restore(apply, &status);
 }
 
-bool node_install_runs(const struct node *node)
+bool node_install_runs(const struct apply *apply)
 {
-    return node->install->for_log && node->install->step >= INSTALL_RESTORE;
+    return apply->install->for_log && apply->install->step >= INSTALL_RESTORE;
 }
 
-bool node_install_replaces_log(const struct node *node)
+bool node_install_replaces_log(const struct apply *apply)
 {
-    return node->install->for_log && node->install->step == INSTALL_PLACE;
+    return apply->install->for_log && apply->install->step == INSTALL_PLACE;
 }
 
-bool node_install_restores(const struct node *node)
+bool node_install_restores(const struct apply *apply)
 {
-    return node->install->child != NULL;
+    return apply->install->child != NULL;
 }
 
-struct install_progress node_install_progress(const struct node *node)
+struct install_progress node_install_progress(const struct apply *apply)
 {
-    const struct node_install *in = node->install;
+    const struct node_install *in = apply->install;
     return (struct install_progress){in->for_log ? in->chunk_ns : 0, in->snapshot.bytes};
 }
 
-static void install_status(const struct node *node, struct node_status *ret)
+static void install_status(const struct apply *apply, struct node_status *ret)
 {
-    const struct node_install *in = node->install;
-    if (!ret->operational || !install_log_lags(node) || in->snapshot.bytes == 0) return;
+    const struct node_install *in = apply->install;
+    if (!ret->operational || !install_log_lags(apply) || in->snapshot.bytes == 0) return;
     if (in->why[0] != 0)
         node_warn(ret, PROBLEM_SNAPSHOT_REFUSED, "this node cannot take the leader's snapshot: %s", in->why);
-    else if (node_disk_trouble(node) == NULL) /* otherwise the disk is the problem to name */
+    else if (node_disk_trouble(&apply->replication) == NULL) /* otherwise the disk is the problem to name */
         node_warn(ret, PROBLEM_NEEDS_SNAPSHOT, "this node stores no commands until it has the leader's snapshot of %s",
                   text_about_bytes(in->snapshot.bytes).text);
 }
 
-const struct node_part node_install_part = {.state = NODE_STATE(install), .status = install_status};
+const struct apply_module node_install_module = {NODE_STATE(install), .status = install_status};

@@ -28,9 +28,9 @@
 #define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)
 enum { MACHINE_QUICK_TRIES = 4 }; /* faults at different places, before the node waits between tries */
 
-void node_machine_answer_from(struct node *node, const log_position *unanswered)
+void node_machine_answer_from(struct apply *apply, const log_position *unanswered)
 {
-    struct node_machine *m = node->machine;
+    struct node_machine *m = apply->machine;
     m->unanswered = unanswered;
     if (m->child != NULL) child_answer_from(m->child, unanswered != NULL ? *unanswered : UINT64_MAX);
 }
@@ -43,54 +43,53 @@ static void machine_note_progress(struct node_machine *m, const struct runner_st
     if (m->reached.position < status->applied_position) m->reached.position = status->applied_position;
 }
 
-void node_machine_end(struct node *node)
+void node_machine_end(struct apply *apply)
 {
-    struct node_machine *m = node->machine;
+    struct node_machine *m = apply->machine;
     struct runner_status status;
     if (m->child != NULL && m->child->process != NULL && m->child->fault.cause != CAUSE_GARBAGE) {
         /* X5: clients may have got answers since this turn's look at the board. */
         channel_status_read(&m->child->channel, &status);
         if (status.applied_index <= m->child->granted) machine_note_progress(m, &status);
     }
-    node_child_close(node, &m->successor);
-    node_child_close(node, &m->child);
-    node_queries_rewind(node);
-    node->on_machine_ended(node->listener);
-    if (!node_state_differs(node)) node_reports_drop_hashes(node);
-    node->changed = true;
+    node_child_close(apply, &m->successor);
+    node_child_close(apply, &m->child);
+    node_queries_rewind(apply);
+    if (!node_state_differs(apply)) node_reports_drop_hashes(apply);
+    apply->changed = true;
 }
 
-static void machine_replace(struct node *node, struct child **by)
+static void machine_replace(struct apply *apply, struct child **by)
 {
     struct child *child = *by;
     *by = NULL;
-    node_machine_end(node);
-    node->machine->child = child;
+    node_machine_end(apply);
+    apply->machine->child = child;
     child->plan.applies = true;
-    node_machine_answer_from(node, node->machine->unanswered);
-    node_wake(node, NODE_LOOP);
+    node_machine_answer_from(apply, apply->machine->unanswered);
+    node_wake(&apply->common, NODE_LOOP);
 }
 
-static void machine_forget_faults(struct node *node)
+static void machine_forget_faults(struct apply *apply)
 {
-    struct node_machine *m = node->machine;
-    if (m->halt.at.index != 0) node_log(node, NODE_LOG_INFO, "the machine is no longer halted");
+    struct node_machine *m = apply->machine;
+    if (m->halt.at.index != 0) node_log(&apply->common, NODE_LOG_INFO, "the machine is no longer halted");
     if (m->faults > 0) m->retry_ns = 0;
     m->halt.at = m->fault_at = (struct log_point){0, 0};
     m->faults = 0;
     m->pause_ns = m->suspects_first = m->suspects_last = m->suspect_index = 0;
-    node_reports_soon(node);
-    node->changed = true;
+    node_reports_soon(apply);
+    apply->changed = true;
 }
 
-void node_machine_adopt(struct node *node, struct child **child)
+void node_machine_adopt(struct apply *apply, struct child **child)
 {
-    node_machine_changes_forget(node, (*child)->base.index);
-    machine_replace(node, child);
-    machine_forget_faults(node);
-    if (node_state_differs(node)) node_replay_settle(node, false);
-    node_divergence_end(node);
-    node_era_end(node);
+    node_machine_changes_forget(apply, (*child)->base.index);
+    machine_replace(apply, child);
+    machine_forget_faults(apply);
+    if (node_state_differs(apply)) node_replay_settle(apply, false);
+    node_divergence_end(apply);
+    node_era_end(&apply->replication);
 }
 
 /* --- faults ----------------------------------------------------------------------------------------------------- */
@@ -103,30 +102,30 @@ static struct log_point machine_fault_point(const struct child *child)
 }
 
 /* X11: the advice is never a skip, because the command may have been acknowledged where memory sufficed. */
-static void machine_advise_memory(struct node *node)
+static void machine_advise_memory(struct apply *apply)
 {
     static const char *const facts[] = {
         [MEMORY_FAULT_FULL] = "has run out of memory",
         [MEMORY_FAULT_KILLED] = "was killed twice, probably for a lack of memory,",
         [MEMORY_FAULT_COMMAND] = "needs far more memory than its whole state",
     };
-    struct node_machine *m = node->machine;
+    struct node_machine *m = apply->machine;
     const struct machine_halt *halt = &m->halt;
     bool has_command = halt->fault.call == CALL_APPLY;
-    snprintf(m->advice, sizeof m->advice, "%s's machine %s at %s %" PRIu64 ", and tries again; ", node->identity.name,
+    snprintf(m->advice, sizeof m->advice, "%s's machine %s at %s %" PRIu64 ", and tries again; ", apply->identity.name,
              facts[halt->memory_fault], has_command ? "command" : "log entry",
              has_command ? halt->at.position : halt->at.index);
-    if (halt->memory_fault != MEMORY_FAULT_KILLED && node->options.memory_bytes < node->host.memory_bytes_max)
+    if (halt->memory_fault != MEMORY_FAULT_KILLED && apply->options.memory_bytes < apply->host.memory_bytes_max)
         text_append(m->advice, sizeof m->advice, "raise runner.memory, which is %s, and restart the node",
-                    text_about_bytes(node->options.memory_bytes).text);
+                    text_about_bytes(apply->options.memory_bytes).text);
     else
         text_append(m->advice, sizeof m->advice, "give the node's computer or container more memory");
     text_append(m->advice, sizeof m->advice, ". No command is lost by waiting");
 }
 
-static void machine_halt_at(struct node *node, const struct child *child, struct log_point at)
+static void machine_halt_at(struct apply *apply, const struct child *child, struct log_point at)
 {
-    struct node_machine *m = node->machine;
+    struct node_machine *m = apply->machine;
     bool is_new = log_point_compare(m->halt.at, at) != 0;
     m->halt = (struct machine_halt){.at = at,
                                     .fault = child->fault,
@@ -135,29 +134,29 @@ static void machine_halt_at(struct node *node, const struct child *child, struct
                                     .mark = child->status.call.suspect};
     memcpy(m->halt.why, child->why, sizeof m->halt.why);
     if (child->memory_fault != MEMORY_FAULT_NONE)
-        machine_advise_memory(node);
+        machine_advise_memory(apply);
     else if (child->fault.call != CALL_APPLY)
         snprintf(m->advice, sizeof m->advice, "%s is halted at entry %" PRIu64 ", and tries again: %s",
-                 node->identity.name, at.index, child->why);
+                 apply->identity.name, at.index, child->why);
     else
         snprintf(m->advice, sizeof m->advice,
                  "%s is halted at command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
                  "`, or upgrade to a repaired machine",
-                 node->identity.name, at.position, fault_text(child->fault).text, at.position);
-    if (is_new) node_log(node, NODE_LOG_ERROR, "%s", m->advice);
-    node_reports_soon(node);
+                 apply->identity.name, at.position, fault_text(child->fault).text, at.position);
+    if (is_new) node_log(&apply->common, NODE_LOG_ERROR, "%s", m->advice);
+    node_reports_soon(apply);
 }
 
 /* X3: count the fault of a child that has ended. */
-static void machine_count_fault(struct node *node, const struct child *child)
+static void machine_count_fault(struct apply *apply, const struct child *child)
 {
-    struct node_machine *m = node->machine;
+    struct node_machine *m = apply->machine;
     struct log_point at = machine_fault_point(child);
     /* X8: the next start does without hashes or snapshots, unless a successor needs the snapshot. */
     bool is_optional = child->fault.call == CALL_HASH || (child->fault.call == CALL_SNAPSHOT && !child->status.at_end);
     /* A new version may have failed to start at this very command. That fault does not count against the command. */
     bool is_first = child->fault.call == CALL_APPLY && at.position != child->plan.suspects_last;
-    if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_halt_at(node, child, at);
+    if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_halt_at(apply, child, at);
     m->fault_at = at;
     if (child->fault.call == CALL_APPLY) {
         m->suspects_first = child->status.call.batch_position;
@@ -166,151 +165,151 @@ static void machine_count_fault(struct node *node, const struct child *child)
     if (++m->faults < MACHINE_QUICK_TRIES && m->halt.at.index == 0) return;
     m->pause_ns = m->pause_ns == 0 ? MACHINE_RETRY_NS_MIN : 2 * m->pause_ns;
     if (m->pause_ns > MACHINE_RETRY_NS_MAX) m->pause_ns = MACHINE_RETRY_NS_MAX;
-    m->retry_ns = node->now_ns + m->pause_ns;
+    m->retry_ns = apply->now_ns + m->pause_ns;
 }
 
-static void machine_child_ended(struct node *node, const struct child *child)
+static void machine_child_ended(struct apply *apply, const struct child *child)
 {
     if (child->fault.cause == CAUSE_OUTDATED) return;
     if (child->fault.cause == CAUSE_LOG &&
         (child->fault.detail == LOCKSTEP_ECORRUPT || child->fault.detail == LOCKSTEP_EIO)) {
-        node_fail(node, child->fault.detail,
+        node_fail(&apply->common, child->fault.detail,
                   "%s: %s; start the node again: it gets the entry back from the others; and look at its disk",
-                  node->options.data_directory, child->why);
+                  apply->options.data_directory, child->why);
         return;
     }
     char command[48] = "";
     if (child->fault.call == CALL_APPLY)
         snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
-    node_log(node, NODE_LOG_WARN, "machine %s %s failed%s: %s", node->options.plugin->name, child->version.text,
-             command, child->why);
-    node_event_log_add(node, LEVEL_WARN, node->identity.name, "The machine of %s failed%s: %s.", node->identity.name,
-                       command, child->why);
-    node->counters.machine_faults++;
+    node_log(&apply->common, NODE_LOG_WARN, "machine %s %s failed%s: %s", apply->options.plugin->name,
+             child->version.text, command, child->why);
+    node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name, "The machine of %s failed%s: %s.",
+                       apply->identity.name, command, child->why);
+    apply->counters.machine_faults++;
     if (child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY)
-        node->machine->suspect_index = machine_fault_point(child).index;
-    if (child->fault.call != CALL_QUERY || !node_queries_blame(node, child->fault)) machine_count_fault(node, child);
+        apply->machine->suspect_index = machine_fault_point(child).index;
+    if (child->fault.call != CALL_QUERY || !node_queries_blame(apply, child->fault)) machine_count_fault(apply, child);
 }
 
-static bool machine_has_passed(const struct node *node, struct log_point point)
+static bool machine_has_passed(const struct apply *apply, struct log_point point)
 {
-    const struct runner_status *status = node_machine_status(node);
-    return status->started && (status->applied_index >= node->effects.commit ||
+    const struct runner_status *status = node_machine_status(apply);
+    return status->started && (status->applied_index >= apply->effects.commit ||
                                log_point_is_passed(point, status->applied_index, status->applied_position));
 }
 
 /* --- the turn --------------------------------------------------------------------------------------------------- */
 
-static struct child *machine_open_child(struct node *node, struct child *parent)
+static struct child *machine_open_child(struct apply *apply, struct child *parent)
 {
-    const struct node_machine *m = node->machine;
-    if (node->now_ns < m->retry_ns || node_state_differs(node) || node_install_replaces_log(node)) return NULL;
-    if (parent == NULL && node_verification_is_awaited(node)) return NULL;
+    const struct node_machine *m = apply->machine;
+    if (apply->now_ns < m->retry_ns || node_state_differs(apply) || node_install_replaces_log(apply)) return NULL;
+    if (parent == NULL && node_verification_is_awaited(apply)) return NULL;
     /* A halted machine does not try again while a machine change is pending, or another state needs the memory. */
-    if (m->halt.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_install_restores(node)))
+    if (m->halt.at.index != 0 && (node_machine_limit(apply) < apply->effects.commit || node_install_restores(apply)))
         return NULL;
-    return node_child_open(node, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
-                                                      .parent = parent,
-                                                      .suspects_first = m->suspects_first,
-                                                      .suspects_last = m->suspects_last,
-                                                      .suspect_index = m->suspect_index,
-                                                      .follows_fault = m->faults > 0});
+    return node_child_open(apply, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
+                                                       .parent = parent,
+                                                       .suspects_first = m->suspects_first,
+                                                       .suspects_last = m->suspects_last,
+                                                       .suspect_index = m->suspect_index,
+                                                       .follows_fault = m->faults > 0});
 }
 
 /* Whether the running machine has published events that the node has not taken yet. */
-static bool machine_has_events(struct node *node)
+static bool machine_has_events(struct apply *apply)
 {
-    struct child *child = node_machine_child(node);
+    struct child *child = apply->machine->child;
     struct mailbox_record record;
     return child_runs(child) && mailbox_peek(&child->channel.events, &record);
 }
 
 /* U3, U4: only a successor that has started replaces the old version. The old version never passes its end. */
-static void machine_succeed(struct node *node)
+static void machine_succeed(struct apply *apply)
 {
-    struct node_machine *m = node->machine;
+    struct node_machine *m = apply->machine;
     if (child_has_ended(m->successor)) {
-        machine_child_ended(node, m->successor);
-        node_child_close(node, &m->successor);
-        if (m->halt.at.index != 0) node_machine_end(node);
+        machine_child_ended(apply, m->successor);
+        node_child_close(apply, &m->successor);
+        if (m->halt.at.index != 0) node_machine_end(apply);
     } else if (m->successor == NULL) {
-        m->successor = machine_open_child(node, m->child);
-    } else if (child_runs(m->successor) && !node_answers_wait(node) && !machine_has_events(node)) {
-        node_log(node, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
-                 node->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
-                 node->apply_lag_ns / NODE_MS);
-        machine_replace(node, &m->successor);
+        m->successor = machine_open_child(apply, m->child);
+    } else if (child_runs(m->successor) && !node_answers_wait(apply) && !machine_has_events(apply)) {
+        node_log(&apply->common, NODE_LOG_INFO,
+                 "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64, apply->options.plugin->name,
+                 m->successor->version.text, m->successor->state_bytes, apply->lag_ns / NODE_MS);
+        machine_replace(apply, &m->successor);
         m->snapshot_owed = true;
     }
 }
 
-static void machine_follow_child(struct node *node)
+static void machine_follow_child(struct apply *apply)
 {
-    struct node_machine *m = node->machine;
+    struct node_machine *m = apply->machine;
     const struct runner_status *status = &m->child->status;
     machine_note_progress(m, status);
-    if (!node_machine_is_starting(node)) m->skipped = status->skipped;
-    if (m->faults > 0 && machine_has_passed(node, m->fault_at) && machine_has_passed(node, m->halt.at)) {
-        machine_forget_faults(node);
+    if (!node_machine_is_starting(apply)) m->skipped = status->skipped;
+    if (m->faults > 0 && machine_has_passed(apply, m->fault_at) && machine_has_passed(apply, m->halt.at)) {
+        machine_forget_faults(apply);
         m->snapshot_owed = true;
     }
-    if (m->snapshot_owed && node_snapshot_want(node)) m->snapshot_owed = false;
-    if (status->at_end) machine_succeed(node);
+    if (m->snapshot_owed && node_snapshot_want(apply)) m->snapshot_owed = false;
+    if (status->at_end) machine_succeed(apply);
 }
 
-void node_machine_step(struct node *node)
+void node_machine_step(struct apply *apply)
 {
-    struct node_machine *m = node->machine;
-    if (m->change_index != node_machine_change_index(node)) {
-        if (node_machine_changes_reach_back(node, m->change_index, UINT64_MAX)) machine_forget_faults(node);
+    struct node_machine *m = apply->machine;
+    if (m->change_index != node_machine_change_index(apply)) {
+        if (node_machine_changes_reach_back(apply, m->change_index, UINT64_MAX)) machine_forget_faults(apply);
         /* X5: a skip has taken back all that a machine had applied from there on. */
-        const struct machine_change *newest = &node_record(node)->newest;
+        const struct machine_change *newest = &node_record(apply)->newest;
         if (newest->kind == MACHINE_CHANGE_SKIP && m->reached.position >= newest->at.position)
             m->reached = (struct log_point){newest->at.index - 1, newest->at.position - 1};
-        m->change_index = node_machine_change_index(node);
+        m->change_index = node_machine_change_index(apply);
         m->snapshot_owed = true;
-        node_reports_soon(node);
+        node_reports_soon(apply);
     }
     if (m->child != NULL && m->child->status.started)
         m->kind = m->child->status.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
     if (m->child != NULL && m->child->status.started && m->can_snapshot != m->child->status.can_snapshot) {
         m->can_snapshot = m->child->status.can_snapshot;
-        storage_keep_set(node->storage, node_snapshots_keep_bytes(node));
+        storage_keep_set(apply->storage, node_snapshots_keep_bytes(apply));
     }
-    if (child_has_ended(m->child) && !node_answers_wait(node)) {
-        machine_child_ended(node, m->child);
-        node_machine_end(node);
+    if (child_has_ended(m->child) && !node_answers_wait(apply)) {
+        machine_child_ended(apply, m->child);
+        node_machine_end(apply);
     }
-    struct child *first = m->child == NULL ? machine_open_child(node, NULL) : NULL;
-    if (first != NULL) machine_replace(node, &first);
-    if (child_runs(m->child)) machine_follow_child(node);
+    struct child *first = m->child == NULL ? machine_open_child(apply, NULL) : NULL;
+    if (first != NULL) machine_replace(apply, &first);
+    if (child_runs(m->child)) machine_follow_child(apply);
 }
 
-void node_machine_start(struct node *node, raft_index commit)
+void node_machine_start(struct apply *apply, raft_index commit)
 {
-    struct node_machine *m = node->machine;
-    const struct configuration *first = &node->identity.bootstrap.configuration;
+    struct node_machine *m = apply->machine;
+    const struct configuration *first = &apply->identity.bootstrap.configuration;
     m->sessions = (struct session_limits){.window = first->session_window,
                                           .sessions_max = first->sessions_max,
                                           .replies_bytes = first->session_replies_bytes,
                                           .expiry_ns = first->session_expiry_ms * NODE_MS};
     m->replay_index = commit;
-    m->change_index = node_machine_change_index(node);
-    m->snapshot_owed = m->change_index > node_snapshot_index(node);
-    m->retry_ns = node->now_ns + node->options.machine_delay_ns;
+    m->change_index = node_machine_change_index(apply);
+    m->snapshot_owed = m->change_index > node_snapshot_index(apply);
+    m->retry_ns = apply->now_ns + apply->options.machine_delay_ns;
 }
 
-static void machine_status(const struct node *node, struct node_status *ret)
+static void machine_status(const struct apply *apply, struct node_status *ret)
 {
-    const struct node_machine *m = node->machine;
-    ret->version.id = node->options.plugin->file.id;
-    snprintf(ret->version.text, sizeof ret->version.text, "%s", node->options.plugin->version);
-    if (ret->operational) ret->version = child_runs(m->child) ? m->child->version : node_record(node)->active;
+    const struct node_machine *m = apply->machine;
+    ret->version.id = apply->options.plugin->file.id;
+    snprintf(ret->version.text, sizeof ret->version.text, "%s", apply->options.plugin->version);
+    if (ret->operational) ret->version = child_runs(m->child) ? m->child->version : node_record(apply)->active;
     ret->machine_halted = m->halt.at.index != 0;
     if (ret->machine_halted)
         node_warn(ret, m->halt.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_HALTED, "%s",
                   m->advice);
-    else if (m->faults == 0 && m->child == NULL && node->now_ns < m->retry_ns)
+    else if (m->faults == 0 && m->child == NULL && apply->now_ns < m->retry_ns)
         node_warn(ret, PROBLEM_MACHINE_DELAYED,
                   "this node was killed three times while its machine started, so it only votes for a minute; "
                   "give it more memory, or set runner.memory");
@@ -319,11 +318,10 @@ static void machine_status(const struct node *node, struct node_status *ret)
                   "the machine is parked at a log entry it does not know; upgrade this node");
 }
 
-static int machine_open(struct node *node)
+static int machine_open(struct apply *apply)
 {
-    node->machine->can_snapshot = node->options.plugin->can_snapshot;
+    apply->machine->can_snapshot = apply->options.plugin->can_snapshot;
     return 0;
 }
 
-const struct node_part node_machine_part = {
-    .state = NODE_STATE(machine), .open = machine_open, .status = machine_status};
+const struct apply_module node_machine_module = {NODE_STATE(machine), .open = machine_open, .status = machine_status};

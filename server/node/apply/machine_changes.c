@@ -30,82 +30,84 @@ struct node_machine_changes {
     uint64_t skipped_ns;     /* when the last of them was committed */
 };
 
-const struct machine_record *node_record(const struct node *node)
+const struct machine_record *node_record(const struct apply *apply)
 {
-    return &node_configuration_committed(node)->configuration.machine;
+    return &node_configuration_committed(&apply->replication)->configuration.machine;
 }
 
-raft_index node_machine_change_index(const struct node *node)
+raft_index node_machine_change_index(const struct apply *apply)
 {
-    return node_record(node)->newest.index;
+    return node_record(apply)->newest.index;
 }
 
-bool node_machine_change_is_pending(const struct node *node)
+bool node_machine_change_is_pending(const struct apply *apply)
 {
-    return node_configuration(node)->configuration.machine.newest.index != node_machine_change_index(node);
+    return node_configuration(&apply->replication)->configuration.machine.newest.index !=
+           node_machine_change_index(apply);
 }
 
-bool node_upgrade_begins_at(const struct node *node, struct log_point point)
+bool node_upgrade_begins_at(const struct apply *apply, struct log_point point)
 {
-    for (size_t i = 0; i < node->machine_changes->count; i++) {
-        const struct machine_change *d = &node->machine_changes->list[i].is;
-        if (d->index == node_record(node)->active_index)
+    for (size_t i = 0; i < apply->machine_changes->count; i++) {
+        const struct machine_change *d = &apply->machine_changes->list[i].is;
+        if (d->index == node_record(apply)->active_index)
             return d->kind == MACHINE_CHANGE_VERSION && log_point_compare(d->at, point) == 0;
     }
     return false;
 }
 
 /* Of two machine changes about the same place, the later one counts. */
-void node_version_at(const struct node *node, raft_index base, struct log_point point, struct machine_version *version)
+void node_version_at(const struct apply *apply, raft_index base, struct log_point point,
+                     struct machine_version *version)
 {
-    for (size_t i = 0; i < node->machine_changes->count; i++) {
-        const struct known_change *d = &node->machine_changes->list[i];
+    for (size_t i = 0; i < apply->machine_changes->count; i++) {
+        const struct known_change *d = &apply->machine_changes->list[i];
         if (d->is.kind != MACHINE_CHANGE_SKIP && d->is.index > base && log_point_compare(d->is.at, point) <= 0)
             *version = d->version;
     }
 }
 
-struct log_point node_version_end(const struct node *node, struct log_point start, const struct version_id *id)
+struct log_point node_version_end(const struct apply *apply, struct log_point start, const struct version_id *id)
 {
     struct log_point end = {0, 0};
-    for (size_t i = 0; i < node->machine_changes->count; i++) {
-        const struct known_change *d = &node->machine_changes->list[i];
+    for (size_t i = 0; i < apply->machine_changes->count; i++) {
+        const struct known_change *d = &apply->machine_changes->list[i];
         struct machine_version there = d->version;
         if (d->is.kind == MACHINE_CHANGE_SKIP || log_point_compare(d->is.at, start) <= 0) continue;
-        node_version_at(node, d->is.index, d->is.at, &there);
+        node_version_at(apply, d->is.index, d->is.at, &there);
         if (!version_same(&there.id, id) && (end.index == 0 || log_point_compare(d->is.at, end) < 0)) end = d->is.at;
     }
     return end;
 }
 
-bool node_machine_changes_reach_back(const struct node *node, raft_index base, raft_index index)
+bool node_machine_changes_reach_back(const struct apply *apply, raft_index base, raft_index index)
 {
-    for (size_t i = 0; i < node->machine_changes->count; i++) {
-        const struct machine_change *d = &node->machine_changes->list[i].is;
+    for (size_t i = 0; i < apply->machine_changes->count; i++) {
+        const struct machine_change *d = &apply->machine_changes->list[i].is;
         if (d->index > base && d->at.index < d->index && d->at.index <= index) return true;
     }
     return false;
 }
 
-int node_machine_changes_skips(const struct node *node, raft_index base, struct skipped_command **ret,
+int node_machine_changes_skips(const struct apply *apply, raft_index base, struct skipped_command **ret,
                                size_t *ret_count)
 {
-    struct skipped_command *skips = malloc((node->machine_changes->count + 1) * sizeof *skips);
+    struct skipped_command *skips = malloc((apply->machine_changes->count + 1) * sizeof *skips);
     if (skips == NULL) return LOCKSTEP_ENOMEM;
     *ret = skips;
     *ret_count = 0;
-    for (size_t i = 0; i < node->machine_changes->count; i++) {
-        const struct known_change *d = &node->machine_changes->list[i];
+    for (size_t i = 0; i < apply->machine_changes->count; i++) {
+        const struct known_change *d = &apply->machine_changes->list[i];
         if (d->is.kind == MACHINE_CHANGE_SKIP && d->is.index > base) skips[(*ret_count)++] = d->skipped;
     }
     return 0;
 }
 
-raft_index node_machine_changes_limit(const struct node *node)
+raft_index node_machine_changes_limit(const struct apply *apply)
 {
     raft_index limit = UINT64_MAX;
-    for (const struct storage_configuration *c = node_configuration(node); c != node_configuration_committed(node);
-         c--) {
+    for (const struct storage_configuration *c = node_configuration(&apply->replication);
+         c != node_configuration_committed(&apply->replication); c--) {
         const struct machine_change *d = &c->configuration.machine.newest;
         if (d->index == c->index && d->at.index <= limit) limit = d->at.index - 1;
     }
@@ -125,88 +127,88 @@ static int machine_changes_insert(struct node_machine_changes *d, size_t place, 
 }
 
 /* Read the configuration in a machine change's entry. The other threads do not work yet, so their readers are free. */
-static int machine_change_read(struct node *node, raft_index index, struct configuration *ret)
+static int machine_change_read(struct apply *apply, raft_index index, struct configuration *ret)
 {
     const uint8_t *entry = NULL;
     struct entry_header header;
     struct ring_slot slot;
-    if (ring_find(node->ring, index, &slot) == 0) entry = ring_at(node->ring, slot.pos);
+    if (ring_find(apply->ring, index, &slot) == 0) entry = ring_at(apply->ring, slot.pos);
     int rc = entry != NULL ? entry_header_read(entry, slot.bytes, &header)
-                           : storage_read(node->machine_reader, index, &entry, &header);
+                           : storage_read(apply->machine_reader, index, &entry, &header);
     if (rc == 0) rc = configuration_read(entry + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, ret);
-    storage_read_end(node->machine_reader);
+    storage_read_end(apply->machine_reader);
     return rc == 0 && ret->machine.newest.index != index ? LOCKSTEP_ECORRUPT : rc;
 }
 
-int node_machine_changes_recover(struct node *node, raft_index snapshot)
+int node_machine_changes_recover(struct apply *apply, raft_index snapshot)
 {
     struct configuration configuration;
-    for (raft_index index = node_machine_change_index(node); index > snapshot;
+    for (raft_index index = node_machine_change_index(apply); index > snapshot;
          index = configuration.machine.newest.previous) {
-        int rc = machine_change_read(node, index, &configuration);
-        if (rc == 0) rc = machine_changes_insert(node->machine_changes, 0, &configuration.machine);
+        int rc = machine_change_read(apply, index, &configuration);
+        if (rc == 0) rc = machine_changes_insert(apply->machine_changes, 0, &configuration.machine);
         if (rc != 0) return rc;
     }
     return 0;
 }
 
-bool node_machine_changes_commit(struct node *node, const struct storage_configuration *configuration)
+bool node_machine_changes_commit(struct apply *apply, const struct storage_configuration *configuration)
 {
     const struct machine_record *record = &configuration->configuration.machine;
-    if (!node_is_operational(node) || record->newest.index != configuration->index) return false;
-    if (machine_changes_insert(node->machine_changes, node->machine_changes->count, record) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
+    if (!node_is_operational(&apply->common) || record->newest.index != configuration->index) return false;
+    if (machine_changes_insert(apply->machine_changes, apply->machine_changes->count, record) != 0)
+        node_fail(&apply->common, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
                   configuration->index);
     if (record->newest.kind != MACHINE_CHANGE_SKIP ||
-        node->now_ns - node->machine_changes->skipped_ns > BAD_RELEASE_GAP_NS)
-        node->machine_changes->skips_in_a_row = 0;
+        apply->now_ns - apply->machine_changes->skipped_ns > BAD_RELEASE_GAP_NS)
+        apply->machine_changes->skips_in_a_row = 0;
     if (record->newest.kind == MACHINE_CHANGE_SKIP) {
-        node->machine_changes->skips_in_a_row += record->newest.at.position >= record->active_from;
-        node->machine_changes->skipped_ns = node->now_ns;
+        apply->machine_changes->skips_in_a_row += record->newest.at.position >= record->active_from;
+        apply->machine_changes->skipped_ns = apply->now_ns;
         struct skipped_text skipped = skipped_text(&record->skipped[0]);
-        node_log(node, NODE_LOG_WARN, "%s", skipped.text);
-        node_event_log_add(node, LEVEL_WARN, "", "C%s.", skipped.text + 1);
+        node_log(&apply->common, NODE_LOG_WARN, "%s", skipped.text);
+        node_event_log_add(&apply->common, LEVEL_WARN, "", "C%s.", skipped.text + 1);
     } else {
-        node_log(node, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
-                 node->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
+        node_log(&apply->common, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
+                 apply->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
                  record->active_from);
-        node_event_log_add(node, LEVEL_INFO, "", "Machine %s %s is active from command %" PRIu64 " on.",
-                           node->options.plugin->name, record->active.text, record->active_from);
+        node_event_log_add(&apply->common, LEVEL_INFO, "", "Machine %s %s is active from command %" PRIu64 " on.",
+                           apply->options.plugin->name, record->active.text, record->active_from);
     }
     return true;
 }
 
-void node_machine_changes_forget(struct node *node, raft_index index)
+void node_machine_changes_forget(struct apply *apply, raft_index index)
 {
-    struct node_machine_changes *d = node->machine_changes;
+    struct node_machine_changes *d = apply->machine_changes;
     size_t old = 0;
     while (old < d->count && d->list[old].is.index <= index) old++;
     d->count -= old;
     if (old > 0) memmove(d->list, d->list + old, d->count * sizeof *d->list);
 }
 
-static void machine_changes_status(const struct node *node, struct node_status *ret)
+static void machine_changes_status(const struct apply *apply, struct node_status *ret)
 {
-    ret->format_level = node_format_level(node);
-    if (!node_is_operational(node)) return;
-    const struct machine_record *record = node_record(node);
-    const struct node_machine_changes *d = node->machine_changes;
-    ret->commands_skipped = node_machine_skipped(node);
-    if (d->skips_in_a_row >= BAD_RELEASE_SKIPS && raft_is_leader(node->raft) && record->active_index != 0 &&
+    ret->format_level = node_format_level(&apply->replication);
+    if (!node_is_operational(&apply->common)) return;
+    const struct machine_record *record = node_record(apply);
+    const struct node_machine_changes *d = apply->machine_changes;
+    ret->commands_skipped = node_machine_skipped(apply);
+    if (d->skips_in_a_row >= BAD_RELEASE_SKIPS && raft_is_leader(apply->raft) && record->active_index != 0 &&
         !version_same(&record->previous.id, &record->active.id) &&
-        (node->now_ns - d->skipped_ns < BAD_RELEASE_SHOWN_NS || node_machine_fails(node)))
+        (apply->now_ns - d->skipped_ns < BAD_RELEASE_SHOWN_NS || node_machine_fails(apply)))
         node_warn(
             ret, PROBLEM_BAD_RELEASE,
             "%s %s is a bad release: it has failed at %u commands in a row; roll back to version %s on the computer "
             "of this node: lockstep machine upgrade %.12s --to %s",
-            node->options.plugin->name, record->active.text, d->skips_in_a_row, record->previous.text,
-            version_hex(&record->previous.id).text, node->options.members[node->options.self].client);
+            apply->options.plugin->name, record->active.text, d->skips_in_a_row, record->previous.text,
+            version_hex(&record->previous.id).text, apply->options.members[apply->options.self].client);
 }
 
-static void machine_changes_close(struct node *node)
+static void machine_changes_close(struct apply *apply)
 {
-    free(node->machine_changes->list);
+    free(apply->machine_changes->list);
 }
 
-const struct node_part node_machine_changes_part = {
-    .state = NODE_STATE(machine_changes), .close = machine_changes_close, .status = machine_changes_status};
+const struct apply_module node_machine_changes_module = {NODE_STATE(machine_changes), .close = machine_changes_close,
+                                                         .status = machine_changes_status};

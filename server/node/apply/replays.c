@@ -25,100 +25,101 @@ struct node_replays {
     raft_index alarm; /* the last replay that differed in this process */
 };
 
-raft_index node_replay_goal(const struct node *node)
+raft_index node_replay_goal(const struct apply *apply)
 {
-    raft_index index = node->replays->is.newest.index;
-    return node_machine_status(node)->hash_index < index ? index : 0;
+    raft_index index = apply->replays->is.newest.index;
+    return node_machine_status(apply)->hash_index < index ? index : 0;
 }
 
-raft_index node_replay_differs(const struct node *node)
+raft_index node_replay_differs(const struct apply *apply)
 {
-    return node->replays->is.differs;
+    return apply->replays->is.differs;
 }
 
-raft_index node_replay_abstains(const struct node *node)
+raft_index node_replay_abstains(const struct apply *apply)
 {
-    return node->replays->is.abstains;
+    return apply->replays->is.abstains;
 }
 
-void node_replay_settle(struct node *node, bool all_agree)
+void node_replay_settle(struct apply *apply, bool all_agree)
 {
-    node->replays->is.differs = 0;
-    if (all_agree) node->replays->is.abstains = 0;
+    apply->replays->is.differs = 0;
+    if (all_agree) apply->replays->is.abstains = 0;
 }
 
 /* Also reads a child that has just ended, because its last hashes cover the last answers. */
-static void replays_follow(struct node *node, const struct runner_status *status)
+static void replays_follow(struct apply *apply, const struct runner_status *status)
 {
-    struct node_replays *r = node->replays;
+    struct node_replays *r = apply->replays;
     raft_index index = r->is.newest.index;
     if (!status->started || status->hash_index < index || status->hash_index > status->applied_index) return;
     if (index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->is.newest)) {
         r->alarm = r->is.differs = r->is.abstains = index;
         r->is.newest = status->replayed;
-        node->counters.state_differs++;
-        node_log(node, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
-        node_reports_forget(node);
+        apply->counters.state_differs++;
+        node_log(&apply->common, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
+        node_reports_forget(apply);
     }
-    if (status->hash_index >= node_machine_change_index(node))
+    if (status->hash_index >= node_machine_change_index(apply))
         r->is.newest = (struct runner_hashes){status->hash_index, status->state_hash, status->reply_hash};
 }
 
-void node_replays_step(struct node *node)
+void node_replays_step(struct apply *apply)
 {
-    struct node_replays *r = node->replays;
-    if (r->is.cluster_id != node_cluster_id(node)) r->is = (struct replay_record){.cluster_id = node_cluster_id(node)};
+    struct node_replays *r = apply->replays;
+    if (r->is.cluster_id != replication_cluster_id(&apply->replication))
+        r->is = (struct replay_record){.cluster_id = replication_cluster_id(&apply->replication)};
     /* D2, X6: these hashes are wrong, or of a history that a machine change has rewritten. */
-    if (node_state_differs(node) || node_machine_changes_reach_back(node, r->is.newest.index, r->is.newest.index))
+    if (node_state_differs(apply) || node_machine_changes_reach_back(apply, r->is.newest.index, r->is.newest.index))
         r->is.newest.index = 0;
-    else if (node_machine_child(node) != NULL)
-        replays_follow(node, &node_machine_child(node)->status);
-    if (node->now_ns < r->store_ns || r->stores || memcmp(&r->is, &r->stored, sizeof r->is) == 0) return;
+    else if (apply->machine->child != NULL)
+        replays_follow(apply, &apply->machine->child->status);
+    if (apply->now_ns < r->store_ns || r->stores || memcmp(&r->is, &r->stored, sizeof r->is) == 0) return;
     r->is.crc = crc32c(&r->is.cluster_id, sizeof r->is - sizeof r->is.crc);
     r->stored = r->is;
-    r->store_ns = node->now_ns + REPLAYS_STORE_NS;
+    r->store_ns = apply->now_ns + REPLAYS_STORE_NS;
     r->stores = true;
-    node_wake(node, NODE_CONTROL);
+    node_wake(&apply->common, NODE_CONTROL);
 }
 
 /* NULL: the file cannot be opened. */
-static struct disk_file *replays_file(const struct node *node, int flags)
+static struct disk_file *replays_file(const struct apply *apply, int flags)
 {
     char path[STORAGE_PATH_BYTES_MAX];
     struct disk_file *file = NULL;
-    if (storage_path(path, node->options.data_directory, "hashes") == 0)
-        (void)node->options.disk->open(node->options.disk->context, path, flags, &file);
+    if (storage_path(path, apply->options.data_directory, "hashes") == 0)
+        (void)apply->options.disk->open(apply->options.disk->context, path, flags, &file);
     return file;
 }
 
-static void replays_control_work(struct node *node)
+static void replays_control_work(struct apply *apply)
 {
-    struct node_replays *r = node->replays;
+    struct node_replays *r = apply->replays;
     if (!r->stores) return;
-    struct disk_file *file = replays_file(node, DISK_CREATE);
-    if (file != NULL) (void)node->options.disk->pwritev(file, &(struct iovec){&r->stored, sizeof r->stored}, 1, 0);
-    node->options.disk->close(file);
+    struct disk_file *file = replays_file(apply, DISK_CREATE);
+    if (file != NULL) (void)apply->options.disk->pwritev(file, &(struct iovec){&r->stored, sizeof r->stored}, 1, 0);
+    apply->options.disk->close(file);
     r->stores = false;
 }
 
-static void replays_status(const struct node *node, struct node_status *ret)
+static void replays_status(const struct apply *apply, struct node_status *ret)
 {
-    raft_index index = node->replays->alarm != 0 ? node->replays->alarm : node_replay_differs(node);
+    raft_index index = apply->replays->alarm != 0 ? apply->replays->alarm : node_replay_differs(apply);
     if (index != 0)
         node_warn(ret, PROBLEM_REPLAY_DIFFERS,
                   "this node applied the log up to entry %" PRIu64 " again, and got other answers or another state",
                   index);
 }
 
-static int replays_open(struct node *node)
+static int replays_open(struct apply *apply)
 {
-    struct node_replays *r = node->replays;
-    struct disk_file *file = replays_file(node, DISK_READ_ONLY);
-    if (file != NULL) (void)node->options.disk->pread(file, &r->stored, sizeof r->stored, 0, &(size_t){0});
-    node->options.disk->close(file);
+    struct node_replays *r = apply->replays;
+    struct disk_file *file = replays_file(apply, DISK_READ_ONLY);
+    if (file != NULL) (void)apply->options.disk->pread(file, &r->stored, sizeof r->stored, 0, &(size_t){0});
+    apply->options.disk->close(file);
     if (r->stored.crc == crc32c(&r->stored.cluster_id, sizeof r->is - sizeof r->is.crc)) r->is = r->stored;
     return 0;
 }
 
-const struct node_part node_replays_part = {
-    .state = NODE_STATE(replays), .open = replays_open, .control_work = replays_control_work, .status = replays_status};
+const struct apply_module node_replays_module = {NODE_STATE(replays), .open = replays_open,
+                                                 .control_work = replays_control_work, .status = replays_status};

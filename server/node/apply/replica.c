@@ -4,89 +4,69 @@
 
 #include "server/node/apply/machine_changes.h"
 
-struct child *node_machine_child(const struct node *node)
-{
-    return node->machine->child;
-}
-
-const struct runner_status *node_machine_status(const struct node *node)
+const struct runner_status *node_machine_status(const struct apply *apply)
 {
     static const struct runner_status none = {.session_due_ns = UINT64_MAX, .tick_due_ns = UINT64_MAX};
-    return child_runs(node->machine->child) ? &node->machine->child->status : &none;
+    return child_runs(apply->machine->child) ? &apply->machine->child->status : &none;
 }
 
-void node_machine_status_read(const struct node *node, struct runner_status *ret)
+void node_machine_status_read(const struct apply *apply, struct runner_status *ret)
 {
-    *ret = *node_machine_status(node);
-    if (ret->started) channel_status_read(&node->machine->child->channel, ret);
+    *ret = *node_machine_status(apply);
+    if (ret->started) channel_status_read(&apply->machine->child->channel, ret);
 }
 
-const struct machine_halt *node_machine_halt(const struct node *node)
+bool node_machine_lacks_memory(const struct apply *apply)
 {
-    return &node->machine->halt;
-}
-
-bool node_machine_lacks_memory(const struct node *node)
-{
-    const struct machine_halt *halt = &node->machine->halt;
+    const struct machine_halt *halt = &apply->machine->halt;
     return halt->at.index != 0 &&
            (halt->memory_fault == MEMORY_FAULT_FULL || halt->memory_fault == MEMORY_FAULT_KILLED);
 }
 
-struct log_point node_machine_reached(const struct node *node)
+uint64_t node_machine_skipped(const struct apply *apply)
 {
-    return node->machine->reached;
+    uint64_t skips = node_record(apply)->skipped_count;
+    return apply->machine->skipped > skips ? apply->machine->skipped : skips;
 }
 
-uint64_t node_machine_skipped(const struct node *node)
+bool apply_machine_refuses(const struct apply *apply)
 {
-    uint64_t skips = node_record(node)->skipped_count;
-    return node->machine->skipped > skips ? node->machine->skipped : skips;
+    return apply->machine->halt.at.index != 0 || node_state_differs(apply);
 }
 
-bool node_machine_refuses(const struct node *node)
+bool node_machine_fails(const struct apply *apply)
 {
-    return node->machine->halt.at.index != 0 || node_state_differs(node);
+    return apply->machine->suspects_last != 0 || apply_machine_refuses(apply);
 }
 
-bool node_machine_fails(const struct node *node)
+bool node_machine_is_starting(const struct apply *apply)
 {
-    return node->machine->suspects_last != 0 || node_machine_refuses(node);
+    const struct runner_status *status = node_machine_status(apply);
+    return !status->started || status->at_end || status->applied_index < apply->machine->reached.index ||
+           (status->applied_index < apply->machine->replay_index && !status->parked);
 }
 
-bool node_machine_is_starting(const struct node *node)
+raft_index node_machine_limit(const struct apply *apply)
 {
-    const struct runner_status *status = node_machine_status(node);
-    return !status->started || status->at_end || status->applied_index < node->machine->reached.index ||
-           (status->applied_index < node->machine->replay_index && !status->parked);
-}
-
-bool node_machine_can_snapshot(const struct node *node)
-{
-    return node->machine->can_snapshot;
-}
-
-raft_index node_machine_limit(const struct node *node)
-{
-    raft_index limit = node->effects.commit, promised = node->skip_promise.at.index,
-               open = node_machine_changes_limit(node);
+    raft_index limit = apply->effects.commit, promised = apply->skip_promise.at.index,
+               open = node_machine_changes_limit(apply);
     if (promised != 0 && promised <= limit) limit = promised - 1;
     return open < limit ? open : limit;
 }
 
-const struct session_limits *node_sessions(const struct node *node)
+const struct session_limits *apply_sessions(const struct apply *apply)
 {
-    return node_is_operational(node) ? &node->machine->sessions : &node->options.sessions;
+    return node_is_operational(&apply->common) ? &apply->machine->sessions : &apply->options.sessions;
 }
 
-void node_machine_retry(struct node *node)
+void node_machine_retry(struct apply *apply)
 {
-    if (node->machine->faults > 0) node->machine->retry_ns = 0;
+    if (apply->machine->faults > 0) apply->machine->retry_ns = 0;
 }
 
-raft_index node_snapshot_index(const struct node *node)
+raft_index node_snapshot_index(const struct apply *apply)
 {
     struct storage_status status;
-    storage_status_read(node->storage, &status);
+    storage_status_read(apply->storage, &status);
     return status.snapshot;
 }

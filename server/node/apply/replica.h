@@ -19,14 +19,15 @@ struct machine_halt {
     char why[CHANNEL_TEXT_BYTES_MAX];
 };
 
-/* Only machine.c changes these fields, and node_machine_retry(). */
+/* Any module may read these fields. Only machine.c and node_machine_retry() change them. */
 struct node_machine {
     struct session_limits sessions; /* the limits that all members share */
-    struct child *child, *successor;
-    bool can_snapshot;
+    struct child *child;            /* answers clients; NULL = none. It may be starting, or have just ended. */
+    struct child *successor;
+    bool can_snapshot; /* the newest version that ran here has snapshot functions */
     enum node_machine_kind kind;
     const log_position *unanswered; /* see node_machine_answer_from() */
-    struct log_point reached;       /* see node_machine_reached() */
+    struct log_point reached;       /* the furthest that any machine of this process has applied */
     uint64_t skipped;               /* see node_machine_skipped() */
     raft_index replay_index;        /* the commit index at the node's start */
     raft_index change_index;        /* the newest machine change that this part has seen */
@@ -42,29 +43,22 @@ struct node_machine {
     char advice[NODE_WHY_BYTES_MAX];
 };
 
-/* The child that answers clients; NULL = none. The child may be starting, or have just ended. */
-struct child *node_machine_child(const struct node *node);
-/* That child's status as of this turn, and as of this moment. Both are zero unless the child runs. */
-const struct runner_status *node_machine_status(const struct node *node);
-void node_machine_status_read(const struct node *node, struct runner_status *ret);
-const struct machine_halt *node_machine_halt(const struct node *node);
+/* The child's status as of this turn, and as of this moment. Both are zero unless the child runs. */
+const struct runner_status *node_machine_status(const struct apply *apply);
+void node_machine_status_read(const struct apply *apply, struct runner_status *ret);
 /* X11: whether the machine is halted for a lack of memory for which no command is to blame. */
-bool node_machine_lacks_memory(const struct node *node);
-/* The furthest entry and the furthest command that any machine of this process has applied. */
-struct log_point node_machine_reached(const struct node *node);
+bool node_machine_lacks_memory(const struct apply *apply);
 /* How many commands were skipped. Until the machine has caught up, a machine change counts as one command. */
-uint64_t node_machine_skipped(const struct node *node);
+uint64_t node_machine_skipped(const struct apply *apply);
 /* Whether the machine has failed at a command that it has not passed since, or refuses requests. */
-bool node_machine_fails(const struct node *node);
+bool node_machine_fails(const struct apply *apply);
 /* Whether the machine is starting, applying old entries again, or changing its version. */
-bool node_machine_is_starting(const struct node *node);
-/* Whether the newest version that ran here has snapshot functions. */
-bool node_machine_can_snapshot(const struct node *node);
+bool node_machine_is_starting(const struct apply *apply);
 /* The last entry that the machine may get: the commit index, unless a skip promise or a pending machine change comes first. */
-raft_index node_machine_limit(const struct node *node);
+raft_index node_machine_limit(const struct apply *apply);
 /* A halted machine tries again at once, because the reason of its fault may be gone. */
-void node_machine_retry(struct node *node);
+void node_machine_retry(struct apply *apply);
 /* The last entry of the newest snapshot; 0 = there is none. */
-raft_index node_snapshot_index(const struct node *node);
+raft_index node_snapshot_index(const struct apply *apply);
 
 #endif

@@ -50,32 +50,33 @@ struct difference {
 };
 
 /* Returns false, and ignores the report, if a newer report of the same process has come before. */
-bool node_report_take(struct node *node, const struct transport_message *message, const struct report *received);
+bool node_report_take(struct apply *apply, const struct transport_message *message, const struct report *received);
 /* Make this node's report, if one is due. Returns whether it was. */
-bool node_report_make(struct node *node, const struct snapshot_report *snapshot, const struct dry_run_report *dry_run);
+bool node_report_make(struct apply *apply, const struct snapshot_report *snapshot,
+                      const struct dry_run_report *dry_run);
 /* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
  * shown that the node is in the minority. */
-bool node_reports_judge(struct node *node, struct difference *ret);
+bool node_reports_judge(struct apply *apply, struct difference *ret);
 /* Send a report in this turn or the next, because other members wait for the news. */
-void node_reports_soon(struct node *node);
-bool node_report_is_due(const struct node *node);
+void node_reports_soon(struct apply *apply);
+bool node_report_is_due(const struct apply *apply);
 /* The machine's process has ended. A report holds the hashes of one process only, because a majority that agrees with a
  * later hash is taken to agree with the earlier hashes, too. */
-void node_reports_drop_hashes(struct node *node);
+void node_reports_drop_hashes(struct apply *apply);
 /* This node's state was replaced, so its earlier hashes say nothing any more. */
-void node_reports_forget(struct node *node);
+void node_reports_forget(struct apply *apply);
 
 /* The newest report of a member or of this node; NULL = none has come for three seconds. */
-const struct report *node_report_of(const struct node *node, raft_member id);
+const struct report *node_report_of(const struct apply *apply, raft_member id);
 /* Whether a member answers this leader, but the member's present process has not reported yet. */
-bool node_report_is_awaited(const struct node *node, raft_member id);
+bool node_report_is_awaited(const struct apply *apply, raft_member id);
 /* The last entry of this node's log when the first report of this peer's present process came. */
-raft_index node_report_known_since(const struct node *node, unsigned peer);
+raft_index node_report_known_since(const struct apply *apply, unsigned peer);
 /* Whether `holds` is true for the reports of most voters. In a joint configuration, old and new voters count alike. */
-bool node_reports_majority(const struct node *node,
-                           bool (*holds)(const struct node *node, const struct report *report));
+bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *context, const struct report *report),
+                           const void *context);
 /* Another member whose healthy machine has passed this place; 0 = none. Repeated calls name such members in turn.
  * to_lead  only a voter counts, and only if this node's lag is worse than the voter's lag (X10) */
-raft_member node_member_past(struct node *node, struct log_point point, bool to_lead);
+raft_member node_member_past(struct apply *apply, struct log_point point, bool to_lead);
 
 #endif

@@ -99,54 +99,54 @@ bool node_base_same(const struct entry_base *a, const struct entry_base *b)
            a->time_ns == b->time_ns;
 }
 
-void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
+void node_snapshot_configuration(const struct apply *apply, const struct runner_configuration *from,
                                  struct configuration *ret)
 {
-    *ret = node->identity.bootstrap.configuration;
+    *ret = apply->identity.bootstrap.configuration;
     int rc = from->index != 0 ? configuration_read(from->bytes, from->count, ret) : 0;
     lk_assert(rc == 0);
 }
 
-uint64_t node_snapshots_keep_bytes(const struct node *node)
+uint64_t node_snapshots_keep_bytes(const struct apply *apply)
 {
-    return node_machine_can_snapshot(node) ? node->options.snapshot_after_bytes / 4 : UINT64_MAX;
+    return apply->machine->can_snapshot ? apply->options.snapshot_after_bytes / 4 : UINT64_MAX;
 }
 
 /* --- taking: loop --------------------------------------------------------------------------------------------------- */
 
-bool node_snapshots_busy(const struct node *node)
+bool node_snapshots_busy(const struct apply *apply)
 {
-    return node->snapshots->step != TAKING_NONE || storage_snapshot_busy(node->storage);
+    return apply->snapshots->step != TAKING_NONE || storage_snapshot_busy(apply->storage);
 }
 
-bool node_machine_may_snapshot(const struct node *node)
+bool node_machine_may_snapshot(const struct apply *apply)
 {
-    const struct node_machine *m = node->machine;
-    return child_runs(m->child) && m->child->status.can_snapshot && !node_child_fails_snapshots(node, m->child) &&
-           !node_state_differs(node) && !node_machine_change_is_pending(node) && m->faults == 0 &&
-           m->child->status.applied_index >= node_machine_change_index(node); /* X6 */
+    const struct node_machine *m = apply->machine;
+    return child_runs(m->child) && m->child->status.can_snapshot && !node_child_fails_snapshots(apply, m->child) &&
+           !node_state_differs(apply) && !node_machine_change_is_pending(apply) && m->faults == 0 &&
+           m->child->status.applied_index >= node_machine_change_index(apply); /* X6 */
 }
 
-bool node_snapshot_want(struct node *node)
+bool node_snapshot_want(struct apply *apply)
 {
-    if (node->options.snapshot_after_bytes == 0 || !node_machine_may_snapshot(node) || node_snapshots_busy(node))
+    if (apply->options.snapshot_after_bytes == 0 || !node_machine_may_snapshot(apply) || node_snapshots_busy(apply))
         return false;
-    node_machine_child(node)->channel.board->snapshot_pauses = node_verification_needs_pause(node);
-    child_want_state(node_machine_child(node), STATE_FOR_STORAGE);
+    apply->machine->child->channel.board->snapshot_pauses = node_verification_needs_pause(apply);
+    child_want_state(apply->machine->child, STATE_FOR_STORAGE);
     return true;
 }
 
 /* The ring has every entry that data.mdb lacks. */
-static void logged_read_ring(struct node *node, raft_index index, struct node_logged *ret)
+static void logged_read_ring(struct apply *apply, raft_index index, struct node_logged *ret)
 {
-    raft_index stored = storage_stored(node->storage);
-    struct entry_base last = ring_last(node->ring);
+    raft_index stored = storage_stored(apply->storage);
+    struct entry_base last = ring_last(apply->ring);
     struct entry_header header;
     struct ring_slot slot;
     ret->base = last.index == index ? last : (struct entry_base){0};
     ret->configuration.index = 0;
-    for (raft_index at = index; (at == index || at > stored) && ring_find(node->ring, at, &slot) == 0; at--) {
-        const uint8_t *entry = ring_at(node->ring, slot.pos);
+    for (raft_index at = index; (at == index || at > stored) && ring_find(apply->ring, at, &slot) == 0; at--) {
+        const uint8_t *entry = ring_at(apply->ring, slot.pos);
         memcpy(&header, entry, sizeof header);
         if (at == index) ret->base = entry_base_after(&header);
         if (header.type != ENTRY_CONFIGURATION) continue;
@@ -157,78 +157,78 @@ static void logged_read_ring(struct node *node, raft_index index, struct node_lo
     }
 }
 
-bool node_snapshots_begin(struct node *node, const struct state_begin *begin, struct mailbox **ret_sink)
+bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, struct mailbox **ret_sink)
 {
-    struct node_snapshots *s = node->snapshots;
+    struct node_snapshots *s = apply->snapshots;
     *ret_sink = NULL;
-    if (node_state_differs(node) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
-    if (begin->base.index == 0 || begin->base.index > raft_commit_index(node->raft)) return true;
+    if (node_state_differs(apply) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
+    if (begin->base.index == 0 || begin->base.index > raft_commit_index(apply->raft)) return true;
     int step = s->step;
     if (step != TAKING_NONE) return step == TAKING_WRITTEN; /* the machine does not wait for a verification */
     s->step = TAKING_WRITING;
-    s->began_ns = node->now_ns;
-    logged_read_ring(node, begin->base.index, &s->logged);
+    s->began_ns = apply->now_ns;
+    logged_read_ring(apply, begin->base.index, &s->logged);
     bool fits = mailbox_put(&s->sink, RECORD_STATE_BEGIN, begin, sizeof *begin);
     lk_assert(fits); /* the mailbox is empty between two snapshots */
     *ret_sink = &s->sink;
     return true;
 }
 
-void node_snapshots_abort(struct node *node)
+void node_snapshots_abort(struct apply *apply)
 {
-    node->snapshots->abort_due = !mailbox_put(&node->snapshots->sink, RECORD_STATE_ABORT, NULL, 0);
-    node_wake(node, NODE_SNAPSHOTS);
+    apply->snapshots->abort_due = !mailbox_put(&apply->snapshots->sink, RECORD_STATE_ABORT, NULL, 0);
+    node_wake(&apply->common, NODE_SNAPSHOTS);
 }
 
-const struct storage_snapshot *node_snapshot_written(const struct node *node, uint32_t *ret_content_crc)
+const struct storage_snapshot *node_snapshot_written(const struct apply *apply, uint32_t *ret_content_crc)
 {
-    if (node->snapshots->step != TAKING_WRITTEN) return NULL;
-    *ret_content_crc = node->snapshots->taking.content_crc;
-    return &node->snapshots->taking.is;
+    if (apply->snapshots->step != TAKING_WRITTEN) return NULL;
+    *ret_content_crc = apply->snapshots->taking.content_crc;
+    return &apply->snapshots->taking.is;
 }
 
-bool node_snapshot_contradicts_log(const struct node *node)
+bool node_snapshot_contradicts_log(const struct apply *apply)
 {
-    return node->snapshots->taking.contradicts_log;
+    return apply->snapshots->taking.contradicts_log;
 }
 
-void node_snapshot_conclude(struct node *node, bool keep)
+void node_snapshot_conclude(struct apply *apply, bool keep)
 {
-    struct node_snapshots *s = node->snapshots;
+    struct node_snapshots *s = apply->snapshots;
     /* The estimate rises in steps, so that a disk that stalled once does not put off the next snapshots. */
-    s->cost_ns = MIN(node->now_ns - s->began_ns, 2 * s->cost_ns + node->options.snapshot_work_ns);
+    s->cost_ns = MIN(apply->now_ns - s->began_ns, 2 * s->cost_ns + apply->options.snapshot_work_ns);
     s->step = TAKING_WRITING;
     bool fits = mailbox_put(&s->sink, keep ? RECORD_STATE_END : RECORD_STATE_ABORT, NULL, 0);
     lk_assert(fits);
-    node_wake(node, NODE_SNAPSHOTS);
+    node_wake(&apply->common, NODE_SNAPSHOTS);
 }
 
-uint64_t node_snapshot_cost_ns(const struct node *node)
+uint64_t node_snapshot_cost_ns(const struct apply *apply)
 {
-    return node->snapshots->cost_ns;
+    return apply->snapshots->cost_ns;
 }
 
-uint64_t node_snapshot_worth_ns(const struct node *node)
+uint64_t node_snapshot_worth_ns(const struct apply *apply)
 {
-    uint64_t work_ns = node->options.snapshot_work_ns;
-    return work_ns != 0 ? MAX(work_ns / WORK_PER_SHORT_REPLAY, node->snapshots->cost_ns) : UINT64_MAX;
+    uint64_t work_ns = apply->options.snapshot_work_ns;
+    return work_ns != 0 ? MAX(work_ns / WORK_PER_SHORT_REPLAY, apply->snapshots->cost_ns) : UINT64_MAX;
 }
 
 /* --- taking: thread snapshots --------------------------------------------------------------------------------------- */
 
-static void taking_begin(struct node *node, struct node_taking *t, const struct mailbox_record *record)
+static void taking_begin(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
 {
     memcpy(&t->begin, record->bytes, sizeof t->begin);
     bool is_evidence = t->begin.purpose == STATE_FOR_EVIDENCE;
-    t->error = is_evidence ? node_evidence_open(node, t->begin.base.index, &t->evidence)
-                           : storage_snapshot_begin(node->storage, &t->begin.base);
+    t->error = is_evidence ? node_evidence_open(apply, t->begin.base.index, &t->evidence)
+                           : storage_snapshot_begin(apply->storage, &t->begin.base);
     t->is_open = !is_evidence && t->error == 0;
     t->offset = t->content_crc = 0;
     t->began_ns = t->since_ns;
 }
 
 /* ECLOSED: the process ends, so the rest of the work is not worth doing. */
-static int taking_write(struct node *node, struct node_taking *t, const struct mailbox_record *record)
+static int taking_write(struct apply *apply, struct node_taking *t, const struct mailbox_record *record)
 {
     t->content_crc = crc32c_extend(t->content_crc, record->bytes, record->count);
     if (t->offset < sizeof t->head)
@@ -236,13 +236,13 @@ static int taking_write(struct node *node, struct node_taking *t, const struct m
     for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
         step = record->count - at < SNAPSHOT_STEP_BYTES ? record->count - at : SNAPSHOT_STEP_BYTES;
         const struct iovec part = {(void *)(uintptr_t)(record->bytes + at), step};
-        int rc = t->is_open ? storage_snapshot_write(node->storage, part.iov_base, step)
-                            : node->options.disk->pwritev(t->evidence, &part, 1, t->offset);
+        int rc = t->is_open ? storage_snapshot_write(apply->storage, part.iov_base, step)
+                            : apply->options.disk->pwritev(t->evidence, &part, 1, t->offset);
         if (rc != 0) return rc;
-        uint64_t rest_ns = pace_rest_ns(node_clock_ns(node) - t->since_ns);
+        uint64_t rest_ns = pace_rest_ns(node_clock_ns(&apply->common) - t->since_ns);
         if (rest_ns == 0) continue;
-        if (!node->env.pause(node->env.context, rest_ns)) return LOCKSTEP_ECLOSED;
-        t->since_ns = node_clock_ns(node);
+        if (!apply->env.pause(apply->env.context, rest_ns)) return LOCKSTEP_ECLOSED;
+        t->since_ns = node_clock_ns(&apply->common);
     }
     return 0;
 }
@@ -261,88 +261,91 @@ static int logged_read_storage(struct storage_reader *reader, raft_index index, 
 }
 
 /* X1: the machine can write any bytes, and the nodes take the log's base and the members from a snapshot's head. */
-static int taking_compare_with_log(struct node *node, struct node_taking *t)
+static int taking_compare_with_log(struct apply *apply, struct node_taking *t)
 {
-    struct node_logged *logged = &node->snapshots->logged;
+    struct node_logged *logged = &apply->snapshots->logged;
     struct entry_base base;
     struct runner_configuration named;
     uint8_t expected[CONFIGURATION_BYTES_MAX];
-    int rc = logged_read_storage(node->snapshot_reader, t->begin.base.index, logged);
+    int rc = logged_read_storage(apply->snapshot_reader, t->begin.base.index, logged);
     if (rc != 0) return rc;
-    if (t->begin.base.index < node_snapshot_index(node)) return LOCKSTEP_ECLOSED; /* T41: an install was faster */
+    if (t->begin.base.index < node_snapshot_index(apply)) return LOCKSTEP_ECLOSED; /* T41: an install was faster */
     uint32_t count =
         logged->configuration.index != 0 ? configuration_write(&logged->configuration.configuration, expected) : 0;
-    t->contradicts_log =
-        runner_snapshot_peek(t->head, MIN(t->offset, sizeof t->head), node->options.plugin->name, &base, &named) != 0 ||
-        !node_base_same(&base, &logged->base) || !node_base_same(&t->begin.base, &logged->base) ||
-        named.index != logged->configuration.index || named.count != count || memcmp(named.bytes, expected, count) != 0;
+    t->contradicts_log = runner_snapshot_peek(t->head, MIN(t->offset, sizeof t->head), apply->options.plugin->name,
+                                              &base, &named) != 0 ||
+                         !node_base_same(&base, &logged->base) || !node_base_same(&t->begin.base, &logged->base) ||
+                         named.index != logged->configuration.index || named.count != count ||
+                         memcmp(named.bytes, expected, count) != 0;
     return 0;
 }
 
 /* Close the file. After an error that happens at once, to free the space. */
-static void taking_end(struct node *node, struct node_taking *t, bool is_whole)
+static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole)
 {
-    int rc = t->is_open ? storage_snapshot_end(node->storage, is_whole && t->error == 0) : 0;
+    int rc = t->is_open ? storage_snapshot_end(apply->storage, is_whole && t->error == 0) : 0;
     if (t->is_open && is_whole && t->error == 0 && rc == 0)
-        histogram_add(&node->durations.snapshot, node_clock_ns(node) - t->began_ns, 1);
-    node->options.disk->close(t->evidence);
+        histogram_add(&apply->durations.snapshot, node_clock_ns(&apply->common) - t->began_ns, 1);
+    apply->options.disk->close(t->evidence);
     t->evidence = NULL;
     t->is_open = t->is_finished = false;
     if (t->error != 0) rc = t->error;
     t->error = LOCKSTEP_ECLOSED;
-    if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(node);
+    if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(apply);
     if (rc != 0 && rc != LOCKSTEP_ECLOSED)
-        node_log(node, NODE_LOG_WARN, "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
+        node_log(&apply->common, NODE_LOG_WARN,
+                 "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
                  (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
 }
 
-static void snapshots_take(struct node *node)
+static void snapshots_take(struct apply *apply)
 {
-    struct node_taking *t = &node->snapshots->taking;
+    struct node_taking *t = &apply->snapshots->taking;
     struct mailbox_record record;
-    t->since_ns = node_clock_ns(node);
+    t->since_ns = node_clock_ns(&apply->common);
     while (mailbox_peek(&t->records, &record)) {
         bool is_last = record.type == RECORD_STATE_END || record.type == RECORD_STATE_ABORT;
-        if (record.type == RECORD_STATE_BEGIN) taking_begin(node, t, &record);
-        if (record.type == RECORD_STATE && t->error == 0) t->error = taking_write(node, t, &record);
+        if (record.type == RECORD_STATE_BEGIN) taking_begin(apply, t, &record);
+        if (record.type == RECORD_STATE && t->error == 0) t->error = taking_write(apply, t, &record);
         bool finishes = record.type == RECORD_STATE_END && t->is_open && !t->is_finished;
-        if (finishes) t->error = taking_compare_with_log(node, t);
-        if (finishes && t->error == 0) t->error = storage_snapshot_finish(node->storage, &t->is);
+        if (finishes) t->error = taking_compare_with_log(apply, t);
+        if (finishes && t->error == 0) t->error = storage_snapshot_finish(apply->storage, &t->is);
         t->is_finished = finishes && t->error == 0;
-        if ((is_last && !t->is_finished) || t->error != 0) taking_end(node, t, record.type == RECORD_STATE_END);
+        if ((is_last && !t->is_finished) || t->error != 0) taking_end(apply, t, record.type == RECORD_STATE_END);
         mailbox_pass(&t->records);
         bool loop_waits = mailbox_release(&t->records);
-        if (is_last) node->snapshots->step = t->is_finished ? TAKING_WRITTEN : TAKING_NONE;
-        if (is_last || loop_waits) node_wake(node, NODE_LOOP);
+        if (is_last) apply->snapshots->step = t->is_finished ? TAKING_WRITTEN : TAKING_NONE;
+        if (is_last || loop_waits) node_wake(&apply->common, NODE_LOOP);
     }
 }
 
 /* --- the turn ------------------------------------------------------------------------------------------------------ */
 
-static void snapshots_tell_base(struct node *node, const struct storage_status *status)
+static void snapshots_tell_base(struct apply *apply, const struct storage_status *status)
 {
-    if (node_install_replaces_log(node) || status->base <= node->snapshots->base_told) return;
-    node->snapshots->base_told = status->base;
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_COMPACTED, .as.compacted.index = status->base});
+    if (node_install_replaces_log(apply) || status->base <= apply->snapshots->base_told) return;
+    apply->snapshots->base_told = status->base;
+    node_step(&apply->replication,
+              (struct raft_event){.type = RAFT_EVENT_COMPACTED, .as.compacted.index = status->base});
 }
 
 /* Log when a new snapshot is complete. */
-static void snapshots_log(struct node *node, const struct storage_status *status)
+static void snapshots_log(struct apply *apply, const struct storage_status *status)
 {
-    if (status->snapshot > node->snapshots->snapshot_told && !node_install_replaces_log(node)) {
-        node->snapshots->snapshot_told = status->snapshot;
-        node_log(node, NODE_LOG_INFO, "snapshot: index=%llu log_bytes=%llu cost_ms=%llu",
+    if (status->snapshot > apply->snapshots->snapshot_told && !node_install_replaces_log(apply)) {
+        apply->snapshots->snapshot_told = status->snapshot;
+        node_log(&apply->common, NODE_LOG_INFO, "snapshot: index=%llu log_bytes=%llu cost_ms=%llu",
                  (unsigned long long)status->snapshot, (unsigned long long)status->log_bytes,
-                 (unsigned long long)(node->snapshots->cost_ns / NODE_MS));
+                 (unsigned long long)(apply->snapshots->cost_ns / NODE_MS));
     }
 }
 
 /* --- corruption that a new snapshot repairs ----------------------------------------------------------------------------- */
 
 /* Report corruption in the log, and in the status from now on. index 0: the corruption reported before has been repaired. */
-static void heal_say(struct node *node, bool is_snapshot, raft_index index)
+static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
 {
-    struct node_heal *heal = &node->snapshots->heal;
+    struct node_heal *heal = &apply->snapshots->heal;
     bool healed = index == 0;
     if (healed) {
         is_snapshot = heal->is_snapshot;
@@ -350,59 +353,59 @@ static void heal_say(struct node *node, bool is_snapshot, raft_index index)
     }
     snprintf(heal->why, sizeof heal->why, "%s %llu%s cannot be read from the disk of %.90s: %s; look at that disk",
              is_snapshot ? "the snapshot of entry" : "entry", (unsigned long long)index,
-             is_snapshot ? "" : " of the log", node->options.data_directory,
+             is_snapshot ? "" : " of the log", apply->options.data_directory,
              healed ? "a snapshot has taken its place" : "a snapshot of the machine's state will take its place");
-    node_log(node, NODE_LOG_WARN, "%s", heal->why);
+    node_log(&apply->common, NODE_LOG_WARN, "%s", heal->why);
     heal->is_snapshot = is_snapshot;
     heal->index = healed ? 0 : index;
-    node->changed = true;
+    apply->changed = true;
 }
 
 /* J7: if the disk cannot return an entry or the newest snapshot, take a new snapshot: the machine still has the state. */
-static void heal_turn(struct node *node, const struct storage_status *status)
+static void heal_turn(struct apply *apply, const struct storage_status *status)
 {
-    struct node_heal *heal = &node->snapshots->heal;
+    struct node_heal *heal = &apply->snapshots->heal;
     bool is_snapshot = status->corrupt_snapshot != 0;
     raft_index index = is_snapshot ? status->corrupt_snapshot : status->corrupt_entry;
-    if (index != heal->index || (index != 0 && is_snapshot != heal->is_snapshot)) heal_say(node, is_snapshot, index);
+    if (index != heal->index || (index != 0 && is_snapshot != heal->is_snapshot)) heal_say(apply, is_snapshot, index);
     if (!is_snapshot && index <= status->snapshot)
         return; /* no corruption, or a snapshot covers the entry and the log thread erases it */
-    if (node->now_ns < heal->again_ns || node_snapshots_busy(node)) return;
-    if (node_install_runs(node) || node_machine_status(node)->applied_index < index) return;
-    heal->again_ns = node->now_ns + NODE_HEAL_RETRY_NS;
+    if (apply->now_ns < heal->again_ns || node_snapshots_busy(apply)) return;
+    if (node_install_runs(apply) || node_machine_status(apply)->applied_index < index) return;
+    heal->again_ns = apply->now_ns + NODE_HEAL_RETRY_NS;
     /* X8: beside a corrupt snapshot, a machine that has given up snapshots may have the only state, so the node goes on. */
-    if (node->options.snapshot_after_bytes != 0 && node_machine_can_snapshot(node) &&
-        (is_snapshot || !node_child_fails_snapshots(node, node_machine_child(node))))
-        (void)node_snapshot_want(node);
+    if (apply->options.snapshot_after_bytes != 0 && apply->machine->can_snapshot &&
+        (is_snapshot || !node_child_fails_snapshots(apply, apply->machine->child)))
+        (void)node_snapshot_want(apply);
     else
         node_fail(
-            node, LOCKSTEP_ECORRUPT,
+            &apply->common, LOCKSTEP_ECORRUPT,
             "%s: entry %llu of the log cannot be read, and machine %s takes no snapshot that could stand for it; start "
             "the node again: it gets the entry back from the others; and look at its disk",
-            node->options.data_directory, (unsigned long long)index, node->options.plugin->name);
+            apply->options.data_directory, (unsigned long long)index, apply->options.plugin->name);
 }
 
 /* J8: if the log finds no space, take a snapshot early, provided that the log is large enough to free space that way. */
-static void space_turn(struct node *node, const struct storage_status *status)
+static void space_turn(struct apply *apply, const struct storage_status *status)
 {
-    if (!status->log_stalled || status->log_bytes <= node->options.snapshot_after_bytes / 4) return;
-    if (node_snapshots_busy(node) || node_install_runs(node)) return;
-    if (status->snapshot_failed && node->now_ns < node->snapshots->space_again_ns) return;
-    node->snapshots->space_again_ns = node->now_ns + NODE_SPACE_RETRY_NS;
-    (void)node_snapshot_want(node);
+    if (!status->log_stalled || status->log_bytes <= apply->options.snapshot_after_bytes / 4) return;
+    if (node_snapshots_busy(apply) || node_install_runs(apply)) return;
+    if (status->snapshot_failed && apply->now_ns < apply->snapshots->space_again_ns) return;
+    apply->snapshots->space_again_ns = apply->now_ns + NODE_SPACE_RETRY_NS;
+    (void)node_snapshot_want(apply);
 }
 
 /* N1: the leader marks the log whenever its machine has worked for an interval, and each replica watches for the case
  * that the markers do not keep up with its own work. Returns whether a marker is due. */
-static bool snapshots_schedule(struct node *node, struct child *child)
+static bool snapshots_schedule(struct apply *apply, struct child *child)
 {
-    struct node_snapshots *s = node->snapshots;
-    if (node->options.snapshot_work_ns == 0 || node->options.snapshot_after_bytes == 0) return false;
+    struct node_snapshots *s = apply->snapshots;
+    if (apply->options.snapshot_work_ns == 0 || apply->options.snapshot_after_bytes == 0) return false;
     if (s->cost_ns == 0) s->cost_ns = 2 * child->start_ns; /* writing takes about as long as restoring */
-    uint64_t interval_ns = MAX(node->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
-    uint64_t overdue_ns = interval_ns + MAX(WORK_PER_COST * s->cost_ns, node_snapshot_worth_ns(node));
+    uint64_t interval_ns = MAX(apply->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
+    uint64_t overdue_ns = interval_ns + MAX(WORK_PER_COST * s->cost_ns, node_snapshot_worth_ns(apply));
     if (child->channel.board->snapshot_overdue_ns != overdue_ns) child->channel.board->snapshot_overdue_ns = overdue_ns;
-    if (!raft_is_leader(node->raft)) {
+    if (!raft_is_leader(apply->raft)) {
         child->marked_ns = child->saved_ns;
         return false;
     }
@@ -411,32 +414,33 @@ static bool snapshots_schedule(struct node *node, struct child *child)
     return is_due;
 }
 
-void node_snapshots_step(struct node *node)
+void node_snapshots_step(struct apply *apply)
 {
     struct storage_status status;
-    storage_status_read(node->storage, &status);
-    heal_turn(node, &status);
-    space_turn(node, &status);
-    snapshots_tell_base(node, &status);
-    snapshots_log(node, &status);
-    if (node->snapshots->abort_due) node_snapshots_abort(node);
+    storage_status_read(apply->storage, &status);
+    heal_turn(apply, &status);
+    space_turn(apply, &status);
+    snapshots_tell_base(apply, &status);
+    snapshots_log(apply, &status);
+    if (apply->snapshots->abort_due) node_snapshots_abort(apply);
 }
 
-bool node_snapshots_plan(struct node *node, uint64_t kept_bytes, bool is_held)
+bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held)
 {
-    struct child *child = node_machine_child(node);
+    struct child *child = apply->machine->child;
     struct storage_status status;
-    storage_status_read(node->storage, &status);
-    if (kept_bytes != node->snapshots->kept_bytes)
-        storage_keep_more(node->storage, node->snapshots->kept_bytes = kept_bytes);
+    storage_status_read(apply->storage, &status);
+    if (kept_bytes != apply->snapshots->kept_bytes)
+        storage_keep_more(apply->storage, apply->snapshots->kept_bytes = kept_bytes);
     if (!child_runs(child)) return false;
-    node_machine_changes_forget(node, status.snapshot < child->status.applied_index ? status.snapshot
-                                                                                    : child->status.applied_index);
-    bool needed = (node_fetch_holds_snapshot(node) || is_held) &&
+    node_machine_changes_forget(apply, status.snapshot < child->status.applied_index ? status.snapshot
+                                                                                     : child->status.applied_index);
+    bool needed = (node_fetch_holds_snapshot(&apply->replication) || is_held) &&
                   status.log_bytes < kept_bytes + HOLD_MAX * child->status.snapshot_interval;
-    bool allowed = !needed && !node_snapshots_busy(node) && !node_install_runs(node) && node_machine_may_snapshot(node);
-    bool pauses = node_verification_needs_pause(node);
-    bool needs_marker = snapshots_schedule(node, child);
+    bool allowed =
+        !needed && !node_snapshots_busy(apply) && !node_install_runs(apply) && node_machine_may_snapshot(apply);
+    bool pauses = node_verification_needs_pause(apply);
+    bool needs_marker = snapshots_schedule(apply, child);
     if (child->channel.board->snapshot_pauses != pauses) child->channel.board->snapshot_pauses = pauses;
     if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
     return needs_marker;
@@ -447,73 +451,73 @@ bool node_snapshots_plan(struct node *node, uint64_t kept_bytes, bool is_held)
 /* Read the next chunk of the newest snapshot from the disk, not from the page cache. The storage notes corruption, and
  * heal_turn() acts on it. A snapshot that replaces this one meanwhile is checked after the next interval. Returns the
  * ns until the next chunk is due. */
-static uint64_t snapshots_scrub(struct node *node)
+static uint64_t snapshots_scrub(struct apply *apply)
 {
-    struct node_look *look = &node->snapshots->look;
-    uint64_t interval_ns = node->options.snapshot_look_ns != 0 ? node->options.snapshot_look_ns : LOOK_NS;
-    uint64_t began_ns = node_clock_ns(node);
+    struct node_look *look = &apply->snapshots->look;
+    uint64_t interval_ns = apply->options.snapshot_look_ns != 0 ? apply->options.snapshot_look_ns : LOOK_NS;
+    uint64_t began_ns = node_clock_ns(&apply->common);
     if (look->due_ns == 0) look->due_ns = began_ns + interval_ns; /* the machine read the snapshot at the start */
     if (began_ns < look->due_ns) return look->due_ns - began_ns;
     if (look->chunk == NULL) look->chunk = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
-    if (look->offset == 0) storage_snapshot_uncache(node->snapshot_reader);
+    if (look->offset == 0) storage_snapshot_uncache(apply->snapshot_reader);
     struct storage_snapshot is = {0};
     size_t count = 0;
     int rc = look->chunk == NULL ? LOCKSTEP_ENOMEM
-                                 : storage_chunk_read(node->snapshot_reader, STORAGE_SNAPSHOT_NEWEST, look->offset, &is,
-                                                      look->chunk, &count);
+                                 : storage_chunk_read(apply->snapshot_reader, STORAGE_SNAPSHOT_NEWEST, look->offset,
+                                                      &is, look->chunk, &count);
     look->offset += count;
-    uint64_t now_ns = node_clock_ns(node);
+    uint64_t now_ns = node_clock_ns(&apply->common);
     if (rc == 0 && look->offset < is.bytes) return pace_rest_ns(now_ns - began_ns);
-    storage_snapshot_uncache(node->snapshot_reader); /* free the page cache for others */
+    storage_snapshot_uncache(apply->snapshot_reader); /* free the page cache for others */
     free(look->chunk);
     *look = (struct node_look){.due_ns = now_ns + interval_ns};
     return interval_ns;
 }
 
 /* Thread: snapshots. This work takes long, so it has a thread of its own: loads for peers never wait for it. */
-uint64_t node_snapshots_work(struct node *node)
+uint64_t node_snapshots_work(struct apply *apply)
 {
-    snapshots_take(node);
-    return snapshots_scrub(node);
+    snapshots_take(apply);
+    return snapshots_scrub(apply);
 }
 
 /* --- the part ------------------------------------------------------------------------------------------------------ */
 
-void node_snapshots_start(struct node *node, const struct storage_recovered *recovered)
+void node_snapshots_start(struct apply *apply, const struct storage_recovered *recovered)
 {
-    node->snapshots->base_told = recovered->base.index;
-    node->snapshots->snapshot_told = recovered->snapshot.base.index;
+    apply->snapshots->base_told = recovered->base.index;
+    apply->snapshots->snapshot_told = recovered->snapshot.base.index;
 }
 
-void node_snapshots_installed(struct node *node, raft_index base)
+void node_snapshots_installed(struct apply *apply, raft_index base)
 {
-    node->snapshots->base_told = base;
+    apply->snapshots->base_told = base;
 }
 
-const char *node_snapshots_healing(const struct node *node)
+const char *node_snapshots_healing(const struct apply *apply)
 {
-    return node->snapshots->heal.index != 0 ? node->snapshots->heal.why : NULL;
+    return apply->snapshots->heal.index != 0 ? apply->snapshots->heal.why : NULL;
 }
 
-static void snapshots_status(const struct node *node, struct node_status *ret)
+static void snapshots_status(const struct apply *apply, struct node_status *ret)
 {
-    if (node->snapshots->heal.why[0] != 0) node_warn(ret, PROBLEM_DISK_CORRUPT, "%s", node->snapshots->heal.why);
+    if (apply->snapshots->heal.why[0] != 0) node_warn(ret, PROBLEM_DISK_CORRUPT, "%s", apply->snapshots->heal.why);
 }
 
-static void snapshots_close(struct node *node)
+static void snapshots_close(struct apply *apply)
 {
-    free(node->snapshots->look.chunk);
-    free(node->snapshots->sink.bytes);
-    node->options.disk->close(node->snapshots->taking.evidence);
+    free(apply->snapshots->look.chunk);
+    free(apply->snapshots->sink.bytes);
+    apply->options.disk->close(apply->snapshots->taking.evidence);
 }
 
-static int snapshots_open(struct node *node)
+static int snapshots_open(struct apply *apply)
 {
-    struct node_snapshots *s = node->snapshots;
+    struct node_snapshots *s = apply->snapshots;
     s->sink = s->taking.records =
         (struct mailbox){.counters = &s->counters, .bytes = malloc(SINK_BYTES), .capacity = SINK_BYTES};
     return s->sink.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_snapshots_part = {
-    .state = NODE_STATE(snapshots), .open = snapshots_open, .close = snapshots_close, .status = snapshots_status};
+const struct apply_module node_snapshots_module = {NODE_STATE(snapshots), .open = snapshots_open,
+                                                   .close = snapshots_close, .status = snapshots_status};

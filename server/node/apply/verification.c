@@ -35,15 +35,15 @@ struct node_verification {
     bool needs_twin, has_rival; /* no member has written the same content yet; one trusts other content of that entry */
 };
 
-const struct snapshot_report *node_verification_report(const struct node *node)
+const struct snapshot_report *node_verification_report(const struct apply *apply)
 {
-    return &node->verification->is;
+    return &apply->verification->is;
 }
 
-void node_verification_expect(struct node *node, const struct child *writer, bool is_whole, bool was_paused)
+void node_verification_expect(struct apply *apply, const struct child *writer, bool is_whole, bool was_paused)
 {
-    struct node_verification *v = node->verification;
-    v->expected_ns = node->now_ns;
+    struct node_verification *v = apply->verification;
+    v->expected_ns = apply->now_ns;
     if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
     v->version = writer->version.id;
     v->has_hash = writer->status.has_state_hash;
@@ -54,129 +54,133 @@ void node_verification_expect(struct node *node, const struct child *writer, boo
     if (!is_whole) strcpy(v->why, "snapshot_begin() or snapshot_write() has returned an error");
 }
 
-static bool verification_is_young(const struct node *node)
+static bool verification_is_young(const struct apply *apply)
 {
-    uint64_t since_ns = node->verification->expected_ns;
-    return since_ns != 0 && node->now_ns - since_ns < VERIFICATION_WAIT_NS + node_snapshot_cost_ns(node);
+    uint64_t since_ns = apply->verification->expected_ns;
+    return since_ns != 0 && apply->now_ns - since_ns < VERIFICATION_WAIT_NS + node_snapshot_cost_ns(apply);
 }
 
-bool node_verification_is_awaited(const struct node *node)
+bool node_verification_is_awaited(const struct apply *apply)
 {
-    return verification_is_young(node) && node_snapshots_busy(node);
+    return verification_is_young(apply) && node_snapshots_busy(apply);
 }
 
-bool node_verification_needs_pause(const struct node *node)
+bool node_verification_needs_pause(const struct apply *apply)
 {
-    bool relies_on_followers = raft_is_leader(node->raft) && node_configuration(node)->configuration.member_count > 1;
-    return node->verification->pauses || (!node_machine_status(node)->has_state_hash && !relies_on_followers);
+    bool relies_on_followers =
+        raft_is_leader(apply->raft) && node_configuration(&apply->replication)->configuration.member_count > 1;
+    return apply->verification->pauses || (!node_machine_status(apply)->has_state_hash && !relies_on_followers);
 }
 
-enum snapshot_flaw node_snapshot_flaw(const struct node *node)
+enum snapshot_flaw node_snapshot_flaw(const struct apply *apply)
 {
-    const struct node_verification *v = node->verification;
-    return v->flaw != FLAW_NONE && version_same(&v->version, &node_record(node)->active.id) ? v->flaw : FLAW_NONE;
+    const struct node_verification *v = apply->verification;
+    return v->flaw != FLAW_NONE && version_same(&v->version, &node_record(apply)->active.id) ? v->flaw : FLAW_NONE;
 }
 
-static void verification_set(struct node *node, enum verification_state state)
+static void verification_set(struct apply *apply, enum verification_state state)
 {
-    struct node_verification *v = node->verification;
+    struct node_verification *v = apply->verification;
     if (v->is.state == state) return;
     v->is.state = state;
-    node_child_close(node, &v->child);
+    node_child_close(apply, &v->child);
     if (state == SNAPSHOT_VERIFIED || state == SNAPSHOT_REJECTED)
-        node_snapshot_conclude(node, state == SNAPSHOT_VERIFIED);
-    node_reports_soon(node);
+        node_snapshot_conclude(apply, state == SNAPSHOT_VERIFIED);
+    node_reports_soon(apply);
 }
 
-static void verification_pass(struct node *node)
+static void verification_pass(struct apply *apply)
 {
-    struct node_verification *v = node->verification;
+    struct node_verification *v = apply->verification;
     bool needed_pause = v->was_paused && (v->flaw == FLAW_NOT_FROZEN || (v->pauses && v->has_hash));
     v->flaw = needed_pause ? FLAW_NOT_FROZEN : FLAW_NONE;
     if (v->flaw == FLAW_NONE) v->why[0] = 0;
     v->pauses = false;
-    verification_set(node, SNAPSHOT_VERIFIED);
+    verification_set(apply, SNAPSHOT_VERIFIED);
 }
 
-static void verification_fail(struct node *node, const struct child *child)
+static void verification_fail(struct apply *apply, const struct child *child)
 {
-    struct node_verification *v = node->verification;
+    struct node_verification *v = apply->verification;
     if (strcmp(v->why, child->why) != 0)
-        node_log(node, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
+        node_log(&apply->common, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
     memcpy(v->why, child->why, sizeof v->why);
     v->pauses = v->is_owed = child_is_blamed(child) && !v->was_paused && !v->pauses;
     if (v->was_paused && child_found_state_wrong(child)) v->flaw = FLAW_LOSES_STATE;
-    node->counters.snapshots_rejected++;
-    verification_set(node, SNAPSHOT_REJECTED);
+    apply->counters.snapshots_rejected++;
+    verification_set(apply, SNAPSHOT_REJECTED);
 }
 
 /* The furthest state of the same bytes at another member. Of two members that verify, the lower id goes on. */
-static enum verification_state verification_elsewhere(struct node *node)
+static enum verification_state verification_elsewhere(struct apply *apply)
 {
-    struct node_verification *v = node->verification;
-    const struct configuration *c = &node_configuration(node)->configuration;
+    struct node_verification *v = apply->verification;
+    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
     enum verification_state furthest = SNAPSHOT_REJECTED;
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
-        const struct report *report = node_report_of(node, member->id);
-        if (member->id == node->identity.member_id || report == NULL || report->snapshot.index != v->is.index) continue;
+        const struct report *report = node_report_of(apply, member->id);
+        if (member->id == apply->identity.member_id || report == NULL || report->snapshot.index != v->is.index)
+            continue;
         v->needs_twin &= report->snapshot.content_crc != v->is.content_crc;
         v->has_rival |= report->snapshot.state >= SNAPSHOT_VERIFYING; /* counts only without a twin */
         if (report->snapshot.bytes != v->is.bytes || report->snapshot.checksum != v->is.checksum) continue;
         if (report->snapshot.state == SNAPSHOT_VERIFIED) return SNAPSHOT_VERIFIED;
-        if (report->snapshot.state == SNAPSHOT_VERIFYING && (v->child == NULL || member->id < node->identity.member_id))
+        if (report->snapshot.state == SNAPSHOT_VERIFYING &&
+            (v->child == NULL || member->id < apply->identity.member_id))
             furthest = SNAPSHOT_VERIFYING;
     }
     return furthest;
 }
 
-void node_verification_step(struct node *node)
+void node_verification_step(struct apply *apply)
 {
-    struct node_verification *v = node->verification;
+    struct node_verification *v = apply->verification;
     uint32_t content_crc;
-    const struct storage_snapshot *written = node_snapshot_written(node, &content_crc);
-    if (v->is_owed && node_snapshot_want(node)) v->is_owed = false;
+    const struct storage_snapshot *written = node_snapshot_written(apply, &content_crc);
+    if (v->is_owed && node_snapshot_want(apply)) v->is_owed = false;
     if (written == NULL) return;
     raft_index index = written->base.index;
     if (v->is.state == SNAPSHOT_VERIFIED || v->is.state == SNAPSHOT_REJECTED)
         v->is = (struct snapshot_report){index, written->bytes, written->checksum, SNAPSHOT_WRITTEN, content_crc};
-    enum verification_state elsewhere = verification_elsewhere(node);
+    enum verification_state elsewhere = verification_elsewhere(apply);
     bool is_provable = v->has_hash || v->was_paused;
-    bool is_urgent = node->stopping || !node_machine_status(node)->started;
-    if (node_state_differs(node) || node_machine_changes_reach_back(node, index, index)) { /* D2, X6 */
-        verification_set(node, SNAPSHOT_REJECTED);
-    } else if (node_snapshot_contradicts_log(node)) { /* X1: no word of the machine or of a member outweighs this */
+    bool is_urgent = apply->stopping || !node_machine_status(apply)->started;
+    if (node_state_differs(apply) || node_machine_changes_reach_back(apply, index, index)) { /* D2, X6 */
+        verification_set(apply, SNAPSHOT_REJECTED);
+    } else if (node_snapshot_contradicts_log(apply)) { /* X1: no word of the machine or of a member outweighs this */
         strcpy(v->why, "its last log entry or its members differ from the log, so the machine is faulty or hostile");
-        node_log(node, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
-        node->counters.snapshots_rejected++;
-        verification_set(node, SNAPSHOT_REJECTED);
+        node_log(&apply->common, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
+        apply->counters.snapshots_rejected++;
+        verification_set(apply, SNAPSHOT_REJECTED);
     } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
-        bool is_alone = v->needs_twin && v->child != NULL && node_configuration(node)->configuration.member_count > 1;
-        if (is_alone && node->now_ns - v->expected_ns < VERIFICATION_WAIT_NS + 2 * v->child->start_ns && !is_urgent)
+        bool is_alone = v->needs_twin && v->child != NULL &&
+                        node_configuration(&apply->replication)->configuration.member_count > 1;
+        if (is_alone && apply->now_ns - v->expected_ns < VERIFICATION_WAIT_NS + 2 * v->child->start_ns && !is_urgent)
             return;
         if (is_alone && v->has_rival) {
             strcpy(v->why, "the machine has no hash(), and another member has written other bytes for the same state");
-            verification_set(node, SNAPSHOT_REJECTED);
-        } else if (index <= node_machine_changes_limit(node)) {
-            verification_pass(node);
+            verification_set(apply, SNAPSHOT_REJECTED);
+        } else if (index <= node_machine_changes_limit(apply)) {
+            verification_pass(apply);
         }
     } else if (child_has_ended(v->child)) {
-        verification_fail(node, v->child);
-    } else if (verification_is_young(node) && (!is_provable || (elsewhere == SNAPSHOT_VERIFYING && !is_urgent))) {
-        verification_set(node, SNAPSHOT_WRITTEN);
+        verification_fail(apply, v->child);
+    } else if (verification_is_young(apply) && (!is_provable || (elsewhere == SNAPSHOT_VERIFYING && !is_urgent))) {
+        verification_set(apply, SNAPSHOT_WRITTEN);
     } else if (!is_provable) {
         if (v->pauses) strcpy(v->why, "the machine has no hash(), and wrote nothing for runner.call_timeout");
         v->pauses = v->is_owed = !v->pauses;
-        verification_set(node, SNAPSHOT_REJECTED);
+        verification_set(apply, SNAPSHOT_REJECTED);
     } else if (v->child == NULL) {
-        verification_set(node, SNAPSHOT_VERIFYING);
-        v->child = node_child_open(node, &(struct child_plan){.source = CHILD_FROM_WRITTEN, .is_dry_run = true});
+        verification_set(apply, SNAPSHOT_VERIFYING);
+        v->child = node_child_open(apply, &(struct child_plan){.source = CHILD_FROM_WRITTEN, .is_dry_run = true});
     }
 }
 
-static void verification_status(const struct node *node, struct node_status *ret)
+static void verification_status(const struct apply *apply, struct node_status *ret)
 {
-    const struct node_verification *v = node->verification;
-    if (node_snapshot_flaw(node) == FLAW_LOSES_STATE)
+    const struct node_verification *v = apply->verification;
+    if (node_snapshot_flaw(apply) == FLAW_LOSES_STATE)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine's snapshots lose state, so the log grows; " NODE_SUBSTITUTE_ADVICE,
                   version_hex(&v->version).text);
@@ -188,4 +192,4 @@ static void verification_status(const struct node *node, struct node_status *ret
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the newest snapshot is not used, so the log grows: %s", v->why);
 }
 
-const struct node_part node_verification_part = {.state = NODE_STATE(verification), .status = verification_status};
+const struct apply_module node_verification_module = {NODE_STATE(verification), .status = verification_status};

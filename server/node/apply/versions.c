@@ -48,14 +48,14 @@ struct node_versions {
     int error;
 };
 
-const struct version_list *node_versions_stored(const struct node *node)
+const struct version_list *node_versions_stored(const struct apply *apply)
 {
-    return &node->versions->stored;
+    return &apply->versions->stored;
 }
 
-bool node_version_is_stored(const struct node *node, const struct version_id *id)
+bool node_version_is_stored(const struct apply *apply, const struct version_id *id)
 {
-    const struct version_list *stored = &node->versions->stored;
+    const struct version_list *stored = &apply->versions->stored;
     for (unsigned i = 0; i < stored->count; i++)
         if (version_same(&stored->ids[i], id)) return true;
     return false;
@@ -74,29 +74,29 @@ static void stored_add(struct version_list *stored, struct version_id id)
     stored->ids[stored->count - 1] = id;
 }
 
-const struct version_id *node_version_file(const struct node *node, const struct machine_version *version)
+const struct version_id *node_version_file(const struct apply *apply, const struct machine_version *version)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &apply->options;
     size_t digits = strlen(o->substitute_for);
     bool is_named = digits > 0 && strncmp(o->substitute_for, version_hex(&version->id).text, digits) == 0;
     return is_named && strcmp(version->text, o->plugin->version) == 0 ? &o->plugin->file.id : &version->id;
 }
 
-void node_versions_keep(struct node *node)
+void node_versions_keep(struct apply *apply)
 {
-    node->versions->used_ns = node->now_ns;
+    apply->versions->used_ns = apply->now_ns;
 }
 
-void node_version_lost(struct node *node, const struct machine_version *version)
+void node_version_lost(struct apply *apply, const struct machine_version *version)
 {
-    stored_remove(&node->versions->stored, *node_version_file(node, version));
+    stored_remove(&apply->versions->stored, *node_version_file(apply, version));
 }
 
-int node_versions_start(struct node *node, char *why, size_t why_capacity)
+int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &apply->options;
     const struct version_file *configured = &o->plugin->file;
-    struct node_versions *v = node->versions;
+    struct node_versions *v = apply->versions;
     int rc = version_files_list(o->disk, o->data_directory, &v->stored);
     if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
     stored_add(&v->stored, configured->id);
@@ -104,12 +104,12 @@ int node_versions_start(struct node *node, char *why, size_t why_capacity)
         snprintf(why, why_capacity,
                  "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
                  o->data_directory, lockstep_error_text(rc));
-    const struct machine_version *active = &node_record(node)->active;
-    if (o->substitute_for[0] != 0 && !version_same(node_version_file(node, active), &configured->id))
-        node_log(node, NODE_LOG_WARN,
+    const struct machine_version *active = &node_record(apply)->active;
+    if (o->substitute_for[0] != 0 && !version_same(node_version_file(apply, active), &configured->id))
+        node_log(&apply->common, NODE_LOG_WARN,
                  "--substitute-for does not replace the active version, %.12s with the text \"%s\"",
                  version_hex(&active->id).text, active->text);
-    v->used_ns = node->now_ns;
+    v->used_ns = apply->now_ns;
     return rc;
 }
 
@@ -132,10 +132,10 @@ static void arriving_drop(struct node_versions *v)
 }
 
 /* Returns 0; EFULL: this is not the next chunk, or another file is arriving; EINVAL, ENOMEM. */
-static int arriving_add(struct node *node, const struct file_range *range, const uint8_t *bytes, uint64_t count,
+static int arriving_add(struct apply *apply, const struct file_range *range, const uint8_t *bytes, uint64_t count,
                         const char *source)
 {
-    struct node_versions *v = node->versions;
+    struct node_versions *v = apply->versions;
     if (range->total_bytes > VERSION_FILE_BYTES_MAX || range->offset > range->total_bytes ||
         count > range->total_bytes - range->offset)
         return LOCKSTEP_EINVAL;
@@ -151,7 +151,7 @@ static int arriving_add(struct node *node, const struct file_range *range, const
     if (!version_same(&v->arriving.id, &range->id) || v->arriving.count != range->total_bytes) return LOCKSTEP_EFULL;
     memcpy(v->arriving.bytes + range->offset, bytes, count);
     v->arrived_bytes += count;
-    v->chunk_ns = node->now_ns;
+    v->chunk_ns = apply->now_ns;
     return 0;
 }
 
@@ -163,55 +163,55 @@ static int arriving_error(struct node_versions *v, const struct version_id *id)
     return error;
 }
 
-void node_version_store_request(struct node *node, const struct node_machine_request *request,
+void node_version_store_request(struct apply *apply, const struct node_machine_request *request,
                                 struct node_machine_result *ret)
 {
-    struct node_versions *v = node->versions;
-    v->used_ns = node->now_ns;
-    ret->done = node_version_is_stored(node, &request->id);
+    struct node_versions *v = apply->versions;
+    v->used_ns = apply->now_ns;
+    ret->done = node_version_is_stored(apply, &request->id);
     if (ret->done) return;
     int rc = v->stored.count >= VERSION_FILES_MAX - 1 ? LOCKSTEP_ENOSPC : arriving_error(v, &request->id);
     if (rc == 0)
-        rc = arriving_add(node, &(struct file_range){request->id, request->offset, request->total_bytes},
+        rc = arriving_add(apply, &(struct file_range){request->id, request->offset, request->total_bytes},
                           request->chunk, request->chunk_bytes, request->client);
     ret->offset = arriving_offset(v, &request->id);
     if (rc == 0 || rc == LOCKSTEP_EFULL) return;
     ret->error = LOCKSTEP_EINVAL;
-    snprintf(ret->text, sizeof ret->text, "%s cannot store the file beside its %u others: %s", node->identity.name,
+    snprintf(ret->text, sizeof ret->text, "%s cannot store the file beside its %u others: %s", apply->identity.name,
              v->stored.count, lockstep_error_text(rc));
 }
 
-int node_version_want(struct node *node, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
+int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
 {
-    const struct version_file *configured = &node->options.plugin->file;
-    struct node_versions *v = node->versions;
-    v->used_ns = node->now_ns;
-    if (node_version_is_stored(node, id)) return 0;
-    bool may_come = node->options.files_travel || node->options.trusts_directory != NULL;
+    const struct version_file *configured = &apply->options.plugin->file;
+    struct node_versions *v = apply->versions;
+    v->used_ns = apply->now_ns;
+    if (node_version_is_stored(apply, id)) return 0;
+    bool may_come = apply->options.files_travel || apply->options.trusts_directory != NULL;
     int rc = arriving_error(v, id);
     if (rc == 0 && version_same(id, &configured->id))
-        (void)arriving_add(node, &(struct file_range){.id = *id, .total_bytes = configured->count}, configured->bytes,
+        (void)arriving_add(apply, &(struct file_range){.id = *id, .total_bytes = configured->count}, configured->bytes,
                            configured->count, "the configuration");
-    if (rc == 0 && v->arriving.bytes == NULL && (!may_come || node->now_ns - since_ns > FILE_SILENCE_NS))
+    if (rc == 0 && v->arriving.bytes == NULL && (!may_come || apply->now_ns - since_ns > FILE_SILENCE_NS))
         rc = LOCKSTEP_ENOTFOUND;
     if (rc != 0) {
         snprintf(why, NODE_WHY_BYTES_MAX, "run `lockstep machine store FILE` with version %.12s on the computer of %s",
-                 version_hex(id).text, node->identity.name);
+                 version_hex(id).text, apply->identity.name);
         return rc;
     }
     bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
     const struct fetch_request request = {.kind = FETCH_FILE, .sha256 = *id, .offset = arriving_offset(v, id)};
-    if (node->options.files_travel && is_next) node_fetch(node, &request, 0); /* U8 */
-    v->seeks = node->options.trusts_directory != NULL && v->arriving.bytes == NULL;
+    if (apply->options.files_travel && is_next) node_fetch(&apply->replication, &request, 0); /* U8 */
+    v->seeks = apply->options.trusts_directory != NULL && v->arriving.bytes == NULL;
     v->sought = *id;
     return LOCKSTEP_EUNAVAILABLE;
 }
 
-int node_version_chunk(struct node *node, const struct fetch_chunk *chunk)
+int node_version_chunk(struct apply *apply, const struct fetch_chunk *chunk)
 {
     const struct file_range range = {chunk->head.request.sha256, chunk->head.offset, chunk->head.total_bytes};
-    if (chunk->count == 0 || node_version_is_stored(node, &range.id)) return 0;
-    return arriving_add(node, &range, chunk->bytes, chunk->count, node->options.members[chunk->peer].name);
+    if (chunk->count == 0 || node_version_is_stored(apply, &range.id)) return 0;
+    return arriving_add(apply, &range, chunk->bytes, chunk->count, apply->options.members[chunk->peer].name);
 }
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */
@@ -228,84 +228,84 @@ static void versions_seek(const struct node_options *o, struct node_versions *v)
     }
 }
 
-static void versions_seek_begin(struct node *node)
+static void versions_seek_begin(struct apply *apply)
 {
-    struct node_versions *v = node->versions;
+    struct node_versions *v = apply->versions;
     v->seeks = false;
-    v->seek_ns = node->now_ns + FILE_SEEK_NS;
+    v->seek_ns = apply->now_ns + FILE_SEEK_NS;
     v->file.id = v->sought;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-        strcpy(v->names[peer], peer != node->options.self ? node->options.members[peer].name : "");
+        strcpy(v->names[peer], peer != apply->options.self ? apply->options.members[peer].name : "");
 }
 
-static void versions_seek_done(struct node *node)
+static void versions_seek_done(struct apply *apply)
 {
-    struct node_versions *v = node->versions;
+    struct node_versions *v = apply->versions;
     char source[NODE_SOURCE_BYTES_MAX];
     if (v->file.bytes == NULL) return;
     snprintf(source, sizeof source, "the directory of %s", v->names[v->found_at]);
-    (void)arriving_add(node, &(struct file_range){.id = v->file.id, .total_bytes = v->file.count}, v->file.bytes,
+    (void)arriving_add(apply, &(struct file_range){.id = v->file.id, .total_bytes = v->file.count}, v->file.bytes,
                        v->file.count, source);
     free(v->file.bytes);
     v->file.bytes = NULL;
     v->seeks = false;
 }
 
-static void versions_control_work(struct node *node)
+static void versions_control_work(struct apply *apply)
 {
-    const struct node_options *o = &node->options;
-    struct node_versions *v = node->versions;
+    const struct node_options *o = &apply->options;
+    struct node_versions *v = apply->versions;
     /* acquire and release: pair with those in node_versions_step() */
     if (atomic_load_explicit(&v->state, memory_order_acquire) != NODE_LOAD_READING) return;
     if (v->job == VERSION_JOB_STORE) v->error = version_file_store(o->disk, o->data_directory, &v->arriving);
     if (v->job == VERSION_JOB_SEEK) versions_seek(o, v);
     if (v->job == VERSION_JOB_REMOVE) (void)version_file_remove(o->disk, o->data_directory, &v->file.id);
     atomic_store_explicit(&v->state, NODE_LOAD_DONE, memory_order_release);
-    node_wake(node, NODE_LOOP);
+    node_wake(&apply->common, NODE_LOOP);
 }
 
-static void versions_store_done(struct node *node)
+static void versions_store_done(struct apply *apply)
 {
-    struct node_versions *v = node->versions;
+    struct node_versions *v = apply->versions;
     arriving_drop(v);
     v->store_error = v->error;
-    v->chunk_ns = node->now_ns;
-    node_wake(node, NODE_LOOP);
+    v->chunk_ns = apply->now_ns;
+    node_wake(&apply->common, NODE_LOOP);
     if (v->error == LOCKSTEP_EIO) /* R8 */
-        node_fail(node, v->error,
+        node_fail(&apply->common, v->error,
                   "%s: a machine's file could not be written or flushed; replace the disk, then start again",
-                  node->options.data_directory);
+                  apply->options.data_directory);
     if (v->error != 0) return;
     stored_add(&v->stored, v->arriving.id);
-    node_log(node, NODE_LOG_INFO, "stored the file %s with %zu bytes, from %s", version_hex(&v->arriving.id).text,
-             v->arriving.count, v->source);
-    node_machine_retry(node);
+    node_log(&apply->common, NODE_LOG_INFO, "stored the file %s with %zu bytes, from %s",
+             version_hex(&v->arriving.id).text, v->arriving.count, v->source);
+    node_machine_retry(apply);
 }
 
 /* U2: a file that neither the newest snapshot nor a later entry needs; NULL = there is none. */
-static const struct version_id *versions_unused(const struct node *node)
+static const struct version_id *versions_unused(const struct apply *apply)
 {
-    const struct node_versions *v = node->versions;
-    const struct machine_record *record = node_record(node);
-    if (v->stored.count < 2 || node->now_ns - v->used_ns < FILE_UNUSED_NS || node->leader == 0) return NULL;
-    if (node_machine_change_is_pending(node) || node_machine_status(node)->applied_index < record->newest.index)
+    const struct node_versions *v = apply->versions;
+    const struct machine_record *record = node_record(apply);
+    if (v->stored.count < 2 || apply->now_ns - v->used_ns < FILE_UNUSED_NS || apply->leader == 0) return NULL;
+    if (node_machine_change_is_pending(apply) || node_machine_status(apply)->applied_index < record->newest.index)
         return NULL;
-    if (node_machine_can_snapshot(node) && node_snapshot_index(node) < record->active_index) return NULL;
+    if (apply->machine->can_snapshot && node_snapshot_index(apply) < record->active_index) return NULL;
     for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
         if (!version_same(id, &record->active.id) && !version_same(id, &record->previous.id) &&
-            !version_same(id, &node->options.plugin->file.id))
+            !version_same(id, &apply->options.plugin->file.id))
             return id;
     return NULL;
 }
 
-void node_versions_step(struct node *node)
+void node_versions_step(struct apply *apply)
 {
-    struct node_versions *v = node->versions;
+    struct node_versions *v = apply->versions;
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
-    if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(node);
-    if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_SEEK) versions_seek_done(node);
-    if (!arriving_is_complete(v) && node->now_ns - v->chunk_ns > FILE_SILENCE_NS) {
+    if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(apply);
+    if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_SEEK) versions_seek_done(apply);
+    if (!arriving_is_complete(v) && apply->now_ns - v->chunk_ns > FILE_SILENCE_NS) {
         arriving_drop(v);
         v->store_error = 0; /* nobody waits for this error any more, and a later upgrade must not get it */
     }
@@ -313,23 +313,23 @@ void node_versions_step(struct node *node)
     v->job = VERSION_JOB_NONE;
     if (arriving_is_complete(v)) {
         v->job = VERSION_JOB_STORE;
-    } else if (v->seeks && node->now_ns >= v->seek_ns) {
+    } else if (v->seeks && apply->now_ns >= v->seek_ns) {
         v->job = VERSION_JOB_SEEK;
-        versions_seek_begin(node);
-    } else if ((unused = versions_unused(node)) != NULL) {
+        versions_seek_begin(apply);
+    } else if ((unused = versions_unused(apply)) != NULL) {
         v->job = VERSION_JOB_REMOVE;
         stored_remove(&v->stored, v->file.id = *unused);
     }
     bool has_job = v->job != VERSION_JOB_NONE;
     atomic_store_explicit(&v->state, has_job ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
-    if (has_job) node_wake(node, NODE_CONTROL);
+    if (has_job) node_wake(&apply->common, NODE_CONTROL);
 }
 
-static void versions_close(struct node *node)
+static void versions_close(struct apply *apply)
 {
-    arriving_drop(node->versions);
-    free(node->versions->file.bytes);
+    arriving_drop(apply->versions);
+    free(apply->versions->file.bytes);
 }
 
-const struct node_part node_versions_part = {
-    .state = NODE_STATE(versions), .close = versions_close, .control_work = versions_control_work};
+const struct apply_module node_versions_module = {NODE_STATE(versions), .close = versions_close,
+                                                  .control_work = versions_control_work};

@@ -22,125 +22,128 @@ struct node_watchdog {
     char why[NODE_WHY_BYTES_MAX];          /* "" = the machine is not slow */
 };
 
-static uint64_t watchdog_stuck_ns(const struct node *node)
+static uint64_t watchdog_stuck_ns(const struct apply *apply)
 {
-    return node_machine_child(node) != NULL ? node_machine_child(node)->stuck_ns : 0;
+    return apply->machine->child != NULL ? apply->machine->child->stuck_ns : 0;
 }
 
-static void watchdog_alarm(struct node *node)
+static void watchdog_alarm(struct apply *apply)
 {
-    struct node_watchdog *w = node->watchdog;
-    bool is_slow = watchdog_stuck_ns(node) >= WATCHDOG_SLOW_NS;
+    struct node_watchdog *w = apply->watchdog;
+    bool is_slow = watchdog_stuck_ns(apply) >= WATCHDOG_SLOW_NS;
     if (is_slow == (w->why[0] != 0)) return;
-    node->changed = true;
+    apply->changed = true;
     w->why[0] = 0;
     if (!is_slow) {
-        if (child_runs(node_machine_child(node))) node_log(node, NODE_LOG_INFO, "the machine goes on");
+        if (child_runs(apply->machine->child)) node_log(&apply->common, NODE_LOG_INFO, "the machine goes on");
         return;
     }
-    const struct runner_call *call = &node_machine_child(node)->status.call;
+    const struct runner_call *call = &apply->machine->child->status.call;
     char command[48] = "";
     if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
     snprintf(w->why, sizeof w->why,
              "machine %s does not return from %s%s; this node still replicates and votes, and starts the machine again "
              "after runner.call_timeout",
-             node->options.plugin->name, machine_call_text(call->kind), command);
-    node_log(node, NODE_LOG_WARN, "%s", w->why);
+             apply->options.plugin->name, machine_call_text(call->kind), command);
+    node_log(&apply->common, NODE_LOG_WARN, "%s", w->why);
 }
 
 /* The place that another member must have passed to do better than this node; index 0 = this node is not in trouble.
  * A slow query moves nothing, because its client would take it to the next leader. The same holds for an upgrade. */
-static struct log_point watchdog_trouble(const struct node *node)
+static struct log_point watchdog_trouble(const struct apply *apply)
 {
-    const struct runner_status *status = node_machine_status(node);
-    raft_index next = node_machine_reached(node).index + 1, commit = raft_commit_index(node->raft);
-    if (node_state_differs(node)) return (struct log_point){node->diverged_at, 0};
-    if (node_machine_halt(node)->at.position != 0) return node_machine_halt(node)->at;
-    if (node->watchdog->why[0] != 0 && status->call.kind == CALL_APPLY) return status->call.at;
-    if (status->call.kind == CALL_QUERY && watchdog_stuck_ns(node) > node->options.election_timeout_ns)
+    const struct runner_status *status = node_machine_status(apply);
+    raft_index next = apply->machine->reached.index + 1, commit = raft_commit_index(apply->raft);
+    if (node_state_differs(apply)) return (struct log_point){apply->diverged_at, 0};
+    if (apply->machine->halt.at.position != 0) return apply->machine->halt.at;
+    if (apply->watchdog->why[0] != 0 && status->call.kind == CALL_APPLY) return status->call.at;
+    if (status->call.kind == CALL_QUERY && watchdog_stuck_ns(apply) > apply->options.election_timeout_ns)
         return (struct log_point){0, 0};
-    if (node_machine_refuses(node) || (node_machine_is_late(node) && !node->holds_commands))
+    if (apply_machine_refuses(apply) || (node_machine_is_late(apply) && !apply->holds_commands))
         return (struct log_point){next < commit ? next : commit, 0};
     return (struct log_point){0, 0};
 }
 
 /* Whether both members are halted, and the first at a later command. Only that member could decide about its command. */
-static bool watchdog_halted_later(const struct node *node, raft_member id, raft_member other_id)
+static bool watchdog_halted_later(const struct apply *apply, raft_member id, raft_member other_id)
 {
-    const struct report *a = node_report_of(node, id), *b = node_report_of(node, other_id);
+    const struct report *a = node_report_of(apply, id), *b = node_report_of(apply, other_id);
     return a != NULL && b != NULL && a->change_index == b->change_index && a->halted_at.position != 0 &&
            b->halted_at.index != 0 && log_point_compare(a->halted_at, b->halted_at) > 0;
 }
 
 /* A voter that would be a better leader; 0 = none. */
-static raft_member watchdog_better_leader(struct node *node, struct log_point trouble)
+static raft_member watchdog_better_leader(struct apply *apply, struct log_point trouble)
 {
-    const struct configuration *c = &node_configuration(node)->configuration;
-    raft_member healthy = node_member_past(node, trouble, true);
+    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
+    raft_member healthy = node_member_past(apply, trouble, true);
     for (uint32_t i = 0; i < c->member_count && healthy == 0; i++)
         if (c->members[i].role == CONFIGURATION_VOTER &&
-            watchdog_halted_later(node, c->members[i].id, node->identity.member_id))
+            watchdog_halted_later(apply, c->members[i].id, apply->identity.member_id))
             return c->members[i].id;
     return healthy;
 }
 
-static void watchdog_hand_over(struct node *node, bool commands_wait, struct log_point trouble)
+static void watchdog_hand_over(struct apply *apply, bool commands_wait, struct log_point trouble)
 {
-    struct node_watchdog *w = node->watchdog;
-    raft_member target = trouble.index != 0 && raft_is_leader(node->raft) ? watchdog_better_leader(node, trouble) : 0;
-    if (target == 0) w->level_ns = node->now_ns;
-    if (target == 0 || node->now_ns < w->offer_ns) return;
+    struct node_watchdog *w = apply->watchdog;
+    raft_member target = trouble.index != 0 && raft_is_leader(apply->raft) ? watchdog_better_leader(apply, trouble) : 0;
+    if (target == 0) w->level_ns = apply->now_ns;
+    if (target == 0 || apply->now_ns < w->offer_ns) return;
     /* A transfer leaves the outcome of waiting commands unknown, so a machine that only lags gets more time. */
-    bool only_lags = !node_machine_refuses(node) && w->why[0] == 0;
-    uint64_t wait_ns = !commands_wait ? node->options.election_timeout_ns : WATCHDOG_SLOW_NS;
-    if (only_lags && node->now_ns - w->level_ns < wait_ns) return;
-    w->offer_ns = node->now_ns + WATCHDOG_OFFER_NS;
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = target});
+    bool only_lags = !apply_machine_refuses(apply) && w->why[0] == 0;
+    uint64_t wait_ns = !commands_wait ? apply->options.election_timeout_ns : WATCHDOG_SLOW_NS;
+    if (only_lags && apply->now_ns - w->level_ns < wait_ns) return;
+    w->offer_ns = apply->now_ns + WATCHDOG_OFFER_NS;
+    node_step(&apply->replication, (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = target});
 }
 
 /* X4, X10: a node in trouble declines a transfer, and campaigns an election timeout later than the others. M5: a parked
  * machine never goes on, so its node does not lead at all. */
-static void watchdog_decline_leadership(struct node *node, bool in_trouble)
+static void watchdog_decline_leadership(struct apply *apply, bool in_trouble)
 {
-    struct node_watchdog *w = node->watchdog;
-    if (node->leader != 0 || w->leader_ns == 0) w->leader_ns = node->now_ns;
-    bool waits = node->effects.role == RAFT_FOLLOWER && node->now_ns - w->leader_ns < node->options.election_timeout_ns;
+    struct node_watchdog *w = apply->watchdog;
+    if (apply->leader != 0 || w->leader_ns == 0) w->leader_ns = apply->now_ns;
+    bool waits =
+        apply->effects.role == RAFT_FOLLOWER && apply->now_ns - w->leader_ns < apply->options.election_timeout_ns;
     bool declines_leadership =
-        node_machine_status(node)->parked ||
-        (in_trouble && waits && !watchdog_halted_later(node, node->identity.member_id, node->leader));
-    if (declines_leadership == node->declines_leadership) return;
-    node->declines_leadership = declines_leadership;
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP,
-                                        .as.decline_leadership.declines_leadership = declines_leadership});
-    node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
-    node->changed = true;
+        node_machine_status(apply)->parked ||
+        (in_trouble && waits && !watchdog_halted_later(apply, apply->identity.member_id, apply->leader));
+    if (declines_leadership == apply->declines_leadership) return;
+    apply->declines_leadership = declines_leadership;
+    node_step(&apply->replication,
+              (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP,
+                                  .as.decline_leadership.declines_leadership = declines_leadership});
+    node_wake(&apply->common, NODE_LOOP); /* the next turn hands leadership over */
+    apply->changed = true;
 }
 
 /* The core chooses a successor when this leader stops, is removed or has a lower priority. */
-static void watchdog_avoid(struct node *node)
+static void watchdog_avoid(struct apply *apply)
 {
-    const struct configuration *c = &node_configuration(node)->configuration;
+    const struct configuration *c = &node_configuration(&apply->replication)->configuration;
     raft_member lagging[RAFT_MEMBERS_MAX] = {0};
     for (uint32_t i = 0; i < c->member_count; i++)
-        if (node_member_lags(node, c->members[i].id)) lagging[i] = c->members[i].id;
-    if (memcmp(lagging, node->watchdog->avoided, sizeof lagging) == 0) return;
-    memcpy(node->watchdog->avoided, lagging, sizeof lagging);
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = lagging});
+        if (node_member_lags(apply, c->members[i].id)) lagging[i] = c->members[i].id;
+    if (memcmp(lagging, apply->watchdog->avoided, sizeof lagging) == 0) return;
+    memcpy(apply->watchdog->avoided, lagging, sizeof lagging);
+    node_step(&apply->replication, (struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = lagging});
 }
 
-void node_watchdog_step(struct node *node, bool commands_wait)
+void node_watchdog_step(struct apply *apply, bool commands_wait)
 {
-    watchdog_alarm(node);
-    watchdog_avoid(node);
-    watchdog_hand_over(node, commands_wait, watchdog_trouble(node));
-    watchdog_decline_leadership(node, node_machine_refuses(node) || node_member_lags(node, node->identity.member_id));
+    watchdog_alarm(apply);
+    watchdog_avoid(apply);
+    watchdog_hand_over(apply, commands_wait, watchdog_trouble(apply));
+    watchdog_decline_leadership(apply,
+                                apply_machine_refuses(apply) || node_member_lags(apply, apply->identity.member_id));
 }
 
-static void watchdog_status(const struct node *node, struct node_status *ret)
+static void watchdog_status(const struct apply *apply, struct node_status *ret)
 {
-    ret->machine_is_slow = node->watchdog->why[0] != 0;
+    ret->machine_is_slow = apply->watchdog->why[0] != 0;
     if (!ret->machine_is_slow) return;
-    node_warn(ret, PROBLEM_MACHINE_SLOW, "%s", node->watchdog->why);
+    node_warn(ret, PROBLEM_MACHINE_SLOW, "%s", apply->watchdog->why);
 }
 
-const struct node_part node_watchdog_part = {.state = NODE_STATE(watchdog), .status = watchdog_status};
+const struct apply_module node_watchdog_module = {NODE_STATE(watchdog), .status = watchdog_status};

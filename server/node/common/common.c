@@ -6,26 +6,26 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/core.h"
+#include "server/node/common/layer.h"
 
-void node_log(struct node *node, enum node_log_level level, const char *format, ...)
+void node_log(struct common *common, enum node_log_level level, const char *format, ...)
 {
     char text[1024];
     va_list args;
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
-    node->env.log(node->env.context, level, "node", text);
+    common->env.log(common->env.context, level, "node", text);
 }
 
-void node_fail(struct node *node, int error, const char *format, ...)
+void node_fail(struct common *common, int error, const char *format, ...)
 {
-    if (node->failed != 0) return; /* only the first error is reported */
+    if (common->failed != 0) return; /* only the first error is reported */
     va_list args;
     va_start(args, format);
-    vsnprintf(node->failed_why, sizeof node->failed_why, format, args);
+    vsnprintf(common->failed_why, sizeof common->failed_why, format, args);
     va_end(args);
-    node->failed = error;
+    common->failed = error;
 }
 
 bool node_drop_machine_words(char *text, size_t capacity)
@@ -55,8 +55,8 @@ void node_warn(struct node_status *ret, enum problem_code code, const char *form
     node_warn_about(ret, NODE_WARNING_OWN, code, line);
 }
 
-void *node_alloc(struct node *node, size_t bytes)
+void *node_alloc(struct common *common, size_t bytes)
 {
-    lk_assert(node->allocation_count < NODE_ALLOCATIONS_MAX);
-    return node->allocations[node->allocation_count++] = calloc(1, bytes);
+    lk_assert(common->allocation_count < NODE_ALLOCATIONS_MAX);
+    return common->allocations[common->allocation_count++] = calloc(1, bytes);
 }

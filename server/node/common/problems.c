@@ -4,6 +4,8 @@
 
 #include <assert.h>
 
+#include "server/node/common/layer.h"
+
 static_assert(PROBLEM_CODES <= 64, "a set of codes is a uint64_t");
 
 const char *const problem_level_names[] = {"ok", "info", "warn", "bad"};

@@ -10,7 +10,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/core.h"
+#include "server/node/common/layer.h"
 
 enum { FOLLOWED_MAX = 1024 }; /* while so many entries are under way, further entries are not measured */
 
@@ -29,12 +29,12 @@ struct node_telemetry {
     uint64_t event_count;
 };
 
-void node_event_log_add(struct node *node, enum problem_level level, const char *name, const char *format, ...)
+void node_event_log_add(struct common *common, enum problem_level level, const char *name, const char *format, ...)
 {
-    struct node_telemetry *t = node->telemetry;
+    struct node_telemetry *t = common->telemetry;
     uint64_t at = t->event_count++ % EVENT_LOG_MAX;
     struct logged_event *event = &t->events[at];
-    t->events_ns[at] = node->now_ns;
+    t->events_ns[at] = common->now_ns;
     *event = (struct logged_event){.seq = t->event_count, .level = level};
     va_list args;
     va_start(args, format);
@@ -45,14 +45,14 @@ void node_event_log_add(struct node *node, enum problem_level level, const char 
     text_printable(event->node, sizeof event->node, name, strlen(name));
 }
 
-uint32_t node_event_log_read(const struct node *node, struct logged_event ret[EVENT_LOG_MAX])
+uint32_t node_event_log_read(const struct common *common, struct logged_event ret[EVENT_LOG_MAX])
 {
-    const struct node_telemetry *t = node->telemetry;
+    const struct node_telemetry *t = common->telemetry;
     uint32_t count = (uint32_t)MIN(t->event_count, EVENT_LOG_MAX);
     for (uint32_t i = 0; i < count; i++) {
         uint64_t at = (t->event_count - 1 - i) % EVENT_LOG_MAX;
         ret[i] = t->events[at];
-        ret[i].age_ms = (node->now_ns - t->events_ns[at]) / NODE_MS;
+        ret[i].age_ms = (common->now_ns - t->events_ns[at]) / NODE_MS;
     }
     return count;
 }
@@ -75,32 +75,32 @@ const struct equal_setting_kind equal_setting_kinds[] = {
 
 /* --- the stages of an entry --- */
 
-static void stage_pass(struct node *node, enum node_stage stage, uint64_t now_ns)
+static void stage_pass(struct common *common, enum node_stage stage, uint64_t now_ns)
 {
-    struct node_telemetry *t = node->telemetry;
+    struct node_telemetry *t = common->telemetry;
     const struct followed_entry *entry = &t->followed[t->passed[stage]++ % FOLLOWED_MAX];
-    histogram_add(&node->durations.commit[stage], now_ns - MIN(now_ns, entry->came_ns), entry->count);
+    histogram_add(&common->durations.commit[stage], now_ns - MIN(now_ns, entry->came_ns), entry->count);
 }
 
-void node_stages_begin(struct node *node, struct entry_base base, uint32_t count, uint64_t came_ns)
+void node_stages_begin(struct common *common, struct entry_base base, uint32_t count, uint64_t came_ns)
 {
-    struct node_telemetry *t = node->telemetry;
+    struct node_telemetry *t = common->telemetry;
     uint64_t sealed = t->passed[NODE_STAGE_SEALED];
     for (enum node_stage stage = 0; stage < NODE_STAGES; stage++)
         if (sealed - t->passed[stage] == FOLLOWED_MAX) return;
     t->followed[sealed % FOLLOWED_MAX] = (struct followed_entry){base.index, base.next_position - 1, came_ns, count};
-    stage_pass(node, NODE_STAGE_SEALED, node_clock_ns(node));
+    stage_pass(common, NODE_STAGE_SEALED, node_clock_ns(common));
 }
 
-void node_stages_forget(struct node *node)
+void node_stages_forget(struct common *common)
 {
-    for (enum node_stage stage = 0; stage < NODE_STAGES; stage++) node->telemetry->passed[stage] = 0;
+    for (enum node_stage stage = 0; stage < NODE_STAGES; stage++) common->telemetry->passed[stage] = 0;
 }
 
 /* Whether the next entry before a stage has reached the stage. */
-static bool stage_is_reached(const struct node *node, enum node_stage stage, struct stage_progress progress)
+static bool stage_is_reached(const struct common *common, enum node_stage stage, struct stage_progress progress)
 {
-    const struct node_telemetry *t = node->telemetry;
+    const struct node_telemetry *t = common->telemetry;
     if (t->passed[stage] == t->passed[NODE_STAGE_SEALED]) return false;
     const struct followed_entry *entry = &t->followed[t->passed[stage] % FOLLOWED_MAX];
     if (stage == NODE_STAGE_DURABLE) return entry->index <= progress.durable;
@@ -110,18 +110,18 @@ static bool stage_is_reached(const struct node *node, enum node_stage stage, str
 }
 
 /* Answering is the work of this turn. The other stages were reached by the time that the turn read its input. */
-void node_stages_advance(struct node *node, struct stage_progress progress)
+void node_stages_advance(struct common *common, struct stage_progress progress)
 {
     for (enum node_stage stage = NODE_STAGE_DURABLE; stage < NODE_STAGES; stage++)
-        while (stage_is_reached(node, stage, progress))
-            stage_pass(node, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(node) : node->now_ns);
+        while (stage_is_reached(common, stage, progress))
+            stage_pass(common, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(common) : common->now_ns);
 }
 
 /* TL4: the lines are about this node. */
-static void telemetry_status(const struct node *node, struct node_status *ret)
+static void telemetry_status(const struct common *common, struct node_status *ret)
 {
     for (unsigned i = 0; i < NODE_RELOADS; i++)
-        if (node->host.refused[i][0] != 0) node_warn(ret, PROBLEM_RELOAD_REFUSED, "%s", node->host.refused[i]);
+        if (common->host.refused[i][0] != 0) node_warn(ret, PROBLEM_RELOAD_REFUSED, "%s", common->host.refused[i]);
 }
 
-const struct node_part node_telemetry_part = {.state = NODE_STATE(telemetry), .status = telemetry_status};
+const struct common_module node_telemetry_module = {NODE_STATE(telemetry), .status = telemetry_status};

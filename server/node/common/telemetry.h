@@ -8,6 +8,8 @@
 #include "base/histogram.h"
 #include "server/node/node.h"
 
+struct common;
+
 /* --- the event log: the newest events of the cluster, in memory only --- */
 
 enum { EVENT_LOG_MAX = 32 };
@@ -20,10 +22,10 @@ struct logged_event {
 };
 
 /* Note an event as a whole sentence. name: of the member that the event is about; "" = the whole cluster. */
-void node_event_log_add(struct node *node, enum problem_level level, const char *name, const char *format, ...)
+void node_event_log_add(struct common *common, enum problem_level level, const char *name, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
 /* Copy the events, the newest first. Returns their number. */
-uint32_t node_event_log_read(const struct node *node, struct logged_event ret[EVENT_LOG_MAX]);
+uint32_t node_event_log_read(const struct common *common, struct logged_event ret[EVENT_LOG_MAX]);
 
 /* --- the host --- */
 
@@ -118,14 +120,14 @@ struct node_durations {
 struct node_durations *node_durations_of(struct node *node);
 
 /* This leader has sealed the entry `base`, with `count` commands. The first of them came at came_ns. */
-void node_stages_begin(struct node *node, struct entry_base base, uint32_t count, uint64_t came_ns);
+void node_stages_begin(struct common *common, struct entry_base base, uint32_t count, uint64_t came_ns);
 /* Leadership has ended, so the sealed entries are followed no further. */
-void node_stages_forget(struct node *node);
+void node_stages_forget(struct common *common);
 struct stage_progress {
     raft_index durable, committed;
     log_position applied, unanswered; /* unanswered: the first command that has no answer yet */
 };
 /* Note the stages that the sealed entries have reached. */
-void node_stages_advance(struct node *node, struct stage_progress progress);
+void node_stages_advance(struct common *common, struct stage_progress progress);
 
 #endif

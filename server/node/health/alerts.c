@@ -38,9 +38,9 @@ struct node_alerts {
     uint64_t differing_ms[EQUAL_SETTINGS];
 };
 
-static const char *alerts_name(const struct node *node, unsigned peer)
+static const char *alerts_name(const struct health *health, unsigned peer)
 {
-    return peer != OVERVIEW_NOBODY ? node->options.members[peer].name : "";
+    return peer != OVERVIEW_NOBODY ? health->options.members[peer].name : "";
 }
 
 /* --- from a warning's line to sentence, advice and command --- */
@@ -79,10 +79,10 @@ static char *alerts_find_command(char *line)
 }
 
 /* node_warn() gives the form of a line. The table supplies the parts that the line lacks. */
-static void alerts_format(const struct node *node, const char *line, unsigned reporter, struct overview_problem *p)
+static void alerts_format(const struct health *health, const char *line, unsigned reporter, struct overview_problem *p)
 {
     const struct problem_kind *kind = &problem_kinds[p->code];
-    const char *name = alerts_name(node, p->node), *reporter_name = alerts_name(node, reporter);
+    const char *name = alerts_name(health, p->node), *reporter_name = alerts_name(health, reporter);
     char fact[OVERVIEW_TEXT_BYTES] = "";
     alerts_expand(fact, line, "this node", reporter_name);
     text_printable(fact, sizeof fact, fact, strlen(fact));
@@ -125,34 +125,35 @@ static void alerts_insert(struct overview *o, const struct overview_problem *pro
 }
 
 /* List a problem of `peer`, in the words of `reporter`. */
-static void alerts_show(struct node *node, unsigned peer, unsigned reporter, const struct reported_problem *reported)
+static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
+                        const struct reported_problem *reported)
 {
-    struct alert_target *target = &node->alerts->targets[peer];
+    struct alert_target *target = &health->alerts->targets[peer];
     struct overview_problem p = {
         .code = reported->code, .level = reported->level, .node = peer, .age_ms = reported->age_ms};
-    alerts_format(node, reported->line, reporter, &p);
-    log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(node, peer)->latest.report.halted_at.position : 0;
+    alerts_format(health, reported->line, reporter, &p);
+    log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->latest.report.halted_at.position : 0;
     if (p.code == PROBLEM_MACHINE_HALTED && halted_at != 0)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, halted_at);
     if (p.code == PROBLEM_CLIENTS_FULL && p.command[0] != 0 &&
-        alerts_is_plain_command(node->options.members[peer].client))
-        text_append(p.command, sizeof p.command, " --to %s", node->options.members[peer].client);
-    alerts_insert(node->alerts->overview, &p);
+        alerts_is_plain_command(health->options.members[peer].client))
+        text_append(p.command, sizeof p.command, " --to %s", health->options.members[peer].client);
+    alerts_insert(health->alerts->overview, &p);
     if (((target->before.shown | target->now.shown) >> p.code & 1) == 0 && problem_kinds[p.code].level > LEVEL_INFO)
-        node_event_log_add(node, p.level, alerts_name(node, peer), "%s", p.text);
+        node_event_log_add(&health->common, p.level, alerts_name(health, peer), "%s", p.text);
     target->now.holds |= UINT64_C(1) << p.code;
     target->now.shown |= UINT64_C(1) << p.code;
     target->age_ms[p.code] = p.age_ms;
 }
 
 /* This node sees that a problem's condition is true. The problem is listed when that has lasted for `after_ns`. */
-__attribute__((format(printf, 5, 6))) static void alerts_raise(struct node *node, unsigned peer, enum problem_code code,
-                                                               uint64_t after_ns, const char *format, ...)
+__attribute__((format(printf, 5, 6))) static void
+alerts_raise(struct health *health, unsigned peer, enum problem_code code, uint64_t after_ns, const char *format, ...)
 {
-    struct alert_target *target = &node->alerts->targets[peer];
+    struct alert_target *target = &health->alerts->targets[peer];
     if (target->now.holds >> code & 1) return;
     target->now.holds |= UINT64_C(1) << code;
-    target->age_ms[code] = target->before.holds >> code & 1 ? target->age_ms[code] + node->alerts->passed_ms : 0;
+    target->age_ms[code] = target->before.holds >> code & 1 ? target->age_ms[code] + health->alerts->passed_ms : 0;
     if (target->age_ms[code] < after_ns / NODE_MS) return;
     struct reported_problem reported = {
         .code = code, .level = problem_kinds[code].level, .age_ms = target->age_ms[code]};
@@ -160,96 +161,97 @@ __attribute__((format(printf, 5, 6))) static void alerts_raise(struct node *node
     va_start(args, format);
     vsnprintf(reported.line, sizeof reported.line, format, args);
     va_end(args);
-    alerts_show(node, peer, node->options.self, &reported);
+    alerts_show(health, peer, health->options.self, &reported);
 }
 
 /* --- the sources --- */
 
-static void alerts_reported(struct node *node, unsigned peer)
+static void alerts_reported(struct health *health, unsigned peer)
 {
-    const struct member_view *view = node_view_of(node, peer);
+    const struct member_view *view = node_view_of(health, peer);
     for (uint32_t i = 0; i < view->latest.health.problem_count; i++) {
         struct reported_problem reported = view->latest.problems[i];
-        reported.age_ms += (node->now_ns - view->heard_ns) / NODE_MS;
+        reported.age_ms += (health->now_ns - view->heard_ns) / NODE_MS;
         /* Most differences begin like this: two members have compared, and the deciding report is still on its way. */
-        if (reported.code == PROBLEM_STATES_DISAGREE && reported.age_ms < node_silence_ns(node) / NODE_MS) continue;
-        alerts_show(node, peer, peer, &reported);
+        if (reported.code == PROBLEM_STATES_DISAGREE && reported.age_ms < node_silence_ns(health) / NODE_MS) continue;
+        alerts_show(health, peer, peer, &reported);
     }
 }
 
 /* A member that hears `silent` although this node has not for a long time; RAFT_MEMBERS_MAX = none. */
-static unsigned alerts_witness(const struct node *node, const struct member_view *silent)
+static unsigned alerts_witness(const struct health *health, const struct member_view *silent)
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        const struct member_view *view = node_view_of(node, peer);
-        if (view->is_heard && view->heard_ns > silent->heard_ns + 2 * node_silence_ns(node) &&
+        const struct member_view *view = node_view_of(health, peer);
+        if (view->is_heard && view->heard_ns > silent->heard_ns + 2 * node_silence_ns(health) &&
             !node_view_misses(view, silent->id))
             return peer;
     }
     return RAFT_MEMBERS_MAX;
 }
 
-static void alerts_silent(struct node *node, unsigned peer)
+static void alerts_silent(struct health *health, unsigned peer)
 {
-    const struct member_view *view = node_view_of(node, peer);
-    const char *name = alerts_name(node, peer);
-    unsigned witness = alerts_witness(node, view);
+    const struct member_view *view = node_view_of(health, peer);
+    const char *name = alerts_name(health, peer);
+    unsigned witness = alerts_witness(health, view);
     struct transport_peer_status link;
-    node->transport->ops->peer_status(node->transport, peer, &link);
+    health->transport->ops->peer_status(health->transport, peer, &link);
     const char *why = link.connected_out    ? "it is connected, but sends nothing"
                       : link.reason[0] != 0 ? link.reason
                                             : "there is no connection";
-    if (link.connected_out && link.member_id != view->id && node_peer_at(node, peer)->handshake_cluster_id == 0)
-        alerts_raise(node, peer, PROBLEM_NOT_ADMITTED, 0, "%s has an empty directory and does not vote", name);
+    if (link.connected_out && link.member_id != view->id &&
+        node_peer_at(&health->replication, peer)->handshake_cluster_id == 0)
+        alerts_raise(health, peer, PROBLEM_NOT_ADMITTED, 0, "%s has an empty directory and does not vote", name);
     else if (witness < RAFT_MEMBERS_MAX)
-        alerts_raise(node, peer, PROBLEM_MEMBER_SILENT, 0,
+        alerts_raise(health, peer, PROBLEM_MEMBER_SILENT, 0,
                      "%s reaches %s, but not this node: %s; check the network between %s and this node", name,
-                     alerts_name(node, witness), why, name);
+                     alerts_name(health, witness), why, name);
     else
-        alerts_raise(node, peer, PROBLEM_MEMBER_SILENT, 0, "%s does not answer: %s", name, why);
+        alerts_raise(health, peer, PROBLEM_MEMBER_SILENT, 0, "%s does not answer: %s", name, why);
 }
 
 /* Members notice at different times that another member has left or returned, so a partition must last. */
-static void alerts_links(struct node *node, unsigned peer)
+static void alerts_links(struct health *health, unsigned peer)
 {
-    const struct member_view *view = node_view_of(node, peer);
+    const struct member_view *view = node_view_of(health, peer);
     char names[OVERVIEW_TEXT_BYTES] = "";
     if (view->latest.health.state.effects & PROBLEM_STOPS_LOG) return; /* such a member may read no messages */
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
-        if (node_view_of(node, other)->is_heard && node_view_misses(view, node_view_of(node, other)->id))
-            text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", alerts_name(node, other));
+        if (node_view_of(health, other)->is_heard && node_view_misses(view, node_view_of(health, other)->id))
+            text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", alerts_name(health, other));
     if (names[0] != 0)
-        alerts_raise(node, peer, PROBLEM_NETWORK_PARTITION, node_silence_ns(node), "%s does not hear %s",
-                     alerts_name(node, peer), names);
+        alerts_raise(health, peer, PROBLEM_NETWORK_PARTITION, node_silence_ns(health), "%s does not hear %s",
+                     alerts_name(health, peer), names);
 }
 
-static void alerts_build(struct node *node, unsigned peer)
+static void alerts_build(struct health *health, unsigned peer)
 {
-    const char *own = node_view_of(node, node->options.self)->latest.health.figures.version;
-    const char *other = node_view_of(node, peer)->latest.health.figures.version;
+    const char *own = node_view_of(health, health->options.self)->latest.health.figures.version;
+    const char *other = node_view_of(health, peer)->latest.health.figures.version;
     if (strcmp(own, other) != 0)
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_VERSIONS_DIFFER, ALERTS_VERSIONS_NS,
-                     "this node runs %s, and %s runs %s", own, alerts_name(node, peer), other);
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_VERSIONS_DIFFER, ALERTS_VERSIONS_NS,
+                     "this node runs %s, and %s runs %s", own, alerts_name(health, peer), other);
 }
 
 /* Write the members in groups of equal digests: "n1, n2 against n3". Returns the number of groups. */
-static unsigned alerts_group_members(const struct node *node, enum equal_setting setting, bool with_silent,
+static unsigned alerts_group_members(const struct health *health, enum equal_setting setting, bool with_silent,
                                      char ret[NODE_WARNING_BYTES])
 {
     uint64_t digests[RAFT_MEMBERS_MAX];
     unsigned groups = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        const struct member_view *view = node_view_of(node, peer);
+        const struct member_view *view = node_view_of(health, peer);
         digests[peer] = view->is_heard || with_silent ? view->latest.health.settings.of[setting] : 0;
     }
     ret[0] = 0;
     for (unsigned first = 0; first < RAFT_MEMBERS_MAX; first++) {
         if (digests[first] == 0) continue;
         text_append(ret, NODE_WARNING_BYTES, "%s%s", groups++ > 0 ? " against " : "",
-                    node->options.members[first].name);
+                    health->options.members[first].name);
         for (unsigned peer = first + 1; peer < RAFT_MEMBERS_MAX; peer++) {
             if (digests[peer] != digests[first]) continue;
-            text_append(ret, NODE_WARNING_BYTES, ", %s", node->options.members[peer].name);
+            text_append(ret, NODE_WARNING_BYTES, ", %s", health->options.members[peer].name);
             digests[peer] = 0;
         }
     }
@@ -257,17 +259,17 @@ static unsigned alerts_group_members(const struct node *node, enum equal_setting
 }
 
 /* O10: nodes that read the same new file do so within a second or two, which is not worth a line. */
-static void alerts_settings(struct node *node)
+static void alerts_settings(struct health *health)
 {
-    struct node_alerts *a = node->alerts;
+    struct node_alerts *a = health->alerts;
     char recent[NODE_WARNING_BYTES] = "",
          lasting[NODE_WARNING_BYTES] = ""; /* a rollout explains the recent differences */
     for (enum equal_setting setting = 0; setting < EQUAL_SETTINGS; setting++) {
         const struct equal_setting_kind *kind = &equal_setting_kinds[setting];
         char members[NODE_WARNING_BYTES];
         /* A member's silence hides a difference, but does not end it. */
-        if (alerts_group_members(node, setting, true, members) <= 1) a->differing_ms[setting] = 0;
-        bool differs = alerts_group_members(node, setting, false, members) > 1;
+        if (alerts_group_members(health, setting, true, members) <= 1) a->differing_ms[setting] = 0;
+        bool differs = alerts_group_members(health, setting, false, members) > 1;
         if (differs && a->differed[setting]) a->differing_ms[setting] += a->passed_ms;
         a->differed[setting] = differs;
         if (!differs) continue;
@@ -277,23 +279,24 @@ static void alerts_settings(struct node *node)
                     kind->title != NULL ? kind->title : kind->keys, members);
     }
     if (recent[0] != 0)
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_SETTINGS_CHANGING, 2 * node_silence_ns(node),
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SETTINGS_CHANGING, 2 * node_silence_ns(health),
                      "The nodes differ in %s", recent);
     if (lasting[0] != 0)
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_SETTINGS_DIFFER, 0, "The nodes still differ in %s", lasting);
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_SETTINGS_DIFFER, 0, "The nodes still differ in %s", lasting);
 }
 
-static void alerts_no_leader(struct node *node, const struct presence *presence)
+static void alerts_no_leader(struct health *health, const struct presence *presence)
 {
     /* A node in repair learns of the leader only by a report. */
-    uint64_t after_ns = node_is_operational(node) ? 2 * node->options.election_timeout_ns : node_silence_ns(node);
+    uint64_t after_ns =
+        node_is_operational(&health->common) ? 2 * health->options.election_timeout_ns : node_silence_ns(health);
     unsigned needed = presence->voters / 2 + 1;
     if (presence->here < needed)
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
                      "Commands are refused: %u of %u voters %s here, %u %s needed", presence->here, presence->voters,
                      presence->here == 1 ? "is" : "are", needed, needed == 1 ? "is" : "are");
     else
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
                      "Commands are refused: this node hears no leader; if that lasts, check the network between the "
                      "nodes, and their disks");
 }
@@ -312,14 +315,14 @@ static struct amount alerts_amount(uint64_t count, const char *one, const char *
     return ret;
 }
 
-static void alerts_failed_jobs(struct node *node, const struct application *figures)
+static void alerts_failed_jobs(struct health *health, const struct application *figures)
 {
     const struct application_queue *worst = figures->queues;
     for (size_t i = 0; i < figures->totals.queue_count; i++)
         if (figures->queues[i].failed > worst->failed) worst = &figures->queues[i];
     if (figures->totals.failed_jobs == 0) return;
     if (figures->totals.queue_count == 0 || worst->failed == 0) { /* that queue is left out */
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0, "%s",
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0, "%s",
                      alerts_amount(figures->totals.failed_jobs, "job has failed", "jobs have failed").text);
         return;
     }
@@ -327,14 +330,14 @@ static void alerts_failed_jobs(struct node *node, const struct application *figu
     if (figures->totals.failed_jobs > worst->failed)
         text_append(others, sizeof others, ", and %s in other queues",
                     text_write_count(figures->totals.failed_jobs - worst->failed).text);
-    alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0,
+    alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0,
                  "Queue %s has %s%s; mend the cause, then run `lockstep jobs --retry %s`, or give the jobs up with "
                  "--drop: lockstep jobs %s --failed",
                  worst->name, alerts_amount(worst->failed, "failed job", "failed jobs").text, others, worst->name,
                  worst->name);
 }
 
-static void alerts_old_jobs(struct node *node, const struct overview_application *application)
+static void alerts_old_jobs(struct health *health, const struct overview_application *application)
 {
     const struct application_queue *queues = application->figures->queues;
     size_t oldest = 0, stuck = 0;
@@ -349,14 +352,14 @@ static void alerts_old_jobs(struct node *node, const struct overview_application
         text_append(others, sizeof others, ". %s%s old jobs, too",
                     application->figures->totals.queues_left_out > 0 ? "At least " : "",
                     alerts_amount(stuck - 1, "other queue has", "other queues have").text);
-    alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_JOBS_STUCK, 0,
+    alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_STUCK, 0,
                  "Queue %s has %s, the oldest for %s%s; start a worker, such as `lockstep work %s --exec PROGRAM`, "
                  "or see why the jobs do not end: lockstep jobs %s",
                  queue->name, alerts_amount(queue->jobs, "open job", "open jobs").text,
                  text_about_duration(application->queues[oldest].age_ms).text, others, queue->name, queue->name);
 }
 
-static void alerts_stopped_entities(struct node *node, const struct application *figures)
+static void alerts_stopped_entities(struct health *health, const struct application *figures)
 {
     const struct application_type *worst = figures->types;
     uint64_t stopped = 0;
@@ -369,52 +372,52 @@ static void alerts_stopped_entities(struct node *node, const struct application 
     char others[96] = "";
     if (stopped > worst->stopped)
         text_append(others, sizeof others, ", and %s of other types", text_write_count(stopped - worst->stopped).text);
-    alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_ENTITIES_STOPPED, 0,
+    alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_ENTITIES_STOPPED, 0,
                  "A fault has stopped %s of type %s%s: lockstep list %s --stopped",
                  alerts_amount(worst->stopped, "entity", "entities").text, worst->name, others, worst->name);
 }
 
 /* Under load, a full state moves around its limit. So a problem lasts until the state is 1 % below that limit. */
-static bool alerts_is_above(const struct node *node, enum problem_code code, uint64_t bytes, uint64_t limit_bytes)
+static bool alerts_is_above(const struct health *health, enum problem_code code, uint64_t bytes, uint64_t limit_bytes)
 {
-    bool was_above = node->alerts->targets[OVERVIEW_NOBODY].before.holds >> code & 1;
+    bool was_above = health->alerts->targets[OVERVIEW_NOBODY].before.holds >> code & 1;
     return bytes > limit_bytes - (was_above ? limit_bytes / 100 : 0);
 }
 
-static void alerts_quota(struct node *node, const struct application_totals *totals)
+static void alerts_quota(struct health *health, const struct application_totals *totals)
 {
     const struct text_bytes used = text_about_bytes(totals->bytes), quota = text_about_bytes(totals->quota_bytes);
-    if (alerts_is_above(node, PROBLEM_QUOTA_DOUBLED, totals->bytes / 2, totals->quota_bytes))
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_QUOTA_DOUBLED, 0,
+    if (alerts_is_above(health, PROBLEM_QUOTA_DOUBLED, totals->bytes / 2, totals->quota_bytes))
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_DOUBLED, 0,
                      "The state has %s, and its quota is %s. Above twice the quota, timers and messages wait, and "
                      "commands that add data are refused",
                      used.text, quota.text);
-    else if (alerts_is_above(node, PROBLEM_QUOTA_REACHED, totals->bytes, totals->quota_bytes))
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0,
+    else if (alerts_is_above(health, PROBLEM_QUOTA_REACHED, totals->bytes, totals->quota_bytes))
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0,
                      "The state has %s, and its quota is %s. Above the quota, commands that add data are refused",
                      used.text, quota.text);
-    else if (alerts_is_above(node, PROBLEM_QUOTA_NEAR, totals->bytes,
+    else if (alerts_is_above(health, PROBLEM_QUOTA_NEAR, totals->bytes,
                              totals->quota_bytes - totals->quota_bytes / 5 - 1))
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_QUOTA_NEAR, 0, "The state has %s, and its quota is %s", used.text,
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_NEAR, 0, "The state has %s, and its quota is %s", used.text,
                      quota.text);
 }
 
-static void alerts_application(struct node *node, const struct overview_application *application)
+static void alerts_application(struct health *health, const struct overview_application *application)
 {
     if (application->figures == NULL) return;
     const struct application_totals *totals = &application->figures->totals;
-    alerts_quota(node, totals);
-    alerts_failed_jobs(node, application->figures);
-    alerts_old_jobs(node, application);
-    alerts_stopped_entities(node, application->figures);
+    alerts_quota(health, totals);
+    alerts_failed_jobs(health, application->figures);
+    alerts_old_jobs(health, application);
+    alerts_stopped_entities(health, application->figures);
     if (totals->dead_letters > 0)
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
                      alerts_amount(totals->dead_letters, "message is a dead letter", "messages are dead letters").text);
     if (application->timers.is_stuck)
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers fire %s late",
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers fire %s late",
                      text_about_duration(application->timers.age_ms).text);
     if (application->messages.is_stuck)
-        alerts_raise(node, OVERVIEW_NOBODY, PROBLEM_MESSAGES_STUCK, 0, "%s, the oldest for %s",
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_MESSAGES_STUCK, 0, "%s, the oldest for %s",
                      alerts_amount(totals->waiting_messages, "message waits", "messages wait").text,
                      text_about_duration(application->messages.age_ms).text);
 }
@@ -422,65 +425,65 @@ static void alerts_application(struct node *node, const struct overview_applicat
 /* --- an update --- */
 
 /* The problems of a silent member have not ended; nothing is known about them. */
-static void alerts_note_ends(struct node *node, unsigned peer)
+static void alerts_note_ends(struct health *health, unsigned peer)
 {
-    const struct alert_target *target = &node->alerts->targets[peer];
-    const char *name = alerts_name(node, peer);
-    uint64_t ended = node_view_of(node, peer)->is_heard ? target->before.shown & ~target->now.shown : 0;
+    const struct alert_target *target = &health->alerts->targets[peer];
+    const char *name = alerts_name(health, peer);
+    uint64_t ended = node_view_of(health, peer)->is_heard ? target->before.shown & ~target->now.shown : 0;
     for (unsigned code = 0; ended >> code != 0; code++) {
         if ((ended >> code & 1) == 0 || problem_kinds[code].level == LEVEL_INFO) continue;
-        const struct text_bytes age = text_about_duration(target->age_ms[code] + node->alerts->passed_ms);
+        const struct text_bytes age = text_about_duration(target->age_ms[code] + health->alerts->passed_ms);
         if (code == PROBLEM_MEMBER_SILENT)
-            node_event_log_add(node, LEVEL_OK, name, "%s answers again, after %s.", name, age.text);
+            node_event_log_add(&health->common, LEVEL_OK, name, "%s answers again, after %s.", name, age.text);
         else
-            node_event_log_add(node, LEVEL_OK, name, "%s: \"%s\" has ended, after %s.", name, problem_kinds[code].cell,
-                               age.text);
+            node_event_log_add(&health->common, LEVEL_OK, name, "%s: \"%s\" has ended, after %s.", name,
+                               problem_kinds[code].cell, age.text);
     }
 }
 
-static void alerts_begin(struct node *node, struct overview *overview)
+static void alerts_begin(struct health *health, struct overview *overview)
 {
-    struct node_alerts *a = node->alerts;
+    struct node_alerts *a = health->alerts;
     a->overview = overview;
-    a->passed_ms = node->now_ns / NODE_MS - a->updated_ms;
+    a->passed_ms = health->now_ns / NODE_MS - a->updated_ms;
     a->updated_ms += a->passed_ms;
     overview->problem_count = 0;
     overview->own_problems = 0;
     for (unsigned peer = 0; peer <= OVERVIEW_NOBODY; peer++) {
         struct alert_target *target = &a->targets[peer];
-        raft_member id = peer != OVERVIEW_NOBODY ? node_view_of(node, peer)->id : 0;
+        raft_member id = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->id : 0;
         if (target->id != id) *target = (struct alert_target){.id = id};
         target->before = target->now;
         target->now.holds = target->now.shown = 0;
     }
 }
 
-void node_alerts_collect(struct node *node, const struct node_status *status, const struct presence *presence,
+void node_alerts_collect(struct health *health, const struct node_status *status, const struct presence *presence,
                          struct overview *ret)
 {
-    const struct alert_target *targets = node->alerts->targets;
-    alerts_begin(node, ret);
+    const struct alert_target *targets = health->alerts->targets;
+    alerts_begin(health, ret);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        if (node_view_of(node, peer)->is_silent)
-            alerts_silent(node, peer);
-        else if (node_view_of(node, peer)->has_reported)
-            alerts_build(node, peer);
-        if (!node_view_of(node, peer)->is_heard) continue;
-        alerts_reported(node, peer);
-        alerts_links(node, peer);
+        if (node_view_of(health, peer)->is_silent)
+            alerts_silent(health, peer);
+        else if (node_view_of(health, peer)->has_reported)
+            alerts_build(health, peer);
+        if (!node_view_of(health, peer)->is_heard) continue;
+        alerts_reported(health, peer);
+        alerts_links(health, peer);
     }
     for (uint32_t i = 0; i < status->warning_count; i++)
         if (status->warned[i].peer != NODE_WARNING_OWN)
-            alerts_raise(node, status->warned[i].peer, status->warned[i].code, 0, "%s", status->warnings[i]);
-    if (node->identity.state == IDENTITY_COMPLETE && node_cluster_leader(node) == RAFT_MEMBERS_MAX)
-        alerts_no_leader(node, presence);
-    alerts_settings(node);
-    alerts_application(node, &ret->application);
+            alerts_raise(health, status->warned[i].peer, status->warned[i].code, 0, "%s", status->warnings[i]);
+    if (health->identity.state == IDENTITY_COMPLETE && node_cluster_leader(health) == RAFT_MEMBERS_MAX)
+        alerts_no_leader(health, presence);
+    alerts_settings(health);
+    alerts_application(health, &ret->application);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        alerts_note_ends(node, peer);
+        alerts_note_ends(health, peer);
         ret->own_problems |= targets[peer].now.shown & UINT64_C(1) << PROBLEM_MEMBER_SILENT;
     }
-    ret->own_problems |= targets[node->options.self].now.shown | targets[OVERVIEW_NOBODY].now.shown;
+    ret->own_problems |= targets[health->options.self].now.shown | targets[OVERVIEW_NOBODY].now.shown;
 }
 
-const struct node_part node_alerts_part = {.state = NODE_STATE(alerts)};
+const struct health_module node_alerts_module = {NODE_STATE(alerts)};

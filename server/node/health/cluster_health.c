@@ -21,9 +21,9 @@ struct node_cluster_health {
     uint64_t resumed_ns; /* when this process last went on after a pause, in which it could hear nobody */
 };
 
-const struct member_view *node_view_of(const struct node *node, unsigned peer)
+const struct member_view *node_view_of(const struct health *health, unsigned peer)
 {
-    return &node->cluster_health->of[peer];
+    return &health->cluster_health->of[peer];
 }
 
 bool node_view_misses(const struct member_view *view, raft_member id)
@@ -33,9 +33,9 @@ bool node_view_misses(const struct member_view *view, raft_member id)
     return false;
 }
 
-uint64_t node_silence_ns(const struct node *node)
+uint64_t node_silence_ns(const struct health *health)
 {
-    uint64_t timeout_ns = node->options.election_timeout_ns;
+    uint64_t timeout_ns = health->options.election_timeout_ns;
     return timeout_ns > CLUSTER_HEALTH_SILENCE_NS ? timeout_ns : CLUSTER_HEALTH_SILENCE_NS;
 }
 
@@ -91,94 +91,95 @@ static size_t report_body_bytes(const struct report_body *body)
 }
 
 /* The view at this peer number, which is emptied if the number has gone to another member. */
-static struct member_view *cluster_health_view(struct node *node, unsigned peer, raft_member id)
+static struct member_view *cluster_health_view(struct health *health, unsigned peer, raft_member id)
 {
-    struct member_view *view = &node->cluster_health->of[peer];
-    if (view->id != id) *view = (struct member_view){.id = id, .heard_ns = node->now_ns};
+    struct member_view *view = &health->cluster_health->of[peer];
+    if (view->id != id) *view = (struct member_view){.id = id, .heard_ns = health->now_ns};
     return view;
 }
 
-static void cluster_health_take(struct node *node, const struct transport_message *message,
+static void cluster_health_take(struct health *health, const struct transport_message *message,
                                 const struct report_body *body)
 {
-    struct member_view *view = cluster_health_view(node, message->peer, message->member_id);
-    const char *name = node->options.members[message->peer].name;
+    struct member_view *view = cluster_health_view(health, message->peer, message->member_id);
+    const char *name = health->options.members[message->peer].name;
     if (view->has_reported && body->report.boot != view->latest.report.boot && body->report.boot != 0)
-        node_event_log_add(node, LEVEL_INFO, name, "%s has started again.", name);
+        node_event_log_add(&health->common, LEVEL_INFO, name, "%s has started again.", name);
     if (!view->is_heard || memcmp(&view->latest.health.state, &body->health.state, sizeof body->health.state) != 0)
-        node->changed = true;
-    node_backups_hear(node, body->health.figures.backups);
+        health->changed = true;
+    node_backups_hear(&health->requests, body->health.figures.backups);
     memcpy(&view->latest, body, report_body_bytes(body));
     view->has_reported = view->is_heard = true;
     view->is_silent = false;
-    view->heard_ns = node->now_ns;
+    view->heard_ns = health->now_ns;
 }
 
-static void cluster_health_send(struct node *node, unsigned peer, const struct report *report)
+static void cluster_health_send(struct health *health, unsigned peer, const struct report *report)
 {
-    struct report_body *own = &node->cluster_health->of[node->options.self].latest;
+    struct report_body *own = &health->cluster_health->of[health->options.self].latest;
     own->report = *report;
-    (void)node_send(node, peer, MESSAGE_REPORT, own, report_body_bytes(own), NULL, 0);
+    (void)node_send(&health->replication, peer, MESSAGE_REPORT, own, report_body_bytes(own), NULL, 0);
 }
 
-void node_reports_send(struct node *node)
+void node_reports_send(struct health *health)
 {
-    struct report report = *node_report_of(node, node->identity.member_id);
+    struct report report = *node_report_of(&health->apply, health->identity.member_id);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
-        report.clock = node_clock_report(node, peer);
-        cluster_health_send(node, peer, &report);
+        if (peer == health->options.self || node_peer_at(&health->replication, peer)->kind != NODE_PEER_MEMBER)
+            continue;
+        report.clock = node_clock_report(&health->replication, peer);
+        cluster_health_send(health, peer, &report);
     }
 }
 
-void node_report_message(struct node *node, const struct transport_message *message)
+void node_report_message(struct health *health, const struct transport_message *message)
 {
     static const struct report empty;
     struct report_body body;
     if (message->partial) return;
     if (!report_body_read(message->body, message->body_bytes, &body)) {
-        node->counters.frames_refused++;
-    } else if (node_is_operational(node) && body.health.state.role != ROLE_STARTING) {
-        if (node_report_take(node, message, &body.report)) cluster_health_take(node, message, &body);
+        health->counters.frames_refused++;
+    } else if (node_is_operational(&health->common) && body.health.state.role != ROLE_STARTING) {
+        if (node_report_take(&health->apply, message, &body.report)) cluster_health_take(health, message, &body);
     } else { /* A node in repair has no machine, but it answers a report with its health. */
-        cluster_health_take(node, message, &body);
-        if (body.health.state.role != ROLE_STARTING) cluster_health_send(node, message->peer, &empty);
+        cluster_health_take(health, message, &body);
+        if (body.health.state.role != ROLE_STARTING) cluster_health_send(health, message->peer, &empty);
     }
 }
 
 /* O2: an open connection proves nothing, because a stopped process keeps it. But no report comes without one. */
-static void cluster_health_check_silence(struct node *node, unsigned peer, struct member_view *view)
+static void cluster_health_check_silence(struct health *health, unsigned peer, struct member_view *view)
 {
     struct transport_peer_status link;
-    node->transport->ops->peer_status(node->transport, peer, &link);
+    health->transport->ops->peer_status(health->transport, peer, &link);
     bool has_hung_up = view->has_reported && !link.connected_in && !link.connected_out;
-    bool is_late = node->now_ns - view->heard_ns > node_silence_ns(node);
-    bool has_excuse = node->now_ns - node->cluster_health->resumed_ns <= node_silence_ns(node);
+    bool is_late = health->now_ns - view->heard_ns > node_silence_ns(health);
+    bool has_excuse = health->now_ns - health->cluster_health->resumed_ns <= node_silence_ns(health);
     if (has_hung_up || is_late) view->is_heard = false;
     if (has_hung_up || (is_late && !has_excuse)) view->is_silent = true;
 }
 
-struct report_body *node_views_update(struct node *node)
+struct report_body *node_views_update(struct health *health)
 {
-    struct node_cluster_health *c = node->cluster_health;
-    if (node->now_ns - c->updated_ns > CLUSTER_HEALTH_SILENCE_NS / 4) c->resumed_ns = node->now_ns;
+    struct node_cluster_health *c = health->cluster_health;
+    if (health->now_ns - c->updated_ns > CLUSTER_HEALTH_SILENCE_NS / 4) c->resumed_ns = health->now_ns;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        if (peer == node->options.self) continue;
-        const struct node_peer *known = node_peer_at(node, peer);
-        struct member_view *view = cluster_health_view(node, peer, known->kind == NODE_PEER_MEMBER ? known->id : 0);
-        if (view->id != 0) cluster_health_check_silence(node, peer, view);
+        if (peer == health->options.self) continue;
+        const struct node_peer *known = node_peer_at(&health->replication, peer);
+        struct member_view *view = cluster_health_view(health, peer, known->kind == NODE_PEER_MEMBER ? known->id : 0);
+        if (view->id != 0) cluster_health_check_silence(health, peer, view);
     }
-    struct member_view *own = cluster_health_view(node, node->options.self, node->identity.member_id);
+    struct member_view *own = cluster_health_view(health, health->options.self, health->identity.member_id);
     own->has_reported = own->is_heard = true;
-    own->heard_ns = c->updated_ns = node->now_ns;
+    own->heard_ns = c->updated_ns = health->now_ns;
     return &own->latest;
 }
 
 /* --- who is present. A set of members is a uint32_t with a bit for each peer number. --- */
 
-static const struct member_state *cluster_health_state(const struct node *node, unsigned peer)
+static const struct member_state *cluster_health_state(const struct health *health, unsigned peer)
 {
-    return &node_view_of(node, peer)->latest.health.state;
+    return &node_view_of(health, peer)->latest.health.state;
 }
 
 static int presence_spare(struct presence presence)
@@ -206,13 +207,13 @@ static struct presence presence_count(const struct node_status *status, uint32_t
 }
 
 /* The member of the set with the most broken links inside the set; RAFT_MEMBERS_MAX = all hear each other. */
-static unsigned presence_worst_linked(const struct node *node, uint32_t set)
+static unsigned presence_worst_linked(const struct health *health, uint32_t set)
 {
     unsigned broken[RAFT_MEMBERS_MAX + 1] = {0}, worst = RAFT_MEMBERS_MAX;
     for (unsigned a = 0; a < RAFT_MEMBERS_MAX; a++) {
         if ((set >> a & 1) == 0) continue;
         for (unsigned b = 0; b < RAFT_MEMBERS_MAX; b++) {
-            const struct member_view *one = node_view_of(node, a), *other = node_view_of(node, b);
+            const struct member_view *one = node_view_of(health, a), *other = node_view_of(health, b);
             if (set >> b & 1) broken[a] += node_view_misses(one, other->id) || node_view_misses(other, one->id);
         }
         if (broken[a] > broken[worst]) worst = a;
@@ -220,17 +221,18 @@ static unsigned presence_worst_linked(const struct node *node, uint32_t set)
     return worst;
 }
 
-struct presence node_cluster_presence(const struct node *node, const struct node_status *status)
+struct presence node_cluster_presence(const struct health *health, const struct node_status *status)
 {
     uint32_t present = 0, applying = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        const struct member_state *state = cluster_health_state(node, peer);
-        if (!status->members[peer].voter || !node_view_of(node, peer)->is_heard) continue;
+        const struct member_state *state = cluster_health_state(health, peer);
+        if (!status->members[peer].voter || !node_view_of(health, peer)->is_heard) continue;
         if ((state->effects & PROBLEM_STOPS_LOG) == 0 && state->phase != PHASE_STOPS) present |= 1u << peer;
         if ((state->effects & PROBLEM_STOPS_MACHINE) == 0) applying |= 1u << peer;
     }
     /* Any voter may be the next to fail, so all voters that count must be able to elect each other. */
-    for (unsigned worst; (worst = presence_worst_linked(node, present)) < RAFT_MEMBERS_MAX;) present &= ~(1u << worst);
+    for (unsigned worst; (worst = presence_worst_linked(health, present)) < RAFT_MEMBERS_MAX;)
+        present &= ~(1u << worst);
     struct presence ret = presence_count(status, present);
     /* One working machine must be left to answer the clients. */
     int spare = presence_spare(ret), spare_machines = __builtin_popcount(present & applying) - 1;
@@ -239,23 +241,25 @@ struct presence node_cluster_presence(const struct node *node, const struct node
     return ret;
 }
 
-unsigned node_cluster_leader(const struct node *node)
+unsigned node_cluster_leader(const struct health *health)
 {
-    if (node_is_operational(node)) return node_leader(node);
+    if (node_is_operational(&health->common)) return replication_leader(&health->replication);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-        if (node_view_of(node, peer)->is_heard && cluster_health_state(node, peer)->role == ROLE_LEADER) return peer;
+        if (node_view_of(health, peer)->is_heard && cluster_health_state(health, peer)->role == ROLE_LEADER)
+            return peer;
     return RAFT_MEMBERS_MAX;
 }
 
-bool node_cluster_leader_refuses(const struct node *node, const struct node_status *status)
+bool node_cluster_leader_refuses(const struct health *health, const struct node_status *status)
 {
-    if (node_disk_refuses(node) || (cluster_health_state(node, node->options.self)->effects & PROBLEM_STOPS_MACHINE))
+    if (node_disk_refuses(&health->replication) ||
+        (cluster_health_state(health, health->options.self)->effects & PROBLEM_STOPS_MACHINE))
         return true;
     uint32_t unable = 0, silent = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        if (node_view_of(node, peer)->is_silent)
+        if (node_view_of(health, peer)->is_silent)
             silent |= 1u << peer;
-        else if (status->members[peer].voter && (cluster_health_state(node, peer)->effects & PROBLEM_STOPS_LOG))
+        else if (status->members[peer].voter && (cluster_health_state(health, peer)->effects & PROBLEM_STOPS_LOG))
             unable |= 1u << peer;
     }
     /* Silence alone is left to the core, which gives up leadership without a majority. */
@@ -302,14 +306,14 @@ static void headline_not_bootstrapped(struct overview *o)
     }
 }
 
-static void headline_working(const struct node *node, struct overview *o)
+static void headline_working(const struct health *health, struct overview *o)
 {
     unsigned count = 0;
     for (unsigned i = 0; i < o->problem_count; i++) count += o->problems[i].level > LEVEL_INFO;
     headline_set(o, count > 0 ? LEVEL_WARN : LEVEL_OK, count > 0 ? "Working, with a problem" : "Working normally", "");
     if (count > 1) snprintf(o->headline, sizeof o->headline, "Working, with %u problems", count);
     if (o->nodes[o->leader].is_heard &&
-        (cluster_health_state(node, node_cluster_leader(node))->codes >> PROBLEM_BEHIND & 1))
+        (cluster_health_state(health, node_cluster_leader(health))->codes >> PROBLEM_BEHIND & 1))
         headline_set(o, LEVEL_WARN, "Commands wait", "");
     text_append(o->sentence, sizeof o->sentence, "%s has led for %s. ", o->nodes[o->leader].listed.name,
                 text_about_duration(o->leader_ms).text);
@@ -335,29 +339,29 @@ static void headline_refusing(const struct presence *presence, struct overview *
         text_append(o->sentence, sizeof o->sentence, " leads, but cannot serve commands: %s.", leader->state);
 }
 
-void node_cluster_health_describe(const struct node *node, const struct presence *presence, struct overview *o)
+void node_cluster_health_describe(const struct health *health, const struct presence *presence, struct overview *o)
 {
     if (o->own_problems >> PROBLEM_NOT_BOOTSTRAPPED & 1)
         headline_not_bootstrapped(o);
-    else if (node->identity.state != IDENTITY_COMPLETE)
+    else if (health->identity.state != IDENTITY_COMPLETE)
         headline_set(o, LEVEL_BAD, "Not a member", "This node refuses commands. Ask a member how the cluster is.");
     else if (o->own_problems >> PROBLEM_NO_LEADER & 1)
         headline_leaderless(o);
     else if (o->leader == OVERVIEW_NOBODY)
         headline_set(o, LEVEL_WARN, "Electing a leader", "Commands go on when a leader is known.");
-    else if (o->nodes[o->leader].is_heard && cluster_health_state(node, node_cluster_leader(node))->refuses)
+    else if (o->nodes[o->leader].is_heard && cluster_health_state(health, node_cluster_leader(health))->refuses)
         headline_refusing(presence, o);
     else
-        headline_working(node, o);
+        headline_working(health, o);
     if (o->level == LEVEL_BAD || o->leader == OVERVIEW_NOBODY) o->may_fail = 0;
 }
 
-static int cluster_health_open(struct node *node)
+static int cluster_health_open(struct health *health)
 {
     /* A node in repair may answer a report before its first update of the overview. */
-    node->cluster_health->of[node->options.self].latest.health = (struct member_health){
+    health->cluster_health->of[health->options.self].latest.health = (struct member_health){
         .bytes = sizeof(struct member_health), .state = {.role = ROLE_STARTING, .effects = PROBLEM_STOPS_LOG}};
     return 0;
 }
 
-const struct node_part node_cluster_health_part = {.state = NODE_STATE(cluster_health), .open = cluster_health_open};
+const struct health_module node_cluster_health_module = {NODE_STATE(cluster_health), .open = cluster_health_open};

@@ -9,6 +9,7 @@
 #define LOCKSTEP_SERVER_NODE_HEALTH_HEALTH_H
 
 #include "server/node/apply/reports.h"
+#include "server/node/health/layer.h"
 #include "server/node/health/overview.h"
 
 /* UNKNOWN: the member has not reported. STARTING: the member is not operational, so the rest of its report is empty. */
@@ -68,44 +69,45 @@ struct presence {
 /* --- cluster_health.c --- */
 
 /* By peer number, as of the last node_views_update(). This node is always heard. */
-const struct member_view *node_view_of(const struct node *node, unsigned peer);
+const struct member_view *node_view_of(const struct health *health, unsigned peer);
 bool node_view_misses(const struct member_view *view, raft_member id);
 /* O2: after so long without a report, a member is silent. */
-uint64_t node_silence_ns(const struct node *node);
+uint64_t node_silence_ns(const struct health *health);
 /* Decide which members are heard. Returns this node's own report, for the caller to fill. */
-struct report_body *node_views_update(struct node *node);
+struct report_body *node_views_update(struct health *health);
 /* Read a whole report. Returns false if the report is malformed. */
 bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *ret);
-void node_report_message(struct node *node, const struct transport_message *message);
+void node_report_message(struct health *health, const struct transport_message *message);
 /* Send the report that node_report_make() has made to each other member, with this node's health. */
-void node_reports_send(struct node *node);
-struct presence node_cluster_presence(const struct node *node, const struct node_status *status);
+void node_reports_send(struct health *health);
+struct presence node_cluster_presence(const struct health *health, const struct node_status *status);
 /* The leader's peer number; RAFT_MEMBERS_MAX = none. A node in repair knows the leader from the reports. */
-unsigned node_cluster_leader(const struct node *node);
+unsigned node_cluster_leader(const struct health *health);
 /* Whether this leader cannot serve commands, because of its own trouble or because too few voters can store them. */
-bool node_cluster_leader_refuses(const struct node *node, const struct node_status *status);
+bool node_cluster_leader_refuses(const struct health *health, const struct node_status *status);
 /* Set level, headline and sentence of an overview that is otherwise complete. */
-void node_cluster_health_describe(const struct node *node, const struct presence *presence, struct overview *overview);
+void node_cluster_health_describe(const struct health *health, const struct presence *presence,
+                                  struct overview *overview);
 
 /* --- member_health.c --- */
 
 /* Write this node's health into its report, and ask for the report to be sent if the node's state has changed. */
-void node_health_describe(struct node *node, const struct node_status *status, struct report_body *own);
+void node_health_describe(struct health *health, const struct node_status *status, struct report_body *own);
 /* Why /readyz fails, by a status that all parts have filled; NULL = the node is ready. The node owns the text. */
-const char *node_health_not_ready(struct node *node, const struct node_status *status);
+const char *node_health_not_ready(struct health *health, const struct node_status *status);
 
 /* --- alerts.c --- */
 
 /* Set the overview's problems and own_problems. A problem's `node` is a peer number; OVERVIEW_NOBODY = the cluster. */
-void node_alerts_collect(struct node *node, const struct node_status *status, const struct presence *presence,
+void node_alerts_collect(struct health *health, const struct node_status *status, const struct presence *presence,
                          struct overview *ret);
 
 /* --- overview.c --- */
 
 /* Whether the overview needs node_overview_refresh(), which also adds a row to the history each second. */
-bool node_overview_is_due(const struct node *node);
-void node_overview_refresh(struct node *node, const struct node_status *status);
+bool node_overview_is_due(const struct health *health);
+void node_overview_refresh(struct health *health, const struct node_status *status);
 /* As node_overview(). */
-const struct overview *node_overview_read(struct node *node, const struct node_status *status);
+const struct overview *node_overview_read(struct health *health, const struct node_status *status);
 
 #endif

@@ -44,40 +44,41 @@ struct node_member_health {
 /* --- how far this node has caught up --- */
 
 /* The newest report of the leader, which may be this node; NULL = there is none. */
-static const struct report_body *health_leader_report(const struct node *node)
+static const struct report_body *health_leader_report(const struct health *health)
 {
-    unsigned peer = node_leader(node);
-    return peer < RAFT_MEMBERS_MAX && node_view_of(node, peer)->is_heard ? &node_view_of(node, peer)->latest : NULL;
+    unsigned peer = replication_leader(&health->replication);
+    return peer < RAFT_MEMBERS_MAX && node_view_of(health, peer)->is_heard ? &node_view_of(health, peer)->latest : NULL;
 }
 
 /* A follower's commit index ends with its own log, so the leader's report must tell how far the cluster is. A new leader
  * knows that only when an entry of its own term is committed. */
-static void health_find_goal(struct node *node)
+static void health_find_goal(struct health *health)
 {
-    const struct report_body *leader = health_leader_report(node);
-    raft_index goal = raft_commit_index(node->raft);
-    if (leader == NULL || raft_term_at(node->raft, goal) != raft_current_term(node->raft)) return;
+    const struct report_body *leader = health_leader_report(health);
+    raft_index goal = raft_commit_index(health->raft);
+    if (leader == NULL || raft_term_at(health->raft, goal) != raft_current_term(health->raft)) return;
     if (leader->health.figures.commit > goal) goal = leader->health.figures.commit;
     /* Any such index will do, so the lowest is kept: one false report does not last. */
-    if (node->member_health->goal == 0 || goal < node->member_health->goal) node->member_health->goal = goal;
+    if (health->member_health->goal == 0 || goal < health->member_health->goal) health->member_health->goal = goal;
 }
 
-static bool health_votes(const struct node *node, raft_member id)
+static bool health_votes(const struct health *health, raft_member id)
 {
-    const struct configuration_member *member = configuration_find(&node_configuration(node)->configuration, id);
+    const struct configuration_member *member =
+        configuration_find(&node_configuration(&health->replication)->configuration, id);
     return member != NULL && member->role != CONFIGURATION_LEARNER;
 }
 
 /* Whether this voter and each voter that the leader hears also hear each other. Otherwise the two could not elect each
  * other, and a rolling restart must not go on. The leader must be known. */
-static bool health_is_linked(const struct node *node)
+static bool health_is_linked(const struct health *health)
 {
-    const struct member_view *own = node_view_of(node, node->options.self);
-    const struct member_view *leader = node_view_of(node, node_leader(node));
-    if (leader == own || !health_votes(node, own->id)) return true;
+    const struct member_view *own = node_view_of(health, health->options.self);
+    const struct member_view *leader = node_view_of(health, replication_leader(&health->replication));
+    if (leader == own || !health_votes(health, own->id)) return true;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        const struct member_view *other = node_view_of(node, peer);
-        if (other == own || !health_votes(node, other->id) || node_view_misses(leader, other->id)) continue;
+        const struct member_view *other = node_view_of(health, peer);
+        if (other == own || !health_votes(health, other->id) || node_view_misses(leader, other->id)) continue;
         bool reads_messages = (other->latest.health.state.effects & PROBLEM_STOPS_LOG) == 0;
         if (!other->is_heard || (reads_messages && node_view_misses(other, own->id))) return false;
     }
@@ -105,25 +106,26 @@ static void gauges_set(struct node_gauges *gauges, enum node_queue queue, uint64
     if (gauges->queues[queue].ratio > gauges->queues[gauges->fullest].ratio) gauges->fullest = queue;
 }
 
-struct node_gauges node_gauges_read(const struct node *node)
+struct node_gauges health_gauges_read(const struct health *health)
 {
-    const struct node_host *host = &node->host;
+    const struct node_host *host = &health->host;
     struct node_gauges ret = {.fullest = NODE_QUEUE_RING};
     gauges_set(&ret, NODE_QUEUE_CONNECTIONS, host->connections, host->connections_max);
     gauges_set(&ret, NODE_QUEUE_DESCRIPTORS, host->descriptors, host->descriptors_max);
-    if (!node_is_operational(node)) return ret;
+    if (!node_is_operational(&health->common)) return ret;
 
     struct ring_status ring;
     struct storage_status storage;
-    ring_status_read(node->ring, &ring);
-    storage_status_read(node->storage, &storage);
+    ring_status_read(health->ring, &ring);
+    storage_status_read(health->storage, &storage);
     gauges_set(&ret, NODE_QUEUE_RING, ring.live_bytes, ring.bytes);
     gauges_set(&ret, NODE_QUEUE_JOURNAL, storage.journal_used_bytes, storage.journal_bytes);
-    gauges_set(&ret, NODE_QUEUE_PROPOSALS, node_proposals_waiting(node), node->options.proposals_max);
-    gauges_set(&ret, NODE_QUEUE_QUERIES, node_reads_waiting(node), node->options.queries_max);
-    gauges_set(&ret, NODE_QUEUE_SESSIONS, node_machine_status(node)->sessions, node_sessions(node)->sessions_max);
+    gauges_set(&ret, NODE_QUEUE_PROPOSALS, node_proposals_waiting(&health->requests), health->options.proposals_max);
+    gauges_set(&ret, NODE_QUEUE_QUERIES, node_reads_waiting(&health->requests), health->options.queries_max);
+    gauges_set(&ret, NODE_QUEUE_SESSIONS, node_machine_status(&health->apply)->sessions,
+               apply_sessions(&health->apply)->sessions_max);
 
-    const struct child *child = node_machine_child(node);
+    const struct child *child = health->machine->child;
     if (child == NULL || child->process == NULL || child_has_ended(child)) return ret;
     gauges_set(&ret, NODE_QUEUE_REPLIES, mailbox_unread_bytes(&child->channel.answers),
                child->channel.answers.capacity);
@@ -132,59 +134,62 @@ struct node_gauges node_gauges_read(const struct node *node)
 }
 
 /* A command is no load if it was in the log at the node's start, came in a snapshot, or is applied again. */
-static void health_count_applied(struct node *node)
+static void health_count_applied(struct health *health)
 {
-    struct node_member_health *h = node->member_health;
-    const struct child *child = node_machine_child(node);
-    if (h->uncounted == 0) h->uncounted = ring_last(node->ring).next_position;
+    struct node_member_health *h = health->member_health;
+    const struct child *child = health->machine->child;
+    if (h->uncounted == 0) h->uncounted = ring_last(health->ring).next_position;
     if (!child_runs(child)) return;
     h->uncounted = MAX(h->uncounted, child->base.next_position);
     uint64_t next = MAX(h->uncounted, child->status.applied_position + 1);
-    node->counters.commands_applied += next - h->uncounted;
+    health->counters.commands_applied += next - h->uncounted;
     h->uncounted = next;
 }
 
-void node_progress_step(struct node *node)
+void node_progress_step(struct health *health)
 {
-    health_count_applied(node);
-    node_stages_advance(node, (struct stage_progress){raft_durable_index(node->raft), raft_commit_index(node->raft),
-                                                      node_machine_status(node)->applied_position,
-                                                      node_proposals_unanswered(node)});
+    health_count_applied(health);
+    node_stages_advance(&health->common,
+                        (struct stage_progress){raft_durable_index(health->raft), raft_commit_index(health->raft),
+                                                node_machine_status(&health->apply)->applied_position,
+                                                node_proposals_unanswered(&health->requests)});
 }
 
-void node_health_step(struct node *node)
+void node_health_step(struct health *health)
 {
-    struct node_member_health *h = node->member_health;
-    if (node_is_operational(node) && (h->goal == 0 || h->goal > raft_commit_index(node->raft))) health_find_goal(node);
-    if (!h->was_linked && h->goal != 0 && health_leader_report(node) != NULL) h->was_linked = health_is_linked(node);
-    if (node->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
-    h->second = (node->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
+    struct node_member_health *h = health->member_health;
+    if (node_is_operational(&health->common) && (h->goal == 0 || h->goal > raft_commit_index(health->raft)))
+        health_find_goal(health);
+    if (!h->was_linked && h->goal != 0 && health_leader_report(health) != NULL)
+        h->was_linked = health_is_linked(health);
+    if (health->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
+    h->second = (health->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
 
-    struct node_durations *durations = &node->durations;
+    struct node_durations *durations = &health->durations;
     h->commits = histogram_since(&durations->commit[NODE_STAGE_ANSWERED], &h->commits_seen);
     h->flushes = histogram_since(&durations->flush, &h->flushes_seen);
-    uint64_t commands = node->counters.commands_applied - h->sampled_commands;
-    uint64_t passed_ms = (node->now_ns - h->sampled_ns) / NODE_MS;
+    uint64_t commands = health->counters.commands_applied - h->sampled_commands;
+    uint64_t passed_ms = (health->now_ns - h->sampled_ns) / NODE_MS;
     h->commands_per_s = passed_ms > 0 ? (commands * 1000 + passed_ms / 2) / passed_ms : 0;
-    h->sampled_ns = node->now_ns;
+    h->sampled_ns = health->now_ns;
     h->sampled_commands += commands;
     h->idle_s = h->flushes.count == 0 ? h->idle_s + 1 : 0;
     if (h->idle_s == 0) h->flush_ns = h->flushes.p99_ns;
     h->slow_s = h->flush_ns > HEALTH_SLOW_FLUSH_NS && h->idle_s < HEALTH_IDLE_S ? h->slow_s + 1 : 0;
 }
 
-static struct overview_figures health_figures(const struct node *node, const struct node_status *status)
+static struct overview_figures health_figures(const struct health *health, const struct node_status *status)
 {
-    const struct node_member_health *h = node->member_health;
-    const struct node_host *host = &node->host;
-    const struct node_gauges gauges = node_gauges_read(node);
+    const struct node_member_health *h = health->member_health;
+    const struct node_host *host = &health->host;
+    const struct node_gauges gauges = health_gauges_read(health);
     struct overview_figures ret = {
-        .running_ms = node->now_ns > h->opened_ns ? (node->now_ns - h->opened_ns) / NODE_MS : 0,
-        .leading_ms = status->raft.role == RAFT_LEADER ? node_leader_age_ns(node) / NODE_MS : 0,
+        .running_ms = health->now_ns > h->opened_ns ? (health->now_ns - h->opened_ns) / NODE_MS : 0,
+        .leading_ms = status->raft.role == RAFT_LEADER ? node_leader_age_ns(&health->replication) / NODE_MS : 0,
         .term = status->raft.term,
         .commit = status->raft.commit,
         .durable = status->raft.durable_index,
-        .apply_lag_us = node->apply_lag_ns / 1000,
+        .apply_lag_us = health->lag_ns / 1000,
         .disk_free_bytes = host->data.free_bytes,
         .disk_total_bytes = host->data.size_bytes,
         .memory_bytes = host->memory_bytes + host->machine_memory_bytes,
@@ -205,17 +210,17 @@ static struct overview_figures health_figures(const struct node *node, const str
 
 /* --- readiness and problems --- */
 
-bool node_machine_has_caught_up(const struct node *node)
+bool health_machine_has_caught_up(const struct health *health)
 {
-    return node->member_health->goal != 0 && node_machine_reached(node).index >= node->member_health->goal;
+    return health->member_health->goal != 0 && health->machine->reached.index >= health->member_health->goal;
 }
 
 /* Whether the node lacks entries that were committed before its start, or has fallen far behind since. */
-static bool health_catches_up(const struct node *node, const struct node_status *status)
+static bool health_catches_up(const struct health *health, const struct node_status *status)
 {
-    const struct node_member_health *h = node->member_health;
+    const struct node_member_health *h = health->member_health;
     return h->goal == 0 || status->runner.applied_index < h->goal || status->raft.durable_index < h->goal ||
-           node->apply_lag_ns >= HEALTH_NOT_READY_NS;
+           health->lag_ns >= HEALTH_NOT_READY_NS;
 }
 
 /* The last warning of a problem that stops this node's log or machine; NULL = there is none. */
@@ -227,23 +232,24 @@ static const char *health_stopped_by(const struct node_status *status)
     return NULL;
 }
 
-const char *node_health_not_ready(struct node *node, const struct node_status *status)
+const char *node_health_not_ready(struct health *health, const struct node_status *status)
 {
     const char *problem = health_stopped_by(status);
-    const struct report_body *leader = health_leader_report(node);
-    if (node->failed != 0) return node->failed_why;
-    if (problem != NULL) return memcpy(node->member_health->not_ready, problem, NODE_WARNING_BYTES);
-    if (node_removal_is_known(node)) return "no member of the cluster any more: it was removed";
-    if (node->stopping) return "draining";
-    if (node->leader == 0)
-        return node_peers_move_advice(node) != NULL ? node_peers_move_advice(node) : "no leader is known";
+    const struct report_body *leader = health_leader_report(health);
+    if (health->failed != 0) return health->failed_why;
+    if (problem != NULL) return memcpy(health->member_health->not_ready, problem, NODE_WARNING_BYTES);
+    if (node_removal_is_known(&health->replication)) return "no member of the cluster any more: it was removed";
+    if (health->stopping) return "draining";
+    if (health->leader == 0)
+        return node_peers_move_advice(&health->replication) != NULL ? node_peers_move_advice(&health->replication)
+                                                                    : "no leader is known";
     if (!status->runner.started) return "the machine is starting";
-    if (health_catches_up(node, status)) return "catching up";
+    if (health_catches_up(health, status)) return "catching up";
     /* Only once after a start: a link that breaks later must not take two working nodes from their clients. */
-    if (!node->member_health->was_linked)
+    if (!health->member_health->was_linked)
         return "this node and another running voter do not hear each other yet; see `lockstep status`";
     if (leader == NULL) return NULL;
-    if (node_view_misses(node_view_of(node, node_leader(node)), node->identity.member_id))
+    if (node_view_misses(node_view_of(health, replication_leader(&health->replication)), health->identity.member_id))
         return "the leader does not hear this node; check the network to the leader's peer address";
     return leader->health.state.refuses ? "the leader cannot serve commands; see `lockstep status`" : NULL;
 }
@@ -257,23 +263,23 @@ static void health_check_space(struct node_status *ret, struct disk_space space,
               directory, space.free_bytes < needed_bytes ? ", less than a snapshot needs" : "");
 }
 
-static const char *health_lag_cause(const struct node *node, const struct node_status *status)
+static const char *health_lag_cause(const struct health *health, const struct node_status *status)
 {
     if (status->runner.at_end) return "its machine changes to another version";
-    if (node_machine_is_starting(node)) return "its machine has started again and replays the log";
+    if (node_machine_is_starting(&health->apply)) return "its machine has started again and replays the log";
     if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
         return "its machine has not finished the committed commands";
     if (status->raft.role != RAFT_LEADER) return "it lacks log entries that the leader has applied";
-    return node->holds_commands ? "an upgrade holds commands back" : "no majority has stored the commands";
+    return health->holds_commands ? "an upgrade holds commands back" : "no majority has stored the commands";
 }
 
-static void health_status(const struct node *node, struct node_status *ret)
+static void health_status(const struct health *health, struct node_status *ret)
 {
     static const enum node_queue limits[] = {NODE_QUEUE_CONNECTIONS, NODE_QUEUE_DESCRIPTORS, NODE_QUEUE_SESSIONS};
-    const struct node_member_health *h = node->member_health;
-    const struct node_gauges gauges = node_gauges_read(node);
+    const struct node_member_health *h = health->member_health;
+    const struct node_gauges gauges = health_gauges_read(health);
     struct node_owner_warning owners[NODE_OWNER_WARNINGS_MAX];
-    size_t count = node->owner.warnings != NULL ? node->owner.warnings(node->owner.context, owners) : 0;
+    size_t count = health->owner.warnings != NULL ? health->owner.warnings(health->owner.context, owners) : 0;
     for (size_t i = 0; i < count; i++) node_warn(ret, owners[i].code, "%s", owners[i].line);
     for (size_t i = 0; i < sizeof limits / sizeof limits[0]; i++) {
         const struct queue_use *use = &gauges.queues[limits[i]];
@@ -282,17 +288,17 @@ static void health_status(const struct node *node, struct node_status *ret)
                       text_write_count(use->limit).text, node_queue_names[limits[i]]);
     }
     if (health_stopped_by(ret) != NULL) return; /* the problems below would only repeat that problem */
-    uint64_t used_bytes = node->host.machine_allocated_bytes, limit_bytes = node->options.memory_bytes;
+    uint64_t used_bytes = health->host.machine_allocated_bytes, limit_bytes = health->options.memory_bytes;
     if (limit_bytes != 0 && used_bytes > limit_bytes / 10 * 9)
         node_warn(ret, PROBLEM_MEMORY_LOW, "the machine uses %s, and runner.memory is %s",
                   text_about_bytes(used_bytes).text, text_about_bytes(limit_bytes).text);
-    health_check_space(ret, node->host.data, ret->storage.snapshot_bytes, node->options.data_directory);
-    health_check_space(ret, node->host.journal, 0, node->options.journal_directory);
+    health_check_space(ret, health->host.data, ret->storage.snapshot_bytes, health->options.data_directory);
+    health_check_space(ret, health->host.journal, 0, health->options.journal_directory);
     if (h->slow_s >= HEALTH_SLOW_S)
         node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
-    if (node->apply_lag_ns >= HEALTH_BEHIND_NS)
-        node_warn(ret, PROBLEM_BEHIND, "this node is %s behind: %s",
-                  text_about_duration(node->apply_lag_ns / NODE_MS).text, health_lag_cause(node, ret));
+    if (health->lag_ns >= HEALTH_BEHIND_NS)
+        node_warn(ret, PROBLEM_BEHIND, "this node is %s behind: %s", text_about_duration(health->lag_ns / NODE_MS).text,
+                  health_lag_cause(health, ret));
 }
 
 /* --- this node's report --- */
@@ -305,51 +311,51 @@ static enum health_role health_role_of(const struct node_status *status)
 }
 
 /* A warning about another member is not reported: every node finds that out for itself. */
-static void health_list_problems(struct node *node, const struct node_status *status, uint64_t old_codes,
+static void health_list_problems(struct health *health, const struct node_status *status, uint64_t old_codes,
                                  struct report_body *own)
 {
-    uint64_t *since_ns = node->member_health->since_ns;
+    uint64_t *since_ns = health->member_health->since_ns;
     for (uint32_t i = 0; i < status->warning_count; i++) {
         enum problem_code code = status->warned[i].code;
         if (status->warned[i].peer != NODE_WARNING_OWN) continue;
-        if ((old_codes >> code & 1) == 0) since_ns[code] = node->now_ns;
+        if ((old_codes >> code & 1) == 0) since_ns[code] = health->now_ns;
         own->health.state.codes |= UINT64_C(1) << code;
         own->health.state.effects |= (uint8_t)problem_kinds[code].effects;
         struct reported_problem *problem = &own->problems[own->health.problem_count++];
         *problem = (struct reported_problem){
-            .code = code, .level = problem_kinds[code].level, .age_ms = (node->now_ns - since_ns[code]) / NODE_MS};
+            .code = code, .level = problem_kinds[code].level, .age_ms = (health->now_ns - since_ns[code]) / NODE_MS};
         text_printable(problem->line, sizeof problem->line, status->warnings[i], strlen(status->warnings[i]));
     }
 }
 
-void node_health_describe(struct node *node, const struct node_status *status, struct report_body *own)
+void node_health_describe(struct health *health, const struct node_status *status, struct report_body *own)
 {
     const struct member_state before = own->health.state;
     struct member_state *state = &own->health.state;
-    own->health = (struct member_health){.bytes = sizeof own->health, .figures = health_figures(node, status)};
-    own->health.settings = node->host.settings;
-    own->health.figures.backups = node_backups_own(node);
+    own->health = (struct member_health){.bytes = sizeof own->health, .figures = health_figures(health, status)};
+    own->health.settings = health->host.settings;
+    own->health.figures.backups = node_backups_own(&health->requests);
     state->role = (uint8_t)health_role_of(status);
-    if (node->stopping || node_removal_is_known(node))
+    if (health->stopping || node_removal_is_known(&health->replication))
         state->phase = PHASE_STOPS;
-    else if (status->operational && node->leader != 0 && health_catches_up(node, status))
+    else if (status->operational && health->leader != 0 && health_catches_up(health, status))
         state->phase = PHASE_CATCHES_UP;
     if (state->role == ROLE_FOLLOWER && status->leader_peer < RAFT_MEMBERS_MAX)
         state->path = status->members[status->leader_peer].shared_memory ? PATH_MEMORY : PATH_TCP;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-        if (!node_view_of(node, peer)->is_heard) state->misses[peer] = node_view_of(node, peer)->id;
-    health_list_problems(node, status, before.codes, own);
-    state->refuses = state->role == ROLE_LEADER && node_cluster_leader_refuses(node, status);
+        if (!node_view_of(health, peer)->is_heard) state->misses[peer] = node_view_of(health, peer)->id;
+    health_list_problems(health, status, before.codes, own);
+    state->refuses = state->role == ROLE_LEADER && node_cluster_leader_refuses(health, status);
     if (memcmp(&before, state, sizeof before) == 0 || !status->operational) return;
-    node->changed = true;
-    node_reports_soon(node);
+    health->changed = true;
+    node_reports_soon(&health->apply);
 }
 
-static int health_open(struct node *node)
+static int health_open(struct health *health)
 {
-    node->member_health->opened_ns = node_clock_ns(node);
+    health->member_health->opened_ns = node_clock_ns(&health->common);
     return 0;
 }
 
-const struct node_part node_member_health_part = {
-    .state = NODE_STATE(member_health), .open = health_open, .status = health_status};
+const struct health_module node_member_health_module = {NODE_STATE(member_health), .open = health_open,
+                                                        .status = health_status};

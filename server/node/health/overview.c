@@ -38,79 +38,81 @@ struct node_overview {
 /* --- O8: the application's figures: entities, queues, dead letters and quota --- */
 
 /* The machine that could be asked now; NULL = none. A replay would show work that was finished long ago. */
-static struct child *application_child(const struct node *node)
+static struct child *application_child(const struct health *health)
 {
-    return node_machine_is_starting(node) ? NULL : node_machine_child(node);
+    return node_machine_is_starting(&health->apply) ? NULL : health->machine->child;
 }
 
-static bool application_is_outdated(const struct node *node, const struct child *child)
+static bool application_is_outdated(const struct health *health, const struct child *child)
 {
-    const struct application_cache *a = &node->overview->application;
+    const struct application_cache *a = &health->overview->application;
     uint32_t step = child->channel.board->application_step;
     if (step == APPLICATION_WANTED || step == APPLICATION_READY) return false;
     return step != APPLICATION_TAKEN ||
            (a->figures.totals.quota_bytes != 0 && a->asked_index != child->status.applied_index);
 }
 
-void node_application_step(struct node *node)
+void node_application_step(struct health *health)
 {
-    struct application_cache *a = &node->overview->application;
-    struct child *child = application_child(node);
+    struct application_cache *a = &health->overview->application;
+    struct child *child = application_child(health);
     if (child == NULL) return;
     if (child->channel.board->application_step == APPLICATION_READY) {
         uint64_t before_ns = a->figures.totals.time_ns;
         channel_application_take(&child->channel, &a->figures);
-        if (a->figures.totals.time_ns != before_ns) a->moved_ns = node->now_ns;
+        if (a->figures.totals.time_ns != before_ns) a->moved_ns = health->now_ns;
         uint64_t spent_ns = MIN(a->figures.totals.spent_ns, APPLICATION_PAUSE_NS_MAX / APPLICATION_PAUSE_PER_SPENT);
-        a->resume_ns = node->now_ns + MAX(APPLICATION_PAUSE_NS_MIN, spent_ns * APPLICATION_PAUSE_PER_SPENT);
+        a->resume_ns = health->now_ns + MAX(APPLICATION_PAUSE_NS_MIN, spent_ns * APPLICATION_PAUSE_PER_SPENT);
     }
-    if (node->now_ns < a->resume_ns || !application_is_outdated(node, child)) return;
+    if (health->now_ns < a->resume_ns || !application_is_outdated(health, child)) return;
     a->asked_index = child->status.applied_index;
     child->channel.board->application_step = APPLICATION_WANTED;
     child->process->wake(child->process, RUNNER_MACHINE);
 }
 
-static uint64_t application_deadline_ns(const struct node *node)
+static uint64_t application_deadline_ns(const struct health *health)
 {
-    const struct child *child = application_child(node);
-    uint64_t resume_ns = node->overview->application.resume_ns;
-    return child != NULL && resume_ns > node->now_ns && application_is_outdated(node, child) ? resume_ns : UINT64_MAX;
+    const struct child *child = application_child(health);
+    uint64_t resume_ns = health->overview->application.resume_ns;
+    return child != NULL && resume_ns > health->now_ns && application_is_outdated(health, child) ? resume_ns
+                                                                                                 : UINT64_MAX;
 }
 
 /* The log time at which the figures are true. An idle cluster appends no entries, so the newest entry may be hours old. */
-static uint64_t application_now_ns(const struct node *node)
+static uint64_t application_now_ns(const struct health *health)
 {
-    const struct application_cache *a = &node->overview->application;
-    uint64_t log_ns = a->figures.totals.time_ns + (node->now_ns - a->moved_ns);
-    uint64_t majority_ns = node_is_operational(node) ? node_majority_time(node).reached_ns : 0;
+    const struct application_cache *a = &health->overview->application;
+    uint64_t log_ns = a->figures.totals.time_ns + (health->now_ns - a->moved_ns);
+    uint64_t majority_ns =
+        node_is_operational(&health->common) ? node_majority_time(&health->replication).reached_ns : 0;
     uint64_t now_ns = MAX(log_ns, majority_ns);
-    return now_ns - MIN(now_ns, node->apply_lag_ns);
+    return now_ns - MIN(now_ns, health->lag_ns);
 }
 
-static struct overview_wait application_wait(const struct node *node, uint64_t now_ns, uint64_t since_ns)
+static struct overview_wait application_wait(const struct health *health, uint64_t now_ns, uint64_t since_ns)
 {
     uint64_t age_ns = since_ns != 0 && since_ns < now_ns ? now_ns - since_ns : 0;
-    return (struct overview_wait){age_ns / NODE_MS, age_ns >= node->options.stuck_after_ns};
+    return (struct overview_wait){age_ns / NODE_MS, age_ns >= health->options.stuck_after_ns};
 }
 
 /* The figures stay while the machine starts again. */
-static void application_describe(const struct node *node, struct overview_application *ret)
+static void application_describe(const struct health *health, struct overview_application *ret)
 {
-    const struct application *figures = &node->overview->application.figures;
+    const struct application *figures = &health->overview->application.figures;
     ret->figures = figures->totals.quota_bytes != 0 ? figures : NULL;
     if (ret->figures == NULL) return;
-    uint64_t now_ns = application_now_ns(node);
-    ret->timers = application_wait(node, now_ns, figures->totals.timer_ns);
-    ret->messages = application_wait(node, now_ns, figures->totals.oldest_message_ns);
+    uint64_t now_ns = application_now_ns(health);
+    ret->timers = application_wait(health, now_ns, figures->totals.timer_ns);
+    ret->messages = application_wait(health, now_ns, figures->totals.oldest_message_ns);
     for (size_t i = 0; i < figures->totals.queue_count; i++)
-        ret->queues[i] = application_wait(node, now_ns, figures->queues[i].oldest_ns);
+        ret->queues[i] = application_wait(health, now_ns, figures->queues[i].oldest_ns);
 }
 
 /* Timers and messages may make the state twice as large as its quota. */
-static void application_status(const struct node *node, struct node_status *ret)
+static void application_status(const struct health *health, struct node_status *ret)
 {
-    uint64_t quota_bytes = node->overview->application.figures.totals.quota_bytes;
-    uint64_t host_bytes = node->host.memory_bytes_max, bytes = node->options.memory_bytes;
+    uint64_t quota_bytes = health->overview->application.figures.totals.quota_bytes;
+    uint64_t host_bytes = health->host.memory_bytes_max, bytes = health->options.memory_bytes;
     bool is_host = host_bytes != 0 && (bytes == 0 || host_bytes < bytes);
     if (is_host) bytes = host_bytes;
     if (bytes != 0 && quota_bytes > bytes / 2)
@@ -153,41 +155,41 @@ static void history_sample(struct node_overview *o)
 
 /* --- the overview --- */
 
-static void overview_describe(const struct node *node, const struct node_status *status, unsigned peer,
+static void overview_describe(const struct health *health, const struct node_status *status, unsigned peer,
                               struct overview_node *ret)
 {
     static const char *const roles[HEALTH_ROLES] = {"", "starting", "follower", "candidate", "leader"};
     static const char *const phases[HEALTH_PHASES] = {"", "catching up", "stopping"};
     static const char *const paths[HEALTH_PATHS] = {"", "tcp", "memory"};
-    const struct member_view *view = node_view_of(node, peer);
-    const struct member_health *health = &view->latest.health;
+    const struct member_view *view = node_view_of(health, peer);
+    const struct member_health *reported = &view->latest.health;
     *ret = (struct overview_node){
-        .listed = node->options.members[peer],
+        .listed = health->options.members[peer],
         .id = status->members[peer].id,
         .member = status->members[peer].role,
         .priority = status->members[peer].priority,
         .is_heard = view->is_heard,
-        .heard_ms = view->has_reported ? (node->now_ns - view->heard_ns) / NODE_MS : UINT64_MAX,
-        .state = view->is_heard ? phases[health->state.phase] : "not heard yet",
-        .role = roles[health->state.role],
-        .path = paths[health->state.path],
+        .heard_ms = view->has_reported ? (health->now_ns - view->heard_ns) / NODE_MS : UINT64_MAX,
+        .state = view->is_heard ? phases[reported->state.phase] : "not heard yet",
+        .role = roles[reported->state.role],
+        .path = paths[reported->state.path],
         .applied = view->latest.report.applied_index,
         .hashes = view->latest.report.hashes[0],
         .is_same = true,
-        .confinement = peer == node->options.self
-                           ? node->options.confinement
+        .confinement = peer == health->options.self
+                           ? health->options.confinement
                            : (enum confinement)(view->latest.report.flags >> REPORT_CONFINEMENT_SHIFT),
-        .figures = health->figures,
+        .figures = reported->figures,
     };
     text_printable(ret->note, sizeof ret->note, status->members[peer].note, strlen(status->members[peer].note));
     if (view->has_reported) ret->figures.running_ms += ret->heard_ms;
-    if (peer == node->options.self && status->runner.started) { /* newer than this node's last report */
+    if (peer == health->options.self && status->runner.started) { /* newer than this node's last report */
         ret->applied = status->runner.applied_index;
         ret->hashes =
             (struct runner_hashes){status->runner.hash_index, status->runner.state_hash, status->runner.reply_hash};
     }
     /* A node without a cluster gets no reports, and knows only its connections. */
-    if (node->identity.state != IDENTITY_COMPLETE && status->members[peer].connected) {
+    if (health->identity.state != IDENTITY_COMPLETE && status->members[peer].connected) {
         ret->is_heard = true;
         ret->state = "connected";
     }
@@ -204,22 +206,22 @@ static void overview_mark(struct overview_node *row, const struct overview_probl
 }
 
 /* List the members without gaps, and turn peer numbers into places in that list. */
-static void overview_list(const struct node *node, const struct node_status *status, uint32_t present,
+static void overview_list(const struct health *health, const struct node_status *status, uint32_t present,
                           struct overview *o)
 {
-    unsigned places[OVERVIEW_NOBODY + 1] = {[OVERVIEW_NOBODY] = OVERVIEW_NOBODY}, leader = node_cluster_leader(node);
+    unsigned places[OVERVIEW_NOBODY + 1] = {[OVERVIEW_NOBODY] = OVERVIEW_NOBODY}, leader = node_cluster_leader(health);
     o->node_count = o->voters = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        enum node_peer_kind kind = node_peer_at(node, peer)->kind;
+        enum node_peer_kind kind = node_peer_at(&health->replication, peer)->kind;
         bool is_listed =
-            kind == NODE_PEER_MEMBER || kind == NODE_PEER_LISTED || peer == node->options.self || peer == leader;
+            kind == NODE_PEER_MEMBER || kind == NODE_PEER_LISTED || peer == health->options.self || peer == leader;
         places[peer] = is_listed ? o->node_count++ : OVERVIEW_NOBODY;
         if (!is_listed) continue;
-        overview_describe(node, status, peer, &o->nodes[places[peer]]);
+        overview_describe(health, status, peer, &o->nodes[places[peer]]);
         o->nodes[places[peer]].is_present = present >> peer & 1;
         o->voters += status->members[peer].voter;
     }
-    o->self = places[node->options.self];
+    o->self = places[health->options.self];
     o->leader = places[leader];
     for (struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++) {
         p->node = places[p->node];
@@ -228,53 +230,53 @@ static void overview_list(const struct node *node, const struct node_status *sta
 }
 
 /* The leader may have led since before this node started. */
-static uint64_t overview_leader_ms(const struct node *node, const struct overview *o)
+static uint64_t overview_leader_ms(const struct health *health, const struct overview *o)
 {
     if (o->leader == OVERVIEW_NOBODY) return 0;
     const struct overview_node *leader = &o->nodes[o->leader];
     return leader->figures.leading_ms != 0 ? leader->figures.leading_ms + leader->heard_ms
-                                           : node_leader_age_ns(node) / NODE_MS;
+                                           : node_leader_age_ns(&health->replication) / NODE_MS;
 }
 
-static void overview_update(struct node *node, const struct node_status *status)
+static void overview_update(struct health *health, const struct node_status *status)
 {
-    struct overview *o = &node->overview->view;
-    if (status->ready != node->overview->was_ready) node->changed = true;
-    node->overview->was_ready = status->ready;
-    node_health_describe(node, status, node_views_update(node));
-    const struct presence presence = node_cluster_presence(node, status);
-    application_describe(node, &o->application);
-    node_alerts_collect(node, status, &presence, o);
-    overview_list(node, status, presence.present, o);
-    o->backups = node_backups_known(node);
+    struct overview *o = &health->overview->view;
+    if (status->ready != health->overview->was_ready) health->changed = true;
+    health->overview->was_ready = status->ready;
+    node_health_describe(health, status, node_views_update(health));
+    const struct presence presence = node_cluster_presence(health, status);
+    application_describe(health, &o->application);
+    node_alerts_collect(health, status, &presence, o);
+    overview_list(health, status, presence.present, o);
+    o->backups = node_backups_known(&health->requests);
     o->may_fail = presence.may_fail;
-    o->leader_ms = overview_leader_ms(node, o);
-    o->leader_changes = node_leader_changes(node);
-    node_cluster_health_describe(node, &presence, o);
+    o->leader_ms = overview_leader_ms(health, o);
+    o->leader_changes = node_leader_changes(&health->replication);
+    node_cluster_health_describe(health, &presence, o);
 }
 
-const struct overview *node_overview_read(struct node *node, const struct node_status *status)
+const struct overview *node_overview_read(struct health *health, const struct node_status *status)
 {
-    struct node_overview *o = node->overview;
-    overview_update(node, status);
-    o->view.event_count = node_event_log_read(node, o->view.events);
+    struct node_overview *o = health->overview;
+    overview_update(health, status);
+    o->view.event_count = node_event_log_read(&health->common, o->view.events);
     o->view.rows = o->rows;
     o->view.rows_first = o->row_count - MIN(o->row_count, OVERVIEW_ROWS_MAX);
     o->view.rows_next = o->row_count;
     return &o->view;
 }
 
-bool node_overview_is_due(const struct node *node)
+bool node_overview_is_due(const struct health *health)
 {
-    return node->now_ns >= node->overview->due_ns || node->changed || node_report_is_due(node);
+    return health->now_ns >= health->overview->due_ns || health->changed || node_report_is_due(&health->apply);
 }
 
-void node_overview_refresh(struct node *node, const struct node_status *status)
+void node_overview_refresh(struct health *health, const struct node_status *status)
 {
-    node->overview->due_ns = node->now_ns + OVERVIEW_UPDATE_NS;
-    overview_update(node, status);
-    history_sample(node->overview);
+    health->overview->due_ns = health->now_ns + OVERVIEW_UPDATE_NS;
+    overview_update(health, status);
+    history_sample(health->overview);
 }
 
-const struct node_part node_overview_part = {
-    .state = NODE_STATE(overview), .deadline_ns = application_deadline_ns, .status = application_status};
+const struct health_module node_overview_module = {NODE_STATE(overview), .deadline_ns = application_deadline_ns,
+                                                   .status = application_status};

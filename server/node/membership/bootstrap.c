@@ -72,7 +72,7 @@ struct bootstrap_message {
 };
 static_assert(sizeof(struct bootstrap_message) == 8, "no padding on the wire");
 
-static void bootstrap_send_all(struct node *node, unsigned peer, const struct bootstrap_message *head,
+static void bootstrap_send_all(struct membership *membership, unsigned peer, const struct bootstrap_message *head,
                                const struct bootstrap_record *record, const struct storage_configuration *joined)
 {
     uint8_t bytes[BOOTSTRAP_RECORD_BYTES_MAX + sizeof joined->index + CONFIGURATION_BYTES_MAX];
@@ -85,70 +85,70 @@ static void bootstrap_send_all(struct node *node, unsigned peer, const struct bo
         count += configuration_write(&joined->configuration, bytes + count);
     }
     /* The peer may not be connected, or there may be no space. Every request is repeated, so nothing is lost. */
-    (void)node_send(node, peer, MESSAGE_BOOTSTRAP, &message, sizeof message, bytes, count);
+    (void)node_send(&membership->replication, peer, MESSAGE_BOOTSTRAP, &message, sizeof message, bytes, count);
 }
 
-static void bootstrap_send(struct node *node, unsigned peer, enum bootstrap_kind kind,
+static void bootstrap_send(struct membership *membership, unsigned peer, enum bootstrap_kind kind,
                            const struct bootstrap_record *record)
 {
-    const struct bootstrap_message head = {.kind = (uint8_t)kind, .state = (uint8_t)node->identity.state};
-    bootstrap_send_all(node, peer, &head, record, NULL);
+    const struct bootstrap_message head = {.kind = (uint8_t)kind, .state = (uint8_t)membership->identity.state};
+    bootstrap_send_all(membership, peer, &head, record, NULL);
 }
 
-static void bootstrap_refuse(struct node *node, unsigned peer, enum bootstrap_refusal why)
+static void bootstrap_refuse(struct membership *membership, unsigned peer, enum bootstrap_refusal why)
 {
     const struct bootstrap_message head = {.kind = BOOTSTRAP_REFUSED, .state = (uint8_t)why};
-    bootstrap_send_all(node, peer, &head, NULL, NULL);
+    bootstrap_send_all(membership, peer, &head, NULL, NULL);
 }
 
 /* Set what must happen before this node has a cluster, and log it if it is new. `status` and /readyz show it, too. */
-__attribute__((format(printf, 3, 4))) static void bootstrap_waits(struct node *node, enum node_log_level level,
-                                                                  const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void bootstrap_waits(struct membership *membership,
+                                                                  enum node_log_level level, const char *format, ...)
 {
-    char waits[sizeof node->bootstrap->waits];
+    char waits[sizeof membership->bootstrap->waits];
     va_list args;
     va_start(args, format);
     vsnprintf(waits, sizeof waits, format, args);
     va_end(args);
-    if (strcmp(waits, node->bootstrap->waits) == 0) return;
-    memcpy(node->bootstrap->waits, waits, sizeof waits);
-    node->changed = true;
-    node_log(node, level, "%s", waits);
+    if (strcmp(waits, membership->bootstrap->waits) == 0) return;
+    memcpy(membership->bootstrap->waits, waits, sizeof waits);
+    membership->changed = true;
+    node_log(&membership->common, level, "%s", waits);
 }
 
 /* `who` has shown that the cluster exists. It is not known yet whether the cluster has this node as a member. */
-static void bootstrap_exists(struct node *node, enum node_log_level level, const char *who)
+static void bootstrap_exists(struct membership *membership, enum node_log_level level, const char *who)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &membership->options;
     const struct node_member_options *self = &o->members[o->self];
     bootstrap_waits(
-        node, level,
+        membership, level,
         "not admitted: %s has shown that cluster \"%s\" exists, and no other one is bootstrapped: lockstep member "
         "replace %s --client %s --peer %s, or member add, if it is new. If that cluster is gone for good, empty "
         "the data directory",
         who, o->cluster, self->name, self->client, self->peer);
 }
 
-void node_bootstrap_begin(struct node *node)
+void node_bootstrap_begin(struct membership *membership)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &membership->options;
     const struct node_member_options *self = &o->members[o->self];
-    node->bootstrap->listen_rounds = (unsigned)(o->bootstrap_wait_ns / NODE_BOOTSTRAP_RETRY_NS);
-    node->bootstrap->heard = node->identity.has_heard;
-    if (node->bootstrap->heard)
-        bootstrap_exists(node, NODE_LOG_WARN, "a member");
-    else if (node->listed_count > 1)
-        bootstrap_waits(node, NODE_LOG_INFO,
+    membership->bootstrap->listen_rounds = (unsigned)(o->bootstrap_wait_ns / NODE_BOOTSTRAP_RETRY_NS);
+    membership->bootstrap->heard = membership->identity.has_heard;
+    if (membership->bootstrap->heard)
+        bootstrap_exists(membership, NODE_LOG_WARN, "a member");
+    else if (membership->listed_count > 1)
+        bootstrap_waits(membership, NODE_LOG_INFO,
                         "no cluster yet: \"%s\" is bootstrapped when all %u nodes of the configuration file have met",
-                        o->cluster, node->listed_count);
+                        o->cluster, membership->listed_count);
     else if (o->bootstrap)
         bootstrap_waits(
-            node, NODE_LOG_INFO,
+            membership, NODE_LOG_INFO,
             "no cluster yet: \"%s\" is bootstrapped in %g s, unless a member of an existing one contacts %s",
             o->cluster, (double)o->bootstrap_wait_ns / 1e9, self->name);
     else
         bootstrap_waits(
-            node, NODE_LOG_WARN,
+            membership, NODE_LOG_WARN,
             "the configuration file lists %s alone, so nobody can be asked for cluster \"%s\". If it is new: start "
             "with --bootstrap. If it exists: lockstep member replace %s --client %s --peer %s, or member add, if it is "
             "new",
@@ -156,10 +156,10 @@ void node_bootstrap_begin(struct node *node)
 }
 
 /* Whether this node may bootstrap a cluster or take part in a bootstrap. */
-static bool may_found(const struct node *node)
+static bool may_found(const struct membership *membership)
 {
-    return !node->bootstrap->heard && node->bootstrap->listen_rounds == 0 &&
-           (node->listed_count > 1 || node->options.bootstrap);
+    return !membership->bootstrap->heard && membership->bootstrap->listen_rounds == 0 &&
+           (membership->listed_count > 1 || membership->options.bootstrap);
 }
 
 static bool same_record(const struct bootstrap_record *a, const struct bootstrap_record *b)
@@ -174,72 +174,75 @@ static bool names_id(const struct bootstrap_record *record, raft_member id)
     return configuration_find(&record->configuration, id) != NULL;
 }
 
-static int bootstrap_store(struct node *node, enum identity_state state, const struct bootstrap_record *record,
-                           const struct storage_configuration *joined)
+static int bootstrap_store(struct membership *membership, enum identity_state state,
+                           const struct bootstrap_record *record, const struct storage_configuration *joined)
 {
-    struct identity next = node->identity;
+    struct identity next = membership->identity;
     next.state = state;
     next.bootstrap = *record;
     if (joined != NULL) next.joined = *joined;
     /* This write ends the old member, so its files may be deleted now. */
-    next.has_old_files = node->bootstrap->old_cluster_id != 0;
+    next.has_old_files = membership->bootstrap->old_cluster_id != 0;
     if (state == IDENTITY_COMPLETE) next.has_heard = false;
-    int rc = next.has_old_files ? identity_renew(node->directory, &next) : identity_store(node->directory, &next);
+    int rc = next.has_old_files ? identity_renew(membership->directory, &next)
+                                : identity_store(membership->directory, &next);
     if (rc == 0)
-        node->identity = next;
+        membership->identity = next;
     else if (rc == LOCKSTEP_ENOSPC) /* the other nodes are asked again, and send this record again */
-        bootstrap_waits(node, NODE_LOG_WARN,
+        bootstrap_waits(membership, NODE_LOG_WARN,
                         "%s: the disk is full, so the bootstrap record cannot be stored; free some space",
-                        node->options.data_directory);
+                        membership->options.data_directory);
     else
-        node_fail(node, rc, "%s: cannot store the bootstrap record: %s; repair the disk, then start again",
-                  node->options.data_directory, lockstep_error_text(rc));
+        node_fail(&membership->common, rc,
+                  "%s: cannot store the bootstrap record: %s; repair the disk, then start again",
+                  membership->options.data_directory, lockstep_error_text(rc));
     return rc;
 }
 
 /* A member of an existing cluster has contacted this node. From now on this directory never bootstraps a cluster, even
  * after a restart. If the disk is full, this is stored at the next contact. */
-static void bootstrap_hear(struct node *node)
+static void bootstrap_hear(struct membership *membership)
 {
-    node->bootstrap->heard = true;
-    if (node->identity.has_heard || node->bootstrap->old_cluster_id != 0)
+    membership->bootstrap->heard = true;
+    if (membership->identity.has_heard || membership->bootstrap->old_cluster_id != 0)
         return; /* the directory may still belong to the old member */
-    struct identity next = node->identity;
+    struct identity next = membership->identity;
     next.has_heard = true;
-    int rc = identity_store(node->directory, &next);
+    int rc = identity_store(membership->directory, &next);
     if (rc == 0)
-        node->identity = next;
+        membership->identity = next;
     else if (rc != LOCKSTEP_ENOSPC)
-        node_fail(node, rc, "%s: cannot store that cluster \"%s\" exists: %s; repair the disk, then start again",
-                  node->options.data_directory, node->options.cluster, lockstep_error_text(rc));
+        node_fail(&membership->common, rc,
+                  "%s: cannot store that cluster \"%s\" exists: %s; repair the disk, then start again",
+                  membership->options.data_directory, membership->options.cluster, lockstep_error_text(rc));
 }
 
-static void become_complete(struct node *node, const struct bootstrap_record *record,
+static void become_complete(struct membership *membership, const struct bootstrap_record *record,
                             const struct storage_configuration *joined)
 {
     char why[NODE_WHY_BYTES_MAX];
-    if (bootstrap_store(node, IDENTITY_COMPLETE, record, joined) != 0) return;
-    node->bootstrap->waits[0] = 0;
-    node->bootstrap->old_cluster_id = 0;
+    if (bootstrap_store(membership, IDENTITY_COMPLETE, record, joined) != 0) return;
+    membership->bootstrap->waits[0] = 0;
+    membership->bootstrap->old_cluster_id = 0;
     const struct configuration *members = joined != NULL ? &joined->configuration : &record->configuration;
-    node_log(node, NODE_LOG_INFO, "bootstrap record complete: cluster=%s id=%016llx members=%u", record->cluster,
-             (unsigned long long)members->cluster_id, members->member_count);
-    int rc = node_become_operational(node, why, sizeof why);
+    node_log(&membership->common, NODE_LOG_INFO, "bootstrap record complete: cluster=%s id=%016llx members=%u",
+             record->cluster, (unsigned long long)members->cluster_id, members->member_count);
+    int rc = node_become_operational(membership, why, sizeof why);
     if (rc != 0) {
-        node_fail(node, rc, "%s", why);
+        node_fail(&membership->common, rc, "%s", why);
         return;
     }
     struct transport_handshake handshake;
-    node_transport_handshake(node, &handshake);
-    node->transport->ops->handshake_set(node->transport, &handshake);
+    replication_transport_handshake(&membership->replication, &handshake);
+    membership->transport->ops->handshake_set(membership->transport, &handshake);
 }
 
 /* M10 */
-static struct machine_constants bootstrap_constants(struct node *node)
+static struct machine_constants bootstrap_constants(struct membership *membership)
 {
-    struct machine_constants constants = {.first_quota_bytes = node->options.first_quota_bytes};
+    struct machine_constants constants = {.first_quota_bytes = membership->options.first_quota_bytes};
     for (size_t at = 0; at < sizeof constants.secret; at += sizeof(uint64_t)) {
-        uint64_t word = node->env.random(node->env.context);
+        uint64_t word = membership->env.random(membership->env.context);
         memcpy(constants.secret + at, &word, sizeof word);
     }
     return constants;
@@ -247,15 +250,15 @@ static struct machine_constants bootstrap_constants(struct node *node)
 
 /* Make the record that every listed node has to store, and store it here. The pending record stays if it still names
  * exactly the nodes that are here now. */
-static int record_make(struct node *node)
+static int record_make(struct membership *membership)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &membership->options;
     uint64_t ring_bytes = o->ring_bytes; /* R10: the smallest ring counts */
-    for (unsigned i = 0; i < node->listed_count; i++)
-        if (i != o->self && node_peer_at(node, i)->ring_bytes < ring_bytes)
-            ring_bytes = node_peer_at(node, i)->ring_bytes;
+    for (unsigned i = 0; i < membership->listed_count; i++)
+        if (i != o->self && node_peer_at(&membership->replication, i)->ring_bytes < ring_bytes)
+            ring_bytes = node_peer_at(&membership->replication, i)->ring_bytes;
     struct bootstrap_record record = {
-        .cluster_id = node->env.random(node->env.context),
+        .cluster_id = membership->env.random(membership->env.context),
         .configuration = {.uncommitted_bytes_max = node_ring_share(ring_bytes),
                           .level = (uint32_t)o->level,
                           .session_window = o->sessions.window,
@@ -265,65 +268,67 @@ static int record_make(struct node *node)
                           .incarnation = 1,
                           .format_level = o->format_level_max,
                           .machine.active_from = 1,
-                          .member_count = node->listed_count},
+                          .member_count = membership->listed_count},
     };
     record.configuration.cluster_id = record.cluster_id;
-    record.configuration.constants = bootstrap_constants(node);
+    record.configuration.constants = bootstrap_constants(membership);
     struct machine_version *first = &record.configuration.machine.active;
     first->id = o->plugin->file.id;
     snprintf(first->text, sizeof first->text, "%s", o->plugin->version);
     snprintf(record.cluster, sizeof record.cluster, "%s", o->cluster);
     snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);
-    for (unsigned i = 0; i < node->listed_count; i++) {
+    for (unsigned i = 0; i < membership->listed_count; i++) {
         struct configuration_member *member = &record.configuration.members[i];
-        member->id = i == o->self ? node->identity.member_id : node->bootstrap->peers[i].id;
+        member->id = i == o->self ? membership->identity.member_id : membership->bootstrap->peers[i].id;
         member->role = CONFIGURATION_VOTER;
         snprintf(member->name, sizeof member->name, "%s", o->members[i].name);
         snprintf(member->client, sizeof member->client, "%s", o->members[i].client);
         snprintf(member->peer, sizeof member->peer, "%s", o->members[i].peer);
     }
-    if (node->identity.state == IDENTITY_PENDING) {
+    if (membership->identity.state == IDENTITY_PENDING) {
         struct bootstrap_record again = record; /* the new record with the id and the constants of the pending one */
-        again.cluster_id = again.configuration.cluster_id = node->identity.bootstrap.cluster_id;
-        again.configuration.constants = node->identity.bootstrap.configuration.constants;
-        if (same_record(&again, &node->identity.bootstrap)) return 0;
+        again.cluster_id = again.configuration.cluster_id = membership->identity.bootstrap.cluster_id;
+        again.configuration.constants = membership->identity.bootstrap.configuration.constants;
+        if (same_record(&again, &membership->identity.bootstrap)) return 0;
     }
-    for (unsigned i = 0; i < node->listed_count; i++) node->bootstrap->peers[i].stored = false;
-    return bootstrap_store(node, IDENTITY_PENDING, &record, NULL);
+    for (unsigned i = 0; i < membership->listed_count; i++) membership->bootstrap->peers[i].stored = false;
+    return bootstrap_store(membership, IDENTITY_PENDING, &record, NULL);
 }
 
 /* The first node of the configuration file takes the next step, if all listed nodes have answered. */
-static void bootstrap_lead(struct node *node)
+static void bootstrap_lead(struct membership *membership)
 {
-    const struct node_options *o = &node->options;
-    if (!may_found(node)) return;
-    for (unsigned i = 0; i < node->listed_count; i++)
-        if (i != o->self && (!node->bootstrap->peers[i].answered || node_peer_at(node, i)->ring_bytes == 0)) return;
-    if (record_make(node) != 0) return;
+    const struct node_options *o = &membership->options;
+    if (!may_found(membership)) return;
+    for (unsigned i = 0; i < membership->listed_count; i++)
+        if (i != o->self &&
+            (!membership->bootstrap->peers[i].answered || node_peer_at(&membership->replication, i)->ring_bytes == 0))
+            return;
+    if (record_make(membership) != 0) return;
     bool all = true;
-    for (unsigned i = 0; i < node->listed_count; i++) {
-        if (i == o->self || node->bootstrap->peers[i].stored) continue;
+    for (unsigned i = 0; i < membership->listed_count; i++) {
+        if (i == o->self || membership->bootstrap->peers[i].stored) continue;
         all = false;
-        bootstrap_send(node, i, BOOTSTRAP_STORE, &node->identity.bootstrap);
+        bootstrap_send(membership, i, BOOTSTRAP_STORE, &membership->identity.bootstrap);
     }
     if (!all) return;
-    struct bootstrap_record record = node->identity.bootstrap;
-    become_complete(node, &record, NULL);
-    if (node->identity.state != IDENTITY_COMPLETE || node->failed != 0) return;
-    for (unsigned i = 0; i < node->listed_count; i++)
-        if (i != o->self) bootstrap_send(node, i, BOOTSTRAP_COMPLETE, &record);
+    struct bootstrap_record record = membership->identity.bootstrap;
+    become_complete(membership, &record, NULL);
+    if (membership->identity.state != IDENTITY_COMPLETE || membership->failed != 0) return;
+    for (unsigned i = 0; i < membership->listed_count; i++)
+        if (i != o->self) bootstrap_send(membership, i, BOOTSTRAP_COMPLETE, &record);
 }
 
-void node_bootstrap_step(struct node *node)
+void node_bootstrap_step(struct membership *membership)
 {
-    if (node->failed != 0 || node->now_ns < node->bootstrap->retry_ns) return;
-    node->bootstrap->retry_ns = node->now_ns + NODE_BOOTSTRAP_RETRY_NS;
+    if (membership->failed != 0 || membership->now_ns < membership->bootstrap->retry_ns) return;
+    membership->bootstrap->retry_ns = membership->now_ns + NODE_BOOTSTRAP_RETRY_NS;
     /* Turns are counted, not time: while the process is stopped, it hears no other node. */
-    if (node->bootstrap->listen_rounds > 0) node->bootstrap->listen_rounds--;
+    if (membership->bootstrap->listen_rounds > 0) membership->bootstrap->listen_rounds--;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (i != node->options.self && node->options.members[i].name[0] != 0)
-            bootstrap_send(node, i, BOOTSTRAP_ASK, NULL);
-    if (node->options.self == 0) bootstrap_lead(node);
+        if (i != membership->options.self && membership->options.members[i].name[0] != 0)
+            bootstrap_send(membership, i, BOOTSTRAP_ASK, NULL);
+    if (membership->options.self == 0) bootstrap_lead(membership);
 }
 
 /* Read the parts of a message. ret_joined does not change if the message has no configuration. Returns an error if the
@@ -348,10 +353,10 @@ static int bootstrap_read(const struct transport_message *message, struct bootst
 }
 
 /* Whether the name of the asking node belongs to a member with another id. */
-static bool is_wiped(const struct node *node, const struct transport_message *message)
+static bool is_wiped(const struct membership *membership, const struct transport_message *message)
 {
-    const struct configuration *c = &node_configuration_known(node)->configuration;
-    const char *name = node->options.members[message->peer].name;
+    const struct configuration *c = &node_configuration_known(&membership->replication)->configuration;
+    const char *name = membership->options.members[message->peer].name;
     uint32_t i = 0;
     while (i < c->member_count && (strcmp(c->members[i].name, name) != 0 || c->members[i].id == message->member_id))
         i++;
@@ -360,189 +365,196 @@ static bool is_wiped(const struct node *node, const struct transport_message *me
 
 /* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be truncated, and a node
  * that has a record is no longer fresh (R11). */
-static void answer_complete(struct node *node, const struct transport_message *message)
+static void answer_complete(struct membership *membership, const struct transport_message *message)
 {
-    const struct storage_configuration *committed = node_configuration_committed(node);
+    const struct storage_configuration *committed = node_configuration_committed(&membership->replication);
     struct bootstrap_message head = {.kind = BOOTSTRAP_COMPLETE, .state = IDENTITY_COMPLETE};
-    bool is_first_incarnation = node_cluster_id(node) == node->identity.bootstrap.configuration.cluster_id;
-    bool is_first_member = is_first_incarnation && names_id(&node->identity.bootstrap, message->member_id);
+    bool is_first_incarnation =
+        replication_cluster_id(&membership->replication) == membership->identity.bootstrap.configuration.cluster_id;
+    bool is_first_member = is_first_incarnation && names_id(&membership->identity.bootstrap, message->member_id);
     /* I4: the record has the cluster's secret, and ids are public. The name that owns this id must have asked. */
-    const struct node_peer *peer = node_peer_at(node, message->peer);
+    const struct node_peer *peer = node_peer_at(&membership->replication, message->peer);
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
     if (is_member && (is_first_member || configuration_find(&committed->configuration, message->member_id) != NULL)) {
-        bootstrap_send_all(node, message->peer, &head, &node->identity.bootstrap, committed);
+        bootstrap_send_all(membership, message->peer, &head, &membership->identity.bootstrap, committed);
     } else {
-        bootstrap_refuse(node, message->peer, is_wiped(node, message) ? REFUSED_WIPED : REFUSED_UNKNOWN);
+        bootstrap_refuse(membership, message->peer, is_wiped(membership, message) ? REFUSED_WIPED : REFUSED_UNKNOWN);
     }
 }
 
-void node_bootstrap_handshake(struct node *node, const struct transport_handshake *handshake, bool is_asked)
+void node_bootstrap_handshake(struct membership *membership, const struct transport_handshake *handshake, bool is_asked)
 {
-    const struct identity *identity = &node->identity;
+    const struct identity *identity = &membership->identity;
     if (identity->state == IDENTITY_COMPLETE || handshake->cluster_id == 0) return;
     /* A node of another cluster. Its handshake is refused with an explanation. */
-    if (strcmp(handshake->cluster, node->options.cluster) != 0) return;
+    if (strcmp(handshake->cluster, membership->options.cluster) != 0) return;
     /* A member of the cluster that is being bootstrapped. Its record is complete already. */
     if (identity->state == IDENTITY_PENDING && handshake->cluster_id == identity->bootstrap.cluster_id) return;
-    bool again = node->bootstrap->heard;
-    bootstrap_hear(node);
+    bool again = membership->bootstrap->heard;
+    bootstrap_hear(membership);
     if (again) return;
-    bootstrap_exists(node, is_asked ? NODE_LOG_DEBUG : NODE_LOG_WARN, handshake->name);
+    bootstrap_exists(membership, is_asked ? NODE_LOG_DEBUG : NODE_LOG_WARN, handshake->name);
 }
 
 /* The cluster exists and has not admitted this node. wiped: the cluster has a member with this node's name but
  * another id. */
-static void bootstrap_refused(struct node *node, bool wiped)
+static void bootstrap_refused(struct membership *membership, bool wiped)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &membership->options;
     const struct node_member_options *self = &o->members[o->self];
-    bootstrap_hear(node);
+    bootstrap_hear(membership);
     if (wiped && o->level == DURABILITY_LEVEL_MEMORY)
         bootstrap_waits(
-            node, NODE_LOG_WARN,
+            membership, NODE_LOG_WARN,
             "%s, so %s is no voter: the leader of cluster \"%s\" replaces it by itself while a majority of the voters "
             "runs; without a majority: lockstep recover on the node that has the most",
-            node->bootstrap->old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
+            membership->bootstrap->old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
             o->cluster);
-    else if (node->bootstrap->old_cluster_id != 0)
-        bootstrap_waits(node, NODE_LOG_WARN,
+    else if (membership->bootstrap->old_cluster_id != 0)
+        bootstrap_waits(membership, NODE_LOG_WARN,
                         "%s is no member of cluster \"%s\" any more: it was removed, or the cluster was restored or "
                         "recovered without it; "
                         "give it an empty data directory, then: lockstep member add %s --client %s --peer %s",
                         self->name, o->cluster, self->name, self->client, self->peer);
     else if (wiped)
         bootstrap_waits(
-            node, NODE_LOG_WARN,
+            membership, NODE_LOG_WARN,
             "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is no voter: "
             "lockstep member replace %s --client %s --peer %s",
             o->cluster, self->name, self->name, self->client, self->peer);
     else
-        bootstrap_waits(node, NODE_LOG_INFO,
+        bootstrap_waits(membership, NODE_LOG_INFO,
                         "waiting to be admitted to cluster \"%s\": lockstep member add %s --client %s --peer %s",
                         o->cluster, self->name, self->client, self->peer);
 }
 
 /* I4: admission deletes the old log. The cluster's id is public, but only a member can have learnt the secret. */
-static bool record_is_of_old_cluster(const struct node *node, const struct bootstrap_record *record)
+static bool record_is_of_old_cluster(const struct membership *membership, const struct bootstrap_record *record)
 {
     uint8_t differences = 0; /* the time of the comparison tells nothing about the secret */
     for (size_t i = 0; i < CONFIGURATION_SECRET_BYTES; i++)
-        differences |= record->configuration.constants.secret[i] ^ node->bootstrap->old_secret[i];
-    return differences == 0 && record->cluster_id == node->bootstrap->old_cluster_id;
+        differences |= record->configuration.constants.secret[i] ^ membership->bootstrap->old_secret[i];
+    return differences == 0 && record->cluster_id == membership->bootstrap->old_cluster_id;
 }
 
-void node_bootstrap_message(struct node *node, const struct transport_message *message)
+void node_bootstrap_message(struct membership *membership, const struct transport_message *message)
 {
     struct bootstrap_message head;
     struct bootstrap_record record;
     struct storage_configuration joined = {0};
-    if (node_repair_runs(node)) return;
+    if (node_repair_runs(membership)) return;
     if (bootstrap_read(message, &head, &record, &joined) != 0) goto refuse;
     bool has_record = head.record_bytes != 0;
-    bool complete = node->identity.state == IDENTITY_COMPLETE;
-    bool first_listed = node->options.self == 0;
+    bool complete = membership->identity.state == IDENTITY_COMPLETE;
+    bool first_listed = membership->options.self == 0;
     switch (head.kind) {
     case BOOTSTRAP_ASK:
         if (complete)
-            answer_complete(node, message);
-        else if (node->bootstrap->heard)
-            bootstrap_refuse(node, message->peer, REFUSED_HEARSAY);
-        else if (may_found(node))
-            bootstrap_send(node, message->peer, BOOTSTRAP_STATE, NULL);
+            answer_complete(membership, message);
+        else if (membership->bootstrap->heard)
+            bootstrap_refuse(membership, message->peer, REFUSED_HEARSAY);
+        else if (may_found(membership))
+            bootstrap_send(membership, message->peer, BOOTSTRAP_STATE, NULL);
         return; /* otherwise this node still listens, and the peer asks again */
     case BOOTSTRAP_STATE:
         if (complete || !first_listed) return;
-        if (node->bootstrap->peers[message->peer].id != message->member_id)
-            node->bootstrap->peers[message->peer].stored = false;
-        node->bootstrap->peers[message->peer].answered = true;
-        node->bootstrap->peers[message->peer].id = message->member_id;
+        if (membership->bootstrap->peers[message->peer].id != message->member_id)
+            membership->bootstrap->peers[message->peer].stored = false;
+        membership->bootstrap->peers[message->peer].answered = true;
+        membership->bootstrap->peers[message->peer].id = message->member_id;
         return;
     case BOOTSTRAP_STORE:
         if (!has_record) goto refuse;
-        if (complete || first_listed || message->peer != 0 || !may_found(node)) return;
+        if (complete || first_listed || message->peer != 0 || !may_found(membership)) return;
         /* Ignore a record that names an earlier id of this node. */
-        if (!names_id(&record, node->identity.member_id)) return;
-        if (strcmp(record.cluster, node->options.cluster) != 0 ||
-            strcmp(record.machine, node->options.plugin->name) != 0)
+        if (!names_id(&record, membership->identity.member_id)) return;
+        if (strcmp(record.cluster, membership->options.cluster) != 0 ||
+            strcmp(record.machine, membership->options.plugin->name) != 0)
             return; /* such a handshake is refused with an explanation */
-        bool stored = node->identity.state == IDENTITY_PENDING && same_record(&node->identity.bootstrap, &record);
-        if (!stored && bootstrap_store(node, IDENTITY_PENDING, &record, NULL) != 0) return;
-        bootstrap_send(node, message->peer, BOOTSTRAP_STORED, &record);
+        bool stored =
+            membership->identity.state == IDENTITY_PENDING && same_record(&membership->identity.bootstrap, &record);
+        if (!stored && bootstrap_store(membership, IDENTITY_PENDING, &record, NULL) != 0) return;
+        bootstrap_send(membership, message->peer, BOOTSTRAP_STORED, &record);
         return;
     case BOOTSTRAP_STORED:
         if (!has_record) goto refuse;
-        if (complete || !first_listed || node->identity.state != IDENTITY_PENDING) return;
-        if (same_record(&record, &node->identity.bootstrap)) {
-            node->bootstrap->peers[message->peer].stored = true;
-            bootstrap_lead(node);
+        if (complete || !first_listed || membership->identity.state != IDENTITY_PENDING) return;
+        if (same_record(&record, &membership->identity.bootstrap)) {
+            membership->bootstrap->peers[message->peer].stored = true;
+            bootstrap_lead(membership);
         }
         return;
     case BOOTSTRAP_COMPLETE:
         if (!has_record) goto refuse;
-        if (complete) node_peers_vouch(node, message, &joined);
-        if (complete || strcmp(record.cluster, node->options.cluster) != 0) return;
-        if (node_bootstrap_is_again(node) && !record_is_of_old_cluster(node, &record)) return;
-        if (names_id(&record, node->identity.member_id))
-            become_complete(node, &record, NULL);
-        else if (joined.index != 0 && configuration_find(&joined.configuration, node->identity.member_id) != NULL)
-            become_complete(node, &record, &joined);
+        if (complete) node_peers_vouch(&membership->replication, message, &joined);
+        if (complete || strcmp(record.cluster, membership->options.cluster) != 0) return;
+        if (node_bootstrap_is_again(membership) && !record_is_of_old_cluster(membership, &record)) return;
+        if (names_id(&record, membership->identity.member_id))
+            become_complete(membership, &record, NULL);
+        else if (joined.index != 0 && configuration_find(&joined.configuration, membership->identity.member_id) != NULL)
+            become_complete(membership, &record, &joined);
         return;
     case BOOTSTRAP_REFUSED:
         if (complete) return;
-        node->bootstrap->peers[message->peer].answered = false;
+        membership->bootstrap->peers[message->peer].answered = false;
         if (head.state != REFUSED_HEARSAY)
-            bootstrap_refused(node, head.state == REFUSED_WIPED);
-        else if (!node->bootstrap->heard) /* that node may be wrong, so this one goes on asking */
-            bootstrap_exists(node, NODE_LOG_WARN, "another listed node");
+            bootstrap_refused(membership, head.state == REFUSED_WIPED);
+        else if (!membership->bootstrap->heard) /* that node may be wrong, so this one goes on asking */
+            bootstrap_exists(membership, NODE_LOG_WARN, "another listed node");
         return;
     default: break;
     }
 refuse:
-    node->counters.frames_refused++;
+    membership->counters.frames_refused++;
 }
 
-void node_bootstrap_look(struct node *node)
+void node_bootstrap_look(struct membership *membership)
 {
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
-        int refused = node_peer_look(node, number);
-        bool is_member = number != node->options.self && node_peer_at(node, number)->kind == NODE_PEER_MEMBER;
-        if (is_member && node_claims_are_open(node)) bootstrap_send(node, number, BOOTSTRAP_ASK, NULL);
-        if (is_member && refused == LOCKSTEP_EGONE) node_removal_note(node);
-        if ((refused == LOCKSTEP_ENOTFOUND || refused == LOCKSTEP_EEXIST) && node->identity.state != IDENTITY_COMPLETE)
-            bootstrap_refused(node, refused == LOCKSTEP_EEXIST);
+        int refused = node_peer_look(&membership->replication, number);
+        bool is_member = number != membership->options.self &&
+                         node_peer_at(&membership->replication, number)->kind == NODE_PEER_MEMBER;
+        if (is_member && node_claims_are_open(&membership->replication))
+            bootstrap_send(membership, number, BOOTSTRAP_ASK, NULL);
+        if (is_member && refused == LOCKSTEP_EGONE) node_removal_note(&membership->replication);
+        if ((refused == LOCKSTEP_ENOTFOUND || refused == LOCKSTEP_EEXIST) &&
+            membership->identity.state != IDENTITY_COMPLETE)
+            bootstrap_refused(membership, refused == LOCKSTEP_EEXIST);
     }
 }
 
-void node_bootstrap_again(struct node *node, const struct identity *identity)
+void node_bootstrap_again(struct membership *membership, const struct identity *identity)
 {
-    node->bootstrap->old_cluster_id = node->identity.bootstrap.cluster_id;
-    memcpy(node->bootstrap->old_secret, node_bootstrap_secret(node), CONFIGURATION_SECRET_BYTES);
-    node->identity = *identity;
-    bootstrap_refused(node, true);
+    membership->bootstrap->old_cluster_id = membership->identity.bootstrap.cluster_id;
+    memcpy(membership->bootstrap->old_secret, node_bootstrap_secret(membership), CONFIGURATION_SECRET_BYTES);
+    membership->identity = *identity;
+    bootstrap_refused(membership, true);
 }
 
-bool node_bootstrap_is_again(const struct node *node)
+bool node_bootstrap_is_again(const struct membership *membership)
 {
-    return node->bootstrap->old_cluster_id != 0;
+    return membership->bootstrap->old_cluster_id != 0;
 }
 
-const uint8_t *node_bootstrap_secret(const struct node *node)
+const uint8_t *node_bootstrap_secret(const struct membership *membership)
 {
-    if (node->identity.state == IDENTITY_COMPLETE) return node->identity.bootstrap.configuration.constants.secret;
-    return node_bootstrap_is_again(node) ? node->bootstrap->old_secret : NULL;
+    if (membership->identity.state == IDENTITY_COMPLETE)
+        return membership->identity.bootstrap.configuration.constants.secret;
+    return node_bootstrap_is_again(membership) ? membership->bootstrap->old_secret : NULL;
 }
 
-static uint64_t bootstrap_deadline_ns(const struct node *node)
+static uint64_t bootstrap_deadline_ns(const struct membership *membership)
 {
-    return node_is_operational(node) || node_repair_runs(node) ? UINT64_MAX : node->bootstrap->retry_ns;
+    return node_is_operational(&membership->common) || node_repair_runs(membership) ? UINT64_MAX
+                                                                                    : membership->bootstrap->retry_ns;
 }
 
-static void bootstrap_status(const struct node *node, struct node_status *ret)
+static void bootstrap_status(const struct membership *membership, struct node_status *ret)
 {
-    bool exists = node->bootstrap->heard || node->bootstrap->old_cluster_id != 0;
-    if (node->bootstrap->waits[0] != 0)
-        node_warn(ret, exists ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_BOOTSTRAPPED, "%s", node->bootstrap->waits);
+    bool exists = membership->bootstrap->heard || membership->bootstrap->old_cluster_id != 0;
+    if (membership->bootstrap->waits[0] != 0)
+        node_warn(ret, exists ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_BOOTSTRAPPED, "%s", membership->bootstrap->waits);
 }
 
-const struct node_part node_bootstrap_part = {
-    .state = NODE_STATE(bootstrap), .deadline_ns = bootstrap_deadline_ns, .status = bootstrap_status};
+const struct membership_module node_bootstrap_module = {NODE_STATE(bootstrap), .deadline_ns = bootstrap_deadline_ns,
+                                                        .status = bootstrap_status};

@@ -74,76 +74,82 @@ static void change_configuration_make(const struct raft_configuration *plan, con
 }
 
 /* End a joint configuration once it is committed, whichever leader began it. */
-void node_joint_step(struct node *node)
+void node_joint_step(struct membership *membership)
 {
-    const struct storage_configuration *newest = node_configuration(node);
+    const struct storage_configuration *newest = node_configuration(&membership->replication);
     struct raft_configuration joint, plan;
     struct configuration next;
-    if (!node->effects.leave_joint || !raft_is_leader(node->raft)) return;
-    if (newest->index > raft_commit_index(node->raft) || !configuration_is_joint(&newest->configuration)) return;
+    if (!membership->effects.leave_joint || !raft_is_leader(membership->raft)) return;
+    if (newest->index > raft_commit_index(membership->raft) || !configuration_is_joint(&newest->configuration)) return;
     node_configuration_core(&newest->configuration, &joint);
     raft_configuration_leave(&joint, &plan);
     change_configuration_make(&plan, &newest->configuration, &newest->configuration, &next);
     /* no space: the next turn tries again */
-    if (node_proposals_clear(node) == 0) (void)node_propose_configuration(node, &next);
+    if (node_proposals_clear(&membership->requests) == 0)
+        (void)node_propose_configuration(&membership->requests, &next);
 }
 
 /* --- the change that runs ------------------------------------------------------------------------------------ */
 
-__attribute__((format(printf, 3, 4))) static void change_end(struct node *node, int error, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void change_end(struct membership *membership, int error,
+                                                             const char *format, ...)
 {
-    struct node_change *c = node->change;
-    struct node_change_result result = {.error = error, .id = c->id, .index = node_configuration(node)->index};
+    struct node_change *c = membership->change;
+    struct node_change_result result = {
+        .error = error, .id = c->id, .index = node_configuration(&membership->replication)->index};
     va_list args;
     va_start(args, format);
     vsnprintf(result.why, sizeof result.why, format, args);
     va_end(args);
-    node_peer_release(node, c->peer);
+    node_peer_release(&membership->replication, c->peer);
     c->step = CHANGE_NONE;
     c->progress[0] = 0;
-    node->changed = true;
-    if (error != 0) node_log(node, NODE_LOG_WARN, "member change ends: name=%s: %s", c->request.name, result.why);
+    membership->changed = true;
+    if (error != 0)
+        node_log(&membership->common, NODE_LOG_WARN, "member change ends: name=%s: %s", c->request.name, result.why);
     if (!c->is_own)
-        node->owner.member_changed(node->owner.context, c->tag, &result);
+        membership->owner.member_changed(membership->owner.context, c->tag, &result);
     else if (error != 0)
-        c->own_again_ns = node->now_ns + NODE_RESTARTS_AGAIN_NS;
+        c->own_again_ns = membership->now_ns + NODE_RESTARTS_AGAIN_NS;
     c->is_own = false;
 }
 
-__attribute__((format(printf, 2, 3))) static void change_progress(struct node *node, const char *format, ...)
+__attribute__((format(printf, 2, 3))) static void change_progress(struct membership *membership, const char *format,
+                                                                  ...)
 {
     va_list args;
     va_start(args, format);
-    vsnprintf(node->change->progress, sizeof node->change->progress, format, args);
+    vsnprintf(membership->change->progress, sizeof membership->change->progress, format, args);
     va_end(args);
 }
 
-static void change_step_to(struct node *node, enum change_step step)
+static void change_step_to(struct membership *membership, enum change_step step)
 {
-    node->change->step = step;
-    node->change->waits_index = 0;
+    membership->change->step = step;
+    membership->change->waits_index = 0;
 }
 
 /* The member's name for messages; the name in the request if the configuration lacks the member. */
-static const char *name_of(const struct node *node, raft_member id)
+static const char *name_of(const struct membership *membership, raft_member id)
 {
-    const struct configuration_member *m = configuration_find(&node_configuration(node)->configuration, id);
-    return m != NULL ? m->name : node->change->request.name;
+    const struct configuration_member *m =
+        configuration_find(&node_configuration(&membership->replication)->configuration, id);
+    return m != NULL ? m->name : membership->change->request.name;
 }
 
 /* Ask the core whether `target` may come next, and append the core's plan. True: appended; waits_index is the index of
  * its entry. */
-static bool change_propose(struct node *node, const struct configuration *target)
+static bool change_propose(struct membership *membership, const struct configuration *target)
 {
-    struct node_change *c = node->change;
+    struct node_change *c = membership->change;
     struct raft_configuration wanted, plan;
     raft_member about;
-    const struct configuration *now = &node_configuration(node)->configuration;
+    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     /* Seal the open entry first: no entry may come between the plan and the configuration. */
-    int rc = node_proposals_clear(node);
+    int rc = node_proposals_clear(&membership->requests);
     if (rc != 0) return false;
     node_configuration_core(target, &wanted);
-    enum raft_change may = raft_change_plan(node->raft, &wanted, false, &plan, &about);
+    enum raft_change may = raft_change_plan(membership->raft, &wanted, false, &plan, &about);
     /* the core knows no addresses, so a move looks unchanged to it */
     if (may == RAFT_CHANGE_SAME && c->step == CHANGE_MOVE) {
         plan = wanted;
@@ -153,28 +159,28 @@ static bool change_propose(struct node *node, const struct configuration *target
     case RAFT_CHANGE_MAY: {
         struct configuration next;
         change_configuration_make(&plan, target, now, &next);
-        if (node_propose_configuration(node, &next) != 0) return false;
-        c->waits_index = node_configuration(node)->index;
+        if (node_propose_configuration(&membership->requests, &next) != 0) return false;
+        c->waits_index = node_configuration(&membership->replication)->index;
         return true;
     }
     case RAFT_CHANGE_NOT_LEADER: return false; /* node_change_step() ends the change */
-    case RAFT_CHANGE_NOT_YET: change_progress(node, "this leader is not ready yet"); return false;
-    case RAFT_CHANGE_RUNS: change_progress(node, "another change is being finished"); return false;
-    case RAFT_CHANGE_SAME: change_end(node, 0, "it is so already"); return false;
+    case RAFT_CHANGE_NOT_YET: change_progress(membership, "this leader is not ready yet"); return false;
+    case RAFT_CHANGE_RUNS: change_progress(membership, "another change is being finished"); return false;
+    case RAFT_CHANGE_SAME: change_end(membership, 0, "it is so already"); return false;
     case RAFT_CHANGE_NO_LEARNER:
     case RAFT_CHANGE_INVALID:
-        change_end(node, LOCKSTEP_EINVAL, "no such configuration is possible: at least one voter, at most %d members",
-                   RAFT_MEMBERS_MAX);
+        change_end(membership, LOCKSTEP_EINVAL,
+                   "no such configuration is possible: at least one voter, at most %d members", RAFT_MEMBERS_MAX);
         return false;
     case RAFT_CHANGE_LAGS: return false; /* catch_up_turn() reports the progress */
     case RAFT_CHANGE_LOSES_QUORUM:
-        change_progress(node, "%s is not heard", name_of(node, about));
-        if (node->now_ns < c->hear_deadline_ns) return false; /* a new leader needs time to hear the members */
-        change_end(node, LOCKSTEP_EINVAL,
+        change_progress(membership, "%s is not heard", name_of(membership, about));
+        if (membership->now_ns < c->hear_deadline_ns) return false; /* a new leader needs time to hear the members */
+        change_end(membership, LOCKSTEP_EINVAL,
                    "the quorum would be lost: %s is not heard, and without it too few voters would be left to commit "
                    "anything; "
                    "start it first",
-                   name_of(node, about));
+                   name_of(membership, about));
         return false;
     }
     lk_unreachable();
@@ -214,57 +220,58 @@ static bool stays_learner(const struct node_change_request *request)
 
 /* --- the steps ----------------------------------------------------------------------------------------------- */
 
-static void begin_dial(struct node *node)
+static void begin_dial(struct membership *membership)
 {
-    struct node_change *c = node->change;
+    struct node_change *c = membership->change;
     const struct node_change_request *r = &c->request;
-    if (node_configuration(node)->configuration.member_count == RAFT_MEMBERS_MAX) {
-        change_end(node, LOCKSTEP_EINVAL, "the cluster has %d members, which is as many as it can have",
+    if (node_configuration(&membership->replication)->configuration.member_count == RAFT_MEMBERS_MAX) {
+        change_end(membership, LOCKSTEP_EINVAL, "the cluster has %d members, which is as many as it can have",
                    RAFT_MEMBERS_MAX);
         return;
     }
-    c->peer = node_peer_take(node, NODE_PEER_JOINING, r->name, r->client, r->peer);
+    c->peer = node_peer_take(&membership->replication, NODE_PEER_JOINING, r->name, r->client, r->peer);
     if (c->peer == RAFT_MEMBERS_MAX) {
-        change_end(node, LOCKSTEP_EINVAL, "%s cannot be dialled at %s: not HOST:PORT, or no space for one more",
+        change_end(membership, LOCKSTEP_EINVAL, "%s cannot be dialled at %s: not HOST:PORT, or no space for one more",
                    r->name, r->peer);
         return;
     }
-    node_peers_update(node); /* stop dialling other members at this address meanwhile */
-    c->dial_deadline_ns = node->now_ns + NODE_CHANGE_DIAL_NS;
-    change_step_to(node, CHANGE_DIAL);
+    node_peers_update(&membership->replication); /* stop dialling other members at this address meanwhile */
+    c->dial_deadline_ns = membership->now_ns + NODE_CHANGE_DIAL_NS;
+    change_step_to(membership, CHANGE_DIAL);
 }
 
 /* Wait until the new node is connected in both directions. Both sides have then accepted the handshake: cluster, versions,
  * machine and durability level agree. */
-static void dial_turn(struct node *node)
+static void dial_turn(struct membership *membership)
 {
-    struct node_change *c = node->change;
-    const struct configuration *now = &node_configuration(node)->configuration;
+    struct node_change *c = membership->change;
+    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     struct transport_peer_status peer;
-    node->transport->ops->peer_status(node->transport, c->peer, &peer);
+    membership->transport->ops->peer_status(membership->transport, c->peer, &peer);
     int refused = peer.refused != 0 ? peer.refused : peer.refuses;
     if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION || refused == LOCKSTEP_EHANDSHAKE ||
         refused == LOCKSTEP_EDENIED) {
-        change_end(node, LOCKSTEP_EINVAL, "%s cannot join: %s", c->request.name, peer.reason);
+        change_end(membership, LOCKSTEP_EINVAL, "%s cannot join: %s", c->request.name, peer.reason);
         return;
     }
-    raft_member id = node_peer_at(node, c->peer)->id;
-    if (peer.connected_out && node_peer_at(node, c->peer)->handshake_cluster_id != 0) { /* no need to dial back */
+    raft_member id = node_peer_at(&membership->replication, c->peer)->id;
+    if (peer.connected_out &&
+        node_peer_at(&membership->replication, c->peer)->handshake_cluster_id != 0) { /* no need to dial back */
         c->id = id;
         /* If the new node has the old node's name, the old id may already be the replacement's: the request was
          * repeated, which is no error. If the names differ, the new node runs with the old node's directory. */
         bool is_old = id == c->old_id && strcmp(c->request.old_name, c->request.name) != 0;
         if (is_old)
-            change_end(node, LOCKSTEP_EINVAL,
+            change_end(membership, LOCKSTEP_EINVAL,
                        "%s runs with the directory that is to go (%016" PRIx64
                        "), nothing was changed; to replace it, stop it, "
                        "give it an empty directory, start it and ask again",
                        c->request.name, id);
         else if (configuration_find(now, id) != NULL)
-            change_end(node, 0, "it is a member already");
+            change_end(membership, 0, "it is a member already");
         else
             change_end(
-                node, LOCKSTEP_EINVAL,
+                membership, LOCKSTEP_EINVAL,
                 "%s has a directory that was a member of this cluster before; give it an empty one: ids are never used "
                 "again",
                 c->request.name);
@@ -272,32 +279,32 @@ static void dial_turn(struct node *node)
     }
     if (!peer.connected_out || !peer.connected_in || id == 0) {
         bool is_replaced = c->request.kind == NODE_CHANGE_REPLACE;
-        change_progress(node, "dialling %s at %s%s: %s", c->request.name, c->request.peer,
+        change_progress(membership, "dialling %s at %s%s: %s", c->request.name, c->request.peer,
                         is_replaced ? " (if it is elsewhere, give --client and --peer)" : "",
                         peer.reason[0] != 0 ? peer.reason : "waiting for it to dial back");
-        if (node->now_ns < c->dial_deadline_ns) return;
-        change_end(node, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
+        if (membership->now_ns < c->dial_deadline_ns) return;
+        change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
         return;
     }
-    uint64_t ring_bytes = node_peer_at(node, c->peer)->ring_bytes;
+    uint64_t ring_bytes = node_peer_at(&membership->replication, c->peer)->ring_bytes;
     uint64_t needed = RING_PER_UNCOMMITTED * now->uncommitted_bytes_max; /* R10 */
     if (ring_bytes < needed) {
         change_end(
-            node, LOCKSTEP_EINVAL,
+            membership, LOCKSTEP_EINVAL,
             "%s has limits.ring = %s, and the members agreed on %s at least; set it there, start %s again, and ask "
             "again",
             c->request.name, text_write_bytes(ring_bytes).text, text_write_bytes(needed).text, c->request.name);
         return;
     }
     c->id = id;
-    change_step_to(node, CHANGE_LEARN);
+    change_step_to(membership, CHANGE_LEARN);
 }
 
-static void learn_turn(struct node *node)
+static void learn_turn(struct membership *membership)
 {
-    struct node_change *c = node->change;
+    struct node_change *c = membership->change;
     if (c->waits_index == 0) {
-        struct configuration target = node_configuration(node)->configuration;
+        struct configuration target = node_configuration(&membership->replication)->configuration;
         if (configuration_is_joint(&target)) return; /* the leader ends the joint configuration first */
         struct configuration_member member = {
             .id = c->id, .role = CONFIGURATION_LEARNER, .priority = c->request.priority};
@@ -306,18 +313,18 @@ static void learn_turn(struct node *node)
         snprintf(member.peer, sizeof member.peer, "%s", c->request.peer);
         lk_assert(target.member_count < RAFT_MEMBERS_MAX);
         target.members[target.member_count++] = member;
-        if (!change_propose(node, &target)) return;
+        if (!change_propose(membership, &target)) return;
     }
-    change_progress(node, "admitting %s as a learner", c->request.name);
-    if (node_configuration_committed(node)->index < c->waits_index) return;
-    change_step_to(node, CHANGE_CATCH_UP);
+    change_progress(membership, "admitting %s as a learner", c->request.name);
+    if (node_configuration_committed(&membership->replication)->index < c->waits_index) return;
+    change_step_to(membership, CHANGE_CATCH_UP);
 }
 
 /* The configuration that this change leads to. A node that replaces a learner remains a learner. */
-static void vote_target(struct node *node, struct configuration *ret)
+static void vote_target(struct membership *membership, struct configuration *ret)
 {
-    struct node_change *c = node->change;
-    const struct configuration *now = &node_configuration(node)->configuration;
+    struct node_change *c = membership->change;
+    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *old = configuration_find(now, c->old_id);
     c->votes = c->request.kind != NODE_CHANGE_REPLACE || (old != NULL && old->role == CONFIGURATION_VOTER);
     *ret = *now;
@@ -330,45 +337,46 @@ static void vote_target(struct node *node, struct configuration *ret)
     }
 }
 
-static bool change_peer_of(const struct node *node, raft_member id, struct raft_status *status, uint32_t *ret)
+static bool change_peer_of(const struct membership *membership, raft_member id, struct raft_status *status,
+                           uint32_t *ret)
 {
-    raft_status_read(node->raft, status);
+    raft_status_read(membership->raft, status);
     for (*ret = 0; *ret < status->peer_count; (*ret)++)
         if (status->peers[*ret].id == id) return true;
     return false;
 }
 
-static void catch_up_turn(struct node *node)
+static void catch_up_turn(struct membership *membership)
 {
-    struct node_change *c = node->change;
+    struct node_change *c = membership->change;
     struct raft_status status;
     uint32_t at;
-    if (!change_peer_of(node, c->id, &status, &at)) {
-        change_end(node, LOCKSTEP_EINVAL, "%s was removed meanwhile", c->request.name);
+    if (!change_peer_of(membership, c->id, &status, &at)) {
+        change_end(membership, LOCKSTEP_EINVAL, "%s was removed meanwhile", c->request.name);
         return;
     }
     if (status.peers[at].recently_active)
-        change_progress(node, "%s catches up: it has log entry %" PRIu64 " of %" PRIu64, c->request.name,
+        change_progress(membership, "%s catches up: it has log entry %" PRIu64 " of %" PRIu64, c->request.name,
                         status.peers[at].match, status.last_index);
     else
         change_progress(
-            node,
+            membership,
             "%s is not heard: start it; if its directory is gone, it cannot come back: lockstep member remove "
             "%016" PRIx64,
             c->request.name, c->id);
     if (!status.peers[at].caught_up || !status.peers[at].recently_active) return;
     if (stays_learner(&c->request))
-        change_end(node, 0, "done");
+        change_end(membership, 0, "done");
     else
-        change_step_to(node, CHANGE_VOTE);
+        change_step_to(membership, CHANGE_VOTE);
 }
 
 /* Whether the requested configuration is committed. This does not depend on who leads: a leader that removes itself
  * sees the commit after its leadership ended. */
-static bool is_done(const struct node *node)
+static bool is_done(const struct membership *membership)
 {
-    const struct node_change *c = node->change;
-    const struct storage_configuration *committed = node_configuration_committed(node);
+    const struct node_change *c = membership->change;
+    const struct storage_configuration *committed = node_configuration_committed(&membership->replication);
     const struct configuration_member *member = configuration_find(&committed->configuration, c->id);
     if (c->waits_index == 0 || committed->index < c->waits_index) return false;
     if (c->step == CHANGE_MOVE) return member != NULL && is_there(member, &c->request);
@@ -379,73 +387,75 @@ static bool is_done(const struct node *node)
 }
 
 /* Whether this leader does not hear the voter to be removed. The voter may be dead or slow, or the network may be partitioned. */
-static bool voter_is_silent(const struct node *node, raft_member id)
+static bool voter_is_silent(const struct membership *membership, raft_member id)
 {
     struct raft_status status;
     uint32_t at;
-    return node->change->request.kind == NODE_CHANGE_REMOVE && id != node->identity.member_id &&
-           change_peer_of(node, id, &status, &at) && status.peers[at].role == RAFT_VOTER &&
+    return membership->change->request.kind == NODE_CHANGE_REMOVE && id != membership->identity.member_id &&
+           change_peer_of(membership, id, &status, &at) && status.peers[at].role == RAFT_VOTER &&
            !status.peers[at].recently_active;
 }
 
-static void vote_turn(struct node *node)
+static void vote_turn(struct membership *membership)
 {
-    struct node_change *c = node->change;
+    struct node_change *c = membership->change;
     if (c->waits_index == 0) {
         struct configuration target;
-        if (configuration_is_joint(&node_configuration(node)->configuration)) return;
-        if (!c->request.force && voter_is_silent(node, c->old_id)) {
-            change_progress(node, "%s is not heard", name_of(node, c->old_id));
-            if (node->now_ns < c->hear_deadline_ns) return;
+        if (configuration_is_joint(&node_configuration(&membership->replication)->configuration)) return;
+        if (!c->request.force && voter_is_silent(membership, c->old_id)) {
+            change_progress(membership, "%s is not heard", name_of(membership, c->old_id));
+            if (membership->now_ns < c->hear_deadline_ns) return;
             change_end(
-                node, LOCKSTEP_EINVAL,
+                membership, LOCKSTEP_EINVAL,
                 "%s is not heard: start it, or force its removal if it is gone for good (--force): it could not vote "
                 "again with its directory",
-                name_of(node, c->old_id));
+                name_of(membership, c->old_id));
             return;
         }
-        vote_target(node, &target);
-        if (!change_propose(node, &target)) {
-            if (c->step == CHANGE_VOTE && c->request.kind != NODE_CHANGE_REMOVE) change_step_to(node, CHANGE_CATCH_UP);
+        vote_target(membership, &target);
+        if (!change_propose(membership, &target)) {
+            if (c->step == CHANGE_VOTE && c->request.kind != NODE_CHANGE_REMOVE)
+                change_step_to(membership, CHANGE_CATCH_UP);
             return;
         }
     }
-    change_progress(node, c->request.kind == NODE_CHANGE_REMOVE ? "removing %s" : "%s becomes a voter",
+    change_progress(membership, c->request.kind == NODE_CHANGE_REMOVE ? "removing %s" : "%s becomes a voter",
                     c->request.name);
 }
 
 /* Whether a move would disconnect the member: it answers at its present address, and its handshake does not name the new one. */
-static bool move_disconnects(const struct node *node, const struct configuration_member *m)
+static bool move_disconnects(const struct membership *membership, const struct configuration_member *m)
 {
     struct raft_status status;
     uint32_t at;
-    const char *peer = node->change->request.peer;
-    unsigned number = node_peer_of(node, m->id);
+    const char *peer = membership->change->request.peer;
+    unsigned number = node_peer_of(&membership->replication, m->id);
     if (strcmp(m->peer, peer) == 0) return false;
-    if (number != RAFT_MEMBERS_MAX && strcmp(node_peer_at(node, number)->said_peer, peer) == 0) return false;
-    return m->id == node->identity.member_id ||
-           (change_peer_of(node, m->id, &status, &at) && status.peers[at].recently_active);
+    if (number != RAFT_MEMBERS_MAX && strcmp(node_peer_at(&membership->replication, number)->said_peer, peer) == 0)
+        return false;
+    return m->id == membership->identity.member_id ||
+           (change_peer_of(membership, m->id, &status, &at) && status.peers[at].recently_active);
 }
 
-static void move_turn(struct node *node)
+static void move_turn(struct membership *membership)
 {
-    struct node_change *c = node->change;
+    struct node_change *c = membership->change;
     const struct node_change_request *r = &c->request;
     if (c->waits_index == 0) {
-        struct configuration target = node_configuration(node)->configuration;
+        struct configuration target = node_configuration(&membership->replication)->configuration;
         if (configuration_is_joint(&target)) return; /* the leader ends the joint configuration first */
         uint32_t i = 0;
         while (i < target.member_count && target.members[i].id != c->id) i++;
         if (i == target.member_count) {
-            change_end(node, LOCKSTEP_EINVAL, "%s was removed meanwhile", r->name);
+            change_end(membership, LOCKSTEP_EINVAL, "%s was removed meanwhile", r->name);
             return;
         }
         struct configuration_member *m = &target.members[i];
-        if (move_disconnects(node, m)) {
-            change_progress(node, "%s answers at %s", m->name, m->peer);
-            if (node->now_ns < c->hear_deadline_ns) return; /* the member may have stopped a moment ago */
+        if (move_disconnects(membership, m)) {
+            change_progress(membership, "%s answers at %s", m->name, m->peer);
+            if (membership->now_ns < c->hear_deadline_ns) return; /* the member may have stopped a moment ago */
             change_end(
-                node, LOCKSTEP_EINVAL,
+                membership, LOCKSTEP_EINVAL,
                 "%s answers at %s, and does not say that it is at %s: start it with that address in its configuration "
                 "file, then ask again",
                 m->name, m->peer, r->peer);
@@ -453,18 +463,18 @@ static void move_turn(struct node *node)
         }
         memcpy(m->client, r->client, sizeof m->client);
         memcpy(m->peer, r->peer, sizeof m->peer);
-        if (!change_propose(node, &target)) return;
+        if (!change_propose(membership, &target)) return;
     }
-    change_progress(node, "moving %s to %s", r->name, r->peer);
+    change_progress(membership, "moving %s to %s", r->name, r->peer);
 }
 
-static void begin_move(struct node *node)
+static void begin_move(struct membership *membership)
 {
-    struct node_change *c = node->change;
-    const struct storage_configuration *newest = node_configuration(node);
+    struct node_change *c = membership->change;
+    const struct storage_configuration *newest = node_configuration(&membership->replication);
     const struct configuration_member *m = configuration_member_named(&newest->configuration, c->request.name), *taken;
     if (m == NULL) {
-        change_end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
+        change_end(membership, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
                    c->request.name);
         return;
     }
@@ -473,55 +483,55 @@ static void begin_move(struct node *node)
     if (c->request.peer[0] == 0) memcpy(c->request.peer, m->peer, sizeof c->request.peer);
     taken = find_taken(&newest->configuration, &c->request, m->id);
     if (taken != NULL) {
-        change_end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
+        change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
         return;
     }
-    change_step_to(node, CHANGE_MOVE);
+    change_step_to(membership, CHANGE_MOVE);
     if (!is_there(m, &c->request)) return;
-    if (newest->index <= raft_commit_index(node->raft))
-        change_end(node, 0, "it is there already");
+    if (newest->index <= raft_commit_index(membership->raft))
+        change_end(membership, 0, "it is there already");
     else
         c->waits_index = newest->index; /* the request was repeated: wait for the commit */
 }
 
-static void begin_add(struct node *node)
+static void begin_add(struct membership *membership)
 {
-    struct node_change *c = node->change;
-    const struct configuration *now = &node_configuration(node)->configuration;
+    struct node_change *c = membership->change;
+    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *taken = find_taken(now, &c->request, 0);
     if (taken == NULL) {
-        begin_dial(node);
+        begin_dial(membership);
     } else if (!is_as_asked(taken, &c->request)) {
-        change_end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
+        change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
     } else if (taken->role == CONFIGURATION_VOTER) {
         c->id = taken->id;
-        change_end(node, 0, "it is a voter already");
+        change_end(membership, 0, "it is a voter already");
     } else {
         c->id = taken->id;
-        change_step_to(node, CHANGE_CATCH_UP);
+        change_step_to(membership, CHANGE_CATCH_UP);
     }
 }
 
-static void begin_replace(struct node *node)
+static void begin_replace(struct membership *membership)
 {
-    struct node_change *c = node->change;
-    const struct configuration *now = &node_configuration(node)->configuration;
+    struct node_change *c = membership->change;
+    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *old = configuration_member_named(now, c->request.old_name), *taken;
     if (old == NULL) {
         taken = configuration_member_named(now, c->request.name);
         if (taken != NULL) c->id = taken->id;
         if (taken != NULL && is_as_asked(taken, &c->request)) /* the request was repeated */
-            change_end(node, 0, "it has taken the old one's place already");
+            change_end(membership, 0, "it has taken the old one's place already");
         else
-            change_end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
+            change_end(membership, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
                        c->request.old_name);
         return;
     }
-    if (old->id == node->identity.member_id) {
-        change_end(node, LOCKSTEP_EINVAL, "%s leads: it is not gone; move leadership first: lockstep leader transfer",
-                   old->name);
+    if (old->id == membership->identity.member_id) {
+        change_end(membership, LOCKSTEP_EINVAL,
+                   "%s leads: it is not gone; move leadership first: lockstep leader transfer", old->name);
         return;
     }
     c->old_id = old->id;
@@ -530,164 +540,168 @@ static void begin_replace(struct node *node)
     if (c->request.peer[0] == 0) memcpy(c->request.peer, old->peer, sizeof c->request.peer);
     taken = find_taken(now, &c->request, old->id);
     if (taken == NULL) {
-        begin_dial(node);
+        begin_dial(membership);
     } else if (!is_as_asked(taken, &c->request) || taken->role != CONFIGURATION_LEARNER) {
-        change_end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
+        change_end(membership, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
                    taken->name, taken->client, taken->peer);
     } else {
         c->id = taken->id;
-        change_step_to(node, CHANGE_CATCH_UP);
+        change_step_to(membership, CHANGE_CATCH_UP);
     }
 }
 
-static void begin_with_member(struct node *node)
+static void begin_with_member(struct membership *membership)
 {
-    struct node_change *c = node->change;
-    const struct configuration *now = &node_configuration(node)->configuration;
+    struct node_change *c = membership->change;
+    const struct configuration *now = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *m = configuration_member_named(now, c->request.name);
     if (m == NULL) {
-        change_end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
+        change_end(membership, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
                    c->request.name);
     } else if (c->request.kind == NODE_CHANGE_PROMOTE && m->role == CONFIGURATION_VOTER) {
         c->id = m->id;
-        change_end(node, 0, "it is a voter already");
+        change_end(membership, 0, "it is a voter already");
     } else if (c->request.kind == NODE_CHANGE_PROMOTE) {
         c->id = m->id;
-        change_step_to(node, CHANGE_CATCH_UP);
+        change_step_to(membership, CHANGE_CATCH_UP);
     } else {
         c->old_id = m->id;
-        change_step_to(node, CHANGE_VOTE);
+        change_step_to(membership, CHANGE_VOTE);
     }
 }
 
-void node_change_step(struct node *node)
+void node_change_step(struct membership *membership)
 {
-    struct node_change *c = node->change;
+    struct node_change *c = membership->change;
     if (c->step == CHANGE_NONE) return;
     /* A leader that removed itself steps down in the event that commits its removal, before the effects report the
      * commit. So read the commit index from the core. */
-    node_configurations_commit(node, raft_commit_index(node->raft));
-    if (is_done(node)) {
-        change_end(node, 0, "done");
+    node_configurations_commit(&membership->replication, raft_commit_index(membership->raft));
+    if (is_done(membership)) {
+        change_end(membership, 0, "done");
         return;
     }
-    if (!raft_is_leader(node->raft)) {
-        change_end(node, LOCKSTEP_EUNAVAILABLE, "leadership was lost; ask again: it goes on where it stopped");
+    if (!raft_is_leader(membership->raft)) {
+        change_end(membership, LOCKSTEP_EUNAVAILABLE, "leadership was lost; ask again: it goes on where it stopped");
         return;
     }
-    if (node->now_ns >= c->deadline_ns) {
+    if (membership->now_ns >= c->deadline_ns) {
         if (c->step == CHANGE_DIAL) /* nothing was appended */
-            change_end(node, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
+            change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
         else
-            change_end(node, LOCKSTEP_ETIMEDOUT, "%s; ask again: it goes on where it stopped",
+            change_end(membership, LOCKSTEP_ETIMEDOUT, "%s; ask again: it goes on where it stopped",
                        c->progress[0] != 0 ? c->progress : "not done in time");
         return;
     }
-    if (c->step == CHANGE_DIAL) dial_turn(node);
-    if (c->step == CHANGE_LEARN) learn_turn(node);
-    if (c->step == CHANGE_CATCH_UP) catch_up_turn(node);
-    if (c->step == CHANGE_VOTE) vote_turn(node);
-    if (c->step == CHANGE_MOVE) move_turn(node);
+    if (c->step == CHANGE_DIAL) dial_turn(membership);
+    if (c->step == CHANGE_LEARN) learn_turn(membership);
+    if (c->step == CHANGE_CATCH_UP) catch_up_turn(membership);
+    if (c->step == CHANGE_VOTE) vote_turn(membership);
+    if (c->step == CHANGE_MOVE) move_turn(membership);
 }
 
-void node_change_begin_step(struct node *node)
+void node_change_begin_step(struct membership *membership)
 {
-    struct node_change *c = node->change;
+    struct node_change *c = membership->change;
     if (c->superseded) { /* a second call asked for the same change: it gets the result, and the first call ends here */
         const struct node_change_result result = {.error = LOCKSTEP_EUNAVAILABLE,
                                                   .why = "the same change was asked for by another call"};
         c->superseded = false;
-        node->owner.member_changed(node->owner.context, c->superseded_tag, &result);
+        membership->owner.member_changed(membership->owner.context, c->superseded_tag, &result);
     }
     if (!c->begins) return;
     c->begins = false;
     c->id = c->old_id = 0;
     c->peer = RAFT_MEMBERS_MAX;
     c->progress[0] = 0;
-    c->hear_deadline_ns = node->now_ns + 2 * node->options.election_timeout_ns;
-    change_step_to(node, CHANGE_VOTE); /* change_end() needs a running change; begin_*() below sets the real step */
-    if (!raft_is_leader(node->raft)) return; /* node_change_step() reports the lost leadership */
+    c->hear_deadline_ns = membership->now_ns + 2 * membership->options.election_timeout_ns;
+    change_step_to(membership,
+                   CHANGE_VOTE); /* change_end() needs a running change; begin_*() below sets the real step */
+    if (!raft_is_leader(membership->raft)) return; /* node_change_step() reports the lost leadership */
     switch (c->request.kind) {
-    case NODE_CHANGE_ADD: begin_add(node); break;
-    case NODE_CHANGE_REPLACE: begin_replace(node); break;
-    case NODE_CHANGE_MOVE: begin_move(node); break;
+    case NODE_CHANGE_ADD: begin_add(membership); break;
+    case NODE_CHANGE_REPLACE: begin_replace(membership); break;
+    case NODE_CHANGE_MOVE: begin_move(membership); break;
     case NODE_CHANGE_PROMOTE:
-    case NODE_CHANGE_REMOVE: begin_with_member(node); break;
+    case NODE_CHANGE_REMOVE: begin_with_member(membership); break;
     }
 }
 
-static uint64_t change_deadline_ns(const struct node *node)
+static uint64_t change_deadline_ns(const struct membership *membership)
 {
-    if (node->change->begins) return node->now_ns;
-    return node->change->step != CHANGE_NONE ? node->now_ns + NODE_CHANGE_LOOK_NS : UINT64_MAX;
+    if (membership->change->begins) return membership->now_ns;
+    return membership->change->step != CHANGE_NONE ? membership->now_ns + NODE_CHANGE_LOOK_NS : UINT64_MAX;
 }
 
 /* Whether `b` repeats the request `a`. Each may name the old member by name or by id, and `b` may leave out addresses. */
-static bool is_same(const struct node *node, const struct node_change_request *a, const struct node_change_request *b)
+static bool is_same(const struct membership *membership, const struct node_change_request *a,
+                    const struct node_change_request *b)
 {
     if (a->kind != b->kind || strcmp(a->name, b->name) != 0) return false;
     if (b->client[0] != 0 && strcmp(a->client, b->client) != 0) return false;
     if (b->peer[0] != 0 && strcmp(a->peer, b->peer) != 0) return false;
-    raft_member old = node_member_named(node, a->old_name);
-    return strcmp(a->old_name, b->old_name) == 0 || (old != 0 && old == node_member_named(node, b->old_name));
+    raft_member old = node_member_named(&membership->replication, a->old_name);
+    return strcmp(a->old_name, b->old_name) == 0 ||
+           (old != 0 && old == node_member_named(&membership->replication, b->old_name));
 }
 
-bool node_change_own(struct node *node, const struct node_change_request *request)
+bool node_change_own(struct membership *membership, const struct node_change_request *request)
 {
-    struct node_change *c = node->change;
-    if (c->begins || c->superseded || c->step != CHANGE_NONE || node->stopping || node->now_ns < c->own_again_ns)
+    struct node_change *c = membership->change;
+    if (c->begins || c->superseded || c->step != CHANGE_NONE || membership->stopping ||
+        membership->now_ns < c->own_again_ns)
         return false;
     c->request = *request;
-    c->deadline_ns = node->now_ns + request->timeout_ns;
+    c->deadline_ns = membership->now_ns + request->timeout_ns;
     c->is_own = c->begins = true;
     return true;
 }
 
-void node_change_own_end(struct node *node, const char *why)
+void node_change_own_end(struct membership *membership, const char *why)
 {
-    struct node_change *c = node->change;
-    if (c->is_own && c->step == CHANGE_CATCH_UP) change_end(node, LOCKSTEP_EUNAVAILABLE, "%s", why);
+    struct node_change *c = membership->change;
+    if (c->is_own && c->step == CHANGE_CATCH_UP) change_end(membership, LOCKSTEP_EUNAVAILABLE, "%s", why);
     c->own_again_ns = 0;
 }
 
-int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag)
+int membership_change_members(struct membership *membership, const struct node_change_request *request, uint64_t tag)
 {
-    struct node_change *c = node->change;
-    lk_assert(!node->in_turn);
-    node_wake(node, NODE_LOOP);
-    if (!node_is_operational(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
-    if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
-    if (c->begins || c->superseded || (c->step != CHANGE_NONE && !is_same(node, &c->request, request)))
+    struct node_change *c = membership->change;
+    lk_assert(!membership->in_turn);
+    node_wake(&membership->common, NODE_LOOP);
+    if (!node_is_operational(&membership->common) || membership->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!raft_is_leader(membership->raft)) return membership->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    if (c->begins || c->superseded || (c->step != CHANGE_NONE && !is_same(membership, &c->request, request)))
         return LOCKSTEP_EUNAVAILABLE;
     if (c->step != CHANGE_NONE) {
         c->superseded = !c->is_own; /* no caller waits for the result of the node's own change */
         c->is_own = false;
         c->superseded_tag = c->tag;
         c->tag = tag;
-        c->deadline_ns = node_clock_ns(node) + request->timeout_ns;
+        c->deadline_ns = node_clock_ns(&membership->common) + request->timeout_ns;
         return 0;
     }
     c->request = *request;
-    c->deadline_ns = node_clock_ns(node) + request->timeout_ns;
+    c->deadline_ns = node_clock_ns(&membership->common) + request->timeout_ns;
     c->tag = tag;
     c->begins = true;
     return 0;
 }
 
-bool node_change_runs(const struct node *node)
+bool node_change_runs(const struct membership *membership)
 {
-    return node->change->begins || node->change->step != CHANGE_NONE;
+    return membership->change->begins || membership->change->step != CHANGE_NONE;
 }
 
-raft_member node_change_member(const struct node *node)
+raft_member node_change_member(const struct membership *membership)
 {
-    return node->change->id;
+    return membership->change->id;
 }
 
-static void change_status(const struct node *node, struct node_status *ret)
+static void change_status(const struct membership *membership, struct node_status *ret)
 {
-    snprintf(ret->change, sizeof ret->change, "%.255s", node->change->progress);
+    snprintf(ret->change, sizeof ret->change, "%.255s", membership->change->progress);
 }
 
-const struct node_part node_change_part = {
-    .state = NODE_STATE(change), .deadline_ns = change_deadline_ns, .status = change_status};
+const struct membership_module node_change_module = {NODE_STATE(change), .deadline_ns = change_deadline_ns,
+                                                     .status = change_status};

@@ -24,24 +24,24 @@ struct node_limits {
 };
 
 /* The size of this member's ring; 0 = the member is not connected, so nobody knows. */
-static uint64_t ring_bytes_of(const struct node *node, raft_member id)
+static uint64_t ring_bytes_of(const struct membership *membership, raft_member id)
 {
     struct transport_peer_status peer;
-    if (id == node->identity.member_id) return node->options.ring_bytes;
-    unsigned number = node_peer_of(node, id);
+    if (id == membership->identity.member_id) return membership->options.ring_bytes;
+    unsigned number = node_peer_of(&membership->replication, id);
     if (number == RAFT_MEMBERS_MAX) return 0;
-    node->transport->ops->peer_status(node->transport, number, &peer);
-    return peer.connected_out && peer.member_id == id ? node_peer_at(node, number)->ring_bytes : 0;
+    membership->transport->ops->peer_status(membership->transport, number, &peer);
+    return peer.connected_out && peer.member_id == id ? node_peer_at(&membership->replication, number)->ring_bytes : 0;
 }
 
 /* The member with the smallest ring. A member that is not connected counts as 0 bytes. */
-static const struct configuration_member *smallest_ring(const struct node *node, uint64_t *ret_bytes)
+static const struct configuration_member *smallest_ring(const struct membership *membership, uint64_t *ret_bytes)
 {
-    const struct configuration *c = &node_configuration(node)->configuration;
+    const struct configuration *c = &node_configuration(&membership->replication)->configuration;
     const struct configuration_member *smallest = NULL;
     *ret_bytes = UINT64_MAX;
     for (uint32_t i = 0; i < c->member_count; i++) {
-        uint64_t bytes = ring_bytes_of(node, c->members[i].id);
+        uint64_t bytes = ring_bytes_of(membership, c->members[i].id);
         if (bytes >= *ret_bytes) continue;
         smallest = &c->members[i];
         *ret_bytes = bytes;
@@ -49,47 +49,51 @@ static const struct configuration_member *smallest_ring(const struct node *node,
     return smallest;
 }
 
-bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX])
+bool membership_limits_why(const struct membership *membership, char ret[TRANSPORT_REASON_BYTES_MAX])
 {
-    uint64_t bytes, agreed = node_agreed_bytes(node);
-    if (node_ring_share(node->options.ring_bytes) <= agreed) return false;
-    const struct configuration_member *smallest = smallest_ring(node, &bytes);
+    uint64_t bytes, agreed = node_agreed_bytes(&membership->replication);
+    if (node_ring_share(membership->options.ring_bytes) <= agreed) return false;
+    const struct configuration_member *smallest = smallest_ring(membership, &bytes);
     if (node_ring_share(bytes) > agreed) return false; /* the leader is about to append the larger number */
     snprintf(ret, TRANSPORT_REASON_BYTES_MAX,
              "log entries have %s at most, a quarter of the smallest limits.ring: ", text_write_bytes(agreed).text);
     if (bytes != 0)
         text_append(ret, TRANSPORT_REASON_BYTES_MAX, "%s has %s, this node %s", smallest->name,
-                    text_write_bytes(bytes).text, text_write_bytes(node->options.ring_bytes).text);
+                    text_write_bytes(bytes).text, text_write_bytes(membership->options.ring_bytes).text);
     else
         text_append(ret, TRANSPORT_REASON_BYTES_MAX, "%s is not connected, so its ring is not known", smallest->name);
     return true;
 }
 
-void node_limits_step(struct node *node)
+void node_limits_step(struct membership *membership)
 {
     struct configuration next;
     uint64_t bytes;
-    if (!node->limits->due || !raft_is_leader(node->raft)) return;
-    node->limits->due = false;
+    if (!membership->limits->due || !raft_is_leader(membership->raft)) return;
+    membership->limits->due = false;
     /* Let a change of members end first: the ring of the new node may have space for the present limit only. */
-    if (node_change_runs(node)) return;
-    (void)smallest_ring(node, &bytes);
-    if (node_ring_share(bytes) <= node_agreed_bytes(node) || node_configuration_prepare(node, &next) != 0) return;
+    if (node_change_runs(membership)) return;
+    (void)smallest_ring(membership, &bytes);
+    if (node_ring_share(bytes) <= node_agreed_bytes(&membership->replication) ||
+        node_configuration_prepare(&membership->requests, &next) != 0)
+        return;
     next.uncommitted_bytes_max = node_ring_share(bytes);
-    if (node_propose_configuration(node, &next) != 0) return;
-    node_log(node, NODE_LOG_INFO, "all members have larger rings now, so larger log entries are accepted: entry<=%s",
+    if (node_propose_configuration(&membership->requests, &next) != 0) return;
+    node_log(&membership->common, NODE_LOG_INFO,
+             "all members have larger rings now, so larger log entries are accepted: entry<=%s",
              text_write_bytes(next.uncommitted_bytes_max).text);
 }
 
-void node_limits_look(struct node *node)
+void node_limits_look(struct membership *membership)
 {
-    node->limits->due = true;
+    membership->limits->due = true;
 }
 
-static void limits_status(const struct node *node, struct node_status *ret)
+static void limits_status(const struct membership *membership, struct node_status *ret)
 {
     char why[TRANSPORT_REASON_BYTES_MAX];
-    if (node_is_operational(node) && node_limits_why(node, why)) node_warn(ret, PROBLEM_FILE_DIFFERS, "%s", why);
+    if (node_is_operational(&membership->common) && membership_limits_why(membership, why))
+        node_warn(ret, PROBLEM_FILE_DIFFERS, "%s", why);
 }
 
-const struct node_part node_limits_part = {.state = NODE_STATE(limits), .status = limits_status};
+const struct membership_module node_limits_module = {NODE_STATE(limits), .status = limits_status};

@@ -3,9 +3,9 @@
 #ifndef LOCKSTEP_SERVER_NODE_LIMITS_H
 #define LOCKSTEP_SERVER_NODE_LIMITS_H
 
-#include "server/node/core.h"
+#include "server/node/membership/layer.h"
 
 /* Let the next turn of a leader raise the limit, if all rings allow that. */
-void node_limits_look(struct node *node);
+void node_limits_look(struct membership *membership);
 
 #endif

@@ -3,12 +3,13 @@
  * Thread: loop. server.c carries the recovery out. */
 #include "base/text.h"
 #include "server/node/apply/snapshots.h"
+#include "server/node/membership/layer.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/peers.h"
 
 /* Whether this node is connected to a majority of the voters: of those after the running change if `after`, else of
  * those before. */
-static bool hears_majority(const struct node *node, const struct configuration *c, bool after)
+static bool hears_majority(const struct membership *membership, const struct configuration *c, bool after)
 {
     unsigned voters = 0, heard = 0;
     for (uint32_t i = 0; i < c->member_count; i++) {
@@ -19,29 +20,31 @@ static bool hears_majority(const struct node *node, const struct configuration *
             (after ? role == CONFIGURATION_INCOMING : role == CONFIGURATION_OUTGOING || role == CONFIGURATION_LEAVING);
         if (!votes) continue;
         voters++;
-        unsigned number = node_peer_of(node, c->members[i].id);
-        bool self = c->members[i].id == node->identity.member_id;
-        if (!self && number < RAFT_MEMBERS_MAX) node->transport->ops->peer_status(node->transport, number, &peer);
+        unsigned number = node_peer_of(&membership->replication, c->members[i].id);
+        bool self = c->members[i].id == membership->identity.member_id;
+        if (!self && number < RAFT_MEMBERS_MAX)
+            membership->transport->ops->peer_status(membership->transport, number, &peer);
         heard += self || (peer.connected_in && peer.connected_out && peer.member_id == c->members[i].id);
     }
     return heard > voters / 2;
 }
 
-int node_recover_check(const struct node *node, char *why, size_t why_capacity)
+int membership_recover_check(const struct membership *membership, char *why, size_t why_capacity)
 {
-    const struct node_options *o = &node->options;
-    if (!node_is_operational(node) || node_removal_is_known(node) || node->failed != 0)
+    const struct node_options *o = &membership->options;
+    if (!node_is_operational(&membership->common) || node_removal_is_known(&membership->replication) ||
+        membership->failed != 0)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s is no member that runs: recover another one",
                          o->members[o->self].name);
-    if (node_snapshots_healing(node) != NULL)
+    if (node_snapshots_healing(&membership->apply) != NULL)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s; recover when that is done",
-                         node_snapshots_healing(node));
-    const struct configuration *c = &node_configuration(node)->configuration;
-    unsigned leader = node_leader(node);
+                         node_snapshots_healing(&membership->apply));
+    const struct configuration *c = &node_configuration(&membership->replication)->configuration;
+    unsigned leader = replication_leader(&membership->replication);
     if (leader < RAFT_MEMBERS_MAX)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the cluster has a leader, %s: nothing is lost",
                          o->members[leader].name);
-    if (hears_majority(node, c, false) && hears_majority(node, c, true))
+    if (hears_majority(membership, c, false) && hears_majority(membership, c, true))
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
                          "%s is connected to a majority of the voters: they will choose a leader, nothing is lost",
                          o->members[o->self].name);

@@ -61,31 +61,33 @@ static void repair_forget(struct node_repair *repair)
 }
 
 /* Returns 0, ENOMEM, or ECORRUPT if there is no other member to ask. */
-static int entries_begin(struct node *node, const struct storage_recovered *recovered)
+static int entries_begin(struct membership *membership, const struct storage_recovered *recovered)
 {
-    struct node_repair *repair = node->repair;
-    int rc = node_configurations_assume(node, &recovered->members);
+    struct node_repair *repair = membership->repair;
+    int rc = node_configurations_assume(&membership->replication, &recovered->members);
     if (rc != 0) return rc;
-    if (node_configuration(node)->configuration.member_count < 2 && node->listed_count < 2) return LOCKSTEP_ECORRUPT;
+    if (node_configuration(&membership->replication)->configuration.member_count < 2 && membership->listed_count < 2)
+        return LOCKSTEP_ECORRUPT;
     memcpy(repair->missing, recovered->missing, sizeof repair->missing);
     repair->missing_count = recovered->missing_count;
     snprintf(repair->why, sizeof repair->why,
              "entry %" PRIu64
              " in %.512s is corrupt: this node neither votes nor leads until another one has given it back",
-             repair->missing[0].index, node->options.data_directory);
+             repair->missing[0].index, membership->options.data_directory);
     return 0;
 }
 
 /* Returns 0, ENOMEM, ECORRUPT if there is no other member to ask, or an error of storage_open() with its sentence in
  * `why`. */
-static int snapshot_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_capacity)
+static int snapshot_begin(struct membership *membership, const struct storage_recovered *recovered, char *why,
+                          size_t why_capacity)
 {
-    struct node_repair *repair = node->repair;
+    struct node_repair *repair = membership->repair;
     struct storage_options options;
-    int rc = node_configurations_assume(node, &recovered->members);
+    int rc = node_configurations_assume(&membership->replication, &recovered->members);
     if (rc != 0) return rc;
-    if (node_configuration(node)->configuration.member_count < 2) return LOCKSTEP_ECORRUPT;
-    node_storage_options(node, &options);
+    if (node_configuration(&membership->replication)->configuration.member_count < 2) return LOCKSTEP_ECORRUPT;
+    node_storage_options(membership, &options);
     options.without_snapshot = true;
     rc = builder_open(&options, &repair->builder, why, why_capacity);
     if (rc != 0) return rc;
@@ -94,31 +96,34 @@ static int snapshot_begin(struct node *node, const struct storage_recovered *rec
     snprintf(repair->why, sizeof repair->why,
              "the snapshot in %.512s is corrupt: this node neither votes nor leads until another one has given it the "
              "state; if no other member is left, restore a backup",
-             node->options.data_directory);
+             membership->options.data_directory);
     return 0;
 }
 
-int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_capacity)
+int node_repair_begin(struct membership *membership, const struct storage_recovered *recovered, char *why,
+                      size_t why_capacity)
 {
-    struct node_repair *repair = node->repair;
+    struct node_repair *repair = membership->repair;
     bool entries = recovered->missing_count != 0;
     if (!entries && !recovered->snapshot_corrupt) return LOCKSTEP_ECORRUPT;
-    int rc = entries ? entries_begin(node, recovered) : snapshot_begin(node, recovered, why, why_capacity);
+    int rc = entries ? entries_begin(membership, recovered) : snapshot_begin(membership, recovered, why, why_capacity);
     if (rc != 0) return rc;
     /* Log the corruption without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);
     if (!repair->opening)
-        node_log(node, NODE_LOG_WARN, "%.*s", (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
+        node_log(&membership->common, NODE_LOG_WARN, "%.*s",
+                 (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
     if (entries)
-        node_log(node, NODE_LOG_WARN, "repair: asks the others: entries=%u first=%llu crc=%08x", repair->missing_count,
-                 (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
+        node_log(&membership->common, NODE_LOG_WARN, "repair: asks the others: entries=%u first=%llu crc=%08x",
+                 repair->missing_count, (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
     else
-        node_log(node, NODE_LOG_WARN, "repair: asks the others for a snapshot: of entry %llu or a later one",
+        node_log(&membership->common, NODE_LOG_WARN,
+                 "repair: asks the others for a snapshot: of entry %llu or a later one",
                  (unsigned long long)repair->needed);
-    repair->due_ns = node->now_ns;
-    node->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
+    repair->due_ns = membership->now_ns;
+    membership->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
     repair->opening = true;
-    node->changed = true;
+    membership->changed = true;
     return LOCKSTEP_EUNAVAILABLE;
 }
 
@@ -141,51 +146,51 @@ static bool next_name(const struct node_repair *repair, struct fetch_request *re
 }
 
 /* All requested data is here. The storage may find now that more is missing. */
-static void open_again(struct node *node)
+static void open_again(struct membership *membership)
 {
-    struct node_repair *repair = node->repair;
+    struct node_repair *repair = membership->repair;
     char why[NODE_WHY_BYTES_MAX] = "";
     uint32_t count = repair->patch_count;
-    int rc = node_become_operational(node, why, sizeof why);
+    int rc = node_become_operational(membership, why, sizeof why);
     if (rc == LOCKSTEP_EUNAVAILABLE) return;
     if (rc != 0) {
-        node_fail(node, rc, "%s", why);
+        node_fail(&membership->common, rc, "%s", why);
         return;
     }
-    node_log(node, NODE_LOG_INFO, "repair: done: entries=%u", count);
+    node_log(&membership->common, NODE_LOG_INFO, "repair: done: entries=%u", count);
     repair->opening = false;
     repair->repaired += count;
     repair->missing_count = 0;
     repair_forget(repair);
-    node_peers_handshake_update(node); /* the handshake contains the number of this start */
-    node->changed = true;
+    node_peers_handshake_update(&membership->replication); /* the handshake contains the number of this start */
+    membership->changed = true;
 }
 
 /* --- a snapshot ------------------------------------------------------------------------------------------------ */
 
 /* The part of another member's snapshot that is stored here, perhaps since an earlier start. */
-static struct storage_incoming repair_incoming(const struct node *node)
+static struct storage_incoming repair_incoming(const struct membership *membership)
 {
     struct storage_incoming ret;
-    bool idle = storage_incoming(builder_storage(node->repair->builder), &ret);
+    bool idle = storage_incoming(builder_storage(membership->repair->builder), &ret);
     lk_assert(idle); /* the builder has completed each command */
     return ret;
 }
 
 /* Check that the received snapshot can be expanded, and is of this machine and the entry that its sender names. If the
  * machine then fails to start from the snapshot, the node halts and asks for a state transfer (D3). */
-static int repair_snapshot_read(struct node *node, struct storage_install_configuration *ret)
+static int repair_snapshot_read(struct membership *membership, struct storage_install_configuration *ret)
 {
     struct storage_reader *reader = NULL;
     struct storage_content *content = NULL;
-    struct entry_base said = repair_incoming(node).snapshot.base, base;
+    struct entry_base said = repair_incoming(membership).snapshot.base, base;
     struct runner_configuration configuration;
     uint8_t bytes[RUNNER_PEEK_BYTES];
     size_t count = 0;
-    int rc = storage_reader_open(builder_storage(node->repair->builder), &reader);
+    int rc = storage_reader_open(builder_storage(membership->repair->builder), &reader);
     if (rc == 0) rc = storage_content_open(reader, STORAGE_SNAPSHOT_INCOMING, &content);
     if (rc == 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
-    if (rc == 0) rc = runner_snapshot_peek(bytes, count, node->options.plugin->name, &base, &configuration);
+    if (rc == 0) rc = runner_snapshot_peek(bytes, count, membership->options.plugin->name, &base, &configuration);
     if (rc == 0 && !node_base_same(&base, &said)) rc = LOCKSTEP_ECORRUPT;
     if (rc == 0) {
         *ret = (struct storage_install_configuration){.index = configuration.index, .count = configuration.count};
@@ -198,84 +203,86 @@ static int repair_snapshot_read(struct node *node, struct storage_install_config
 }
 
 /* The whole snapshot is here: check it, then replace the corrupt one. */
-static void snapshot_place(struct node *node)
+static void snapshot_place(struct membership *membership)
 {
-    struct node_repair *repair = node->repair;
+    struct node_repair *repair = membership->repair;
     struct storage_install_configuration configuration;
-    raft_index index = repair_incoming(node).snapshot.base.index;
-    int rc = repair_snapshot_read(node, &configuration);
+    raft_index index = repair_incoming(membership).snapshot.base.index;
+    int rc = repair_snapshot_read(membership, &configuration);
     if (rc != 0) {
-        node_log(node, NODE_LOG_WARN, "repair: the snapshot of entry %llu cannot be used: %s; it is asked for again",
+        node_log(&membership->common, NODE_LOG_WARN,
+                 "repair: the snapshot of entry %llu cannot be used: %s; it is asked for again",
                  (unsigned long long)index, lockstep_error_text(rc));
         rc = builder_snapshot_drop(repair->builder);
         if (rc == 0) return;
     }
     if (rc == 0) rc = builder_heal(repair->builder, &configuration);
     if (rc != 0) {
-        node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
+        node_fail(&membership->common, rc, "%s: %s", membership->options.data_directory, builder_why(repair->builder));
         return;
     }
     builder_close(repair->builder);
     repair->builder = NULL;
     repair->repaired++;
-    node_log(node, NODE_LOG_INFO, "repair: the snapshot of entry %llu has taken the corrupt one's place",
+    node_log(&membership->common, NODE_LOG_INFO, "repair: the snapshot of entry %llu has taken the corrupt one's place",
              (unsigned long long)index);
-    open_again(node);
+    open_again(membership);
 }
 
-static void snapshot_turn(struct node *node)
+static void snapshot_turn(struct membership *membership)
 {
-    struct storage_incoming held = repair_incoming(node);
-    if (held.complete && held.snapshot.base.index >= node->repair->needed)
-        snapshot_place(node);
+    struct storage_incoming held = repair_incoming(membership);
+    if (held.complete && held.snapshot.base.index >= membership->repair->needed)
+        snapshot_place(membership);
     else
-        node_fetch_snapshot(node, &held, node->repair->needed, 0);
+        node_fetch_snapshot(&membership->replication, &held, membership->repair->needed, 0);
 }
 
-int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
+int node_repair_chunk(struct membership *membership, const struct fetch_chunk *chunk)
 {
-    struct node_repair *repair = node->repair;
+    struct node_repair *repair = membership->repair;
     struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
-    if (repair->builder == NULL || node->failed != 0) return 0;
+    if (repair->builder == NULL || membership->failed != 0) return 0;
     if (chunk->count == 0) {
         snprintf(
             repair->why, sizeof repair->why,
             "the snapshot in %.512s is corrupt, and %s has none yet that reaches entry %" PRIu64
             "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
-            node->options.data_directory, node->options.members[chunk->peer].name, repair->needed);
+            membership->options.data_directory, membership->options.members[chunk->peer].name, repair->needed);
         return 0;
     }
     int rc = builder_snapshot(repair->builder, &is, chunk->bytes, chunk->count);
-    if (rc == LOCKSTEP_EIO) node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
+    if (rc == LOCKSTEP_EIO)
+        node_fail(&membership->common, rc, "%s: %s", membership->options.data_directory, builder_why(repair->builder));
     /* There is no space, or the chunks do not belong to this snapshot. In the second case the node asks for the
      * snapshot again, from its first chunk. */
     if (rc != 0) {
-        node_log(node, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
+        node_log(&membership->common, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
         if (rc == LOCKSTEP_ECORRUPT) (void)builder_snapshot_drop(repair->builder);
         return 0;
     }
     snprintf(repair->why, sizeof repair->why,
              "the snapshot in %.512s is corrupt: this node neither votes nor leads until %s has given it another one, "
              "%" PRIu64 " of %" PRIu64 " bytes have come",
-             node->options.data_directory, node->options.members[chunk->peer].name, chunk->head.offset + chunk->count,
-             is.bytes);
+             membership->options.data_directory, membership->options.members[chunk->peer].name,
+             chunk->head.offset + chunk->count, is.bytes);
     return 0;
 }
 
 /* --- the turn, and entries ------------------------------------------------------------------------------------- */
 
-void node_repair_step(struct node *node)
+void node_repair_step(struct membership *membership)
 {
-    struct node_repair *repair = node->repair;
+    struct node_repair *repair = membership->repair;
     struct fetch_request name;
-    repair->due_ns = node->now_ns + FETCH_RETRY_NS_MIN;
-    if (node->failed != 0) return; /* after a disk error the builder cannot go on */
+    repair->due_ns = membership->now_ns + FETCH_RETRY_NS_MIN;
+    if (membership->failed != 0) return; /* after a disk error the builder cannot go on */
     if (repair->builder != NULL)
-        snapshot_turn(node);
+        snapshot_turn(membership);
     else if (!next_name(repair, &name))
-        open_again(node);
+        open_again(membership);
     else
-        node_fetch(node, &name, 0);
+        node_fetch(&membership->replication, &name, 0);
 }
 
 static int add_patch(struct node_repair *repair, const uint8_t *entry, const struct entry_header *header)
@@ -291,59 +298,59 @@ static int add_patch(struct node_repair *repair, const uint8_t *entry, const str
     return 0;
 }
 
-int node_repair_entry(struct node *node, const struct fetch_chunk *chunk)
+int node_repair_entry(struct membership *membership, const struct fetch_chunk *chunk)
 {
-    struct node_repair *repair = node->repair;
+    struct node_repair *repair = membership->repair;
     const struct fetch_request *name = &chunk->head.request;
     struct entry_header header;
     if (chunk->count == 0) {
         snprintf(repair->why, sizeof repair->why,
                  "entry %" PRIu64 " in %.512s is corrupt and %s does not have it any more; if none has, give the node "
                  "an empty directory and run member replace",
-                 name->index, node->options.data_directory, node->options.members[chunk->peer].name);
+                 name->index, membership->options.data_directory, membership->options.members[chunk->peer].name);
         return 0;
     }
     if (entry_header_read(chunk->bytes, chunk->count, &header) != 0 || header.bytes != chunk->count ||
         header.index != name->index || header.header_crc != name->crc || entry_body_check(chunk->bytes, &header) != 0)
         return LOCKSTEP_EINVAL;
     if (add_patch(repair, chunk->bytes, &header) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the entries that repair %.512s",
-                  node->options.data_directory);
+        node_fail(&membership->common, LOCKSTEP_ENOMEM, "not enough memory for the entries that repair %.512s",
+                  membership->options.data_directory);
     return 0;
 }
 
-bool node_repair_runs(const struct node *node)
+bool node_repair_runs(const struct membership *membership)
 {
-    return node->repair->opening;
+    return membership->repair->opening;
 }
 
-uint64_t node_repair_count(const struct node *node)
+uint64_t node_repair_count(const struct membership *membership)
 {
-    return node->repair->repaired;
+    return membership->repair->repaired;
 }
 
-const struct storage_patch *node_repair_patches(const struct node *node, uint32_t *ret_count)
+const struct storage_patch *node_repair_patches(const struct membership *membership, uint32_t *ret_count)
 {
-    *ret_count = node->repair->patch_count;
-    return node->repair->patches;
+    *ret_count = membership->repair->patch_count;
+    return membership->repair->patches;
 }
 
-static uint64_t repair_deadline_ns(const struct node *node)
+static uint64_t repair_deadline_ns(const struct membership *membership)
 {
-    return node->repair->opening ? node->repair->due_ns : UINT64_MAX;
+    return membership->repair->opening ? membership->repair->due_ns : UINT64_MAX;
 }
 
-static void repair_status(const struct node *node, struct node_status *ret)
+static void repair_status(const struct membership *membership, struct node_status *ret)
 {
-    if (!node->repair->opening) return;
-    node_warn(ret, PROBLEM_REPAIRING, "%s", node->repair->why);
+    if (!membership->repair->opening) return;
+    node_warn(ret, PROBLEM_REPAIRING, "%s", membership->repair->why);
 }
 
-static void repair_close(struct node *node)
+static void repair_close(struct membership *membership)
 {
-    builder_close(node->repair->builder);
-    repair_forget(node->repair);
+    builder_close(membership->repair->builder);
+    repair_forget(membership->repair);
 }
 
-const struct node_part node_repair_part = {
-    .state = NODE_STATE(repair), .close = repair_close, .deadline_ns = repair_deadline_ns, .status = repair_status};
+const struct membership_module node_repair_module = {NODE_STATE(repair), .close = repair_close,
+                                                     .deadline_ns = repair_deadline_ns, .status = repair_status};

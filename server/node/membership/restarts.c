@@ -37,33 +37,35 @@
 
 /* The id of a node that is connected under this member's name, but has another id and no record of the cluster. 0 =
  * there is no such node. */
-static raft_member restart_newcomer(const struct node *node, unsigned number)
+static raft_member restart_newcomer(const struct membership *membership, unsigned number)
 {
     struct transport_peer_status peer;
-    const struct node_peer *s = node_peer_at(node, number);
+    const struct node_peer *s = node_peer_at(&membership->replication, number);
     /* A peer that is being admitted has the id of its last handshake. The change knows the learner's id. */
-    raft_member known = s->kind == NODE_PEER_JOINING ? node_change_member(node) : node_peer_at(node, number)->id;
-    if (number == node->options.self || s->handshake_cluster_id != 0) return 0;
+    raft_member known = s->kind == NODE_PEER_JOINING ? node_change_member(membership)
+                                                     : node_peer_at(&membership->replication, number)->id;
+    if (number == membership->options.self || s->handshake_cluster_id != 0) return 0;
     if (s->kind != NODE_PEER_MEMBER && s->kind != NODE_PEER_JOINING) return 0;
-    node->transport->ops->peer_status(node->transport, number, &peer);
+    membership->transport->ops->peer_status(membership->transport, number, &peer);
     bool other = peer.member_id != 0 && peer.member_id != known;
     return other && (peer.connected_in || peer.connected_out) ? peer.member_id : 0;
 }
 
-void node_restarts_begin(struct node *node, const struct storage_configuration *stored)
+void node_restarts_begin(struct membership *membership, const struct storage_configuration *stored)
 {
-    struct identity next = {.member_id = node->env.random(node->env.context), .state = IDENTITY_FRESH};
-    memcpy(next.name, node->identity.name, sizeof next.name);
+    struct identity next = {.member_id = membership->env.random(membership->env.context), .state = IDENTITY_FRESH};
+    memcpy(next.name, membership->identity.name, sizeof next.name);
     node_log(
-        node, NODE_LOG_WARN,
+        &membership->common, NODE_LOG_WARN,
         "the host went down without a clean stop of this node, so the last of its log may be missing in %s: nothing is "
         "deleted there before the cluster has admitted this node as a new member: member=%016" PRIx64
         " before=%016" PRIx64,
-        node->options.data_directory, next.member_id, node->identity.member_id);
-    node_peers_remember(node, &(struct storage_configuration){.configuration = node->identity.bootstrap.configuration});
-    node_peers_remember(node, &node->identity.joined);
-    node_peers_remember(node, stored);
-    node_bootstrap_again(node, &next);
+        membership->options.data_directory, next.member_id, membership->identity.member_id);
+    node_peers_remember(&membership->replication,
+                        &(struct storage_configuration){.configuration = membership->identity.bootstrap.configuration});
+    node_peers_remember(&membership->replication, &membership->identity.joined);
+    node_peers_remember(&membership->replication, stored);
+    node_bootstrap_again(membership, &next);
 }
 
 static bool restart_is_heard(const struct raft_status *status, raft_member id)
@@ -74,11 +76,11 @@ static bool restart_is_heard(const struct raft_status *status, raft_member id)
 }
 
 /* Whether a node without a record of the cluster asks under this name. */
-static bool restart_is_asked(const struct node *node, const char *name)
+static bool restart_is_asked(const struct membership *membership, const char *name)
 {
     unsigned peer = 0;
     while (peer < RAFT_MEMBERS_MAX &&
-           (strcmp(node->options.members[peer].name, name) != 0 || restart_newcomer(node, peer) == 0))
+           (strcmp(membership->options.members[peer].name, name) != 0 || restart_newcomer(membership, peer) == 0))
         peer++;
     return peer < RAFT_MEMBERS_MAX;
 }
@@ -92,45 +94,46 @@ static const struct configuration_member *restart_namesake(const struct configur
     return NULL;
 }
 
-static void restart_replace(struct node *node, const struct configuration_member *old)
+static void restart_replace(struct membership *membership, const struct configuration_member *old)
 {
     struct node_change_request request = {.kind = NODE_CHANGE_REPLACE, .timeout_ns = NODE_RESTARTS_NS};
     snprintf(request.name, sizeof request.name, "%s", old->name);
     snprintf(request.old_name, sizeof request.old_name, "%016" PRIx64, old->id);
-    if (node_change_own(node, &request))
-        node_log(node, NODE_LOG_INFO,
+    if (node_change_own(membership, &request))
+        node_log(&membership->common, NODE_LOG_INFO,
                  "%s lost what it held: it takes its own place as a new member: before=%016" PRIx64, old->name,
                  old->id);
 }
 
-static void restart_drop(struct node *node, const struct configuration_member *learner)
+static void restart_drop(struct membership *membership, const struct configuration_member *learner)
 {
     struct node_change_request request = {.kind = NODE_CHANGE_REMOVE, .timeout_ns = NODE_RESTARTS_NS};
     snprintf(request.name, sizeof request.name, "%016" PRIx64, learner->id);
-    (void)node_change_own(node, &request);
+    (void)node_change_own(membership, &request);
 }
 
-void node_restarts_look(struct node *node)
+void node_restarts_look(struct membership *membership)
 {
     struct raft_status status;
-    bool operational = node_is_operational(node);
-    if (!operational || node->options.level != DURABILITY_LEVEL_MEMORY || !raft_is_leader(node->raft)) return;
-    const struct storage_configuration *newest = node_configuration(node);
+    bool operational = node_is_operational(&membership->common);
+    if (!operational || membership->options.level != DURABILITY_LEVEL_MEMORY || !raft_is_leader(membership->raft))
+        return;
+    const struct storage_configuration *newest = node_configuration(&membership->replication);
     const struct configuration *c = &newest->configuration;
-    raft_status_read(node->raft, &status);
+    raft_status_read(membership->raft, &status);
     if (newest->index > status.commit || configuration_is_joint(c)) return;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i], *other = restart_namesake(c, m);
         if (restart_is_heard(&status, m->id)) continue;
         bool other_heard = other != NULL && restart_is_heard(&status, other->id);
-        if (!other_heard && !restart_is_asked(node, m->name)) continue;
+        if (!other_heard && !restart_is_asked(membership, m->name)) continue;
         if (other == NULL || (other_heard && other->role == CONFIGURATION_LEARNER)) {
-            restart_replace(node, m);
+            restart_replace(membership, m);
         } else {
             const struct configuration_member *gone = m->role == CONFIGURATION_LEARNER ? m : other;
-            if (node_change_member(node) == m->id || node_change_member(node) == other->id)
-                node_change_own_end(node, "it lost what it held once more");
-            restart_drop(node, gone);
+            if (node_change_member(membership) == m->id || node_change_member(membership) == other->id)
+                node_change_own_end(membership, "it lost what it held once more");
+            restart_drop(membership, gone);
         }
         return; /* one change at a time */
     }

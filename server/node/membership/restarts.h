@@ -3,11 +3,11 @@
 #ifndef LOCKSTEP_SERVER_NODE_RESTARTS_H
 #define LOCKSTEP_SERVER_NODE_RESTARTS_H
 
-#include "server/node/core.h"
+#include "server/node/membership/layer.h"
 
 /* The data is lost: take a new member id and wait to be admitted.
  * stored  the newest configuration in data.mdb; zeros = none */
-void node_restarts_begin(struct node *node, const struct storage_configuration *stored);
-void node_restarts_look(struct node *node); /* the leader replaces members that lost their data */
+void node_restarts_begin(struct membership *membership, const struct storage_configuration *stored);
+void node_restarts_look(struct membership *membership); /* the leader replaces members that lost their data */
 
 #endif

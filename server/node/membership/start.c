@@ -28,8 +28,7 @@ static void storage_wake(void *context, enum storage_part part)
 {
     static const enum node_thread threads[] = {
         [STORAGE_LOOP] = NODE_LOOP, [STORAGE_JOURNAL] = NODE_JOURNAL, [STORAGE_LOG] = NODE_LOG};
-    struct node *node = context;
-    node_wake(node, threads[part]);
+    node_wake(context, threads[part]);
 }
 
 static uint64_t storage_clock_ns(void *context)
@@ -40,26 +39,26 @@ static uint64_t storage_clock_ns(void *context)
 static uint64_t batch_from_ring(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
                                 raft_index *ret_last)
 {
-    struct node *node = context;
-    return ring_batch(node->ring, first, last, budget_bytes, ret_last);
+    struct membership *membership = context;
+    return ring_batch(membership->ring, first, last, budget_bytes, ret_last);
 }
 
-static int core_open(struct node *node, const struct storage_recovered *recovered)
+static int core_open(struct membership *membership, const struct storage_recovered *recovered)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &membership->options;
     struct raft_options options = {
-        .self = node->identity.member_id,
+        .self = membership->identity.member_id,
         .election_timeout_ns_min = o->election_timeout_ns,
         .heartbeat_ns = o->heartbeat_ns,
         .append_bytes_max = TRANSPORT_APPEND_BYTES_MAX,
         .append_inflight_bytes_max = o->append_inflight_bytes_max,
-        .uncommitted_bytes_max = node_configuration(node)->configuration.uncommitted_bytes_max,
+        .uncommitted_bytes_max = node_configuration(&membership->replication)->configuration.uncommitted_bytes_max,
         /* If the leader's clock is 5 % slow and a voter's clock is 5 % fast, the lease still ends before the
          * promise. */
         .lease_ns = o->lease_reads ? o->election_timeout_ns - o->election_timeout_ns / 10 : 0,
-        .random_seed = node->env.random(node->env.context),
+        .random_seed = membership->env.random(membership->env.context),
         .entries_batch = batch_from_ring,
-        .entries_context = node,
+        .entries_context = membership,
     };
     struct raft_start start = {
         .hard_state = {.term = recovered->hard_state.term, .vote = recovered->hard_state.vote},
@@ -68,35 +67,36 @@ static int core_open(struct node *node, const struct storage_recovered *recovere
         .last_index = recovered->last.index,
         .commit = recovered->commit,
         .run_count = recovered->run_count,
-        .promise_ns = node_promise_inherit(node, recovered->promise_ns),
+        .promise_ns = node_promise_inherit(&membership->replication, recovered->promise_ns),
         .campaigns_at_once = o->bootstrap_wait_ns == 0 && o->self == 0,
     };
-    const struct storage_configuration *newest = node_configuration(node);
+    const struct storage_configuration *newest = node_configuration(&membership->replication);
     node_configuration_core(&newest->configuration, &start.configuration);
     start.configuration_index = newest->index;
-    if (newest != node_configuration_committed(node)) { /* the newest configuration may still be truncated */
+    if (newest !=
+        node_configuration_committed(&membership->replication)) { /* the newest configuration may still be truncated */
         node_configuration_core(&newest[-1].configuration, &start.configuration_before);
         start.configuration_before_index = newest[-1].index;
     }
     struct raft_term_run *runs = calloc(recovered->run_count + 1, sizeof *runs);
-    node->raft_memory = aligned_alloc(64, (raft_bytes() + 63) & ~(size_t)63);
-    if (runs == NULL || node->raft_memory == NULL) {
+    membership->raft_memory = aligned_alloc(64, (raft_bytes() + 63) & ~(size_t)63);
+    if (runs == NULL || membership->raft_memory == NULL) {
         free(runs);
         return LOCKSTEP_ENOMEM;
     }
     for (uint32_t i = 0; i < recovered->run_count; i++)
         runs[i] = (struct raft_term_run){recovered->runs[i].first_index, recovered->runs[i].term};
     start.runs = runs;
-    node->raft = raft_open(node->raft_memory, &options, &start, node->now_ns);
+    membership->raft = raft_open(membership->raft_memory, &options, &start, membership->now_ns);
     free(runs);
     return 0;
 }
 
-void node_storage_options(struct node *node, struct storage_options *ret)
+void node_storage_options(struct membership *membership, struct storage_options *ret)
 {
-    const struct node_options *o = &node->options;
-    const struct bootstrap_record *bootstrap = &node->identity.bootstrap;
-    const struct storage_configuration *joined = &node->identity.joined;
+    const struct node_options *o = &membership->options;
+    const struct bootstrap_record *bootstrap = &membership->identity.bootstrap;
+    const struct storage_configuration *joined = &membership->identity.joined;
     *ret = (struct storage_options){
         .directory = o->data_directory,
         .journal_directory = o->journal_directory[0] != 0 ? o->journal_directory : NULL,
@@ -106,85 +106,87 @@ void node_storage_options(struct node *node, struct storage_options *ret)
         .entry_bytes_max = ENTRY_BYTES_MAX,
         .uncommitted_bytes_max =
             (joined->index != 0 ? &joined->configuration : &bootstrap->configuration)->uncommitted_bytes_max,
-        .member_id = node->identity.member_id,
-        .random_id = node->env.random(node->env.context),
-        .start_random = (uint32_t)node->env.random(node->env.context),
+        .member_id = membership->identity.member_id,
+        .random_id = membership->env.random(membership->env.context),
+        .start_random = (uint32_t)membership->env.random(membership->env.context),
         .level = (enum durability_level)bootstrap->configuration.level,
-        .promise_ns = node_promise_ns(node),
+        .promise_ns = node_promise_ns(&membership->replication),
         .bootstrap = bootstrap_record_base(bootstrap),
         .disk = o->disk,
         .kv = o->kv,
         .chunk_bytes = o->chunk_bytes,
-        .keep_bytes = node_snapshots_keep_bytes(node),
+        .keep_bytes = node_snapshots_keep_bytes(&membership->apply),
         .keep_ns = o->snapshot_age_ns,
         .wake = storage_wake,
-        .wake_context = node,
-        .flush_times = &node->durations.flush,
+        .wake_context = &membership->common,
+        .flush_times = &membership->durations.flush,
         .clock_ns = storage_clock_ns,
     };
-    ret->patches = node_repair_patches(node, &ret->patch_count);
+    ret->patches = node_repair_patches(membership, &ret->patch_count);
 }
 
-int node_become_operational(struct node *node, char *why, size_t why_capacity)
+int node_become_operational(struct membership *membership, char *why, size_t why_capacity)
 {
-    const struct node_options *o = &node->options;
-    const struct bootstrap_record *bootstrap = &node->identity.bootstrap;
-    if (node->identity.joined.index == 0 &&
-        configuration_find(&bootstrap->configuration, node->identity.member_id) == NULL)
+    const struct node_options *o = &membership->options;
+    const struct bootstrap_record *bootstrap = &membership->identity.bootstrap;
+    if (membership->identity.joined.index == 0 &&
+        configuration_find(&bootstrap->configuration, membership->identity.member_id) == NULL)
         return text_fail(
             LOCKSTEP_EFOREIGN, why, why_capacity,
             "%s: the cluster's bootstrap record does not know %s by this directory; start it with its own name",
             o->data_directory, o->members[o->self].name);
-    if (node->identity.has_old_files) {
-        int rc = storage_forget(o->disk, o->kv, o->data_directory, node->directory, &node->identity, why, why_capacity);
+    if (membership->identity.has_old_files) {
+        int rc = storage_forget(o->disk, o->kv, o->data_directory, membership->directory, &membership->identity, why,
+                                why_capacity);
         if (rc != 0) return rc;
     }
     struct storage_options storage_options;
-    node_storage_options(node, &storage_options);
+    node_storage_options(membership, &storage_options);
     struct storage_recovered recovered;
-    int rc = storage_open(&storage_options, &node->storage, &recovered, why, why_capacity);
-    if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(node, &recovered, why, why_capacity);
+    int rc = storage_open(&storage_options, &membership->storage, &recovered, why, why_capacity);
+    if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(membership, &recovered, why, why_capacity);
     if (rc == LOCKSTEP_ECORRUPT && recovered.counts_as_wiped && storage_options.level == DURABILITY_LEVEL_MEMORY) {
-        node_restarts_begin(node, &recovered.members);
+        node_restarts_begin(membership, &recovered.members);
         return LOCKSTEP_EUNAVAILABLE;
     }
     if (rc != 0) return rc;
-    node->ring = storage_ring(node->storage);
-    node->boot = recovered.boot;
-    rc = storage_reader_open(node->storage, &node->control_reader);
-    if (rc == 0) rc = storage_reader_open(node->storage, &node->snapshot_reader);
-    if (rc == 0) rc = storage_reader_open(node->storage, &node->machine_reader);
-    if (rc == 0) rc = node_configurations_recover(node, &recovered);
-    if (rc == 0) rc = node_machine_changes_recover(node, recovered.snapshot.base.index);
+    membership->ring = storage_ring(membership->storage);
+    membership->boot = recovered.boot;
+    rc = storage_reader_open(membership->storage, &membership->control_reader);
+    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->snapshot_reader);
+    if (rc == 0) rc = storage_reader_open(membership->storage, &membership->machine_reader);
+    if (rc == 0) rc = node_configurations_recover(&membership->replication, &recovered);
+    if (rc == 0) rc = node_machine_changes_recover(&membership->apply, recovered.snapshot.base.index);
     if (rc != 0)
         return text_fail(rc, why, why_capacity, "%s: the log cannot be read: %s; check the disk and its permissions",
                          o->data_directory, lockstep_error_text(rc));
-    if (node_format_level(node) > o->format_level_max) /* U9 */
+    if (node_format_level(&membership->replication) > o->format_level_max) /* U9 */
         return text_fail(LOCKSTEP_EVERSION, why, why_capacity,
                          "%s: this build cannot read format level %u; install the newer build again", o->data_directory,
-                         node_format_level(node));
-    rc = node_versions_start(node, why, why_capacity);
+                         node_format_level(&membership->replication));
+    rc = node_versions_start(&membership->apply, why, why_capacity);
     if (rc != 0) return rc;
-    node_snapshots_start(node, &recovered);
-    rc = core_open(node, &recovered);
+    node_snapshots_start(&membership->apply, &recovered);
+    rc = core_open(membership, &recovered);
     if (rc != 0) return text_fail(rc, why, why_capacity, "not enough memory for the core: %zu bytes", raft_bytes());
-    node_proposals_begin_at(node, recovered.last.next_position);
-    node_machine_start(node, recovered.commit);
-    storage_commit(node->storage, recovered.commit);
-    ring_commit(node->ring, recovered.commit);
-    node_ring_follow_raft(node, 0);
-    ring_cluster_set(node->ring, node_cluster_id(node));
-    node->changed = true;
+    node_proposals_begin_at(&membership->requests, recovered.last.next_position);
+    node_machine_start(&membership->apply, recovered.commit);
+    storage_commit(membership->storage, recovered.commit);
+    ring_commit(membership->ring, recovered.commit);
+    node_ring_follow_raft(&membership->replication, 0);
+    ring_cluster_set(membership->ring, replication_cluster_id(&membership->replication));
+    membership->changed = true;
     node_log(
-        node, NODE_LOG_INFO,
+        &membership->common, NODE_LOG_INFO,
         "operational: member=%016llx start=%llu term=%llu base=%llu snapshot=%llu last=%llu commit=%llu stored=%llu",
-        (unsigned long long)node->identity.member_id, (unsigned long long)boot_counter(recovered.boot),
+        (unsigned long long)membership->identity.member_id, (unsigned long long)boot_counter(recovered.boot),
         (unsigned long long)recovered.hard_state.term, (unsigned long long)recovered.base.index,
         (unsigned long long)recovered.snapshot.base.index, (unsigned long long)recovered.last.index,
         (unsigned long long)recovered.commit, (unsigned long long)recovered.stored);
     /* release: pairs with the acquire load in node_work(); the storage must be visible before the flag */
-    atomic_store_explicit(&node->operational, true, memory_order_release);
-    for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++) node_wake(node, thread);
+    atomic_store_explicit(&membership->operational, true, memory_order_release);
+    for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++)
+        node_wake(&membership->common, thread);
     return 0;
 }
 
@@ -217,26 +219,27 @@ int node_check_bootstrap(const struct node_options *options, const struct bootst
     return 0;
 }
 
-int node_start(struct node *node, char *why, size_t why_capacity)
+int node_start(struct membership *membership, char *why, size_t why_capacity)
 {
-    const struct node_options *options = &node->options;
+    const struct node_options *options = &membership->options;
     int rc = identity_open(options->disk, options->data_directory, options->members[options->self].name,
-                           node->env.random(node->env.context), &node->directory, &node->identity, why, why_capacity);
+                           membership->env.random(membership->env.context), &membership->directory,
+                           &membership->identity, why, why_capacity);
     if (rc != 0) return rc;
     /* R5: the previous process held the lock of the directory until it ended. So it made all its promises before
      * now. */
-    node->now_ns = node_clock_ns(node);
-    if (node->identity.state != IDENTITY_COMPLETE) {
+    membership->now_ns = node_clock_ns(&membership->common);
+    if (membership->identity.state != IDENTITY_COMPLETE) {
         const char *journal = options->journal_directory[0] != 0 ? options->journal_directory : NULL;
         rc = storage_journal_absent(options->disk, options->data_directory, journal, why, why_capacity);
-        if (rc == 0) node_bootstrap_begin(node);
+        if (rc == 0) node_bootstrap_begin(membership);
         return rc;
     }
-    rc = node_check_bootstrap(options, &node->identity.bootstrap, why, why_capacity);
-    if (rc == 0) rc = node_become_operational(node, why, why_capacity);
+    rc = node_check_bootstrap(options, &membership->identity.bootstrap, why, why_capacity);
+    if (rc == 0) rc = node_become_operational(membership, why, why_capacity);
     if (rc != 0 && rc != LOCKSTEP_EUNAVAILABLE) return rc;
     if (options->bootstrap)
-        node_log(node, NODE_LOG_WARN,
+        node_log(&membership->common, NODE_LOG_WARN,
                  "--bootstrap changes nothing: this node belongs to cluster \"%s\" already; leave it out, because it "
                  "would let this node bootstrap another cluster if its directory were lost",
                  options->cluster);

@@ -25,55 +25,56 @@ struct node_clocks {
     } of[RAFT_MEMBERS_MAX]; /* by peer number */
 };
 
-static uint64_t clocks_own_ns(const struct node *node)
+static uint64_t clocks_own_ns(const struct replication *replication)
 {
-    uint64_t wall_ns = node->env.wall_ns(node->env.context);
+    uint64_t wall_ns = replication->env.wall_ns(replication->env.context);
     return MIN(wall_ns, CLOCKS_WALL_NS_MAX);
 }
 
-struct clock_report node_clock_report(const struct node *node, unsigned peer)
+struct clock_report node_clock_report(const struct replication *replication, unsigned peer)
 {
-    return (struct clock_report){.wall_ns = clocks_own_ns(node),
-                                 .sent_ns = node_clock_ns(node),
-                                 .echo_ns = node->clocks->of[peer].report.sent_ns};
+    return (struct clock_report){.wall_ns = clocks_own_ns(replication),
+                                 .sent_ns = node_clock_ns(&replication->common),
+                                 .echo_ns = replication->clocks->of[peer].report.sent_ns};
 }
 
-bool node_clock_take(struct node *node, const struct transport_message *message, const struct clock_report *report)
+bool node_clock_take(struct replication *replication, const struct transport_message *message,
+                     const struct clock_report *report)
 {
-    struct member_clock *clock = &node->clocks->of[message->peer];
+    struct member_clock *clock = &replication->clocks->of[message->peer];
     bool was_silent = report->sent_ns - clock->report.sent_ns > CLOCKS_SILENT_NS;
-    *clock = (struct member_clock){.id = message->member_id, .report = *report, .heard_ns = node->now_ns};
+    *clock = (struct member_clock){.id = message->member_id, .report = *report, .heard_ns = replication->now_ns};
     clock->report.wall_ns = MIN(report->wall_ns, CLOCKS_WALL_NS_MAX);
     return was_silent;
 }
 
 /* The wall clock of a member at now_ns. false = the clock is not known. */
-static bool clocks_read_member(const struct node *node, raft_member id, uint64_t now_ns, uint64_t *ret_ns)
+static bool clocks_read_member(const struct replication *replication, raft_member id, uint64_t now_ns, uint64_t *ret_ns)
 {
-    if (id == node->identity.member_id) {
-        *ret_ns = clocks_own_ns(node);
+    if (id == replication->identity.member_id) {
+        *ret_ns = clocks_own_ns(replication);
         return true;
     }
-    unsigned peer = node_peer_of(node, id);
+    unsigned peer = node_peer_of(replication, id);
     if (peer == RAFT_MEMBERS_MAX) return false;
-    const struct member_clock *clock = &node->clocks->of[peer];
+    const struct member_clock *clock = &replication->clocks->of[peer];
     if (clock->id != id || clock->report.echo_ns == 0) return false;
-    if (now_ns - clock->report.echo_ns > CLOCKS_ECHO_NS + node->options.election_timeout_ns) return false;
+    if (now_ns - clock->report.echo_ns > CLOCKS_ECHO_NS + replication->options.election_timeout_ns) return false;
     *ret_ns = clock->report.wall_ns + (now_ns - clock->heard_ns);
     return true;
 }
 
 /* The time by the voters before a change of members, or by the voters after it. */
-static struct majority_time clocks_of_voters(const struct node *node, bool after_change)
+static struct majority_time clocks_of_voters(const struct replication *replication, bool after_change)
 {
-    const struct configuration *c = &node_configuration(node)->configuration;
-    uint64_t sorted_ns[RAFT_MEMBERS_MAX], now_ns = node_clock_ns(node), wall_ns;
+    const struct configuration *c = &node_configuration(replication)->configuration;
+    uint64_t sorted_ns[RAFT_MEMBERS_MAX], now_ns = node_clock_ns(&replication->common), wall_ns;
     unsigned voters = 0, count = 0;
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
         if (m->role == CONFIGURATION_LEARNER) continue;
         if (m->role != CONFIGURATION_VOTER && (m->role == CONFIGURATION_INCOMING) != after_change) continue;
         voters++;
-        if (!clocks_read_member(node, m->id, now_ns, &wall_ns)) continue;
+        if (!clocks_read_member(replication, m->id, now_ns, &wall_ns)) continue;
         unsigned at = count++;
         for (; at > 0 && sorted_ns[at - 1] > wall_ns; at--) sorted_ns[at] = sorted_ns[at - 1];
         sorted_ns[at] = wall_ns;
@@ -83,20 +84,20 @@ static struct majority_time clocks_of_voters(const struct node *node, bool after
     return (struct majority_time){true, sorted_ns[count - majority], sorted_ns[majority - 1]};
 }
 
-struct majority_time node_majority_time(const struct node *node)
+struct majority_time node_majority_time(const struct replication *replication)
 {
-    struct majority_time old = clocks_of_voters(node, false);
-    if (!configuration_is_joint(&node_configuration(node)->configuration)) return old;
-    struct majority_time new = clocks_of_voters(node, true);
+    struct majority_time old = clocks_of_voters(replication, false);
+    if (!configuration_is_joint(&node_configuration(replication)->configuration)) return old;
+    struct majority_time new = clocks_of_voters(replication, true);
     return (struct majority_time){old.is_known && new.is_known, MIN(old.reached_ns, new.reached_ns),
                                   MAX(old.limit_ns, new.limit_ns)};
 }
 
-static void clocks_status(const struct node *node, struct node_status *ret)
+static void clocks_status(const struct replication *replication, struct node_status *ret)
 {
-    if (!node_is_operational(node)) return;
-    struct majority_time time = node_majority_time(node);
-    uint64_t own_ns = clocks_own_ns(node);
+    if (!node_is_operational(&replication->common)) return;
+    struct majority_time time = node_majority_time(replication);
+    uint64_t own_ns = clocks_own_ns(replication);
     if (!time.is_known) return;
     uint64_t ahead_ns = own_ns - MIN(own_ns, time.reached_ns), behind_ns = time.limit_ns - MIN(own_ns, time.limit_ns);
     if (MAX(ahead_ns, behind_ns) <= CLOCKS_APART_NS) return;
@@ -107,4 +108,4 @@ static void clocks_status(const struct node *node, struct node_status *ret)
                                                           : "the majority's clocks");
 }
 
-const struct node_part node_clocks_part = {.state = NODE_STATE(clocks), .status = clocks_status};
+const struct replication_module node_clocks_module = {NODE_STATE(clocks), .status = clocks_status};

@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_CLOCKS_H
 #define LOCKSTEP_SERVER_NODE_CLOCKS_H
 
-#include "server/node/core.h"
+#include "server/node/replication/layer.h"
 
 #define CLOCKS_APART_NS (10000 * NODE_MS) /* a clock or a log time that is further from the majority is wrong */
 
@@ -21,10 +21,11 @@ struct majority_time {
     uint64_t limit_ns;   /* the earliest time that a majority's clocks have not passed; UINT64_MAX if not known */
 };
 
-struct clock_report node_clock_report(const struct node *node, unsigned peer);
+struct clock_report node_clock_report(const struct replication *replication, unsigned peer);
 /* Returns whether the peer had been silent. That peer then needs a report soon, to have a recent echo. */
-bool node_clock_take(struct node *node, const struct transport_message *message, const struct clock_report *report);
+bool node_clock_take(struct replication *replication, const struct transport_message *message,
+                     const struct clock_report *report);
 /* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be operational. */
-struct majority_time node_majority_time(const struct node *node);
+struct majority_time node_majority_time(const struct replication *replication);
 
 #endif

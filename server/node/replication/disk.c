@@ -58,7 +58,7 @@ struct node_disk {
     char why[NODE_WHY_BYTES_MAX]; /* the trouble as a sentence for people; "" = the disk works */
 };
 
-void node_disk_persist(struct node *node, const struct raft_effects *fx)
+void node_disk_persist(struct replication *replication, const struct raft_effects *fx)
 {
     struct storage_persist persist = {
         .seq = fx->persist_seq,
@@ -68,77 +68,78 @@ void node_disk_persist(struct node *node, const struct raft_effects *fx)
         .last = fx->persist_last,
         .commit = fx->commit,
     };
-    storage_persist(node->storage, &persist);
-    node->disk->asked_seq = fx->persist_seq;
+    storage_persist(replication->storage, &persist);
+    replication->disk->asked_seq = fx->persist_seq;
 }
 
 /* Tell the core how far the journal has come, or that the disk has failed (R8). */
-static void disk_completions(struct node *node)
+static void disk_completions(struct replication *replication)
 {
     const char *why;
-    int error = storage_failed(node->storage, &why);
-    if (error != 0 && node->failed == 0) {
-        node_fail(node, error, "%s: %s", node->options.data_directory, why);
-        node_step(node, (struct raft_event){.type = RAFT_EVENT_DISK_FAILED});
+    int error = storage_failed(replication->storage, &why);
+    if (error != 0 && replication->failed == 0) {
+        node_fail(&replication->common, error, "%s: %s", replication->options.data_directory, why);
+        node_step(replication, (struct raft_event){.type = RAFT_EVENT_DISK_FAILED});
     }
-    uint64_t seq = storage_persisted(node->storage);
-    if (seq == node->disk->persisted_seq) return;
-    node->disk->persisted_seq = seq;
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_PERSISTED, .as.persisted.seq = seq});
+    uint64_t seq = storage_persisted(replication->storage);
+    if (seq == replication->disk->persisted_seq) return;
+    replication->disk->persisted_seq = seq;
+    node_step(replication, (struct raft_event){.type = RAFT_EVENT_PERSISTED, .as.persisted.seq = seq});
 }
 
-static uint64_t disk_stall_ns(const struct node *node)
+static uint64_t disk_stall_ns(const struct replication *replication)
 {
-    return NODE_STALL_TIMEOUTS * node->options.election_timeout_ns;
+    return NODE_STALL_TIMEOUTS * replication->options.election_timeout_ns;
 }
 
 /* Measure for how long journal and log have made no progress although they had work. */
-static void disk_measure(struct node *node, const struct storage_status *status)
+static void disk_measure(struct replication *replication, const struct storage_status *status)
 {
-    struct node_disk *d = node->disk;
-    uint64_t passed = node->now_ns - d->turn_ns, most = node->options.election_timeout_ns;
+    struct node_disk *d = replication->disk;
+    uint64_t passed = replication->now_ns - d->turn_ns, most = replication->options.election_timeout_ns;
     if (d->turn_ns == 0) passed = 0;
     if (passed > most) passed = most; /* turns are closer together than this, unless the process was stopped */
-    d->turn_ns = node->now_ns;
-    bool journal_idle = node->disk->persisted_seq >= d->asked_seq;
-    d->journal_ns = journal_idle || node->disk->persisted_seq != d->done_seq ? 0 : d->journal_ns + passed;
-    d->done_seq = node->disk->persisted_seq;
+    d->turn_ns = replication->now_ns;
+    bool journal_idle = replication->disk->persisted_seq >= d->asked_seq;
+    d->journal_ns = journal_idle || replication->disk->persisted_seq != d->done_seq ? 0 : d->journal_ns + passed;
+    d->done_seq = replication->disk->persisted_seq;
     /* Only entries that are durable here can be stored in the log. */
-    raft_index may = raft_commit_index(node->raft);
-    if (raft_durable_index(node->raft) < may) may = raft_durable_index(node->raft);
-    bool log_idle = status->stored >= may || storage_installing(node->storage);
+    raft_index may = raft_commit_index(replication->raft);
+    if (raft_durable_index(replication->raft) < may) may = raft_durable_index(replication->raft);
+    bool log_idle = status->stored >= may || storage_installing(replication->storage);
     d->log_ns = log_idle || status->stored != d->stored ? 0 : d->log_ns + passed;
     d->stored = status->stored;
 }
 
 /* Which lack of space there is now. A snapshot needs no space any more when the leader has stopped sending it. */
-static enum trouble disk_space_judge(const struct node *node, const struct storage_status *status)
+static enum trouble disk_space_judge(const struct replication *replication, const struct storage_status *status)
 {
     if (status->journal_full) return TROUBLE_JOURNAL_FULL;
-    bool comes = storage_installing(node->storage) || node->now_ns - node->disk->install.chunk_ns < disk_stall_ns(node);
+    bool comes = storage_installing(replication->storage) ||
+                 replication->now_ns - replication->disk->install.chunk_ns < disk_stall_ns(replication);
     /* This comes first: the snapshot would replace the log, and then the log has space again. */
     if (status->install_full && comes) return TROUBLE_SNAPSHOT_FULL;
     return status->log_stalled ? TROUBLE_LOG_FULL : TROUBLE_NONE;
 }
 
-static enum trouble disk_trouble_judge(struct node *node, const struct storage_status *status)
+static enum trouble disk_trouble_judge(struct replication *replication, const struct storage_status *status)
 {
-    struct node_disk *d = node->disk;
-    enum trouble full = disk_space_judge(node, status);
+    struct node_disk *d = replication->disk;
+    enum trouble full = disk_space_judge(replication, status);
     if (full != TROUBLE_NONE) {
         d->full = full;
-        d->full_ns = node->now_ns;
+        d->full_ns = replication->now_ns;
     }
-    if (node->now_ns - d->full_ns >= NODE_SPACE_NS) d->full = TROUBLE_NONE;
+    if (replication->now_ns - d->full_ns >= NODE_SPACE_NS) d->full = TROUBLE_NONE;
     if (d->full != TROUBLE_NONE) return d->full;
-    if (d->journal_ns >= disk_stall_ns(node)) return TROUBLE_JOURNAL_STALLED;
-    return d->log_ns >= disk_stall_ns(node) ? TROUBLE_LOG_STALLED : TROUBLE_NONE;
+    if (d->journal_ns >= disk_stall_ns(replication)) return TROUBLE_JOURNAL_STALLED;
+    return d->log_ns >= disk_stall_ns(replication) ? TROUBLE_LOG_STALLED : TROUBLE_NONE;
 }
 
-static void disk_trouble_say(struct node *node, enum trouble trouble)
+static void disk_trouble_say(struct replication *replication, enum trouble trouble)
 {
-    struct node_disk *d = node->disk;
-    const struct node_options *o = &node->options;
+    struct node_disk *d = replication->disk;
+    const struct node_options *o = &replication->options;
     const char *journal = o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory;
     char why[NODE_WHY_BYTES_MAX] = "";
     switch (trouble) {
@@ -178,99 +179,100 @@ static void disk_trouble_say(struct node *node, enum trouble trouble)
     }
     if (strcmp(why, d->why) == 0) return;
     if (why[0] != 0) {
-        if (d->why[0] == 0) d->since_ns = node->now_ns;
-        node_log(node, NODE_LOG_WARN, "%s", why);
+        if (d->why[0] == 0) d->since_ns = replication->now_ns;
+        node_log(&replication->common, NODE_LOG_WARN, "%s", why);
     } else {
-        node_log(node, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
-                 (unsigned long long)((node->now_ns - d->since_ns) / NODE_MS));
+        node_log(&replication->common, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
+                 (unsigned long long)((replication->now_ns - d->since_ns) / NODE_MS));
         d->offers = 0;
     }
     snprintf(d->why, sizeof d->why, "%s", why);
-    d->offer_ns = node->now_ns;
-    node->changed = true;
+    d->offer_ns = replication->now_ns;
+    replication->changed = true;
 }
 
 /* Offer leadership to another voter. This node does not know which of them has free space, so each call begins with
  * the next member. Nothing happens if no voter can take leadership now. */
-static void disk_offer_leadership(struct node *node)
+static void disk_offer_leadership(struct replication *replication)
 {
-    struct node_disk *d = node->disk;
-    const struct configuration *c = &node_configuration(node)->configuration;
+    struct node_disk *d = replication->disk;
+    const struct configuration *c = &node_configuration(replication)->configuration;
     uint32_t self = 0;
-    while (self < c->member_count && c->members[self].id != node->identity.member_id) self++;
-    uint64_t wait_ns = disk_stall_ns(node) << (d->offers < 16 ? d->offers : 16);
-    d->offer_ns = node->now_ns + (wait_ns < NODE_HAND_OVER_NS_MAX ? wait_ns : NODE_HAND_OVER_NS_MAX);
+    while (self < c->member_count && c->members[self].id != replication->identity.member_id) self++;
+    uint64_t wait_ns = disk_stall_ns(replication) << (d->offers < 16 ? d->offers : 16);
+    d->offer_ns = replication->now_ns + (wait_ns < NODE_HAND_OVER_NS_MAX ? wait_ns : NODE_HAND_OVER_NS_MAX);
     for (uint32_t i = 1; i <= c->member_count; i++) {
         uint32_t next = (self + i + d->offers) % c->member_count;
-        if (next == self || node->member_lags(node->listener, c->members[next].id)) continue;
+        if (next == self || replication->member_lags(replication->listener, c->members[next].id)) continue;
         const struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .as.transfer.target = c->members[next].id};
-        if (node_step(node, event).error != 0) continue; /* a learner, or a member that is not heard */
+        if (node_step(replication, event).error != 0) continue; /* a learner, or a member that is not heard */
         d->offers++;
         return;
     }
 }
 
-static void disk_abstain(struct node *node, bool abstains)
+static void disk_abstain(struct replication *replication, bool abstains)
 {
-    if (node->disk->abstains == abstains) return;
-    node->disk->abstains = abstains;
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_ABSTAIN, .as.abstain.abstains = abstains});
+    if (replication->disk->abstains == abstains) return;
+    replication->disk->abstains = abstains;
+    node_step(replication, (struct raft_event){.type = RAFT_EVENT_ABSTAIN, .as.abstain.abstains = abstains});
 }
 
 /* A node with a stalled journal can promise nothing. A leader first offers leadership, once. */
-static void disk_withdraw(struct node *node)
+static void disk_withdraw(struct replication *replication)
 {
-    bool leads = raft_is_leader(node->raft);
-    if (leads && raft_is_transferring(node->raft)) return;
-    if (leads && !node->disk->handing_over) {
-        disk_offer_leadership(node);
-        node->disk->handing_over = true;
+    bool leads = raft_is_leader(replication->raft);
+    if (leads && raft_is_transferring(replication->raft)) return;
+    if (leads && !replication->disk->handing_over) {
+        disk_offer_leadership(replication);
+        replication->disk->handing_over = true;
     } else {
-        disk_abstain(node, true);
+        disk_abstain(replication, true);
     }
 }
 
-void node_disk_step(struct node *node, struct install_progress install)
+void node_disk_step(struct replication *replication, struct install_progress install)
 {
-    struct node_disk *d = node->disk;
+    struct node_disk *d = replication->disk;
     struct storage_status status;
     d->install = install;
-    disk_completions(node);
-    if (node->failed != 0) return;
-    storage_status_read(node->storage, &status);
-    disk_measure(node, &status);
-    d->trouble = disk_trouble_judge(node, &status);
-    disk_trouble_say(node, d->trouble);
+    disk_completions(replication);
+    if (replication->failed != 0) return;
+    storage_status_read(replication->storage, &status);
+    disk_measure(replication, &status);
+    d->trouble = disk_trouble_judge(replication, &status);
+    disk_trouble_say(replication, d->trouble);
     if (d->trouble == TROUBLE_JOURNAL_STALLED) {
-        disk_withdraw(node);
+        disk_withdraw(replication);
         return;
     }
     d->handing_over = false;
-    disk_abstain(node, false);
+    disk_abstain(replication, false);
     /* With any other trouble this node can still lead, but another voter may do better. */
-    bool may_offer = raft_is_leader(node->raft) && !raft_is_transferring(node->raft) && node->now_ns >= d->offer_ns;
-    if (d->trouble != TROUBLE_NONE && may_offer) disk_offer_leadership(node);
+    bool may_offer = raft_is_leader(replication->raft) && !raft_is_transferring(replication->raft) &&
+                     replication->now_ns >= d->offer_ns;
+    if (d->trouble != TROUBLE_NONE && may_offer) disk_offer_leadership(replication);
 }
 
-bool node_disk_refuses(const struct node *node)
+bool node_disk_refuses(const struct replication *replication)
 {
-    return node->disk->trouble == TROUBLE_JOURNAL_FULL;
+    return replication->disk->trouble == TROUBLE_JOURNAL_FULL;
 }
 
-bool node_disk_abstains(const struct node *node)
+bool node_disk_abstains(const struct replication *replication)
 {
-    return node->disk->abstains;
+    return replication->disk->abstains;
 }
 
-const char *node_disk_trouble(const struct node *node)
+const char *node_disk_trouble(const struct replication *replication)
 {
-    return node->disk->trouble != TROUBLE_NONE ? node->disk->why : NULL;
+    return replication->disk->trouble != TROUBLE_NONE ? replication->disk->why : NULL;
 }
 
-static void disk_status(const struct node *node, struct node_status *ret)
+static void disk_status(const struct replication *replication, struct node_status *ret)
 {
-    enum problem_code code = node->disk->full != TROUBLE_NONE ? PROBLEM_DISK_FULL : PROBLEM_DISK_STALLED;
-    if (node->disk->trouble != TROUBLE_NONE) node_warn(ret, code, "%s", node->disk->why);
+    enum problem_code code = replication->disk->full != TROUBLE_NONE ? PROBLEM_DISK_FULL : PROBLEM_DISK_STALLED;
+    if (replication->disk->trouble != TROUBLE_NONE) node_warn(ret, code, "%s", replication->disk->why);
 }
 
-const struct node_part node_disk_part = {.state = NODE_STATE(disk), .status = disk_status};
+const struct replication_module node_disk_module = {NODE_STATE(disk), .status = disk_status};

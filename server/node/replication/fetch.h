@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_FETCH_H
 #define LOCKSTEP_SERVER_NODE_FETCH_H
 
-#include "server/node/core.h"
+#include "server/node/replication/layer.h"
 #include "storage/snapshot_file.h"
 
 #define FETCH_RETRY_NS_MIN (100 * NODE_MS)
@@ -47,9 +47,10 @@ typedef int fetch_take(void *listener, const struct fetch_chunk *chunk);
 /* Ask for a chunk. Call this in every turn while the chunk is wanted: the request is sent when it is due, and the reply
  * goes to a fetch_take. Also before the node is operational.
  * from  the member to ask; 0 = all members in turn */
-void node_fetch(struct node *node, const struct fetch_request *request, raft_member from);
+void node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from);
 /* The same for the chunk after `held`. Chunks that were stored before a restart are not fetched again (T40). */
-void node_fetch_snapshot(struct node *node, const struct storage_incoming *held, raft_index needed, raft_member from);
+void node_fetch_snapshot(struct replication *replication, const struct storage_incoming *held, raft_index needed,
+                         raft_member from);
 
 /* How much of which snapshot of this node a peer held at its last request. */
 struct fetch_progress {
@@ -59,13 +60,14 @@ struct fetch_progress {
     bool is_for_log;   /* the peer lagged behind this leader's log */
     bool has_failed;   /* the peer has begun this snapshot again, so the snapshot is no longer kept for the peer */
 };
-const struct fetch_progress *node_fetch_progress(const struct node *node, unsigned peer);
+const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer);
 /* T63: whether a peer fetches or restores the newest snapshot. A newer snapshot would make the peer start over. */
-bool node_fetch_holds_snapshot(const struct node *node);
+bool node_fetch_holds_snapshot(const struct replication *replication);
 
-void node_fetch_request_message(struct node *node, const struct transport_message *message);
-void node_fetch_reply_message(struct node *node, const struct transport_message *message, fetch_take *take);
+void node_fetch_request_message(struct replication *replication, const struct transport_message *message);
+void node_fetch_reply_message(struct replication *replication, const struct transport_message *message,
+                              fetch_take *take);
 /* Answer the requests of other members. state_differs: D2, of this replica. */
-void node_fetch_step(struct node *node, bool state_differs);
+void node_fetch_step(struct replication *replication, bool state_differs);
 
 #endif

@@ -28,120 +28,119 @@ struct node_handshake {
     uint64_t minute_ends_ns;
 };
 
-void node_transport_handshake(const struct node *node, struct transport_handshake *ret)
+void replication_transport_handshake(const struct replication *replication, struct transport_handshake *ret)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &replication->options;
     *ret = (struct transport_handshake){
         .protocol = PEER_PROTOCOL_VERSION,
         .format = STORAGE_VERSION,
-        .feature_level = node_format_level(node),
+        .feature_level = node_format_level(replication),
         .level = (uint32_t)o->level,
-        .cluster_id = node_cluster_id(node),
-        .member_id = node->identity.member_id,
-        .boot = node->boot,
-        .promise_ns = node_promise_ns(node),
+        .cluster_id = replication_cluster_id(replication),
+        .member_id = replication->identity.member_id,
+        .boot = replication->boot,
+        .promise_ns = node_promise_ns(replication),
         .ring_bytes = o->ring_bytes,
     };
-    ret->configuration_index = node_configuration_settled(node)->index;
+    ret->configuration_index = node_configuration_settled(replication)->index;
     snprintf(ret->cluster, sizeof ret->cluster, "%s", o->cluster);
     snprintf(ret->name, sizeof ret->name, "%s", o->members[o->self].name);
     snprintf(ret->machine, sizeof ret->machine, "%s", o->plugin->name);
     snprintf(ret->machine_version, sizeof ret->machine_version, "%s", o->plugin->version);
-    snprintf(ret->address, sizeof ret->address, "%s", node_peer_at(node, o->self)->said_peer);
-    snprintf(ret->client, sizeof ret->client, "%s", node_peer_at(node, o->self)->said_client);
+    snprintf(ret->address, sizeof ret->address, "%s", node_peer_at(replication, o->self)->said_peer);
+    snprintf(ret->client, sizeof ret->client, "%s", node_peer_at(replication, o->self)->said_client);
 }
 
-int node_handshake_refuse(struct node *node, char *reason, int code, const char *format, ...)
+int node_handshake_refuse(struct replication *replication, char *reason, int code, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
     vsnprintf(reason, TRANSPORT_REASON_BYTES_MAX, format, args);
     va_end(args);
-    struct node_handshake *m = node->handshake;
+    struct node_handshake *m = replication->handshake;
     uint32_t crc = crc32c(reason, strlen(reason));
     for (unsigned i = 0; i < NODE_REFUSALS_REMEMBERED; i++)
         if (m->refused_said[i] == crc) return code;
-    if (node->now_ns >= m->minute_ends_ns) {
-        m->minute_ends_ns = node->now_ns + 60000 * NODE_MS;
+    if (replication->now_ns >= m->minute_ends_ns) {
+        m->minute_ends_ns = replication->now_ns + 60000 * NODE_MS;
         m->lines = 0;
     }
     if (m->lines == NODE_REFUSALS_A_MINUTE_MAX) return code;
     m->lines++;
     m->refused_said[m->refused_next++ % NODE_REFUSALS_REMEMBERED] = crc;
-    node_log(node, NODE_LOG_WARN, "handshake refused: %s", reason);
+    node_log(&replication->common, NODE_LOG_WARN, "handshake refused: %s", reason);
     return code;
 }
 
-int node_handshake_compare(struct node *node, const struct transport_handshake *handshake, char *reason)
+int node_handshake_compare(struct replication *replication, const struct transport_handshake *handshake, char *reason)
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &replication->options;
     if (!text_is_name(handshake->name) || handshake->member_id == 0 || handshake->ring_bytes < RING_BYTES_MIN)
-        return node_handshake_refuse(node, reason, LOCKSTEP_EINVAL,
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EINVAL,
                                      "a node without a valid name, member id or ring sent a handshake");
     if (!FORMAT_IS_READ(PEER_PROTOCOL, handshake->protocol) || handshake->format != STORAGE_VERSION ||
         handshake->feature_level < FORMAT_LEVEL_MIN || handshake->feature_level > o->format_level_max)
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EVERSION,
+            replication, reason, LOCKSTEP_EVERSION,
             "%s has peer protocol %u, storage format %u and feature level %u, the other node has not; run the "
             "same version on all nodes",
             handshake->name, handshake->protocol, handshake->format, handshake->feature_level);
     if (strcmp(handshake->cluster, o->cluster) != 0)
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s belongs to cluster \"%s\", the other node does not; check addresses and configuration", handshake->name,
             handshake->cluster);
-    if (handshake->member_id == node->identity.member_id)
+    if (handshake->member_id == replication->identity.member_id)
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s has the member id of the other node: its directory is a copy; give each node its own", handshake->name);
     if (strcmp(handshake->machine, o->plugin->name) != 0) /* U1: the versions may differ, because the log names one */
-        return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s runs machine %s %s, the other node does not; give all nodes the same plugin",
                                      handshake->name, handshake->machine, handshake->machine_version);
     if (handshake->level != (uint32_t)o->level)
-        return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s has durability level %u, the other node has not; give all nodes the same",
                                      handshake->name, handshake->level);
     /* A leader's lease relies on the promises of the other nodes, so all need the same settings. */
-    uint64_t promise_ns = node_promise_ns(node);
+    uint64_t promise_ns = node_promise_ns(replication);
     if (handshake->promise_ns != promise_ns && (handshake->promise_ns == 0 || promise_ns == 0))
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s has raft.lease_reads %s, the other node has not; give all nodes the same and restart them all",
             handshake->name, handshake->promise_ns != 0 ? "on" : "off");
     if (handshake->promise_ns != promise_ns)
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s has an election timeout of %llu ms, the other node has not; with raft.lease_reads give all "
             "nodes the same and restart them all",
             handshake->name, (unsigned long long)(handshake->promise_ns / NODE_MS));
     /* one side has no cluster yet: bootstrap decides */
-    if (node->identity.state != IDENTITY_COMPLETE || handshake->cluster_id == 0) return 0;
-    if (handshake->cluster_id != node_cluster_id(node))
+    if (replication->identity.state != IDENTITY_COMPLETE || handshake->cluster_id == 0) return 0;
+    if (handshake->cluster_id != replication_cluster_id(replication))
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s belongs to cluster %016llx, the other node does not; one of them has a foreign directory, "
             "or one from before a restore or recover: empty it, and member add",
             handshake->name, (unsigned long long)handshake->cluster_id);
     return 0;
 }
 
-int node_self_known(void *context, unsigned peer, const struct transport_known *known,
+int node_self_known(struct replication *replication, unsigned peer, const struct transport_known *known,
                     char reason[TRANSPORT_REASON_BYTES_MAX])
 {
-    struct node *node = context;
-    node_peer_names_leader(node, peer, known->leader);
-    if (!node_is_operational(node)) return 0; /* this node promises nothing yet */
-    bool knows_start = known->boot == 0 || storage_knows_start(node->storage, known->boot);
-    raft_term term = raft_term_at(node->raft, known->index); /* 0 on either side: compacted, so committed */
+    node_peer_names_leader(replication, peer, known->leader);
+    if (!node_is_operational(&replication->common)) return 0; /* this node promises nothing yet */
+    bool knows_start = known->boot == 0 || storage_knows_start(replication->storage, known->boot);
+    raft_term term = raft_term_at(replication->raft, known->index); /* 0 on either side: compacted, so committed */
     bool has_entry =
-        known->index <= raft_last_index(node->raft) && (term == known->term || term == 0 || known->term == 0);
+        known->index <= raft_last_index(replication->raft) && (term == known->term || term == 0 || known->term == 0);
     if (knows_start && has_entry) return 0;
-    bool is_member = node_peer_at(node, peer)->kind == NODE_PEER_MEMBER;
-    if (!is_member && !node_peer_may_lead(node, peer)) /* I4 */
-        return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+    bool is_member = node_peer_at(replication, peer)->kind == NODE_PEER_MEMBER;
+    if (!is_member && !node_peer_may_lead(replication, peer)) /* I4 */
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s is no member, but claims to know a newer directory of the other node",
-                                     node->options.members[peer].name);
+                                     replication->options.members[peer].name);
     if (!knows_start)
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX,
                  "this directory is an older copy: this member was started with another one since (start %llu)",
@@ -150,11 +149,11 @@ int node_self_known(void *context, unsigned peer, const struct transport_known *
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX,
                  "this directory is an older copy: it lacks log entry %llu of term %llu, which this member held",
                  (unsigned long long)known->index, (unsigned long long)known->term);
-    if (node->failed == 0) node_log(node, NODE_LOG_WARN, "%s", reason);
+    if (replication->failed == 0) node_log(&replication->common, NODE_LOG_WARN, "%s", reason);
     /* An old copy may not know a newer member. So this process also ends at the report of a provisional peer, but the
      * directory is given up for good only if a known member reports it. */
-    storage_disown(node->storage, is_member && known->from == node_peer_at(node, peer)->id);
+    storage_disown(replication->storage, is_member && known->from == node_peer_at(replication, peer)->id);
     return LOCKSTEP_ECORRUPT;
 }
 
-const struct node_part node_handshake_part = {.state = NODE_STATE(handshake)};
+const struct replication_module node_handshake_module = {NODE_STATE(handshake)};

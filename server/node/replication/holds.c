@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* holds.c - frees the bytes of the ring that no reader needs, and measures which reader holds the rest.
  * Thread: loop. */
-#include "server/node/core.h"
+#include "server/node/replication/layer.h"
 
 struct node_holds {
     struct {
@@ -11,32 +11,32 @@ struct node_holds {
 };
 
 /* Note for each reader of the ring since when its oldest byte has been the same. This is checked once a turn. */
-void node_holds_step(struct node *node)
+void node_holds_step(struct replication *replication)
 {
-    storage_reclaim(node->storage);
-    ring_pos lowest[NODE_HOLDERS] = {[NODE_HOLDER_JOURNAL] = ring_pinned(node->ring, RING_PIN_JOURNAL),
-                                     [NODE_HOLDER_LOG] = ring_pinned(node->ring, RING_PIN_LOG),
+    storage_reclaim(replication->storage);
+    ring_pos lowest[NODE_HOLDERS] = {[NODE_HOLDER_JOURNAL] = ring_pinned(replication->ring, RING_PIN_JOURNAL),
+                                     [NODE_HOLDER_LOG] = ring_pinned(replication->ring, RING_PIN_LOG),
                                      [NODE_HOLDER_PEERS] = UINT64_MAX};
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        ring_pos pos = ring_pinned(node->ring, RING_PIN_PEER + peer);
+        ring_pos pos = ring_pinned(replication->ring, RING_PIN_PEER + peer);
         if (pos < lowest[NODE_HOLDER_PEERS]) lowest[NODE_HOLDER_PEERS] = pos;
     }
     for (unsigned i = 0; i < NODE_HOLDERS; i++) {
-        if (lowest[i] == node->holds->of[i].pos) continue;
-        node->holds->of[i].pos = lowest[i];
-        node->holds->of[i].since_ns = node->now_ns;
+        if (lowest[i] == replication->holds->of[i].pos) continue;
+        replication->holds->of[i].pos = lowest[i];
+        replication->holds->of[i].since_ns = replication->now_ns;
     }
 }
 
-static void holds_status(const struct node *node, struct node_status *ret)
+static void holds_status(const struct replication *replication, struct node_status *ret)
 {
-    if (!node_is_operational(node)) return;
-    ring_status_read(node->ring, &ret->ring);
+    if (!node_is_operational(&replication->common)) return;
+    ring_status_read(replication->ring, &ret->ring);
     for (unsigned i = 0; i < NODE_HOLDERS; i++) {
-        if (node->holds->of[i].pos >= ret->ring.tail) continue; /* this reader needs no byte of the ring */
-        ret->holds[i].bytes = ret->ring.tail - node->holds->of[i].pos;
-        ret->holds[i].held_ns = node->now_ns - node->holds->of[i].since_ns;
+        if (replication->holds->of[i].pos >= ret->ring.tail) continue; /* this reader needs no byte of the ring */
+        ret->holds[i].bytes = ret->ring.tail - replication->holds->of[i].pos;
+        ret->holds[i].held_ns = replication->now_ns - replication->holds->of[i].since_ns;
     }
 }
 
-const struct node_part node_holds_part = {.state = NODE_STATE(holds), .status = holds_status};
+const struct replication_module node_holds_module = {NODE_STATE(holds), .status = holds_status};

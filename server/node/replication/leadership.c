@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* leadership.c - follows which member leads, logs why that changed, and hands leadership over on request.
- * Thread: loop. Owns: node->leader, and the transfer that a caller waits for. */
+ * Thread: loop. Owns: replication->leader, and the transfer that a caller waits for. */
 #include "server/node/replication/leadership.h"
 
 #include <stdio.h>
@@ -11,7 +11,7 @@
 #include "server/node/replication/peers.h"
 
 struct node_leadership {
-    raft_term leader_term; /* the term in which node->leader was last set */
+    raft_term leader_term; /* the term in which replication->leader was last set */
     bool leader_hung_up;   /* the leader's connection ended */
     bool transfer_waits;   /* a caller waits for the result of a transfer */
     /* This node has given up leadership for the transfer, and does not know the new leader yet. */
@@ -25,139 +25,143 @@ struct node_leadership {
     char ended[NODE_WHY_BYTES_MAX]; /* ": NAME REASON" of the leader that was lost last */
 };
 
-unsigned node_leader(const struct node *node)
+unsigned replication_leader(const struct replication *replication)
 {
-    return node_peer_of(node, node->leader);
+    return node_peer_of(replication, replication->leader);
 }
 
 /* Why the previous leader no longer leads, as far as this node can see. */
-static const char *leader_end(const struct node *node, const struct raft_effects *effects)
+static const char *leader_end(const struct replication *replication, const struct raft_effects *effects)
 {
-    bool higher_term = effects->term > node->leadership->leader_term;
-    if (node->leader == node->identity.member_id) {
+    bool higher_term = effects->term > replication->leadership->leader_term;
+    if (replication->leader == replication->identity.member_id) {
         if (effects->transfer_done > 0) return "handed leadership over";
-        if (node->failed != 0 || node_disk_abstains(node)) return "cannot write to its disk";
-        if (node->declines_leadership) return "cannot apply what is committed";
+        if (replication->failed != 0 || node_disk_abstains(replication)) return "cannot write to its disk";
+        if (replication->declines_leadership) return "cannot apply what is committed";
         return higher_term ? "gave way to a higher term" : "heard no majority of the voters for an election timeout";
     }
     if (effects->role == RAFT_CANDIDATE) return "handed leadership over";
-    if (node->leadership->leader_hung_up) return "ended its connection";
+    if (replication->leadership->leader_hung_up) return "ended its connection";
     return higher_term ? "gave way to a higher term" : "was silent for an election timeout";
 }
 
-uint64_t node_leader_age_ns(const struct node *node)
+uint64_t node_leader_age_ns(const struct replication *replication)
 {
-    return node->leader != 0 ? node->now_ns - node->leadership->led_since_ns : 0;
+    return replication->leader != 0 ? replication->now_ns - replication->leadership->led_since_ns : 0;
 }
 
-uint64_t node_leader_changes(const struct node *node)
+uint64_t node_leader_changes(const struct replication *replication)
 {
-    return node->leadership->changes;
+    return replication->leadership->changes;
 }
 
 /* A leader that is heard again in the same term is no new leader. */
-static void leader_note(struct node *node, raft_term term)
+static void leader_note(struct replication *replication, raft_term term)
 {
-    struct node_leadership *l = node->leadership;
-    unsigned peer = node_leader(node);
+    struct node_leadership *l = replication->leadership;
+    unsigned peer = replication_leader(replication);
     if (peer == RAFT_MEMBERS_MAX) return;
     if (term != l->led_term) {
-        const char *name = node->options.members[peer].name;
-        node_event_log_add(node, LEVEL_INFO, name, "%s leads in term %llu%s.", name, (unsigned long long)term,
-                           l->ended);
+        const char *name = replication->options.members[peer].name;
+        node_event_log_add(&replication->common, LEVEL_INFO, name, "%s leads in term %llu%s.", name,
+                           (unsigned long long)term, l->ended);
         l->changes += l->led_term != 0;
         l->led_term = term;
-        l->led_since_ns = node->now_ns;
+        l->led_since_ns = replication->now_ns;
     }
     l->ended[0] = 0;
 }
 
-void node_leader_changed(struct node *node, const struct raft_effects *effects)
+void node_leader_changed(struct replication *replication, const struct raft_effects *effects)
 {
-    const struct node_options *o = &node->options;
-    if (effects->role == RAFT_CANDIDATE) node->counters.elections++;
-    bool other = effects->leader != node->leader;
+    const struct node_options *o = &replication->options;
+    if (effects->role == RAFT_CANDIDATE) replication->counters.elections++;
+    bool other = effects->leader != replication->leader;
     if (other) {
-        unsigned peer = node_peer_of(node, effects->leader), before = node_peer_of(node, node->leader);
+        unsigned peer = node_peer_of(replication, effects->leader),
+                 before = node_peer_of(replication, replication->leader);
         char why[NODE_WHY_BYTES_MAX] = "";
         if (before < RAFT_MEMBERS_MAX)
-            snprintf(why, sizeof why, ": %s %s", o->members[before].name, leader_end(node, effects));
-        node_log(node, NODE_LOG_INFO, "leader: term=%llu leader=%s%s", (unsigned long long)effects->term,
-                 peer < RAFT_MEMBERS_MAX ? o->members[peer].name : "none", why);
-        node->leadership->leader_hung_up = false;
-        if (why[0] != 0) memcpy(node->leadership->ended, why, sizeof why);
+            snprintf(why, sizeof why, ": %s %s", o->members[before].name, leader_end(replication, effects));
+        node_log(&replication->common, NODE_LOG_INFO, "leader: term=%llu leader=%s%s",
+                 (unsigned long long)effects->term, peer < RAFT_MEMBERS_MAX ? o->members[peer].name : "none", why);
+        replication->leadership->leader_hung_up = false;
+        if (why[0] != 0) memcpy(replication->leadership->ended, why, sizeof why);
     }
-    node->leader = effects->leader;
-    node->leadership->leader_term = effects->term;
-    if (other) node->on_leader_changed(node->listener);
-    leader_note(node, effects->term);
-    node->changed = true;
+    replication->leader = effects->leader;
+    replication->leadership->leader_term = effects->term;
+    if (other) replication->on_leader_changed(replication->listener);
+    leader_note(replication, effects->term);
+    replication->changed = true;
 }
 
-void node_leader_hangup(struct node *node)
+void node_leader_hangup(struct replication *replication)
 {
-    node->leadership->leader_hung_up = true;
+    replication->leadership->leader_hung_up = true;
 }
 
 /* X5: a leader skips a command without a skip promise from a member that is not connected. That member may later get the
  * command before the machine change, and apply the command while an old read is still open. So a read may show entries after
  * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era.
  * So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
-uint64_t node_era(const struct node *node)
+uint64_t node_era(const struct replication *replication)
 {
-    return raft_current_term(node->raft) + node->leadership->connections;
+    return raft_current_term(replication->raft) + replication->leadership->connections;
 }
 
-void node_era_end(struct node *node)
+void node_era_end(struct replication *replication)
 {
-    node->leadership->connections++;
+    replication->leadership->connections++;
 }
 
-void node_era_connected(struct node *node, unsigned peer)
+void node_era_connected(struct replication *replication, unsigned peer)
 {
-    if (node->leader == 0 || node->leader == node_peer_at(node, peer)->id) node->leadership->connections++;
+    if (replication->leader == 0 || replication->leader == node_peer_at(replication, peer)->id)
+        replication->leadership->connections++;
 }
 
-static void transfer_settle(struct node *node, int error)
+static void transfer_settle(struct replication *replication, int error)
 {
-    if (!node->leadership->transfer_waits) return;
-    node->leadership->transfer_waits = false;
-    node->owner.transferred(node->owner.context, node->leadership->transfer_tag, error);
+    if (!replication->leadership->transfer_waits) return;
+    replication->leadership->transfer_waits = false;
+    replication->owner.transferred(replication->owner.context, replication->leadership->transfer_tag, error);
 }
 
-void node_transfer_follow(struct node *node, const struct raft_effects *fx)
+void node_transfer_follow(struct replication *replication, const struct raft_effects *fx)
 {
-    if (fx->transfer_done < 0) transfer_settle(node, LOCKSTEP_ETIMEDOUT);
-    if (fx->transfer_done > 0) node->leadership->transfer_left = true;
+    if (fx->transfer_done < 0) transfer_settle(replication, LOCKSTEP_ETIMEDOUT);
+    if (fx->transfer_done > 0) replication->leadership->transfer_left = true;
     /* The transfer ended our leadership. The new leader's first message tells who won; answer the caller then. */
-    if (node->leadership->transfer_left && node->leader != 0) {
-        node->leadership->transfer_left = false;
-        raft_member target = node->leadership->transfer_target;
-        bool done = target != 0 ? node->leader == target : node->leader != node->identity.member_id;
-        transfer_settle(node, done ? 0 : LOCKSTEP_ETIMEDOUT);
+    if (replication->leadership->transfer_left && replication->leader != 0) {
+        replication->leadership->transfer_left = false;
+        raft_member target = replication->leadership->transfer_target;
+        bool done =
+            target != 0 ? replication->leader == target : replication->leader != replication->identity.member_id;
+        transfer_settle(replication, done ? 0 : LOCKSTEP_ETIMEDOUT);
     }
 }
 
-int node_transfer(struct node *node, const char *target, uint64_t tag)
+int replication_transfer(struct replication *replication, const char *target, uint64_t tag)
 {
-    lk_assert(!node->in_turn);
-    node_wake(node, NODE_LOOP);
-    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
-    if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
-    if (node->leadership->transfer_waits) return LOCKSTEP_EUNAVAILABLE;
+    lk_assert(!replication->in_turn);
+    node_wake(&replication->common, NODE_LOOP);
+    if (!node_is_operational(&replication->common)) return LOCKSTEP_EUNAVAILABLE;
+    if (!raft_is_leader(replication->raft))
+        return replication->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    if (replication->leadership->transfer_waits) return LOCKSTEP_EUNAVAILABLE;
     struct raft_event event = {.type = RAFT_EVENT_TRANSFER};
     if (target[0] != 0) {
-        event.as.transfer.target = node_member_named(node, target);
+        event.as.transfer.target = node_member_named(replication, target);
         if (event.as.transfer.target == 0) return LOCKSTEP_ENOTFOUND;
-        if (event.as.transfer.target == node->identity.member_id) return LOCKSTEP_EEXIST;
-        if (node->member_lags(node->listener, event.as.transfer.target)) return LOCKSTEP_EUNAVAILABLE;
+        if (event.as.transfer.target == replication->identity.member_id) return LOCKSTEP_EEXIST;
+        if (replication->member_lags(replication->listener, event.as.transfer.target)) return LOCKSTEP_EUNAVAILABLE;
     }
-    int rc = node_step(node, event).error;
+    int rc = node_step(replication, event).error;
     if (rc != 0) return rc;
-    node->leadership->transfer_waits = true;
-    node->leadership->transfer_target = event.as.transfer.target;
-    node->leadership->transfer_tag = tag;
+    replication->leadership->transfer_waits = true;
+    replication->leadership->transfer_target = event.as.transfer.target;
+    replication->leadership->transfer_tag = tag;
     return 0;
 }
 
-const struct node_part node_leadership_part = {.state = NODE_STATE(leadership)};
+const struct replication_module node_leadership_module = {NODE_STATE(leadership)};

@@ -30,12 +30,12 @@ struct node_loads {
     struct node_load of[RAFT_MEMBERS_MAX]; /* by peer number */
 };
 
-void node_loads_want(struct node *node, const struct raft_effects *effects)
+void node_loads_want(struct replication *replication, const struct raft_effects *effects)
 {
     for (uint32_t i = 0; i < effects->load_count; i++) {
-        unsigned peer = node_peer_of(node, effects->loads[i].peer);
+        unsigned peer = node_peer_of(replication, effects->loads[i].peer);
         if (peer == RAFT_MEMBERS_MAX) continue;
-        struct node_load *load = &node->loads->of[peer];
+        struct node_load *load = &replication->loads->of[peer];
         /* acquire: pairs with the release store in loads_control_work() */
         if (atomic_load_explicit(&load->state, memory_order_acquire) == NODE_LOAD_READING) {
             /* That read is for an earlier leadership, or for the previous peer with this number. */
@@ -47,53 +47,54 @@ void node_loads_want(struct node *node, const struct raft_effects *effects)
     }
     /* node_loads_step() begins to read in the next turn. Without this wake, that turn might only come with the next
      * heartbeat. */
-    if (effects->load_count > 0) node_wake(node, NODE_LOOP);
+    if (effects->load_count > 0) node_wake(&replication->common, NODE_LOOP);
 }
 
-void node_load_lend(struct node *node, const struct raft_send *s, struct transport_send *send)
+void node_load_lend(struct replication *replication, const struct raft_send *s, struct transport_send *send)
 {
-    struct node_load *load = &node->loads->of[send->peer];
+    struct node_load *load = &replication->loads->of[send->peer];
     lk_assert(s->first == load->wanted.first && s->last <= load->ret_last);
     send->entries = load->buffer;
     send->entries_bytes = load->ret_bytes;
     load->on_its_way = true;
 }
 
-static void load_begin(struct node *node, unsigned peer)
+static void load_begin(struct replication *replication, unsigned peer)
 {
-    struct node_load *load = &node->loads->of[peer];
-    if (load->on_its_way && !node->transport->ops->entries_idle(node->transport, peer)) return;
+    struct node_load *load = &replication->loads->of[peer];
+    if (load->on_its_way && !replication->transport->ops->entries_idle(replication->transport, peer)) return;
     load->on_its_way = false;
     if (load->buffer == NULL) load->buffer = malloc(ENTRY_BYTES_MAX);
     if (load->buffer == NULL) return; /* every turn tries again */
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
-    node_wake(node, NODE_CONTROL);
+    node_wake(&replication->common, NODE_CONTROL);
 }
 
 /* Tell the core which entries are ready for this peer. If there are none, the core asks again. */
-static void load_entries_ready(struct node *node, unsigned peer, raft_index first, raft_index last, uint64_t bytes)
+static void load_entries_ready(struct replication *replication, unsigned peer, raft_index first, raft_index last,
+                               uint64_t bytes)
 {
-    raft_member id = node_peer_at(node, peer)->id;
-    node_step(node, (struct raft_event){.type = RAFT_EVENT_LOADED, .as.loaded = {id, first, last, bytes}});
+    raft_member id = node_peer_at(replication, peer)->id;
+    node_step(replication, (struct raft_event){.type = RAFT_EVENT_LOADED, .as.loaded = {id, first, last, bytes}});
 }
 
-void node_loads_step(struct node *node)
+void node_loads_step(struct replication *replication)
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        struct node_load *load = &node->loads->of[peer];
+        struct node_load *load = &replication->loads->of[peer];
         int state = atomic_load_explicit(&load->state, memory_order_acquire); /* pairs with control's release */
-        if (state == NODE_LOAD_WANTED) load_begin(node, peer);
+        if (state == NODE_LOAD_WANTED) load_begin(replication, peer);
         if (state != NODE_LOAD_DONE) continue;
         atomic_store_explicit(&load->state, NODE_LOAD_IDLE, memory_order_relaxed);
-        load_entries_ready(node, peer, load->wanted.first, load->ret_last, load->ret_bytes);
-        if (load->dropped) load_entries_ready(node, peer, 1, 0, 0);
+        load_entries_ready(replication, peer, load->wanted.first, load->ret_last, load->ret_bytes);
+        if (load->dropped) load_entries_ready(replication, peer, 1, 0, 0);
         load->dropped = false;
     }
 }
 
 /* Thread: control. */
-static void load_read(struct node *node, struct node_load *load)
+static void load_read(struct replication *replication, struct node_load *load)
 {
     load->ret_bytes = 0;
     load->ret_last = load->wanted.first - 1;
@@ -102,33 +103,33 @@ static void load_read(struct node *node, struct node_load *load)
         struct entry_header header;
         /* A failed read is temporary, and the core asks again: the entry is not stored yet, or memory was short. A
          * corrupt entry will be removed, and the peer then needs a snapshot (J7). */
-        if (storage_read(node->control_reader, index, &entry, &header) != 0) break;
+        if (storage_read(replication->control_reader, index, &entry, &header) != 0) break;
         if (load->ret_bytes > 0 && load->ret_bytes + header.bytes > load->wanted.bytes_max) break;
         if (load->ret_bytes + header.bytes > ENTRY_BYTES_MAX) break;
         memcpy(load->buffer + load->ret_bytes, entry, header.bytes);
         load->ret_bytes += header.bytes;
         load->ret_last = index;
     }
-    storage_read_end(node->control_reader);
+    storage_read_end(replication->control_reader);
 }
 
-static void loads_control_work(struct node *node)
+static void loads_control_work(struct replication *replication)
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        struct node_load *load = &node->loads->of[peer];
+        struct node_load *load = &replication->loads->of[peer];
         /* acquire: pairs with load_begin()'s release */
         if (atomic_load_explicit(&load->state, memory_order_acquire) != NODE_LOAD_READING) continue;
-        load_read(node, load);
+        load_read(replication, load);
         /* release: pairs with the acquire loads on the loop; the entries must be visible before the state. */
         atomic_store_explicit(&load->state, NODE_LOAD_DONE, memory_order_release);
-        node_wake(node, NODE_LOOP);
+        node_wake(&replication->common, NODE_LOOP);
     }
 }
 
-static void loads_close(struct node *node)
+static void loads_close(struct replication *replication)
 {
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) free(node->loads->of[peer].buffer);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) free(replication->loads->of[peer].buffer);
 }
 
-const struct node_part node_loads_part = {
-    .state = NODE_STATE(loads), .close = loads_close, .control_work = loads_control_work};
+const struct replication_module node_loads_module = {NODE_STATE(loads), .close = loads_close,
+                                                     .control_work = loads_control_work};

@@ -30,18 +30,18 @@ struct node_messages {
 
 /* --- receiving ----------------------------------------------------------------------------------------------- */
 
-static void safety_lost(struct node *node, const struct transport_message *received)
+static void safety_lost(struct replication *replication, const struct transport_message *received)
 {
     const struct raft_message *message = &received->raft;
-    node_fail(node, LOCKSTEP_ECORRUPT,
+    node_fail(&replication->common, LOCKSTEP_ECORRUPT,
               "a message from %s (type %u, term %llu) proves that the group's safety is lost: two leaders in a term "
               "or a committed entry contradicted; keep all data directories as they are and find the corrupt one",
-              node->options.members[received->peer].name, message->type, (unsigned long long)message->term);
+              replication->options.members[received->peer].name, message->type, (unsigned long long)message->term);
 }
 
-/* Check the entries of an AppendEntries and list them in node->messages->entries. Returns their count, or -1: an entry is invalid, or this
+/* Check the entries of an AppendEntries and list them in replication->messages->entries. Returns their count, or -1: an entry is invalid, or this
  * node has failed. */
-static int entries_read(struct node *node, const struct transport_message *message)
+static int entries_read(struct replication *replication, const struct transport_message *message)
 {
     const struct raft_append_entries *append = &message->raft.as.append;
     const uint8_t *at = message->body;
@@ -55,12 +55,12 @@ static int entries_read(struct node *node, const struct transport_message *messa
     bool chained = false;
     if (append->last_index < append->prev_log_index) return -1;
     /* If this node holds the entry before the first one, the first one must chain to it. */
-    struct entry_base last = ring_last(node->ring);
+    struct entry_base last = ring_last(replication->ring);
     if (last.index == append->prev_log_index && last.term == append->prev_log_term) {
         previous = last;
         chained = true;
-    } else if (ring_find(node->ring, append->prev_log_index, &slot) == 0 && slot.term == append->prev_log_term &&
-               entry_header_read(ring_at(node->ring, slot.pos), slot.bytes, &header) == 0) {
+    } else if (ring_find(replication->ring, append->prev_log_index, &slot) == 0 && slot.term == append->prev_log_term &&
+               entry_header_read(ring_at(replication->ring, slot.pos), slot.bytes, &header) == 0) {
         previous = entry_base_after(&header);
         chained = true;
     }
@@ -71,9 +71,9 @@ static int entries_read(struct node *node, const struct transport_message *messa
         if (header.term > message->raft.term || entry_body_check(at, &header) != 0) return -1;
         /* The core identifies an entry by index and term, because only one leader can have made it. Two different
          * entries with the same index and term prove that safety is lost. */
-        if (ring_find(node->ring, header.index, &slot) == 0 && slot.term == header.term &&
+        if (ring_find(replication->ring, header.index, &slot) == 0 && slot.term == header.term &&
             slot.header_crc != header.header_crc) {
-            safety_lost(node, message);
+            safety_lost(replication, message);
             return -1;
         }
         const struct raft_configuration *carried = NULL;
@@ -81,10 +81,10 @@ static int entries_read(struct node *node, const struct transport_message *messa
             if (configuration_read(at + ENTRY_HEADER_BYTES, header.bytes - ENTRY_HEADER_BYTES, &configuration) != 0)
                 return -1;
             if (configurations == NODE_ENTRY_CONFIGURATIONS_MAX) return -1;
-            node_configuration_core(&configuration, &node->messages->configurations[configurations]);
-            carried = &node->messages->configurations[configurations++];
+            node_configuration_core(&configuration, &replication->messages->configurations[configurations]);
+            carried = &replication->messages->configurations[configurations++];
         }
-        node->messages->entries[count++] = (struct raft_entry){
+        replication->messages->entries[count++] = (struct raft_entry){
             .index = header.index, .term = header.term, .bytes = header.bytes, .configuration = carried};
         previous = entry_base_after(&header);
         chained = true;
@@ -95,19 +95,21 @@ static int entries_read(struct node *node, const struct transport_message *messa
 }
 
 /* R6: the configuration counts from now on, committed or not. entries_read() has checked it. */
-static void configuration_appended(struct node *node, const uint8_t *entry, const struct entry_header *header)
+static void configuration_appended(struct replication *replication, const uint8_t *entry,
+                                   const struct entry_header *header)
 {
     struct configuration configuration;
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
-    if (node_configuration_push(node, header->index, &configuration) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the configuration of entry %llu",
+    if (node_configuration_push(replication, header->index, &configuration) != 0)
+        node_fail(&replication->common, LOCKSTEP_ENOMEM, "not enough memory for the configuration of entry %llu",
                   (unsigned long long)header->index);
 }
 
 /* Copy the accepted entries first..last of the message into the ring. The core has checked that the ring has space for
  * them. */
-static void entries_copy(struct node *node, const struct transport_message *message, raft_index first, raft_index last)
+static void entries_copy(struct replication *replication, const struct transport_message *message, raft_index first,
+                         raft_index last)
 {
     const uint8_t *at = message->body;
     for (raft_index index = message->raft.as.append.prev_log_index + 1; index <= last; index++) {
@@ -115,14 +117,14 @@ static void entries_copy(struct node *node, const struct transport_message *mess
         memcpy(&header, at, sizeof header);
         if (index >= first) {
             uint8_t *to;
-            int rc = ring_claim(node->ring, header.bytes, &to);
+            int rc = ring_claim(replication->ring, header.bytes, &to);
             lk_assert(rc == 0);
             memcpy(to, at, header.bytes);
-            ring_publish(node->ring, &header);
-            if (header.type == ENTRY_CONFIGURATION) configuration_appended(node, at, &header);
+            ring_publish(replication->ring, &header);
+            if (header.type == ENTRY_CONFIGURATION) configuration_appended(replication, at, &header);
             if (header.type == ENTRY_SILENCE &&
-                memcmp(at + ENTRY_HEADER_BYTES, &node->identity.member_id, sizeof(raft_member)) == 0)
-                node_era_end(node);
+                memcmp(at + ENTRY_HEADER_BYTES, &replication->identity.member_id, sizeof(raft_member)) == 0)
+                node_era_end(replication);
         }
         at += header.bytes;
     }
@@ -130,19 +132,19 @@ static void entries_copy(struct node *node, const struct transport_message *mess
 
 /* Space for new entries, in bytes. If a follower's ring is full only because of dead bytes, its live entries are
  * published again after them, which frees the dead bytes (R10). */
-static uint64_t space_for(struct node *node, uint64_t bytes)
+static uint64_t space_for(struct replication *replication, uint64_t bytes)
 {
     if (bytes == 0) return 0;
-    if (!storage_persist_fits(node->storage, bytes)) return 0;
-    uint64_t capacity = ring_space(node->ring, bytes);
-    if (capacity >= bytes || raft_is_leader(node->raft)) return capacity;
+    if (!storage_persist_fits(replication->storage, bytes)) return 0;
+    uint64_t capacity = ring_space(replication->ring, bytes);
+    if (capacity >= bytes || raft_is_leader(replication->raft)) return capacity;
     struct ring_status status;
-    ring_status_read(node->ring, &status);
+    ring_status_read(replication->ring, &status);
     if (status.dead_bytes > 0) {
-        ring_epoch_begin(node->ring);
-        (void)ring_republish(node->ring, raft_commit_index(node->raft) + 1);
-        ring_epoch_end(node->ring, node->ring_term, node->ring_leads);
-        capacity = ring_space(node->ring, bytes);
+        ring_epoch_begin(replication->ring);
+        (void)ring_republish(replication->ring, raft_commit_index(replication->raft) + 1);
+        ring_epoch_end(replication->ring, replication->ring_term, replication->ring_leads);
+        capacity = ring_space(replication->ring, bytes);
     }
     return capacity;
 }
@@ -150,92 +152,95 @@ static uint64_t space_for(struct node *node, uint64_t bytes)
 /* Space for an AppendEntries, in bytes. Entries that may replace others need more space: the replaced entries stay in the ring as
  * dead bytes, and there must still be space to publish every entry again that is not stored yet. Without that much space
  * nothing is accepted, and the leader sends again. */
-static uint64_t space_for_append(struct node *node, const struct raft_append_entries *append, uint64_t bytes)
+static uint64_t space_for_append(struct replication *replication, const struct raft_append_entries *append,
+                                 uint64_t bytes)
 {
-    uint64_t capacity = space_for(node, bytes);
-    if (append->prev_log_index >= raft_last_index(node->raft)) return capacity;
+    uint64_t capacity = space_for(replication, bytes);
+    if (append->prev_log_index >= raft_last_index(replication->raft)) return capacity;
     if (capacity < bytes) return 0; /* a part of the entries may replace others, too */
     struct ring_status status;
-    ring_status_read(node->ring, &status);
+    ring_status_read(replication->ring, &status);
     uint64_t need =
         2 * bytes + status.live_bytes; /* entries that are published again keep their places in the index map */
-    return ring_space_bytes(node->ring, need) >= need ? capacity : 0;
+    return ring_space_bytes(replication->ring, need) >= need ? capacity : 0;
 }
 
-bool node_raft_message(struct node *node, const struct transport_message *received)
+bool node_raft_message(struct replication *replication, const struct transport_message *received)
 {
     const struct raft_message *message = &received->raft;
-    if (message->from != received->member_id || message->to != node->identity.member_id) {
-        node->counters.frames_refused++;
+    if (message->from != received->member_id || message->to != replication->identity.member_id) {
+        replication->counters.frames_refused++;
         return false;
     }
     if (received->partial) {
-        node_step(node, (struct raft_event){.type = RAFT_EVENT_CONTACT,
-                                            .as.contact = {.from = message->from, .term = message->term}});
+        node_step(replication, (struct raft_event){.type = RAFT_EVENT_CONTACT,
+                                                   .as.contact = {.from = message->from, .term = message->term}});
         return false;
     }
     int count = 0;
     if (message->type == RAFT_APPEND_ENTRIES) {
-        count = entries_read(node, received);
-        if (node->failed != 0) return false;
+        count = entries_read(replication, received);
+        if (replication->failed != 0) return false;
         if (count < 0) {
-            node->counters.frames_refused++;
-            node_log(node, NODE_LOG_WARN, "AppendEntries refused: corrupt or out of chain: from=%s first=%llu",
-                     node->options.members[received->peer].name,
+            replication->counters.frames_refused++;
+            node_log(&replication->common, NODE_LOG_WARN,
+                     "AppendEntries refused: corrupt or out of chain: from=%s first=%llu",
+                     replication->options.members[received->peer].name,
                      (unsigned long long)message->as.append.prev_log_index + 1);
             return false;
         }
     }
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE,
-        .as.message = {.message = message, .entries = node->messages->entries, .entry_count = (uint32_t)count}};
-    if (count > 0) event.as.message.space_bytes = space_for_append(node, &message->as.append, received->body_bytes);
-    const struct raft_result result = node_step(node, event);
-    if (message->from == node->leader && node_peer_at(node, received->peer)->kind == NODE_PEER_MEMBER)
-        node_peers_led(node);
-    if (result.error == LOCKSTEP_EINVAL) node->counters.frames_refused++;
-    if (result.far_term) node_peer_term_refused(node, received);
-    if (result.error == LOCKSTEP_EPROTO) safety_lost(node, received);
-    if (result.accept_first != 0) entries_copy(node, received, result.accept_first, result.accept_last);
+        .as.message = {.message = message, .entries = replication->messages->entries, .entry_count = (uint32_t)count}};
+    if (count > 0)
+        event.as.message.space_bytes = space_for_append(replication, &message->as.append, received->body_bytes);
+    const struct raft_result result = node_step(replication, event);
+    if (message->from == replication->leader && node_peer_at(replication, received->peer)->kind == NODE_PEER_MEMBER)
+        node_peers_led(replication);
+    if (result.error == LOCKSTEP_EINVAL) replication->counters.frames_refused++;
+    if (result.far_term) node_peer_term_refused(replication, received);
+    if (result.error == LOCKSTEP_EPROTO) safety_lost(replication, received);
+    if (result.accept_first != 0) entries_copy(replication, received, result.accept_first, result.accept_last);
     return result.install;
 }
 
 /* --- sending ------------------------------------------------------------------------------------------------- */
 
-void node_messages_send(struct node *node, const struct raft_effects *effects)
+void node_messages_send(struct replication *replication, const struct raft_effects *effects)
 {
     for (uint32_t i = 0; i < effects->send_count; i++) {
         const struct raft_send *s = &effects->sends[i];
         struct transport_send send = {.type = MESSAGE_RAFT, .raft = &s->message};
-        send.peer = node_peer_of(node, s->message.to);
+        send.peer = node_peer_of(replication, s->message.to);
         if (send.peer == RAFT_MEMBERS_MAX) continue; /* the peer is in no configuration of ours */
-        if (s->first != 0 && node_member_is_silent(node, send.peer)) continue;
-        if (s->first != 0) node->counters.append_entries_sent++;
+        if (s->first != 0 && node_member_is_silent(replication, send.peer)) continue;
+        if (s->first != 0) replication->counters.append_entries_sent++;
         if (s->loaded) {
-            node_load_lend(node, s, &send);
+            node_load_lend(replication, s, &send);
         } else if (s->first != 0) {
             struct ring_slot slot;
             raft_index last;
-            int rc = ring_find(node->ring, s->first, &slot);
+            int rc = ring_find(replication->ring, s->first, &slot);
             lk_assert(rc == 0); /* the core batched it in this turn, so the ring has it */
             send.ring_from = slot.pos;
-            send.ring_bytes = ring_batch(node->ring, s->first, s->last, UINT64_MAX, &last);
+            send.ring_bytes = ring_batch(replication->ring, s->first, s->last, UINT64_MAX, &last);
             lk_assert(last == s->last);
         }
         /* If the peer is not connected or the transport has no space, the message is lost. Raft repeats what matters. */
-        (void)node->transport->ops->send(node->transport, &send);
+        (void)replication->transport->ops->send(replication->transport, &send);
     }
 }
 
-static void messages_close(struct node *node)
+static void messages_close(struct replication *replication)
 {
-    free(node->messages);
+    free(replication->messages);
 }
 
-static int messages_open(struct node *node)
+static int messages_open(struct replication *replication)
 {
-    node->messages = malloc(sizeof *node->messages); /* the lists are large and need not be zeroed */
-    return node->messages != NULL ? 0 : LOCKSTEP_ENOMEM;
+    replication->messages = malloc(sizeof *replication->messages); /* the lists are large and need not be zeroed */
+    return replication->messages != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_messages_part = {.open = messages_open, .close = messages_close};
+const struct replication_module node_messages_module = {.open = messages_open, .close = messages_close};

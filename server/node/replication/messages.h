@@ -3,12 +3,12 @@
 #ifndef LOCKSTEP_SERVER_NODE_MESSAGES_H
 #define LOCKSTEP_SERVER_NODE_MESSAGES_H
 
-#include "server/node/core.h"
+#include "server/node/replication/layer.h"
 
 /* Give a peer's message to the core, and store the entries that it accepts. Returns true for an InstallSnapshot whose
  * snapshot this node must fetch. */
-bool node_raft_message(struct node *node, const struct transport_message *message);
+bool node_raft_message(struct replication *replication, const struct transport_message *message);
 /* Queue the messages of these effects in the transport. */
-void node_messages_send(struct node *node, const struct raft_effects *effects);
+void node_messages_send(struct replication *replication, const struct raft_effects *effects);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a handshake is from.
- * Thread: loop. Owns: the table of peers, and their names and addresses in node->options.members.
+ * Thread: loop. Owns: the table of peers, and their names and addresses in replication->options.members.
  *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before bootstrap,
  *     and which may be provisional peers; `status` later warns where the file differs from the log.
  *   - A peer's number means something in this process alone. A number is given to another peer only between turns, when no
@@ -55,20 +55,20 @@ struct node_peers {
     char moved[NODE_WHY_BYTES_MAX];
 };
 
-const struct node_peer *node_peer_at(const struct node *node, unsigned number)
+const struct node_peer *node_peer_at(const struct replication *replication, unsigned number)
 {
-    return &node->peers->table[number];
+    return &replication->peers->table[number];
 }
 
-unsigned node_peer_of(const struct node *node, raft_member id)
+unsigned node_peer_of(const struct replication *replication, raft_member id)
 {
     for (unsigned peer = 0; id != 0 && peer < RAFT_MEMBERS_MAX; peer++)
-        if (node->peers->table[peer].id == id) return peer;
+        if (replication->peers->table[peer].id == id) return peer;
     return RAFT_MEMBERS_MAX;
 }
 
-int node_send(struct node *node, unsigned peer, enum transport_message_type type, const void *body, size_t body_bytes,
-              const uint8_t *more, size_t more_bytes)
+int node_send(struct replication *replication, unsigned peer, enum transport_message_type type, const void *body,
+              size_t body_bytes, const uint8_t *more, size_t more_bytes)
 {
     const struct transport_send send = {.peer = peer,
                                         .type = (uint8_t)type,
@@ -76,22 +76,22 @@ int node_send(struct node *node, unsigned peer, enum transport_message_type type
                                         .body_bytes = body_bytes,
                                         .more = more,
                                         .more_bytes = more_bytes};
-    return node->transport->ops->send(node->transport, &send);
+    return replication->transport->ops->send(replication->transport, &send);
 }
 
-bool node_member_is_silent(const struct node *node, unsigned peer)
+bool node_member_is_silent(const struct replication *replication, unsigned peer)
 {
-    return node->silent_terms[peer] == raft_current_term(node->raft);
+    return replication->silent_terms[peer] == raft_current_term(replication->raft);
 }
 
-void node_peers_update(struct node *node)
+void node_peers_update(struct replication *replication)
 {
-    node->peers->update_due = true;
+    replication->peers->update_due = true;
 }
 
-void node_peers_handshake_update(struct node *node)
+void node_peers_handshake_update(struct replication *replication)
 {
-    node->peers->handshake_due = true;
+    replication->peers->handshake_due = true;
 }
 
 /* --- provisional peers (I4) ------------------------------------------------------------------------------------------------ */
@@ -101,145 +101,155 @@ static void vouched_forget(struct node_peers *peers)
     peers->voucher = peers->vouched.index = peers->vouched.configuration.incarnation = 0;
 }
 
-void node_peers_led(struct node *node)
+void node_peers_led(struct replication *replication)
 {
-    vouched_forget(node->peers);
-    node->peers->led_ns = node->now_ns;
+    vouched_forget(replication->peers);
+    replication->peers->led_ns = replication->now_ns;
 }
 
 /* A node that a member leads learns of new members from that leader, and needs no provisional peer. */
-static bool peers_need_provisional(const struct node *node)
+static bool peers_need_provisional(const struct replication *replication)
 {
-    if (node->identity.state != IDENTITY_COMPLETE) return true;
-    if (node_is_operational(node) && raft_is_leader(node->raft)) return false;
-    return node->now_ns >= node->peers->led_ns + NODE_PROVISIONAL_TIMEOUTS * node->options.election_timeout_ns;
+    if (replication->identity.state != IDENTITY_COMPLETE) return true;
+    if (node_is_operational(&replication->common) && raft_is_leader(replication->raft)) return false;
+    return replication->now_ns >=
+           replication->peers->led_ns + NODE_PROVISIONAL_TIMEOUTS * replication->options.election_timeout_ns;
 }
 
-bool node_peer_may_lead(const struct node *node, unsigned number)
+bool node_peer_may_lead(const struct replication *replication, unsigned number)
 {
-    return node->peers->table[number].kind == NODE_PEER_PROVISIONAL && peers_need_provisional(node);
+    return replication->peers->table[number].kind == NODE_PEER_PROVISIONAL && peers_need_provisional(replication);
 }
 
-bool node_claims_are_open(const struct node *node)
+bool node_claims_are_open(const struct replication *replication)
 {
     bool any = false;
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) any |= node->now_ns < node->peers->claims[i].ends_ns;
-    return any && peers_need_provisional(node);
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) any |= replication->now_ns < replication->peers->claims[i].ends_ns;
+    return any && peers_need_provisional(replication);
 }
 
-void node_peers_vouch(struct node *node, const struct transport_message *message,
+void node_peers_vouch(struct replication *replication, const struct transport_message *message,
                       const struct storage_configuration *committed)
 {
-    const struct node_peer *from = &node->peers->table[message->peer];
-    if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id || !node_peer_is_proven(node, message->peer))
+    const struct node_peer *from = &replication->peers->table[message->peer];
+    if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id ||
+        !node_peer_is_proven(replication, message->peer))
         return;
-    const struct configuration *own = &node_configuration_known(node)->configuration, *sent = &committed->configuration;
-    if (!node_claims_are_open(node) || sent->incarnation != own->incarnation || sent->cluster_id != own->cluster_id)
+    const struct configuration *own = &node_configuration_known(replication)->configuration,
+                               *sent = &committed->configuration;
+    if (!node_claims_are_open(replication) || sent->incarnation != own->incarnation ||
+        sent->cluster_id != own->cluster_id)
         return;
-    if (!configuration_is_newer(committed, &node->peers->vouched)) return;
-    node->peers->vouched = *committed;
-    node->peers->voucher = from->id;
+    if (!configuration_is_newer(committed, &replication->peers->vouched)) return;
+    replication->peers->vouched = *committed;
+    replication->peers->voucher = from->id;
 }
 
-void node_peers_remember(struct node *node, const struct storage_configuration *committed)
+void node_peers_remember(struct replication *replication, const struct storage_configuration *committed)
 {
-    if (configuration_is_newer(committed, &node->peers->vouched)) node->peers->vouched = *committed;
+    if (configuration_is_newer(committed, &replication->peers->vouched)) replication->peers->vouched = *committed;
 }
 
-void node_peer_names_leader(struct node *node, unsigned number, const char *leader)
+void node_peer_names_leader(struct replication *replication, unsigned number, const char *leader)
 {
-    struct node_peer *peer = &node->peers->table[number];
-    const struct configuration *former = &node->peers->vouched.configuration;
-    if (former->incarnation == 0 || configuration_has_name(former, node->options.members[number].name))
+    struct node_peer *peer = &replication->peers->table[number];
+    const struct configuration *former = &replication->peers->vouched.configuration;
+    if (former->incarnation == 0 || configuration_has_name(former, replication->options.members[number].name))
         snprintf(peer->named_leader, sizeof peer->named_leader, "%s", leader);
 }
 
 /* Whether this node has no cluster, and a node of its file has named this leader. */
-static bool name_is_of_leader(const struct node *node, const char *name)
+static bool name_is_of_leader(const struct replication *replication, const char *name)
 {
-    for (unsigned i = 0; node->identity.state != IDENTITY_COMPLETE && i < RAFT_MEMBERS_MAX; i++)
-        if (node->peers->table[i].kind == NODE_PEER_LISTED && strcmp(node->peers->table[i].named_leader, name) == 0)
+    for (unsigned i = 0; replication->identity.state != IDENTITY_COMPLETE && i < RAFT_MEMBERS_MAX; i++)
+        if (replication->peers->table[i].kind == NODE_PEER_LISTED &&
+            strcmp(replication->peers->table[i].named_leader, name) == 0)
             return true;
     return false;
 }
 
-void node_peer_request_refused(struct node *node, unsigned number)
+void node_peer_request_refused(struct replication *replication, unsigned number)
 {
-    if (!node->peers->table[number].was_refused)
-        node_log(node, NODE_LOG_WARN, "a request was refused because %s is no member",
-                 node->options.members[number].name);
-    node->peers->table[number].was_refused = true;
+    if (!replication->peers->table[number].was_refused)
+        node_log(&replication->common, NODE_LOG_WARN, "a request was refused because %s is no member",
+                 replication->options.members[number].name);
+    replication->peers->table[number].was_refused = true;
 }
 
 /* The member of this name in this node's configuration file; NULL = none. */
-static const struct node_member_options *listed_find(const struct node *node, const char *name)
+static const struct node_member_options *listed_find(const struct replication *replication, const char *name)
 {
-    for (uint32_t k = 0; k < node->listed_count; k++)
-        if (strcmp(node->peers->listed[k].name, name) == 0) return &node->peers->listed[k];
+    for (uint32_t k = 0; k < replication->listed_count; k++)
+        if (strcmp(replication->peers->listed[k].name, name) == 0) return &replication->peers->listed[k];
     return NULL;
 }
 
-static bool name_is_trusted(const struct node *node, const char *name)
+static bool name_is_trusted(const struct replication *replication, const char *name)
 {
-    for (const char *at = node->options.trusted_peers; *(at += strspn(at, ", ")) != 0; at += strcspn(at, ", "))
+    for (const char *at = replication->options.trusted_peers; *(at += strspn(at, ", ")) != 0; at += strcspn(at, ", "))
         if (strcspn(at, ", ") == strlen(name) && strncmp(at, name, strlen(name)) == 0) return true;
     return false;
 }
 
-bool node_name_is_listed(const struct node *node, const char *name)
+bool node_name_is_listed(const struct replication *replication, const char *name)
 {
-    return listed_find(node, name) != NULL || name_is_trusted(node, name);
+    return listed_find(replication, name) != NULL || name_is_trusted(replication, name);
 }
 
 /* Returns for how long the claim has been repeated. */
-static uint64_t claim_note(struct node *node, const char *name, bool was_removed)
+static uint64_t claim_note(struct replication *replication, const char *name, bool was_removed)
 {
-    struct peer_claim *claims = node->peers->claims, *claim = claims;
+    struct peer_claim *claims = replication->peers->claims, *claim = claims;
     for (unsigned i = 1; i < RAFT_MEMBERS_MAX && strcmp(claim->name, name) != 0; i++)
         if (strcmp(claims[i].name, name) == 0 || claims[i].ends_ns < claim->ends_ns) claim = &claims[i];
-    if (strcmp(claim->name, name) != 0 || claim->ends_ns <= node->now_ns) claim->began_ns = node->now_ns;
-    claim->ends_ns = node->now_ns + NODE_CLAIM_NS;
+    if (strcmp(claim->name, name) != 0 || claim->ends_ns <= replication->now_ns) claim->began_ns = replication->now_ns;
+    claim->ends_ns = replication->now_ns + NODE_CLAIM_NS;
     claim->was_removed = was_removed;
     snprintf(claim->name, sizeof claim->name, "%s", name);
-    return node->now_ns - claim->began_ns;
+    return replication->now_ns - claim->began_ns;
 }
 
 /* Judge the name of a peer whose member id is not in the log. Only the name is proven (P1): anybody with a node's key can
  * invent an id and a configuration index. A replaced member keeps its name and has a new id.
  * Source: Raft thesis 4.1 (a server accepts a leader that is not in its configuration). */
-static int provisional_name_check(struct node *node, const char *name, char *reason)
+static int provisional_name_check(struct replication *replication, const char *name, char *reason)
 {
-    const struct storage_configuration *known = node_configuration_known(node);
-    const struct storage_configuration *own = node_configuration_settled(node), *vouched = &node->peers->vouched;
+    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct storage_configuration *own = node_configuration_settled(replication),
+                                       *vouched = &replication->peers->vouched;
     const struct configuration *settled = &(configuration_is_newer(vouched, own) ? vouched : own)->configuration;
-    if (name_is_trusted(node, name) || configuration_has_name(settled, name) || name_is_of_leader(node, name)) return 0;
+    if (name_is_trusted(replication, name) || configuration_has_name(settled, name) ||
+        name_is_of_leader(replication, name))
+        return 0;
     if (known != NULL && configuration_has_name(&known->configuration, name)) return 0;
     bool was_removed = configuration_has_removed(settled, name);
-    if (!was_removed && listed_find(node, name) != NULL) return 0;
+    if (!was_removed && listed_find(replication, name) != NULL) return 0;
     /* A denial ends a `member add`, so the listed nodes first get the time to name their leader. */
-    bool is_early = claim_note(node, name, was_removed) < NODE_CONFIRM_NS && node->identity.state != IDENTITY_COMPLETE;
+    bool is_early = claim_note(replication, name, was_removed) < NODE_CONFIRM_NS &&
+                    replication->identity.state != IDENTITY_COMPLETE;
     int code = is_early ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EDENIED;
     if (was_removed)
         return node_handshake_refuse(
-            node, reason, code,
+            replication, reason, code,
             "%s was removed, by the other node's log; if it is a member again, restart the other "
             "node with --raft.trusted_peers %s",
             name, name);
     return node_handshake_refuse(
-        node, reason, code,
+        replication, reason, code,
         "%s is neither in the other node's log nor in its file; if it is a member, add [node.%s] "
         "to that file and restart the other node",
         name, name);
 }
 
-static void warn_of_claims(const struct node *node, struct node_status *ret)
+static void warn_of_claims(const struct replication *replication, struct node_status *ret)
 {
     char names[2][NODE_WARNING_BYTES / 4] = {"", ""};
-    if (!node_claims_are_open(node)) return;
-    unsigned leader = node_peer_of(node, node->leader);
-    if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(node, leader)) return;
-    for (const struct peer_claim *c = node->peers->claims; c < node->peers->claims + RAFT_MEMBERS_MAX; c++)
-        if (node->now_ns < c->ends_ns)
+    if (!node_claims_are_open(replication)) return;
+    unsigned leader = node_peer_of(replication, replication->leader);
+    if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(replication, leader)) return;
+    for (const struct peer_claim *c = replication->peers->claims; c < replication->peers->claims + RAFT_MEMBERS_MAX;
+         c++)
+        if (replication->now_ns < c->ends_ns)
             text_append(names[c->was_removed], sizeof names[0], "%s%s", names[c->was_removed][0] != 0 ? "," : "",
                         c->name);
     if (names[0][0] != 0)
@@ -256,17 +266,17 @@ static void warn_of_claims(const struct node *node, struct node_status *ret)
 
 /* --- numbers --------------------------------------------------------------------------------------------------- */
 
-static bool peer_is_free(const struct node *node, unsigned peer)
+static bool peer_is_free(const struct replication *replication, unsigned peer)
 {
-    return peer != node->options.self && node->peers->table[peer].kind == NODE_PEER_FREE;
+    return peer != replication->options.self && replication->peers->table[peer].kind == NODE_PEER_FREE;
 }
 
-static void peers_assign(struct node *node, unsigned number, enum node_peer_kind kind, raft_member id, const char *name,
-                         const char *client, const char *address)
+static void peers_assign(struct replication *replication, unsigned number, enum node_peer_kind kind, raft_member id,
+                         const char *name, const char *client, const char *address)
 {
-    struct node_member_options *options = &node->options.members[number];
-    struct node_peer *s = &node->peers->table[number];
-    if (s->kind != kind || s->id != id) node->changed = true;
+    struct node_member_options *options = &replication->options.members[number];
+    struct node_peer *s = &replication->peers->table[number];
+    if (s->kind != kind || s->id != id) replication->changed = true;
     if (s->id != id) s->boot_seen = s->acked = s->handshake_number = s->far_term = 0;
     s->kind = (uint8_t)kind;
     s->id = id;
@@ -275,230 +285,237 @@ static void peers_assign(struct node *node, unsigned number, enum node_peer_kind
     snprintf(options->peer, sizeof options->peer, "%s", address);
 }
 
-static void peers_free(struct node *node, unsigned peer)
+static void peers_free(struct replication *replication, unsigned peer)
 {
-    if (node->peers->voucher != 0 && node->peers->voucher == node->peers->table[peer].id) vouched_forget(node->peers);
-    peers_assign(node, peer, NODE_PEER_FREE, 0, "", "", "");
-    node->peers->table[peer] = (struct node_peer){.kind = NODE_PEER_FREE};
-    node_peers_update(node); /* the transport is told at the end of the turn */
+    if (replication->peers->voucher != 0 && replication->peers->voucher == replication->peers->table[peer].id)
+        vouched_forget(replication->peers);
+    peers_assign(replication, peer, NODE_PEER_FREE, 0, "", "", "");
+    replication->peers->table[peer] = (struct node_peer){.kind = NODE_PEER_FREE};
+    node_peers_update(replication); /* the transport is told at the end of the turn */
 }
 
 /* Whether a node answers at the address that this provisional peer named. At an invented address, none does. */
-static bool provisional_answers(const struct node *node, unsigned number)
+static bool provisional_answers(const struct replication *replication, unsigned number)
 {
     struct transport_peer_status peer;
-    node->transport->ops->peer_status(node->transport, number, &peer);
+    replication->transport->ops->peer_status(replication->transport, number, &peer);
     return peer.connected_out;
 }
 
 /* Free the number of a provisional peer and end its connections. For a member or a joining node any provisional peer may lose its number; for
  * another provisional peer, only one that does not answer. Returns the number, or RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
-static unsigned provisional_evict(struct node *node, bool for_provisional)
+static unsigned provisional_evict(struct replication *replication, bool for_provisional)
 {
     unsigned peer = 0;
-    while (peer < RAFT_MEMBERS_MAX && (node->peers->table[peer].kind != NODE_PEER_PROVISIONAL ||
-                                       (for_provisional && provisional_answers(node, peer))))
+    while (peer < RAFT_MEMBERS_MAX && (replication->peers->table[peer].kind != NODE_PEER_PROVISIONAL ||
+                                       (for_provisional && provisional_answers(replication, peer))))
         peer++;
     if (peer == RAFT_MEMBERS_MAX) return peer;
-    peers_free(node, peer);
-    int rc = node->transport->ops->peer_set(node->transport, peer, "", "");
+    peers_free(replication, peer);
+    int rc = replication->transport->ops->peer_set(replication->transport, peer, "", "");
     lk_assert(rc == 0); /* an empty address only closes connections, which cannot fail */
     return peer;
 }
 
-unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char *name, const char *client,
+unsigned node_peer_take(struct replication *replication, enum node_peer_kind kind, const char *name, const char *client,
                         const char *address)
 {
     unsigned number = 0;
-    while (number < RAFT_MEMBERS_MAX && !peer_is_free(node, number)) number++;
-    if (number == RAFT_MEMBERS_MAX) number = provisional_evict(node, kind == NODE_PEER_PROVISIONAL);
+    while (number < RAFT_MEMBERS_MAX && !peer_is_free(replication, number)) number++;
+    if (number == RAFT_MEMBERS_MAX) number = provisional_evict(replication, kind == NODE_PEER_PROVISIONAL);
     if (number == RAFT_MEMBERS_MAX) return number;
-    peers_assign(node, number, kind, 0, name, client, address);
-    if (node->transport != NULL && node->transport->ops->peer_set(node->transport, number, name, address) != 0) {
-        peers_free(node, number);
+    peers_assign(replication, number, kind, 0, name, client, address);
+    if (replication->transport != NULL &&
+        replication->transport->ops->peer_set(replication->transport, number, name, address) != 0) {
+        peers_free(replication, number);
         return RAFT_MEMBERS_MAX;
     }
     return number;
 }
 
-void node_peer_release(struct node *node, unsigned peer)
+void node_peer_release(struct replication *replication, unsigned peer)
 {
-    if (peer < RAFT_MEMBERS_MAX && node->peers->table[peer].kind == NODE_PEER_JOINING) peers_free(node, peer);
+    if (peer < RAFT_MEMBERS_MAX && replication->peers->table[peer].kind == NODE_PEER_JOINING)
+        peers_free(replication, peer);
 }
 
 /* The number for a configured member: the number with the member's id, else a number that waits for a node of this name,
  * else a free one. RAFT_MEMBERS_MAX: no number is left. */
-static unsigned peers_number_for(const struct node *node, const struct configuration_member *member)
+static unsigned peers_number_for(const struct replication *replication, const struct configuration_member *member)
 {
-    const struct node_member_options *options = node->options.members;
-    unsigned self = node->options.self;
-    if (member->id == node->identity.member_id) return self;
+    const struct node_member_options *options = replication->options.members;
+    unsigned self = replication->options.self;
+    if (member->id == replication->identity.member_id) return self;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-        if (peer != self && node->peers->table[peer].id == member->id) return peer;
+        if (peer != self && replication->peers->table[peer].id == member->id) return peer;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        enum node_peer_kind kind = node->peers->table[peer].kind;
-        if (peer == self || kind == NODE_PEER_FREE || kind == NODE_PEER_MEMBER || node->peers->table[peer].id != 0)
+        enum node_peer_kind kind = replication->peers->table[peer].kind;
+        if (peer == self || kind == NODE_PEER_FREE || kind == NODE_PEER_MEMBER ||
+            replication->peers->table[peer].id != 0)
             continue;
         if (strcmp(options[peer].name, member->name) == 0) return peer;
     }
     unsigned peer = 0;
-    while (peer < RAFT_MEMBERS_MAX && !peer_is_free(node, peer)) peer++;
+    while (peer < RAFT_MEMBERS_MAX && !peer_is_free(replication, peer)) peer++;
     return peer;
 }
 
-static bool peer_stays(const struct node *node, unsigned peer, const struct storage_configuration *known)
+static bool peer_stays(const struct replication *replication, unsigned peer, const struct storage_configuration *known)
 {
-    const struct node_peer *s = &node->peers->table[peer];
+    const struct node_peer *s = &replication->peers->table[peer];
     switch (s->kind) {
-    case NODE_PEER_MEMBER: return node_configurations_name(node, s->id);
+    case NODE_PEER_MEMBER: return node_configurations_name(replication, s->id);
     case NODE_PEER_PROVISIONAL: /* a provisional peer that became a member keeps its connection and what its handshake said */
         return s->provisional_index > known->index || configuration_find(&known->configuration, s->id) != NULL;
     case NODE_PEER_JOINING: return true; /* the end of its change frees the number */
-    case NODE_PEER_LISTED: return configuration_has_name(&known->configuration, node->options.members[peer].name);
+    case NODE_PEER_LISTED:
+        return configuration_has_name(&known->configuration, replication->options.members[peer].name);
     case NODE_PEER_FREE: break;
     }
     return true;
 }
 
-void node_peers_fill(struct node *node)
+void node_peers_fill(struct replication *replication)
 {
-    const struct storage_configuration *known = node_configuration_known(node);
+    const struct storage_configuration *known = node_configuration_known(replication);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-        if (peer != node->options.self && !peer_stays(node, peer, known)) peers_free(node, peer);
+        if (peer != replication->options.self && !peer_stays(replication, peer, known)) peers_free(replication, peer);
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *member = &known->configuration.members[i];
-        unsigned peer = peers_number_for(node, member);
-        if (peer == RAFT_MEMBERS_MAX) peer = provisional_evict(node, false);
+        unsigned peer = peers_number_for(replication, member);
+        if (peer == RAFT_MEMBERS_MAX) peer = provisional_evict(replication, false);
         /* only while this node is no member itself: the members then need one number more than there are */
         if (peer == RAFT_MEMBERS_MAX) continue;
-        peers_assign(node, peer, NODE_PEER_MEMBER, member->id, member->name, member->client, member->peer);
+        peers_assign(replication, peer, NODE_PEER_MEMBER, member->id, member->name, member->client, member->peer);
     }
     /* Free the numbers that still wait for a listed node: its member has another number. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-        if (peer != node->options.self && node->peers->table[peer].kind == NODE_PEER_LISTED) peers_free(node, peer);
+        if (peer != replication->options.self && replication->peers->table[peer].kind == NODE_PEER_LISTED)
+            peers_free(replication, peer);
 }
 
 /* The peer address that this node's configuration file gives for this peer; "" = none. */
-static const char *listed_peer(const struct node *node, unsigned peer)
+static const char *listed_peer(const struct replication *replication, unsigned peer)
 {
-    const struct node_member_options *listed = listed_find(node, node->options.members[peer].name);
+    const struct node_member_options *listed = listed_find(replication, replication->options.members[peer].name);
     return listed != NULL ? listed->peer : "";
 }
 
 /* Choose which address of a member to dial. If the member does not answer at the address in the configuration and this
  * node's file has a different one, both are tried in turns until the member itself says which is right. Without this,
  * a cluster that moved as a whole, with all its files changed, could never elect a leader to commit the new addresses. */
-static void dial_in_turns(struct node *node, unsigned number, const struct transport_peer_status *peer)
+static void dial_in_turns(struct replication *replication, unsigned number, const struct transport_peer_status *peer)
 {
-    struct node_peer *s = &node->peers->table[number];
-    const char *listed = listed_peer(node, number);
-    bool differs = listed[0] != 0 && strcmp(listed, node->options.members[number].peer) != 0, next = false;
-    if (peer->connected_out) s->dial_ns = node->now_ns;
+    struct node_peer *s = &replication->peers->table[number];
+    const char *listed = listed_peer(replication, number);
+    bool differs = listed[0] != 0 && strcmp(listed, replication->options.members[number].peer) != 0, next = false;
+    if (peer->connected_out) s->dial_ns = replication->now_ns;
     if (differs && peer->connected_out) return;
     if (differs && s->said_peer[0] != 0)
         next = strcmp(s->said_peer, listed) == 0;
     else if (differs)
-        next = node->now_ns - s->dial_ns < NODE_DIAL_TURN_NS ? s->dials_listed : !s->dials_listed;
+        next = replication->now_ns - s->dial_ns < NODE_DIAL_TURN_NS ? s->dials_listed : !s->dials_listed;
     if (next == s->dials_listed) return;
     s->dials_listed = next;
-    s->dial_ns = node->now_ns;
-    node_peers_update(node);
+    s->dial_ns = replication->now_ns;
+    node_peers_update(replication);
 }
 
 /* A replaced node and its replacement may share an address. Whether the member `rival` is more likely to run there than
  * the peer with this number. */
-static bool peer_yields_address(const struct node *node, unsigned number, const struct configuration_member *rival)
+static bool peer_yields_address(const struct replication *replication, unsigned number,
+                                const struct configuration_member *rival)
 {
-    const struct node_peer *table = node->peers->table;
-    unsigned other = node_peer_of(node, rival->id);
+    const struct node_peer *table = replication->peers->table;
+    unsigned other = node_peer_of(replication, rival->id);
     /* The member that sent a handshake last runs there, also if the old directory came back before the change was over. */
     uint64_t rival_handshake = other < RAFT_MEMBERS_MAX ? table[other].handshake_number : 0;
     if (rival_handshake != table[number].handshake_number) return rival_handshake > table[number].handshake_number;
     /* Neither has sent a handshake. A node that knows only the joint configuration must be able to answer the replacement.
      * So prefer the member that stays, and then the newer member. */
     const struct configuration_member *own =
-        configuration_find(&node_configuration_known(node)->configuration, table[number].id);
+        configuration_find(&node_configuration_known(replication)->configuration, table[number].id);
     if (own == NULL) return true;
     bool leaves = own->role == CONFIGURATION_LEAVING, rival_leaves = rival->role == CONFIGURATION_LEAVING;
     return leaves != rival_leaves ? leaves : rival > own;
 }
 
 /* The address at which to dial this peer; "" = do not dial, because another node is expected at that address. */
-static const char *address_to_dial(const struct node *node, unsigned number)
+static const char *address_to_dial(const struct replication *replication, unsigned number)
 {
-    const struct storage_configuration *known = node_configuration_known(node);
-    const struct node_peer *table = node->peers->table;
-    const char *address = node->options.members[number].peer;
+    const struct storage_configuration *known = node_configuration_known(replication);
+    const struct node_peer *table = replication->peers->table;
+    const char *address = replication->options.members[number].peer;
     if (table[number].kind != NODE_PEER_MEMBER || known == NULL) return address;
-    if (table[number].dials_listed) address = listed_peer(node, number);
+    if (table[number].dials_listed) address = listed_peer(replication, number);
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++) {
-        bool comes_first = other == node->options.self || table[other].kind == NODE_PEER_JOINING;
-        if (comes_first && strcmp(node->options.members[other].peer, address) == 0) return "";
+        bool comes_first = other == replication->options.self || table[other].kind == NODE_PEER_JOINING;
+        if (comes_first && strcmp(replication->options.members[other].peer, address) == 0) return "";
     }
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *rival = &known->configuration.members[i];
         if (rival->id == table[number].id || strcmp(rival->peer, address) != 0) continue;
-        if (peer_yields_address(node, number, rival)) return "";
+        if (peer_yields_address(replication, number, rival)) return "";
     }
     return address;
 }
 
 /* I1: note what each member acknowledged. node_peer_known() needs this also after this node's leadership ended. */
-static void acks_note(struct node *node)
+static void acks_note(struct replication *replication)
 {
-    if (!node_is_operational(node) || !raft_is_leader(node->raft)) return;
+    if (!node_is_operational(&replication->common) || !raft_is_leader(replication->raft)) return;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        struct node_peer *s = &node->peers->table[peer];
-        raft_index index = s->id != 0 ? raft_acked_index(node->raft, s->id) : 0;
+        struct node_peer *s = &replication->peers->table[peer];
+        raft_index index = s->id != 0 ? raft_acked_index(replication->raft, s->id) : 0;
         if (index <= s->acked) continue;
         s->acked = index;
-        s->acked_term = raft_term_at(node->raft, index);
+        s->acked_term = raft_term_at(replication->raft, index);
     }
 }
 
 /* R12: count a refused term. The log reports it once per peer, and again only after this node has reached the refused
  * term: a flood of forged messages gives one line. */
-void node_peer_term_refused(struct node *node, const struct transport_message *message)
+void node_peer_term_refused(struct replication *replication, const struct transport_message *message)
 {
-    struct node_peer *peer = &node->peers->table[message->peer];
-    raft_term term = message->raft.term, ours = raft_current_term(node->raft);
-    node->counters.terms_refused++;
+    struct node_peer *peer = &replication->peers->table[message->peer];
+    raft_term term = message->raft.term, ours = raft_current_term(replication->raft);
+    replication->counters.terms_refused++;
     if (peer->far_term <= ours)
         node_log(
-            node, NODE_LOG_WARN,
+            &replication->common, NODE_LOG_WARN,
             "a message was refused because its term is too far ahead: from=%s term=%llu our_term=%llu; it is forged or "
             "corrupt, unless one of the two nodes was away for very long",
-            node->options.members[message->peer].name, (unsigned long long)term, (unsigned long long)ours);
+            replication->options.members[message->peer].name, (unsigned long long)term, (unsigned long long)ours);
     if (peer->far_term < term) peer->far_term = term;
 }
 
 /* The leader logs when a member is lost, and when it is back. */
-static void presence_look(struct node *node)
+static void presence_look(struct replication *replication)
 {
     struct raft_status status;
-    if (!node_is_operational(node)) return;
-    raft_status_read(node->raft, &status);
+    if (!node_is_operational(&replication->common)) return;
+    raft_status_read(replication->raft, &status);
     for (unsigned at = 0; at < RAFT_MEMBERS_MAX && status.role != RAFT_LEADER; at++) {
-        node->peers->table[at].silent_since_ns = 0;
-        node->peers->table[at].lost = false;
+        replication->peers->table[at].silent_since_ns = 0;
+        replication->peers->table[at].lost = false;
     }
     for (uint32_t i = 0; i < status.peer_count; i++) {
-        unsigned at = node_peer_of(node, status.peers[i].id);
-        if (at == RAFT_MEMBERS_MAX || at == node->options.self) continue;
-        struct node_peer *member = &node->peers->table[at];
-        const char *name = node->options.members[at].name;
+        unsigned at = node_peer_of(replication, status.peers[i].id);
+        if (at == RAFT_MEMBERS_MAX || at == replication->options.self) continue;
+        struct node_peer *member = &replication->peers->table[at];
+        const char *name = replication->options.members[at].name;
         if (status.peers[i].recently_active) {
             if (member->lost)
-                node_log(node, NODE_LOG_INFO, "member %s is back: after_ms=%llu", name,
-                         (unsigned long long)((node->now_ns - member->silent_since_ns) / NODE_MS));
+                node_log(&replication->common, NODE_LOG_INFO, "member %s is back: after_ms=%llu", name,
+                         (unsigned long long)((replication->now_ns - member->silent_since_ns) / NODE_MS));
             member->silent_since_ns = 0;
             member->lost = false;
         } else if (member->silent_since_ns == 0) {
-            member->silent_since_ns = node->now_ns;
-        } else if (!member->lost && node->now_ns - member->silent_since_ns >= NODE_LOST_NS) {
+            member->silent_since_ns = replication->now_ns;
+        } else if (!member->lost && replication->now_ns - member->silent_since_ns >= NODE_LOST_NS) {
             struct transport_peer_status peer;
-            node->transport->ops->peer_status(node->transport, at, &peer);
-            node_log(node, NODE_LOG_WARN, "member %s is lost: %s", name,
+            replication->transport->ops->peer_status(replication->transport, at, &peer);
+            node_log(&replication->common, NODE_LOG_WARN, "member %s is lost: %s", name,
                      peer.reason[0] != 0 ? peer.reason : "it is connected, but does not answer");
             member->lost = true;
         }
@@ -507,10 +524,10 @@ static void presence_look(struct node *node)
 
 /* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
  * agree, or the member's addresses are not known. */
-static bool advise_move(const struct node *node, unsigned peer, char *ret, size_t ret_capacity)
+static bool advise_move(const struct replication *replication, unsigned peer, char *ret, size_t ret_capacity)
 {
-    const struct node_peer *s = &node->peers->table[peer];
-    const struct storage_configuration *known = node_configuration_known(node);
+    const struct node_peer *s = &replication->peers->table[peer];
+    const struct storage_configuration *known = node_configuration_known(replication);
     const struct configuration_member *m = known != NULL ? configuration_find(&known->configuration, s->id) : NULL;
     if (m == NULL || s->said_peer[0] == 0) return false;
     bool same_peer = strcmp(m->peer, s->said_peer) == 0;
@@ -523,113 +540,115 @@ static bool advise_move(const struct node *node, unsigned peer, char *ret, size_
 
 /* Log a warning when a member runs at another address than the configuration says. The member itself and the leader
  * both log it. */
-static void moves_look(struct node *node)
+static void moves_look(struct replication *replication)
 {
-    char text[sizeof node->peers->moved];
-    bool leads = node_is_operational(node) && raft_is_leader(node->raft);
-    node->peers->moved[0] = 0;
+    char text[sizeof replication->peers->moved];
+    bool leads = node_is_operational(&replication->common) && raft_is_leader(replication->raft);
+    replication->peers->moved[0] = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        struct node_peer *s = &node->peers->table[peer];
-        bool is_self = peer == node->options.self;
-        bool advised = (is_self || leads) && advise_move(node, peer, text, sizeof text);
-        if (advised && !s->move_advised) node_log(node, NODE_LOG_WARN, "%s", text);
-        if (advised && is_self) memcpy(node->peers->moved, text, sizeof text);
+        struct node_peer *s = &replication->peers->table[peer];
+        bool is_self = peer == replication->options.self;
+        bool advised = (is_self || leads) && advise_move(replication, peer, text, sizeof text);
+        if (advised && !s->move_advised) node_log(&replication->common, NODE_LOG_WARN, "%s", text);
+        if (advised && is_self) memcpy(replication->peers->moved, text, sizeof text);
         s->move_advised = advised;
     }
 }
 
-void node_peers_look(struct node *node)
+void node_peers_look(struct replication *replication)
 {
-    presence_look(node);
-    moves_look(node);
+    presence_look(replication);
+    moves_look(replication);
 }
 
-int node_peer_look(struct node *node, unsigned number)
+int node_peer_look(struct replication *replication, unsigned number)
 {
-    struct node_peers *m = node->peers;
+    struct node_peers *m = replication->peers;
     struct transport_peer_status peer;
-    if (number == node->options.self || m->table[number].kind == NODE_PEER_FREE) return 0;
-    node->transport->ops->peer_status(node->transport, number, &peer);
-    if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(node, number, &peer);
-    bool is_needed = peers_need_provisional(node) && (peer.connected_in || peer.connected_out);
-    if (m->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(node, number);
+    if (number == replication->options.self || m->table[number].kind == NODE_PEER_FREE) return 0;
+    replication->transport->ops->peer_status(replication->transport, number, &peer);
+    if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(replication, number, &peer);
+    bool is_needed = peers_need_provisional(replication) && (peer.connected_in || peer.connected_out);
+    if (m->table[number].kind == NODE_PEER_PROVISIONAL && !is_needed) peers_free(replication, number);
     return peer.refused;
 }
 
-bool node_peers_step(struct node *node)
+bool node_peers_step(struct replication *replication)
 {
-    struct node_peers *m = node->peers;
-    const struct storage_configuration *known = node_configuration_known(node);
-    acks_note(node);
-    if (node_is_operational(node) && raft_is_leader(node->raft)) node_peers_led(node);
+    struct node_peers *m = replication->peers;
+    const struct storage_configuration *known = node_configuration_known(replication);
+    acks_note(replication);
+    if (node_is_operational(&replication->common) && raft_is_leader(replication->raft)) node_peers_led(replication);
     if (m->update_due) {
-        if (node->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(node);
+        if (replication->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(replication);
         m->update_due = false;
         for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
-            if (number == node->options.self) continue;
-            int rc = node->transport->ops->peer_set(node->transport, number, node->options.members[number].name,
-                                                    address_to_dial(node, number));
+            if (number == replication->options.self) continue;
+            int rc = replication->transport->ops->peer_set(replication->transport, number,
+                                                           replication->options.members[number].name,
+                                                           address_to_dial(replication, number));
             if (rc != 0) /* addresses are checked before they enter the log */
-                node_log(node, NODE_LOG_WARN, "member %s cannot be connected to: address=%s: %s",
-                         node->options.members[number].name, node->options.members[number].peer,
+                node_log(&replication->common, NODE_LOG_WARN, "member %s cannot be connected to: address=%s: %s",
+                         replication->options.members[number].name, replication->options.members[number].peer,
                          lockstep_error_text(rc));
         }
     }
     if (m->handshake_due) {
         struct transport_handshake handshake;
         m->handshake_due = false;
-        node_transport_handshake(node, &handshake);
-        node->transport->ops->handshake_set(node->transport, &handshake);
+        replication_transport_handshake(replication, &handshake);
+        replication->transport->ops->handshake_set(replication->transport, &handshake);
     }
-    if (node->now_ns < m->look_ns) return false;
-    m->look_ns = node->now_ns + NODE_MEMBERS_LOOK_NS;
+    if (replication->now_ns < m->look_ns) return false;
+    m->look_ns = replication->now_ns + NODE_MEMBERS_LOOK_NS;
     return true;
 }
 
 /* --- handshake --------------------------------------------------------------------------------------------------- */
 
 /* Note that this member runs at its address, even if another member was dialled there. */
-static void sent_handshake(struct node *node, unsigned peer)
+static void sent_handshake(struct replication *replication, unsigned peer)
 {
-    struct node_peers *m = node->peers;
+    struct node_peers *m = replication->peers;
     uint64_t before = m->table[peer].handshake_number;
     m->table[peer].handshake_number = ++m->handshake_count;
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
         if (other != peer && m->table[other].kind == NODE_PEER_MEMBER && m->table[other].handshake_number >= before &&
-            strcmp(node->options.members[other].peer, node->options.members[peer].peer) == 0)
+            strcmp(replication->options.members[other].peer, replication->options.members[peer].peer) == 0)
             m->update_due = true; /* two members share the address: choose again which to dial */
 }
 
-static unsigned peer_named(const struct node *node, enum node_peer_kind kind, const char *name)
+static unsigned peer_named(const struct replication *replication, enum node_peer_kind kind, const char *name)
 {
     unsigned peer = 0;
-    while (peer < RAFT_MEMBERS_MAX && (peer == node->options.self || node->peers->table[peer].kind != kind ||
-                                       strcmp(node->options.members[peer].name, name) != 0))
+    while (peer < RAFT_MEMBERS_MAX &&
+           (peer == replication->options.self || replication->peers->table[peer].kind != kind ||
+            strcmp(replication->options.members[peer].name, name) != 0))
         peer++;
     return peer;
 }
 
 /* The number of the node that sent a handshake on an accepted connection. Before bootstrap no ids are known, so the name counts. */
-static unsigned peer_of_handshake(const struct node *node, const struct transport_handshake *handshake)
+static unsigned peer_of_handshake(const struct replication *replication, const struct transport_handshake *handshake)
 {
-    unsigned peer = node_peer_of(node, handshake->member_id);
-    if (peer != RAFT_MEMBERS_MAX || node->identity.state == IDENTITY_COMPLETE) return peer;
-    return peer_named(node, NODE_PEER_LISTED, handshake->name);
+    unsigned peer = node_peer_of(replication, handshake->member_id);
+    if (peer != RAFT_MEMBERS_MAX || replication->identity.state == IDENTITY_COMPLETE) return peer;
+    return peer_named(replication, NODE_PEER_LISTED, handshake->name);
 }
 
 /* Refuse a node that has no cluster yet and whose id was never admitted. The reason tells its operator what to do. */
-static int refuse_fresh(struct node *node, const struct transport_handshake *handshake, char *reason)
+static int refuse_fresh(struct replication *replication, const struct transport_handshake *handshake, char *reason)
 {
     const char *name = handshake->name;
-    if (peer_named(node, NODE_PEER_JOINING, name) != RAFT_MEMBERS_MAX)
-        return node_handshake_refuse(node, reason, LOCKSTEP_EUNAVAILABLE,
+    if (peer_named(replication, NODE_PEER_JOINING, name) != RAFT_MEMBERS_MAX)
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
                                      "%s is being asked at the address that was given for it", name);
-    if (peer_named(node, NODE_PEER_MEMBER, name) != RAFT_MEMBERS_MAX)
-        return node_handshake_refuse(node, reason, LOCKSTEP_EEXIST,
+    if (peer_named(replication, NODE_PEER_MEMBER, name) != RAFT_MEMBERS_MAX)
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EEXIST,
                                      "%s is a member of cluster \"%s\" with another directory", name,
                                      handshake->cluster);
     return node_handshake_refuse(
-        node, reason, LOCKSTEP_ENOTFOUND,
+        replication, reason, LOCKSTEP_ENOTFOUND,
         "%s is no member of cluster \"%s\"; admit it: lockstep member add %s --client HOST:PORT --peer "
         "HOST:PORT",
         name, handshake->cluster, name);
@@ -638,125 +657,128 @@ static int refuse_fresh(struct node *node, const struct transport_handshake *han
 /* Handle a handshake from an unknown node. The node gets a number if it belongs to a cluster while this node waits to be
  * admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up.
  * In both cases I4 must allow the name. */
-static int welcome_provisional(struct node *node, unsigned *peer, const struct transport_handshake *handshake,
-                               char *reason)
+static int welcome_provisional(struct replication *replication, unsigned *peer,
+                               const struct transport_handshake *handshake, char *reason)
 {
-    bool complete = node->identity.state == IDENTITY_COMPLETE;
-    if (complete && handshake->cluster_id == 0) return refuse_fresh(node, handshake, reason);
+    bool complete = replication->identity.state == IDENTITY_COMPLETE;
+    if (complete && handshake->cluster_id == 0) return refuse_fresh(replication, handshake, reason);
     if (handshake->cluster_id == 0)
-        return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                      "%s is not in the other node's configuration file; give all nodes the same file",
                                      handshake->name);
-    if (complete && handshake->configuration_index <= node_configuration_known(node)->index) {
-        if (node_configurations_name(node, handshake->member_id))
-            return node_handshake_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted", handshake->name);
-        if (handshake->configuration_index < node_configuration_committed(node)->index)
+    if (complete && handshake->configuration_index <= node_configuration_known(replication)->index) {
+        if (node_configurations_name(replication, handshake->member_id))
+            return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted",
+                                         handshake->name);
+        if (handshake->configuration_index < node_configuration_committed(replication)->index)
             return node_handshake_refuse(
-                node, reason, LOCKSTEP_EGONE,
+                replication, reason, LOCKSTEP_EGONE,
                 "%s (member %016llx) was removed from cluster \"%s\"; its directory is of no more use", handshake->name,
                 (unsigned long long)handshake->member_id, handshake->cluster);
-        return node_handshake_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
-                                     handshake->name);
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
+                                     "%s is not known to the other node yet", handshake->name);
     }
-    int rc = provisional_name_check(node, handshake->name, reason);
+    int rc = provisional_name_check(replication, handshake->name, reason);
     if (rc != 0) return rc;
-    if (!peers_need_provisional(node))
-        return node_handshake_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
-                                     handshake->name);
-    *peer = node_peer_take(node, NODE_PEER_PROVISIONAL, handshake->name, "", handshake->address);
+    if (!peers_need_provisional(replication))
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EUNAVAILABLE,
+                                     "%s is not known to the other node yet", handshake->name);
+    *peer = node_peer_take(replication, NODE_PEER_PROVISIONAL, handshake->name, "", handshake->address);
     if (*peer == RAFT_MEMBERS_MAX)
-        return node_handshake_refuse(node, reason, LOCKSTEP_EFULL,
+        return node_handshake_refuse(replication, reason, LOCKSTEP_EFULL,
                                      "there is no space for %s: the other node knows %d others", handshake->name,
                                      RAFT_MEMBERS_MAX - 1);
-    node->peers->table[*peer].id = handshake->member_id;
-    node->peers->table[*peer].provisional_index = handshake->configuration_index;
-    node->peers->table[*peer].said_cluster_id = handshake->cluster_id;
-    node_log(node, NODE_LOG_INFO, "%s may lead this node, whose log does not know it yet: member=%016llx",
-             handshake->name, (unsigned long long)handshake->member_id);
+    replication->peers->table[*peer].id = handshake->member_id;
+    replication->peers->table[*peer].provisional_index = handshake->configuration_index;
+    replication->peers->table[*peer].said_cluster_id = handshake->cluster_id;
+    node_log(&replication->common, NODE_LOG_INFO,
+             "%s may lead this node, whose log does not know it yet: member=%016llx", handshake->name,
+             (unsigned long long)handshake->member_id);
     return 0;
 }
 
-bool node_peer_is_proven(const struct node *node, unsigned peer)
+bool node_peer_is_proven(const struct replication *replication, unsigned peer)
 {
-    return node->identity.state == IDENTITY_COMPLETE &&
-           node->peers->table[peer].said_cluster_id == node_cluster_id(node);
+    return replication->identity.state == IDENTITY_COMPLETE &&
+           replication->peers->table[peer].said_cluster_id == replication_cluster_id(replication);
 }
 
 /* Check a member's start number against the newest known one. Only a handshake from the member's own address changes the
  * known number; otherwise any node could use the member's name to make the others refuse the member. A member that
  * runs in an older copy of its directory finds that out itself, from the answers to its handshake (node_self_known). */
-static int start_check(struct node *node, unsigned number, const struct transport_handshake *handshake, bool dialled,
-                       char *reason)
+static int start_check(struct replication *replication, unsigned number, const struct transport_handshake *handshake,
+                       bool dialled, char *reason)
 {
-    uint64_t seen = node->peers->table[number].boot_seen;
+    uint64_t seen = replication->peers->table[number].boot_seen;
     struct transport_peer_status peer;
     if (handshake->boot == 0 || handshake->boot == seen) return 0; /* 0: the node has no log yet and promises nothing */
     if (boot_counter(handshake->boot) <= boot_counter(seen))
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s runs in an older copy of its directory: it says start %llu, and another start %llu was met",
             handshake->name, (unsigned long long)boot_counter(handshake->boot), (unsigned long long)boot_counter(seen));
     if (dialled) {
-        node->peers->table[number].boot_seen = handshake->boot;
+        replication->peers->table[number].boot_seen = handshake->boot;
         return 0;
     }
-    node->transport->ops->peer_status(node->transport, number, &peer);
+    replication->transport->ops->peer_status(replication->transport, number, &peer);
     if (!peer.connected_out || seen == 0) return 0;
     return node_handshake_refuse(
-        node, reason, LOCKSTEP_EUNAVAILABLE,
+        replication, reason, LOCKSTEP_EUNAVAILABLE,
         "%s is connected with its start %llu, and sends a handshake with start %llu: the former has just ended, or one "
         "of the two runs in a copy of the directory",
         handshake->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(handshake->boot));
 }
 
-int node_handshake_check(struct node *node, unsigned *peer, const struct transport_handshake *handshake,
+int node_handshake_check(struct replication *replication, unsigned *peer, const struct transport_handshake *handshake,
                          char reason[TRANSPORT_REASON_BYTES_MAX])
 {
-    const struct node_options *o = &node->options;
+    const struct node_options *o = &replication->options;
     bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
-    int rc = node_handshake_compare(node, handshake, reason);
+    int rc = node_handshake_compare(replication, handshake, reason);
     if (rc != 0) return rc;
-    if (!dialled) *peer = peer_of_handshake(node, handshake);
+    if (!dialled) *peer = peer_of_handshake(replication, handshake);
     if (*peer == RAFT_MEMBERS_MAX || *peer == o->self) {
         if (strcmp(handshake->name, o->members[o->self].name) == 0 && handshake->cluster_id == 0 &&
-            node->identity.state != IDENTITY_COMPLETE)
-            return node_handshake_refuse(node, reason, LOCKSTEP_EFOREIGN,
+            replication->identity.state != IDENTITY_COMPLETE)
+            return node_handshake_refuse(replication, reason, LOCKSTEP_EFOREIGN,
                                          "two nodes call themselves %s; start each with its own --node",
                                          handshake->name);
         *peer = RAFT_MEMBERS_MAX;
-        return welcome_provisional(node, peer, handshake, reason);
+        return welcome_provisional(replication, peer, handshake, reason);
     }
-    struct node_peer *s = &node->peers->table[*peer];
+    struct node_peer *s = &replication->peers->table[*peer];
     /* P1: a certificate proves the name, so the member id must belong to that name. */
     if (!dialled && strcmp(handshake->name, o->members[*peer].name) != 0)
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s has the member id of a node with another name; give each node its own directory", handshake->name);
     /* I4: the file may still list a name whose removal this node has stored before its host went down. */
-    if (!dialled && s->kind == NODE_PEER_LISTED && (rc = provisional_name_check(node, handshake->name, reason)) != 0)
+    if (!dialled && s->kind == NODE_PEER_LISTED &&
+        (rc = provisional_name_check(replication, handshake->name, reason)) != 0)
         return rc;
-    if (!dialled && handshake->cluster_id == 0 && node_peer_is_proven(node, *peer))
+    if (!dialled && handshake->cluster_id == 0 && node_peer_is_proven(replication, *peer))
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s has lost its record of the cluster: its directory is an old copy, or another node has its id",
             handshake->name);
-    if (dialled && s->kind == NODE_PEER_JOINING) node->peers->table[*peer].id = handshake->member_id;
-    raft_member known = node->peers->table[*peer].id;
-    unsigned there = node_peer_of(node, handshake->member_id);
+    if (dialled && s->kind == NODE_PEER_JOINING) replication->peers->table[*peer].id = handshake->member_id;
+    raft_member known = replication->peers->table[*peer].id;
+    unsigned there = node_peer_of(replication, handshake->member_id);
     if (dialled) {
         s->handshake_cluster_id = handshake->cluster_id;
         s->ring_bytes = handshake->ring_bytes;
         if (there != RAFT_MEMBERS_MAX && strcmp(o->members[there].name, handshake->name) == 0)
-            sent_handshake(node, there);
+            sent_handshake(replication, there);
     }
-    bool is_judged = known != 0 && handshake->cluster_id != 0 && node->identity.state == IDENTITY_COMPLETE;
+    bool is_judged = known != 0 && handshake->cluster_id != 0 && replication->identity.state == IDENTITY_COMPLETE;
     if (is_judged && handshake->member_id != known)
         return node_handshake_refuse(
-            node, reason, LOCKSTEP_EFOREIGN,
+            replication, reason, LOCKSTEP_EFOREIGN,
             "%s has the directory of member %016llx, the cluster knows it as %016llx; start it with its "
             "own directory, or with an empty one and run member replace",
             handshake->name, (unsigned long long)handshake->member_id, (unsigned long long)known);
-    if (is_judged) rc = start_check(node, *peer, handshake, dialled, reason);
+    if (is_judged) rc = start_check(replication, *peer, handshake, dialled, reason);
     if (rc == 0 && is_judged) {
         memcpy(s->said_client, handshake->client, sizeof s->said_client);
         memcpy(s->said_peer, handshake->address, sizeof s->said_peer);
@@ -764,69 +786,72 @@ int node_handshake_check(struct node *node, unsigned *peer, const struct transpo
     if (rc != 0 || dialled) return rc;
     /* A refused handshake changes nothing above: an earlier connection may still be the real member's. */
     s->said_cluster_id = handshake->cluster_id;
-    if (there != RAFT_MEMBERS_MAX) sent_handshake(node, there);
+    if (there != RAFT_MEMBERS_MAX) sent_handshake(replication, there);
     return 0;
 }
 
-void node_peer_known(void *context, const struct transport_handshake *handshake, struct transport_known *ret)
+void node_peer_known(struct replication *replication, const struct transport_handshake *handshake,
+                     struct transport_known *ret)
 {
-    struct node *node = context;
-    unsigned peer = node_peer_of(node, handshake->member_id), leader = node_peer_of(node, node->leader);
+    unsigned peer = node_peer_of(replication, handshake->member_id),
+             leader = node_peer_of(replication, replication->leader);
     /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: an outsider is told nothing. */
-    if (node->options.names_are_proven && handshake->cluster_id == 0 &&
-        strcmp(handshake->cluster, node->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
-        node->peers->table[leader].kind == NODE_PEER_MEMBER)
-        snprintf(ret->leader, sizeof ret->leader, "%s", node->options.members[leader].name);
-    if (peer == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||
-        handshake->cluster_id != node_cluster_id(node) ||
-        strcmp(handshake->name, node->options.members[peer].name) != 0)
+    if (replication->options.names_are_proven && handshake->cluster_id == 0 &&
+        strcmp(handshake->cluster, replication->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
+        replication->peers->table[leader].kind == NODE_PEER_MEMBER)
+        snprintf(ret->leader, sizeof ret->leader, "%s", replication->options.members[leader].name);
+    if (peer == RAFT_MEMBERS_MAX || replication->identity.state != IDENTITY_COMPLETE ||
+        handshake->cluster_id != replication_cluster_id(replication) ||
+        strcmp(handshake->name, replication->options.members[peer].name) != 0)
         return;
-    *ret = (struct transport_known){.boot = node->peers->table[peer].boot_seen,
-                                    .index = node->peers->table[peer].acked,
-                                    .term = node->peers->table[peer].acked_term,
-                                    .from = node->identity.member_id};
+    *ret = (struct transport_known){.boot = replication->peers->table[peer].boot_seen,
+                                    .index = replication->peers->table[peer].acked,
+                                    .term = replication->peers->table[peer].acked_term,
+                                    .from = replication->identity.member_id};
 }
 
 /* --- status -------------------------------------------------------------------------------------------------- */
 
 /* Warn where the configuration file, or a member itself, contradicts the log. The log counts. */
-static void warn_of_differences(const struct node *node, struct node_status *ret)
+static void warn_of_differences(const struct replication *replication, struct node_status *ret)
 {
-    const struct configuration *known = &node_configuration_known(node)->configuration;
+    const struct configuration *known = &node_configuration_known(replication)->configuration;
     for (uint32_t i = 0; i < known->member_count; i++) {
         const struct configuration_member *m = &known->members[i];
-        unsigned peer = node_peer_of(node, m->id);
+        unsigned peer = node_peer_of(replication, m->id);
         char move[NODE_WHY_BYTES_MAX];
         uint32_t k = 0;
-        if (peer != RAFT_MEMBERS_MAX && advise_move(node, peer, move, sizeof move)) {
-            node_warn_about(ret, peer == node->options.self ? NODE_WARNING_OWN : peer, PROBLEM_ADDRESS_DIFFERS, move);
+        if (peer != RAFT_MEMBERS_MAX && advise_move(replication, peer, move, sizeof move)) {
+            node_warn_about(ret, peer == replication->options.self ? NODE_WARNING_OWN : peer, PROBLEM_ADDRESS_DIFFERS,
+                            move);
             continue;
         }
-        while (k < node->listed_count && strcmp(node->peers->listed[k].name, m->name) != 0) k++;
-        if (k == node->listed_count)
+        while (k < replication->listed_count && strcmp(replication->peers->listed[k].name, m->name) != 0) k++;
+        if (k == replication->listed_count)
             node_warn(ret, PROBLEM_FILE_DIFFERS, "member %.63s is not in the configuration file", m->name);
-        else if (strcmp(node->peers->listed[k].peer, m->peer) != 0)
+        else if (strcmp(replication->peers->listed[k].peer, m->peer) != 0)
             node_warn(ret, PROBLEM_FILE_DIFFERS,
                       "the file says that %.63s has peer address %.80s, the cluster says %.80s", m->name,
-                      node->peers->listed[k].peer, m->peer);
-        else if (strcmp(node->peers->listed[k].client, m->client) != 0)
+                      replication->peers->listed[k].peer, m->peer);
+        else if (strcmp(replication->peers->listed[k].client, m->client) != 0)
             node_warn(ret, PROBLEM_FILE_DIFFERS,
                       "the file says that %.63s has client address %.80s, the cluster says %.80s", m->name,
-                      node->peers->listed[k].client, m->client);
+                      replication->peers->listed[k].client, m->client);
     }
-    for (uint32_t k = 0; k < node->listed_count; k++) {
+    for (uint32_t k = 0; k < replication->listed_count; k++) {
         uint32_t i = 0;
-        while (i < known->member_count && strcmp(known->members[i].name, node->peers->listed[k].name) != 0) i++;
+        while (i < known->member_count && strcmp(known->members[i].name, replication->peers->listed[k].name) != 0) i++;
         if (i == known->member_count)
             node_warn(ret, PROBLEM_FILE_DIFFERS, "%.63s is in the configuration file, but no member of the cluster",
-                      node->peers->listed[k].name);
+                      replication->peers->listed[k].name);
     }
 }
 
 /* Add what only the leader knows about a peer. */
-static void peer_progress_status(const struct node *node, struct node_status *ret, unsigned number, uint32_t at)
+static void peer_progress_status(const struct replication *replication, struct node_status *ret, unsigned number,
+                                 uint32_t at)
 {
-    const struct fetch_progress *given = node_fetch_progress(node, number);
+    const struct fetch_progress *given = node_fetch_progress(replication, number);
     ret->members[number].match = ret->raft.peers[at].match;
     if (ret->raft.peers[at].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
     snprintf(
@@ -836,15 +861,15 @@ static void peer_progress_status(const struct node *node, struct node_status *re
         (unsigned long long)given->offset, (unsigned long long)given->bytes);
 }
 
-static void peers_status(const struct node *node, struct node_status *ret)
+static void peers_status(const struct replication *replication, struct node_status *ret)
 {
-    const struct node_options *o = &node->options;
-    const struct storage_configuration *newest = node_configuration(node);
+    const struct node_options *o = &replication->options;
+    const struct storage_configuration *newest = node_configuration(replication);
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         struct transport_peer_status peer;
         if (o->members[number].name[0] == 0) continue;
-        ret->members[number].id = node->peers->table[number].id;
-        ret->members[number].joining = node->peers->table[number].kind == NODE_PEER_JOINING;
+        ret->members[number].id = replication->peers->table[number].id;
+        ret->members[number].joining = replication->peers->table[number].kind == NODE_PEER_JOINING;
         const struct configuration_member *member =
             newest != NULL ? configuration_find(&newest->configuration, ret->members[number].id) : NULL;
         if (member != NULL) {
@@ -857,52 +882,54 @@ static void peers_status(const struct node *node, struct node_status *ret)
             ret->members[number].match = ret->raft.durable_index;
             continue;
         }
-        node->transport->ops->peer_status(node->transport, number, &peer);
+        replication->transport->ops->peer_status(replication->transport, number, &peer);
         ret->members[number].connected = peer.connected_in && peer.connected_out;
         ret->members[number].shared_memory = peer.shared_memory;
         ret->members[number].lag_bytes = peer.lag_bytes;
         ret->members[number].lapped = peer.lapped;
         ret->members[number].doorbells = peer.doorbells;
         ret->members[number].doorbells_spared = peer.doorbells_spared;
-        if (node->peers->table[number].far_term > ret->raft.term) /* R12 */
+        if (replication->peers->table[number].far_term > ret->raft.term) /* R12 */
             snprintf(ret->members[number].note, sizeof ret->members[number].note,
                      "a message in its name was refused: its term %llu is too far above this node's",
-                     (unsigned long long)node->peers->table[number].far_term);
+                     (unsigned long long)replication->peers->table[number].far_term);
         else
             snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", peer.reason);
         for (uint32_t i = 0; i < ret->raft.peer_count; i++)
-            if (ret->raft.peers[i].id == node->peers->table[number].id) peer_progress_status(node, ret, number, i);
+            if (ret->raft.peers[i].id == replication->peers->table[number].id)
+                peer_progress_status(replication, ret, number, i);
     }
-    if (node->transport->ops->observers != NULL) node->transport->ops->observers(node->transport, &ret->observers);
-    warn_of_claims(node, ret);
-    if (newest != NULL) warn_of_differences(node, ret);
+    if (replication->transport->ops->observers != NULL)
+        replication->transport->ops->observers(replication->transport, &ret->observers);
+    warn_of_claims(replication, ret);
+    if (newest != NULL) warn_of_differences(replication, ret);
 }
 
-const char *node_peers_move_advice(const struct node *node)
+const char *node_peers_move_advice(const struct replication *replication)
 {
-    return node->peers->moved[0] != 0 ? node->peers->moved : NULL;
+    return replication->peers->moved[0] != 0 ? replication->peers->moved : NULL;
 }
 
-static uint64_t peers_deadline_ns(const struct node *node)
+static uint64_t peers_deadline_ns(const struct replication *replication)
 {
-    return node->peers->look_ns;
+    return replication->peers->look_ns;
 }
 
 /* Give a number to each member in the configuration file. */
-static int peers_open(struct node *node)
+static int peers_open(struct replication *replication)
 {
-    const struct node_options *o = &node->options;
-    struct node_peer *own = &node->peers->table[o->self];
-    node->listed_count = o->member_count;
-    node->peers->led_ns = node_clock_ns(node);
-    memcpy(node->peers->listed, o->members, sizeof node->peers->listed);
+    const struct node_options *o = &replication->options;
+    struct node_peer *own = &replication->peers->table[o->self];
+    replication->listed_count = o->member_count;
+    replication->peers->led_ns = node_clock_ns(&replication->common);
+    memcpy(replication->peers->listed, o->members, sizeof replication->peers->listed);
     memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);
     memcpy(own->said_peer, o->members[o->self].peer, sizeof own->said_peer);
-    for (unsigned peer = 0; peer < o->member_count; peer++) node->peers->table[peer].kind = NODE_PEER_LISTED;
-    node->options.member_count = RAFT_MEMBERS_MAX;
-    node_peers_update(node);
+    for (unsigned peer = 0; peer < o->member_count; peer++) replication->peers->table[peer].kind = NODE_PEER_LISTED;
+    replication->options.member_count = RAFT_MEMBERS_MAX;
+    node_peers_update(replication);
     return 0;
 }
 
-const struct node_part node_peers_part = {
-    .state = NODE_STATE(peers), .open = peers_open, .deadline_ns = peers_deadline_ns, .status = peers_status};
+const struct replication_module node_peers_module = {NODE_STATE(peers), .open = peers_open,
+                                                     .deadline_ns = peers_deadline_ns, .status = peers_status};

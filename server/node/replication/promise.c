@@ -9,33 +9,33 @@ struct node_promise {
     _Atomic bool is_over; /* the loop sets the flag, the control thread clears it */
 };
 
-uint64_t node_promise_ns(const struct node *node)
+uint64_t node_promise_ns(const struct replication *replication)
 {
-    return node->options.lease_reads ? node->options.election_timeout_ns : 0;
+    return replication->options.lease_reads ? replication->options.election_timeout_ns : 0;
 }
 
-uint64_t node_promise_inherit(struct node *node, uint64_t previous_ns)
+uint64_t node_promise_inherit(struct replication *replication, uint64_t previous_ns)
 {
-    if (previous_ns <= node_promise_ns(node)) return 0;
-    node->promise->over_ns = node->now_ns + 2 * previous_ns;
+    if (previous_ns <= node_promise_ns(replication)) return 0;
+    replication->promise->over_ns = replication->now_ns + 2 * previous_ns;
     return 2 * previous_ns;
 }
 
 /* When the previous process's lease promise has expired, the control thread stores that for the next start. */
-void node_promise_step(struct node *node)
+void node_promise_step(struct replication *replication)
 {
-    if (node->promise->over_ns == 0 || node->now_ns < node->promise->over_ns) return;
-    node->promise->over_ns = 0;
+    if (replication->promise->over_ns == 0 || replication->now_ns < replication->promise->over_ns) return;
+    replication->promise->over_ns = 0;
     /* release: pairs with the exchange in promise_control_work() */
-    atomic_store_explicit(&node->promise->is_over, true, memory_order_release);
-    node_wake(node, NODE_CONTROL);
+    atomic_store_explicit(&replication->promise->is_over, true, memory_order_release);
+    node_wake(&replication->common, NODE_CONTROL);
 }
 
-static void promise_control_work(struct node *node)
+static void promise_control_work(struct replication *replication)
 {
     /* acquire: pairs with the release store in node_promise_step() */
-    if (atomic_exchange_explicit(&node->promise->is_over, false, memory_order_acquire))
-        (void)storage_promise_over(node->storage);
+    if (atomic_exchange_explicit(&replication->promise->is_over, false, memory_order_acquire))
+        (void)storage_promise_over(replication->storage);
 }
 
-const struct node_part node_promise_part = {.state = NODE_STATE(promise), .control_work = promise_control_work};
+const struct replication_module node_promise_module = {NODE_STATE(promise), .control_work = promise_control_work};

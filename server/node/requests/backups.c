@@ -62,71 +62,71 @@ struct node_backups {
 
 /* --- the age of backups --- */
 
-static uint64_t backup_age_ms(const struct node *node, const struct backup_age *age)
+static uint64_t backup_age_ms(const struct requests *requests, const struct backup_age *age)
 {
-    return age->age_ms == 0 ? 0 : age->age_ms + (node->now_ns - age->at_ns) / NODE_MS;
+    return age->age_ms == 0 ? 0 : age->age_ms + (requests->now_ns - age->at_ns) / NODE_MS;
 }
 
-static void backup_age_lower(const struct node *node, struct backup_age *age, uint64_t age_ms)
+static void backup_age_lower(const struct requests *requests, struct backup_age *age, uint64_t age_ms)
 {
-    if (age_ms == 0 || (age->age_ms != 0 && backup_age_ms(node, age) <= age_ms)) return;
-    *age = (struct backup_age){MIN(age_ms, UINT64_C(1) << 40), node->now_ns};
+    if (age_ms == 0 || (age->age_ms != 0 && backup_age_ms(requests, age) <= age_ms)) return;
+    *age = (struct backup_age){MIN(age_ms, UINT64_C(1) << 40), requests->now_ns};
 }
 
-struct backup_ages node_backups_own(const struct node *node)
+struct backup_ages node_backups_own(const struct requests *requests)
 {
-    return (struct backup_ages){backup_age_ms(node, &node->backups->own[0]),
-                                backup_age_ms(node, &node->backups->own[1])};
+    return (struct backup_ages){backup_age_ms(requests, &requests->backups->own[0]),
+                                backup_age_ms(requests, &requests->backups->own[1])};
 }
 
-struct backup_ages node_backups_known(const struct node *node)
+struct backup_ages node_backups_known(const struct requests *requests)
 {
-    return (struct backup_ages){backup_age_ms(node, &node->backups->known[0]),
-                                backup_age_ms(node, &node->backups->known[1])};
+    return (struct backup_ages){backup_age_ms(requests, &requests->backups->known[0]),
+                                backup_age_ms(requests, &requests->backups->known[1])};
 }
 
 /* An age is never passed on: each trip between two members would make the backup look a little younger. */
-void node_backups_hear(struct node *node, struct backup_ages ages)
+void node_backups_hear(struct requests *requests, struct backup_ages ages)
 {
-    backup_age_lower(node, &node->backups->known[0], ages.newest_ms);
-    backup_age_lower(node, &node->backups->known[1], ages.continuous_ms);
+    backup_age_lower(requests, &requests->backups->known[0], ages.newest_ms);
+    backup_age_lower(requests, &requests->backups->known[1], ages.continuous_ms);
 }
 
-static void backups_note(struct node *node, uint64_t age_ms, bool is_continuous)
+static void backups_note(struct requests *requests, uint64_t age_ms, bool is_continuous)
 {
     for (unsigned kind = 0; kind <= is_continuous; kind++)
-        backup_age_lower(node, &node->backups->own[kind], MAX(age_ms, 1));
-    node_backups_hear(node, node_backups_own(node));
+        backup_age_lower(requests, &requests->backups->own[kind], MAX(age_ms, 1));
+    node_backups_hear(requests, node_backups_own(requests));
 }
 
-static void backups_done(struct node *node, const struct backup_request *request)
+static void backups_done(struct requests *requests, const struct backup_request *request)
 {
-    struct node_backups *b = node->backups;
-    if (request->cluster_id != node_cluster_id(node)) return;
-    backups_note(node, request->age_ms, request->is_continuous);
-    if (request->is_continuous && node->now_ns < b->mark_again_ns) return;
-    b->mark_again_ns = node->now_ns + BACKUP_MARK_NS;
+    struct node_backups *b = requests->backups;
+    if (request->cluster_id != replication_cluster_id(&requests->replication)) return;
+    backups_note(requests, request->age_ms, request->is_continuous);
+    if (request->is_continuous && requests->now_ns < b->mark_again_ns) return;
+    b->mark_again_ns = requests->now_ns + BACKUP_MARK_NS;
     b->mark_due = request->is_continuous ? MARK_CONTINUOUS : MARK_SINGLE;
-    node_wake(node, NODE_CONTROL);
+    node_wake(&requests->common, NODE_CONTROL);
 }
 
-static void backups_read_mark(struct node *node)
+static void backups_read_mark(struct requests *requests)
 {
-    int64_t made_s = node->host.backup_s;
-    if (node->backups->has_read_mark || made_s <= 0) return;
-    uint64_t now_ms = node->env.wall_ns(node->env.context) / NODE_MS;
-    node->backups->has_read_mark = true;
+    int64_t made_s = requests->host.backup_s;
+    if (requests->backups->has_read_mark || made_s <= 0) return;
+    uint64_t now_ms = requests->env.wall_ns(requests->env.context) / NODE_MS;
+    requests->backups->has_read_mark = true;
     if ((uint64_t)made_s <= now_ms / 1000)
-        backups_note(node, now_ms - (uint64_t)made_s * 1000, node->host.backup_is_continuous);
+        backups_note(requests, now_ms - (uint64_t)made_s * 1000, requests->host.backup_is_continuous);
 }
 
 /* Thread: control. The mark is only shown, so it needs no flush, and an error does not matter. */
-static void backups_write_mark(const struct node *node, enum backup_mark mark)
+static void backups_write_mark(const struct requests *requests, enum backup_mark mark)
 {
-    const struct disk *disk = node->options.disk;
+    const struct disk *disk = requests->options.disk;
     struct disk_file *file = NULL;
     char path[STORAGE_PATH_BYTES_MAX];
-    if (storage_path(path, node->options.data_directory, BACKUP_MARK) != 0) return;
+    if (storage_path(path, requests->options.data_directory, BACKUP_MARK) != 0) return;
     (void)disk->unlink(disk->context, path);
     if (disk->open(disk->context, path, DISK_CREATE | DISK_EXCLUSIVE, &file) == 0 && mark == MARK_CONTINUOUS)
         (void)disk->pwritev(file, &(struct iovec){(char[]){'\n'}, 1}, 1, 0);
@@ -135,18 +135,19 @@ static void backups_write_mark(const struct node *node, enum backup_mark mark)
 
 /* --- what the node keeps --- */
 
-bool node_backups_hold_snapshot(const struct node *node)
+bool node_backups_hold_snapshot(const struct requests *requests)
 {
-    return node->now_ns < node->backups->hold_until_ns;
+    return requests->now_ns < requests->backups->hold_until_ns;
 }
 
-uint64_t node_backups_keep_bytes(const struct node *node)
+uint64_t node_backups_keep_bytes(const struct requests *requests)
 {
-    const struct node_backups *b = node->backups;
-    uint64_t age_ms = backup_age_ms(node, &b->known[1]);
-    bool is_wanted = node->now_ns < b->keep_until_ns || (age_ms != 0 && age_ms < KEEP_MS);
-    if (!is_wanted || node->now_ns < b->spare_until_ns) return 0;
-    return MIN(KEEP_INTERVALS * node->options.snapshot_after_bytes, node->options.map_bytes / KEEP_PARTS_OF_MAP);
+    const struct node_backups *b = requests->backups;
+    uint64_t age_ms = backup_age_ms(requests, &b->known[1]);
+    bool is_wanted = requests->now_ns < b->keep_until_ns || (age_ms != 0 && age_ms < KEEP_MS);
+    if (!is_wanted || requests->now_ns < b->spare_until_ns) return 0;
+    return MIN(KEEP_INTERVALS * requests->options.snapshot_after_bytes,
+               requests->options.map_bytes / KEEP_PARTS_OF_MAP);
 }
 
 /* --- reading the parts. Thread: control --- */
@@ -163,39 +164,39 @@ static bool backup_put_entry(struct backup_job *job, uint8_t *buffer, const uint
     return job->answer.count < BACKUP_ANSWER_BYTES;
 }
 
-static int backup_read_entries(struct node *node, struct backup_job *job, uint8_t *buffer)
+static int backup_read_entries(struct requests *requests, struct backup_job *job, uint8_t *buffer)
 {
     const uint8_t *entry;
     struct entry_header header;
     int rc = 0;
     for (raft_index index = job->request.index; rc == 0 && index <= job->request.last; index++) {
-        rc = storage_read(node->control_reader, index, &entry, &header);
+        rc = storage_read(requests->control_reader, index, &entry, &header);
         if (rc == 0 && !backup_put_entry(job, buffer, entry, header.bytes)) break;
     }
-    storage_read_end(node->control_reader);
+    storage_read_end(requests->control_reader);
     return job->answer.count > 0 || job->error != 0 ? job->error : rc;
 }
 
-static int backup_read_snapshot_head(struct node *node, struct backup_job *job, uint8_t *buffer)
+static int backup_read_snapshot_head(struct requests *requests, struct backup_job *job, uint8_t *buffer)
 {
-    struct backup_head *head = &node->backups->head;
+    struct backup_head *head = &requests->backups->head;
     size_t count;
-    int rc = storage_chunk_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, 0, &head->snapshot, buffer, &count);
+    int rc = storage_chunk_read(requests->control_reader, STORAGE_SNAPSHOT_NEWEST, 0, &head->snapshot, buffer, &count);
     head->last = head->snapshot.base.index;
-    if (rc == 0) rc = storage_configuration_at(node->control_reader, head->last, &head->configuration);
+    if (rc == 0) rc = storage_configuration_at(requests->control_reader, head->last, &head->configuration);
     if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
     job->answer.count = backup_head_write(head, buffer);
     return 0;
 }
 
-static int backup_read_chunks(struct node *node, struct backup_job *job, uint8_t *buffer)
+static int backup_read_chunks(struct requests *requests, struct backup_job *job, uint8_t *buffer)
 {
     struct backup_answer *a = &job->answer;
     struct storage_snapshot is = {.bytes = UINT64_MAX};
     while (a->count < BACKUP_ANSWER_BYTES && job->request.offset + a->count < is.bytes) {
         size_t count = 0;
-        int rc = storage_chunk_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, job->request.offset + a->count, &is,
-                                    buffer + a->count, &count);
+        int rc = storage_chunk_read(requests->control_reader, STORAGE_SNAPSHOT_NEWEST, job->request.offset + a->count,
+                                    &is, buffer + a->count, &count);
         if (rc != 0 || is.base.index != job->request.index || is.checksum != job->request.checksum)
             return LOCKSTEP_EGONE;
         if (a->count == 0) a->chunk_bytes = (uint32_t)count;
@@ -204,173 +205,175 @@ static int backup_read_chunks(struct node *node, struct backup_job *job, uint8_t
     return 0;
 }
 
-static int backup_read_version(struct node *node, struct backup_job *job, uint8_t *buffer)
+static int backup_read_version(struct requests *requests, struct backup_job *job, uint8_t *buffer)
 {
-    int rc =
-        version_file_chunk(node->options.disk, node->options.data_directory, &job->request.sha256, job->request.offset,
-                           buffer, BACKUP_ANSWER_BYTES, &job->answer.count, &job->answer.total_bytes);
+    int rc = version_file_chunk(requests->options.disk, requests->options.data_directory, &job->request.sha256,
+                                job->request.offset, buffer, BACKUP_ANSWER_BYTES, &job->answer.count,
+                                &job->answer.total_bytes);
     return rc == 0 ? 0 : LOCKSTEP_EGONE;
 }
 
-static void backups_control_work(struct node *node)
+static void backups_control_work(struct requests *requests)
 {
-    static int (*const readers[])(struct node *, struct backup_job *, uint8_t *) = {
+    static int (*const readers[])(struct requests *, struct backup_job *, uint8_t *) = {
         [BACKUP_HEAD] = backup_read_snapshot_head,
         [BACKUP_SNAPSHOT] = backup_read_chunks,
         [BACKUP_ENTRIES] = backup_read_entries,
         [BACKUP_FILE] = backup_read_version,
     };
-    struct node_backups *b = node->backups;
+    struct node_backups *b = requests->backups;
     int mark = atomic_exchange(&b->mark_due, MARK_NONE);
-    if (mark != MARK_NONE) backups_write_mark(node, (enum backup_mark)mark);
+    if (mark != MARK_NONE) backups_write_mark(requests, (enum backup_mark)mark);
     /* acquire and release: pair with those in node_backups_step() */
     if (atomic_load_explicit(&b->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    int rc = readers[b->job.request.part](node, &b->job, b->buffer);
+    int rc = readers[b->job.request.part](requests, &b->job, b->buffer);
     b->job.error = rc == 0 || rc == LOCKSTEP_EGONE || rc == LOCKSTEP_EINVAL ? rc : LOCKSTEP_EUNAVAILABLE;
     atomic_store_explicit(&b->state, NODE_LOAD_DONE, memory_order_release);
-    node_wake(node, NODE_LOOP);
+    node_wake(&requests->common, NODE_LOOP);
 }
 
 /* --- the loop --- */
 
-int node_backup(struct node *node, const struct backup_request *request, uint64_t tag)
+int requests_backup(struct requests *requests, const struct backup_request *request, uint64_t tag)
 {
-    struct node_backups *b = node->backups;
+    struct node_backups *b = requests->backups;
     if (request->part < BACKUP_NEWEST || request->part > BACKUP_DONE) return LOCKSTEP_EINVAL;
     if (request->part == BACKUP_ENTRIES && (request->index == 0 || request->last < request->index))
         return LOCKSTEP_EINVAL;
-    if (!node_is_operational(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(&requests->common) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (b->buffer == NULL) b->buffer = malloc(BACKUP_BUFFER_BYTES);
     if (b->buffer == NULL || b->job_count == BACKUP_JOBS_MAX) return LOCKSTEP_EFULL;
     const struct backup_job job = {.request = *request,
                                    .tag = tag,
                                    .number = ++b->numbered,
-                                   .due_ns = node_clock_ns(node) + BACKUP_INDEX_WAIT_NS,
+                                   .due_ns = node_clock_ns(&requests->common) + BACKUP_INDEX_WAIT_NS,
                                    .waits = request->part == BACKUP_NEWEST && !request->is_stale,
-                                   .answer.index = raft_commit_index(node->raft)};
-    int rc = job.waits ? node_index_from(node, NODE_ORIGIN_BACKUPS, job.number) : 0;
+                                   .answer.index = raft_commit_index(requests->raft)};
+    int rc = job.waits ? node_index_from(requests, NODE_ORIGIN_BACKUPS, job.number) : 0;
     if (rc != 0) return rc;
     b->jobs[b->job_count++] = job;
-    node_wake(node, NODE_LOOP);
+    node_wake(&requests->common, NODE_LOOP);
     return 0;
 }
 
-void node_backups_index(struct node *node, uint64_t tag, const struct reply *answer)
+void node_backups_index(struct requests *requests, uint64_t tag, const struct reply *answer)
 {
-    for (struct backup_job *job = node->backups->jobs; job < node->backups->jobs + node->backups->job_count; job++) {
+    for (struct backup_job *job = requests->backups->jobs; job < requests->backups->jobs + requests->backups->job_count;
+         job++) {
         if (job->number != tag) continue;
         job->waits = false;
         job->answer.index = answer->index;
         job->error = answer->error != 0 ? LOCKSTEP_EUNAVAILABLE : 0;
-        node_wake(node, NODE_LOOP);
+        node_wake(&requests->common, NODE_LOOP);
     }
 }
 
 /* The newest entries are not in data.mdb yet. */
-static void backup_copy_from_ring(struct node *node, struct backup_job *job)
+static void backup_copy_from_ring(struct requests *requests, struct backup_job *job)
 {
     struct ring_slot at;
     for (raft_index index = job->request.index; index <= job->request.last; index++)
-        if (ring_find(node->ring, index, &at) != 0 ||
-            !backup_put_entry(job, node->backups->buffer, ring_at(node->ring, at.pos), at.bytes))
+        if (ring_find(requests->ring, index, &at) != 0 ||
+            !backup_put_entry(job, requests->backups->buffer, ring_at(requests->ring, at.pos), at.bytes))
             break;
     if (job->answer.count == 0 && job->error == 0) job->error = LOCKSTEP_EUNAVAILABLE;
 }
 
 /* Answer as far as that needs no disk. Returns whether the control thread must read the part. */
-static bool backup_begin(struct node *node, struct backup_job *job)
+static bool backup_begin(struct requests *requests, struct backup_job *job)
 {
-    struct node_backups *b = node->backups;
+    struct node_backups *b = requests->backups;
     struct backup_request *request = &job->request;
-    if (request->part == BACKUP_DONE) backups_done(node, request);
+    if (request->part == BACKUP_DONE) backups_done(requests, request);
     if (request->part == BACKUP_NEWEST || request->part == BACKUP_DONE) return false;
     /* D2: the log of a replica that differs is good, but its snapshot is not. */
-    if (request->part == BACKUP_HEAD && (node_state_differs(node) || node_snapshot_index(node) < request->index)) {
-        job->error = node_state_differs(node) ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EGONE;
+    if (request->part == BACKUP_HEAD &&
+        (node_state_differs(&requests->apply) || node_snapshot_index(&requests->apply) < request->index)) {
+        job->error = node_state_differs(&requests->apply) ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EGONE;
         return false;
     }
-    b->keep_until_ns = node->now_ns + BACKUP_HOLD_NS;
+    b->keep_until_ns = requests->now_ns + BACKUP_HOLD_NS;
     if (!request->is_continuous || request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT)
         b->hold_until_ns = b->keep_until_ns;
     if (request->part == BACKUP_HEAD) {
-        b->head = (struct backup_head){.member_id = node->identity.member_id, .bootstrap = node->identity.bootstrap};
-        memcpy(b->head.node, node->identity.name, sizeof b->head.node);
-        if (node_snapshots_busy(node)) job->error = LOCKSTEP_EFULL;
+        b->head =
+            (struct backup_head){.member_id = requests->identity.member_id, .bootstrap = requests->identity.bootstrap};
+        memcpy(b->head.node, requests->identity.name, sizeof b->head.node);
+        if (node_snapshots_busy(&requests->apply)) job->error = LOCKSTEP_EFULL;
     }
     if (request->part != BACKUP_ENTRIES) return job->error == 0;
-    request->last = MIN(request->last, raft_commit_index(node->raft));
-    if (request->index <= MIN(request->last, storage_stored(node->storage))) return true;
-    backup_copy_from_ring(node, job);
+    request->last = MIN(request->last, raft_commit_index(requests->raft));
+    if (request->index <= MIN(request->last, storage_stored(requests->storage))) return true;
+    backup_copy_from_ring(requests, job);
     return false;
 }
 
-static void backup_answer_send(struct node *node, struct backup_job *job)
+static void backup_answer_send(struct requests *requests, struct backup_job *job)
 {
-    job->answer.cluster_id = node_cluster_id(node);
-    job->answer.bytes = node->backups->buffer;
-    node->owner.backup_answered(node->owner.context, job->tag, job->error, &job->answer);
+    job->answer.cluster_id = replication_cluster_id(&requests->replication);
+    job->answer.bytes = requests->backups->buffer;
+    requests->owner.backup_answered(requests->owner.context, job->tag, job->error, &job->answer);
 }
 
 /* Whether the job can be begun now. */
-static bool backup_is_ready(const struct node *node, struct backup_job *job, bool has_buffer)
+static bool backup_is_ready(const struct requests *requests, struct backup_job *job, bool has_buffer)
 {
     if (job->request.part != BACKUP_NEWEST) return has_buffer;
-    if (job->error != 0 || (!job->waits && job->answer.index <= raft_commit_index(node->raft))) return true;
-    if (node->now_ns >= job->due_ns) job->error = LOCKSTEP_EUNAVAILABLE;
+    if (job->error != 0 || (!job->waits && job->answer.index <= raft_commit_index(requests->raft))) return true;
+    if (requests->now_ns >= job->due_ns) job->error = LOCKSTEP_EUNAVAILABLE;
     return job->error != 0;
 }
 
-void node_backups_step(struct node *node)
+void node_backups_step(struct requests *requests)
 {
-    struct node_backups *b = node->backups;
+    struct node_backups *b = requests->backups;
     /* acquire and release: pair with those in backups_control_work() */
     int state = atomic_load_explicit(&b->state, memory_order_acquire);
     if (state == NODE_LOAD_DONE) {
-        backup_answer_send(node, &b->job);
+        backup_answer_send(requests, &b->job);
         atomic_store_explicit(&b->state, NODE_LOAD_IDLE, memory_order_relaxed);
     }
     bool has_buffer = state != NODE_LOAD_READING;
     for (unsigned i = 0; i < b->job_count;) {
         struct backup_job job = b->jobs[i];
-        if (!backup_is_ready(node, &job, has_buffer)) {
+        if (!backup_is_ready(requests, &job, has_buffer)) {
             i++;
             continue;
         }
         memmove(&b->jobs[i], &b->jobs[i + 1], (--b->job_count - i) * sizeof job);
-        if (backup_begin(node, &job)) {
+        if (backup_begin(requests, &job)) {
             b->job = job;
             atomic_store_explicit(&b->state, NODE_LOAD_READING, memory_order_release);
-            node_wake(node, NODE_CONTROL);
+            node_wake(&requests->common, NODE_CONTROL);
             has_buffer = false;
             continue;
         }
-        backup_answer_send(node, &job);
+        backup_answer_send(requests, &job);
         if (job.answer.count == 0) continue;
         has_buffer = false; /* a turn copies a single answer */
-        node_wake(node, NODE_LOOP);
+        node_wake(&requests->common, NODE_LOOP);
     }
-    backups_read_mark(node);
-    if (node_backups_keep_bytes(node) != 0) {
+    backups_read_mark(requests);
+    if (node_backups_keep_bytes(requests) != 0) {
         struct storage_status status;
-        storage_status_read(node->storage, &status);
-        if (status.log_stalled || status.snapshot_failed) b->spare_until_ns = node->now_ns + BACKUP_SPARE_NS;
+        storage_status_read(requests->storage, &status);
+        if (status.log_stalled || status.snapshot_failed) b->spare_until_ns = requests->now_ns + BACKUP_SPARE_NS;
     }
 }
 
-static void backups_status(const struct node *node, struct node_status *ret)
+static void backups_status(const struct requests *requests, struct node_status *ret)
 {
-    uint64_t age_ms = node_backups_known(node).continuous_ms;
-    if (node_is_operational(node) && raft_is_leader(node->raft) && age_ms >= STALLED_MS && age_ms < FORGOTTEN_MS)
+    uint64_t age_ms = node_backups_known(requests).continuous_ms;
+    if (node_is_operational(&requests->common) && raft_is_leader(requests->raft) && age_ms >= STALLED_MS &&
+        age_ms < FORGOTTEN_MS)
         node_warn(ret, PROBLEM_BACKUP_STALLED, "the continuous backup has stored nothing for %s",
                   text_about_duration(age_ms).text);
 }
 
-static void backups_close(struct node *node)
+static void backups_close(struct requests *requests)
 {
-    free(node->backups->buffer);
+    free(requests->backups->buffer);
 }
 
-const struct node_part node_backups_part = {.state = NODE_STATE(backups),
-                                            .close = backups_close,
-                                            .control_work = backups_control_work,
-                                            .status = backups_status};
+const struct requests_module node_backups_module = {NODE_STATE(backups), .close = backups_close,
+                                                    .control_work = backups_control_work, .status = backups_status};

@@ -26,7 +26,6 @@ struct events_question {
 
 struct node_events {
     struct topics *topics;
-    bool continues; /* the running machine has begun to write the history */
     bool distrusted;
     log_position finished;                  /* the history has got all records up to this command */
     log_position shown;                     /* watchers may read up to this command */
@@ -36,19 +35,14 @@ struct node_events {
 
 /* --- from the machine into the history --- */
 
-void node_events_rewind(struct node *node)
+void node_events_distrust(struct requests *requests)
 {
-    node->events->continues = false;
-}
-
-void node_events_distrust(struct node *node)
-{
-    node->events->distrusted = true;
-    node->events->shown = 0;
+    requests->events->distrusted = true;
+    requests->events->shown = 0;
 }
 
 /* W4: a machine has started. */
-static void events_begin(struct node_events *e, const struct child *child)
+static void events_begin(struct node_events *e, struct child *child)
 {
     log_position first = child->base.index != 0 ? child->base.next_position : 1;
     if (first < child->start.position) first = child->start.position;
@@ -56,13 +50,13 @@ static void events_begin(struct node_events *e, const struct child *child)
     topics_rewind(e->topics, first);
     e->finished = first - 1;
     if (e->shown > e->finished) e->shown = e->finished;
-    e->continues = true;
+    child->writes_history = true;
     e->distrusted = false;
 }
 
-static void events_collect(struct node *node, struct child *child)
+static void events_collect(struct requests *requests, struct child *child)
 {
-    struct node_events *e = node->events;
+    struct node_events *e = requests->events;
     struct mailbox *box = &child->channel.events;
     struct mailbox_record record;
     size_t bytes = 0;
@@ -72,7 +66,7 @@ static void events_collect(struct node *node, struct child *child)
         mailbox_pass(box);
     }
     if (bytes > 0 && mailbox_release(box)) child->process->wake(child->process, RUNNER_MACHINE);
-    if (bytes >= EVENTS_TURN_BYTES_MAX || box->broken) node_wake(node, NODE_LOOP);
+    if (bytes >= EVENTS_TURN_BYTES_MAX || box->broken) node_wake(&requests->common, NODE_LOOP);
     if (box->broken) return;
     /* W2. The status was read first, so an empty mailbox has given all records up to applied_position. */
     log_position whole = history_newest(topics_history(e->topics)), applied = child->status.applied_position;
@@ -82,91 +76,91 @@ static void events_collect(struct node *node, struct child *child)
 
 /* --- from the history to watchers --- */
 
-static bool events_are_watched(const struct node *node)
+static bool events_are_watched(const struct requests *requests)
 {
-    return node->now_ns < node->events->watched_until_ns;
+    return requests->now_ns < requests->events->watched_until_ns;
 }
 
 /* W3: whether this node knows of every machine change about the commands that its machine has applied. */
-static bool events_are_confirmed(const struct node *node)
+static bool events_are_confirmed(const struct requests *requests)
 {
-    const struct node_events *e = node->events;
-    return e->confirmed.asked_ns != 0 && e->confirmed.era == node_era(node) && !e->distrusted;
+    const struct node_events *e = requests->events;
+    return e->confirmed.asked_ns != 0 && e->confirmed.era == node_era(&requests->replication) && !e->distrusted;
 }
 
-static bool events_are_fresh(const struct node *node)
+static bool events_are_fresh(const struct requests *requests)
 {
-    return events_are_confirmed(node) && node->now_ns < node->events->confirmed.asked_ns + EVENTS_FRESH_NS;
+    return events_are_confirmed(requests) && requests->now_ns < requests->events->confirmed.asked_ns + EVENTS_FRESH_NS;
 }
 
-static uint64_t events_deadline_ns(const struct node *node)
+static uint64_t events_deadline_ns(const struct requests *requests)
 {
-    const struct node_events *e = node->events;
-    if (!events_are_watched(node) || e->open.asked_ns != 0) return UINT64_MAX;
-    uint64_t due_ns = events_are_confirmed(node) ? e->confirmed.asked_ns + EVENTS_ASK_NS : 0;
+    const struct node_events *e = requests->events;
+    if (!events_are_watched(requests) || e->open.asked_ns != 0) return UINT64_MAX;
+    uint64_t due_ns = events_are_confirmed(requests) ? e->confirmed.asked_ns + EVENTS_ASK_NS : 0;
     return due_ns > e->retry_ns ? due_ns : e->retry_ns;
 }
 
-static void events_ask(struct node *node)
+static void events_ask(struct requests *requests)
 {
-    struct node_events *e = node->events;
-    e->retry_ns = node->now_ns + EVENTS_RETRY_NS;
-    if (node_index_from(node, NODE_ORIGIN_EVENTS, 0) != 0) return;
-    e->open = (struct events_question){node_era(node), node->now_ns, UINT64_MAX};
-    node_wake(node, NODE_LOOP);
+    struct node_events *e = requests->events;
+    e->retry_ns = requests->now_ns + EVENTS_RETRY_NS;
+    if (node_index_from(requests, NODE_ORIGIN_EVENTS, 0) != 0) return;
+    e->open = (struct events_question){node_era(&requests->replication), requests->now_ns, UINT64_MAX};
+    node_wake(&requests->common, NODE_LOOP);
 }
 
-void node_events_index(struct node *node, const struct reply *answer)
+void node_events_index(struct requests *requests, const struct reply *answer)
 {
-    node->events->open.index = answer->index;
-    if (answer->error != 0) node->events->open.asked_ns = 0;
+    requests->events->open.index = answer->index;
+    if (answer->error != 0) requests->events->open.asked_ns = 0;
 }
 
-void node_events_step(struct node *node)
+void node_events_step(struct requests *requests)
 {
-    struct node_events *e = node->events;
-    struct child *child = node_machine_child(node);
-    if (node->now_ns >= events_deadline_ns(node)) events_ask(node);
-    topics_expire(e->topics, node->now_ns);
-    if (node_state_differs(node)) node_events_distrust(node);
+    struct node_events *e = requests->events;
+    struct child *child = requests->machine->child;
+    if (requests->now_ns >= events_deadline_ns(requests)) events_ask(requests);
+    topics_expire(e->topics, requests->now_ns);
+    if (node_state_differs(&requests->apply)) node_events_distrust(requests);
     if (!child_runs(child)) return;
-    if (!e->continues) events_begin(e, child);
-    if (child->channel.board->watched != events_are_watched(node)) {
-        child->channel.board->watched = events_are_watched(node);
-        node_wake(node, NODE_LOOP); /* the machine may have finished a command without seeing the word */
+    if (!child->writes_history) events_begin(e, child);
+    if (child->channel.board->watched != events_are_watched(requests)) {
+        child->channel.board->watched = events_are_watched(requests);
+        node_wake(&requests->common, NODE_LOOP); /* the machine may have finished a command without seeing the word */
     }
-    events_collect(node, child);
+    events_collect(requests, child);
     if (e->open.asked_ns != 0 && child->status.applied_index >= e->open.index) {
         e->confirmed = e->open;
         e->open.asked_ns = 0;
-        if (events_are_confirmed(node)) e->shown = e->finished; /* a machine that lags is never fresh */
+        if (events_are_confirmed(requests)) e->shown = e->finished; /* a machine that lags is never fresh */
     }
-    if (events_are_fresh(node)) e->shown = e->finished;
+    if (events_are_fresh(requests)) e->shown = e->finished;
 }
 
-struct node_watch_view node_watch_view(struct node *node)
+struct node_watch_view requests_watch_view(struct requests *requests)
 {
-    struct node_events *e = node->events;
-    if (!node_is_operational(node)) return (struct node_watch_view){.topics = e->topics};
-    if (!events_are_watched(node)) node_wake(node, NODE_LOOP);
-    e->watched_until_ns = node_clock_ns(node) + EVENTS_FRESH_NS;
+    struct node_events *e = requests->events;
+    if (!node_is_operational(&requests->common)) return (struct node_watch_view){.topics = e->topics};
+    if (!events_are_watched(requests)) node_wake(&requests->common, NODE_LOOP);
+    e->watched_until_ns = node_clock_ns(&requests->common) + EVENTS_FRESH_NS;
     return (struct node_watch_view){
         .topics = e->topics,
         .last = e->shown,
-        .is_current = events_are_fresh(node) && !node_machine_is_starting(node),
+        .is_current = events_are_fresh(requests) && !node_machine_is_starting(&requests->apply),
     };
 }
 
-static void events_close(struct node *node)
+static void events_close(struct requests *requests)
 {
-    topics_close(node->events->topics);
+    topics_close(requests->events->topics);
 }
 
-static int events_open(struct node *node)
+static int events_open(struct requests *requests)
 {
-    node->events->topics = topics_open(node->options.events_bytes);
-    return node->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
+    requests->events->topics = topics_open(requests->options.events_bytes);
+    return requests->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_events_part = {
-    .state = NODE_STATE(events), .open = events_open, .close = events_close, .deadline_ns = events_deadline_ns};
+const struct requests_module node_events_module = {NODE_STATE(events), .open = events_open, .close = events_close,
+                                                   .deadline_ns = events_deadline_ns};

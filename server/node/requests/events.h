@@ -3,13 +3,11 @@
 #ifndef LOCKSTEP_SERVER_NODE_EVENTS_H
 #define LOCKSTEP_SERVER_NODE_EVENTS_H
 
-#include "server/node/core.h"
+#include "server/node/requests/layer.h"
 
-/* The machine has ended. The next machine's records replace the history from that machine's first command on. */
-void node_events_rewind(struct node *node);
-/* The same for the whole history, because the state that produced the history is given up. */
-void node_events_distrust(struct node *node);
+/* The next machine replaces the whole history, because the state that produced the history is given up. */
+void node_events_distrust(struct requests *requests);
 /* The answer to node_index_from() with NODE_ORIGIN_EVENTS. */
-void node_events_index(struct node *node, const struct reply *answer);
+void node_events_index(struct requests *requests, const struct reply *answer);
 
 #endif

@@ -74,53 +74,54 @@ struct node_forwards {
 
 /* Take a free slot. Ids count up, and a slot's place is its id modulo the table's size, so that a reply finds it at
  * once. Places still used by older forwards are skipped. */
-static struct node_forward_slot *forward_slot_take(struct node *node)
+static struct node_forward_slot *forward_slot_take(struct requests *requests)
 {
-    if (node->forwards->count == NODE_FORWARDS_MAX) return NULL;
+    if (requests->forwards->count == NODE_FORWARDS_MAX) return NULL;
     for (;;) {
-        struct node_forward_slot *slot = &node->forwards->table[++node->forwards->id % NODE_FORWARDS_MAX];
-        if (slot->id == 0 && node->forwards->id != 0) return slot;
+        struct node_forward_slot *slot = &requests->forwards->table[++requests->forwards->id % NODE_FORWARDS_MAX];
+        if (slot->id == 0 && requests->forwards->id != 0) return slot;
     }
 }
 
-static void forward_settle(struct node *node, struct node_forward_slot *slot, const struct reply *reply)
+static void forward_settle(struct requests *requests, struct node_forward_slot *slot, const struct reply *reply)
 {
     struct node_forward_slot done = *slot;
     slot->id = 0;
-    node->forwards->count--;
+    requests->forwards->count--;
     if (done.kind == FORWARD_COMMAND)
-        node->owner.proposed(node->owner.context, done.tag, reply);
+        requests->owner.proposed(requests->owner.context, done.tag, reply);
     else if (done.kind == FORWARD_INDEX)
-        node_reads_index(node, done.tag, reply->error, reply->index, reply->position);
+        node_reads_index(requests, done.tag, reply->error, reply->index, reply->position);
     else
-        node->owner.queried(node->owner.context, done.tag, reply);
+        requests->owner.queried(requests->owner.context, done.tag, reply);
 }
 
 /* End a forward that will get no answer. query_error: the error for a query; ECLOSED if the query itself may have
  * ended the leader. */
-static void forward_give_up(struct node *node, struct node_forward_slot *slot, int query_error)
+static void forward_give_up(struct requests *requests, struct node_forward_slot *slot, int query_error)
 {
     struct reply reply = {.error = LOCKSTEP_EUNAVAILABLE};
     if (slot->kind == FORWARD_COMMAND) reply.error = LOCKSTEP_EUNKNOWN;
     if (slot->kind == FORWARD_QUERY) reply.error = query_error;
-    forward_settle(node, slot, &reply);
+    forward_settle(requests, slot, &reply);
 }
 
 /* A request with client_bytes must be part of a struct forward_named. */
-static int forward_send(struct node *node, struct forward_request *request, const uint8_t *payload, uint32_t bytes,
-                        uint64_t tag)
+static int forward_send(struct requests *requests, struct forward_request *request, const uint8_t *payload,
+                        uint32_t bytes, uint64_t tag)
 {
-    unsigned peer = node_peer_of(node, node->leader);
+    unsigned peer = node_peer_of(&requests->replication, requests->leader);
     if (peer == RAFT_MEMBERS_MAX) return LOCKSTEP_EUNAVAILABLE;
-    struct node_forward_slot *slot = forward_slot_take(node);
+    struct node_forward_slot *slot = forward_slot_take(requests);
     if (slot == NULL) return LOCKSTEP_EFULL;
-    request->id = node->forwards->id;
-    int rc = node_send(node, peer, MESSAGE_FORWARD, request, sizeof *request + request->client_bytes, payload, bytes);
+    request->id = requests->forwards->id;
+    int rc = node_send(&requests->replication, peer, MESSAGE_FORWARD, request, sizeof *request + request->client_bytes,
+                       payload, bytes);
     if (rc == LOCKSTEP_EUNREACHABLE) return LOCKSTEP_ENOTLEADER; /* the caller may still reach the leader itself */
     if (rc != 0) return rc;
     *slot = (struct node_forward_slot){
-        .id = request->id, .tag = tag, .sent_ns = node->now_ns, .kind = request->kind, .peer = (uint8_t)peer};
-    node->forwards->count++;
+        .id = request->id, .tag = tag, .sent_ns = requests->now_ns, .kind = request->kind, .peer = (uint8_t)peer};
+    requests->forwards->count++;
     return 0;
 }
 
@@ -134,7 +135,7 @@ static void forward_name(struct forward_named *named, const char *client)
     named->request.client_bytes = (uint16_t)bytes;
 }
 
-int node_forward_command(struct node *node, const struct node_command *command, uint64_t tag)
+int node_forward_command(struct requests *requests, const struct node_command *command, uint64_t tag)
 {
     struct forward_named named;
     named.request = (struct forward_request){
@@ -145,10 +146,10 @@ int node_forward_command(struct node *node, const struct node_command *command, 
         .entity = command->entity,
     };
     forward_name(&named, command->client);
-    return forward_send(node, &named.request, command->payload, command->payload_bytes, tag);
+    return forward_send(requests, &named.request, command->payload, command->payload_bytes, tag);
 }
 
-int node_forward_query(struct node *node, const struct node_query *query, uint64_t tag)
+int node_forward_query(struct requests *requests, const struct node_query *query, uint64_t tag)
 {
     struct forward_named named;
     named.request = (struct forward_request){.kind = FORWARD_QUERY,
@@ -157,36 +158,38 @@ int node_forward_query(struct node *node, const struct node_query *query, uint64
                                              .entity = query->entity,
                                              .min_index = query->min_index};
     forward_name(&named, query->client);
-    int rc = forward_send(node, &named.request, query->query, query->query_bytes, tag);
+    int rc = forward_send(requests, &named.request, query->query, query->query_bytes, tag);
     if (rc == 0 && query->ret_place != NULL)
-        *query->ret_place = node->options.queries_max + (uint32_t)(named.request.id % NODE_FORWARDS_MAX);
+        *query->ret_place = requests->options.queries_max + (uint32_t)(named.request.id % NODE_FORWARDS_MAX);
     return rc;
 }
 
-bool node_forward_cancel(struct node *node, uint32_t place)
+bool node_forward_cancel(struct requests *requests, uint32_t place)
 {
-    struct node_forward_slot *slot = &node->forwards->table[place];
+    struct node_forward_slot *slot = &requests->forwards->table[place];
     lk_assert(slot->id != 0 && slot->kind == FORWARD_QUERY);
     struct forward_request request = {.id = slot->id, .kind = FORWARD_CANCEL};
-    if (node_send(node, slot->peer, MESSAGE_FORWARD, &request, sizeof request, NULL, 0) != 0) return false;
+    if (node_send(&requests->replication, slot->peer, MESSAGE_FORWARD, &request, sizeof request, NULL, 0) != 0)
+        return false;
     slot->id = 0;
-    node->forwards->count--;
+    requests->forwards->count--;
     return true;
 }
 
-int node_forward_index(struct node *node, uint64_t ticket)
+int node_forward_index(struct requests *requests, uint64_t ticket)
 {
     struct forward_request request = {.kind = FORWARD_INDEX};
-    return forward_send(node, &request, NULL, 0, ticket);
+    return forward_send(requests, &request, NULL, 0, ticket);
 }
 
-void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const struct reply *answer)
+void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, const struct reply *answer)
 {
     struct forward_reply head = {
         .id = id, .error = answer->error, .code = answer->code, .index = answer->index, .position = answer->position};
     /* If the transport has no space, the answer is lost. The asking node then gives up after its own timeout, and a
      * command's outcome is unknown there. */
-    (void)node_send(node, origin, MESSAGE_FORWARD_REPLY, &head, sizeof head, answer->body, answer->body_bytes);
+    (void)node_send(&requests->replication, origin, MESSAGE_FORWARD_REPLY, &head, sizeof head, answer->body,
+                    answer->body_bytes);
 }
 
 /* Copy a request and its name. Returns false if the request is malformed, or has fields that this version does not know. */
@@ -201,19 +204,19 @@ static bool forward_request_read(const struct transport_message *message, struct
     return ret->zero8 == 0 && ret->zero16 == 0 && command_client_is_valid(ret_client, ret->client_bytes);
 }
 
-void node_forward_request_message(struct node *node, const struct transport_message *message)
+void node_forward_request_message(struct requests *requests, const struct transport_message *message)
 {
     struct forward_request request;
     char client[COMMAND_CLIENT_BYTES_MAX];
     if (message->partial) return;
     if (!forward_request_read(message, &request, client)) {
-        node->counters.frames_refused++;
+        requests->counters.frames_refused++;
         return;
     }
     const uint8_t *payload = message->body + sizeof request + request.client_bytes;
     size_t bytes = message->body_bytes - sizeof request - request.client_bytes;
     int rc;
-    if (bytes > node->options.command_bytes_max) {
+    if (bytes > requests->options.command_bytes_max) {
         rc = LOCKSTEP_ETOOBIG;
     } else if (request.kind == FORWARD_COMMAND) {
         struct node_command command = {
@@ -225,7 +228,7 @@ void node_forward_request_message(struct node *node, const struct transport_mess
             .payload = payload,
             .payload_bytes = (uint32_t)bytes,
         };
-        rc = node_propose_from(node, &command, (uint8_t)message->peer, request.id);
+        rc = node_propose_from(requests, &command, (uint8_t)message->peer, request.id);
     } else if (request.kind == FORWARD_QUERY) {
         struct node_query query = {
             .entity = request.entity,
@@ -235,32 +238,32 @@ void node_forward_request_message(struct node *node, const struct transport_mess
             .seq = request.seq,
             .query = payload,
             .query_bytes = (uint32_t)bytes,
-            .ret_place = &node->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX],
+            .ret_place = &requests->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX],
         };
-        rc = node_query_from(node, &query, (uint8_t)message->peer, request.id);
+        rc = node_query_from(requests, &query, (uint8_t)message->peer, request.id);
     } else if (request.kind == FORWARD_CANCEL) {
-        uint32_t place = node->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX];
-        (void)node_reads_cancel(node, place, (uint8_t)message->peer, request.id);
+        uint32_t place = requests->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX];
+        (void)node_reads_cancel(requests, place, (uint8_t)message->peer, request.id);
         return;
     } else if (request.kind == FORWARD_INDEX) {
-        rc = node_index_from(node, (uint8_t)message->peer, request.id);
+        rc = node_index_from(requests, (uint8_t)message->peer, request.id);
     } else {
-        node->counters.frames_refused++;
+        requests->counters.frames_refused++;
         return;
     }
-    if (rc != 0) node_forward_answer(node, (uint8_t)message->peer, request.id, &(struct reply){.error = rc});
+    if (rc != 0) node_forward_answer(requests, (uint8_t)message->peer, request.id, &(struct reply){.error = rc});
 }
 
-void node_forward_reply_message(struct node *node, const struct transport_message *message)
+void node_forward_reply_message(struct requests *requests, const struct transport_message *message)
 {
     struct forward_reply head;
     if (message->partial) return;
     if (message->body_bytes < sizeof head) {
-        node->counters.frames_refused++;
+        requests->counters.frames_refused++;
         return;
     }
     memcpy(&head, message->body, sizeof head);
-    struct node_forward_slot *slot = &node->forwards->table[head.id % NODE_FORWARDS_MAX];
+    struct node_forward_slot *slot = &requests->forwards->table[head.id % NODE_FORWARDS_MAX];
     /* this forward has ended already */
     if (head.id == 0 || slot->id != head.id || slot->peer != message->peer) return;
     const struct reply reply = {.error = head.error,
@@ -269,50 +272,51 @@ void node_forward_reply_message(struct node *node, const struct transport_messag
                                 .position = head.position,
                                 .body = message->body + sizeof head,
                                 .body_bytes = message->body_bytes - sizeof head};
-    forward_settle(node, slot, &reply);
+    forward_settle(requests, slot, &reply);
 }
 
-void node_forwards_leader_changed(struct node *node)
+void node_forwards_leader_changed(struct requests *requests)
 {
-    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++)
-        if (node->forwards->table[i].id != 0) forward_give_up(node, &node->forwards->table[i], LOCKSTEP_EUNAVAILABLE);
+    for (uint32_t i = 0; requests->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++)
+        if (requests->forwards->table[i].id != 0)
+            forward_give_up(requests, &requests->forwards->table[i], LOCKSTEP_EUNAVAILABLE);
 }
 
-void node_forwards_hangup(struct node *node, unsigned peer)
+void node_forwards_hangup(struct requests *requests, unsigned peer)
 {
-    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++)
-        if (node->forwards->table[i].id != 0 && node->forwards->table[i].peer == peer)
-            forward_give_up(node, &node->forwards->table[i], LOCKSTEP_ECLOSED);
+    for (uint32_t i = 0; requests->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++)
+        if (requests->forwards->table[i].id != 0 && requests->forwards->table[i].peer == peer)
+            forward_give_up(requests, &requests->forwards->table[i], LOCKSTEP_ECLOSED);
 }
 
-void node_forwards_step(struct node *node)
+void node_forwards_step(struct requests *requests)
 {
-    if (node->now_ns < node->forwards->sweep_ns) return;
-    node->forwards->sweep_ns = node->now_ns + NODE_FORWARD_SWEEP_NS;
-    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
-        struct node_forward_slot *slot = &node->forwards->table[i];
-        if (slot->id != 0 && node->now_ns - slot->sent_ns > NODE_FORWARD_TIMEOUT_NS)
-            forward_give_up(node, slot, LOCKSTEP_EUNAVAILABLE);
+    if (requests->now_ns < requests->forwards->sweep_ns) return;
+    requests->forwards->sweep_ns = requests->now_ns + NODE_FORWARD_SWEEP_NS;
+    for (uint32_t i = 0; requests->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
+        struct node_forward_slot *slot = &requests->forwards->table[i];
+        if (slot->id != 0 && requests->now_ns - slot->sent_ns > NODE_FORWARD_TIMEOUT_NS)
+            forward_give_up(requests, slot, LOCKSTEP_EUNAVAILABLE);
     }
 }
 
-bool node_forwards_idle(const struct node *node)
+bool node_forwards_idle(const struct requests *requests)
 {
-    return node->forwards->count == 0;
+    return requests->forwards->count == 0;
 }
 
-static uint64_t forwards_deadline_ns(const struct node *node)
+static uint64_t forwards_deadline_ns(const struct requests *requests)
 {
-    return node_forwards_idle(node) ? UINT64_MAX : node->forwards->sweep_ns;
+    return node_forwards_idle(requests) ? UINT64_MAX : requests->forwards->sweep_ns;
 }
 
-static int forwards_open(struct node *node)
+static int forwards_open(struct requests *requests)
 {
     /* Begin with a random id: the leader may still answer requests of this node's previous process, and those ids must
      * not match (T59). */
-    node->forwards->id = node->env.random(node->env.context);
+    requests->forwards->id = requests->env.random(requests->env.context);
     return 0;
 }
 
-const struct node_part node_forwards_part = {
-    .state = NODE_STATE(forwards), .open = forwards_open, .deadline_ns = forwards_deadline_ns};
+const struct requests_module node_forwards_module = {NODE_STATE(forwards), .open = forwards_open,
+                                                     .deadline_ns = forwards_deadline_ns};

@@ -12,7 +12,7 @@
  * - The transport disconnects observers that do not read their answers. */
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/requests/layer.h"
 
 struct node_observers {
     _Atomic int state; /* enum node_load_state */
@@ -29,47 +29,48 @@ struct node_observers {
 
 enum { SEARCH_READS_MAX = 4, CAPACITY = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES };
 
-static void answer_send(struct node *node)
+static void answer_send(struct requests *requests)
 {
-    struct node_observers *o = node->observers;
+    struct node_observers *o = requests->observers;
     local_answer_write(&o->answer, o->packet);
-    node->counters.observer_entries += o->ret_entries;
-    node->transport->ops->answer(node->transport, o->question.ticket, o->packet, LOCAL_ANSWER_BYTES + o->ret_bytes);
+    requests->counters.observer_entries += o->ret_entries;
+    requests->transport->ops->answer(requests->transport, o->question.ticket, o->packet,
+                                     LOCAL_ANSWER_BYTES + o->ret_bytes);
 }
 
 /* The oldest position that observers can still get while the log on disk is empty: that of the first entry in the
  * ring, or of the next entry to be appended. */
-static log_position oldest_of_empty(const struct node *node)
+static log_position oldest_of_empty(const struct requests *requests)
 {
     struct ring_slot at;
     struct entry_header header;
-    if (ring_find(node->ring, node->observers->base + 1, &at) == 0 &&
-        entry_header_read(ring_at(node->ring, at.pos), at.bytes, &header) == 0)
+    if (ring_find(requests->ring, requests->observers->base + 1, &at) == 0 &&
+        entry_header_read(ring_at(requests->ring, at.pos), at.bytes, &header) == 0)
         return header.first_position;
-    return ring_last(node->ring).next_position;
+    return ring_last(requests->ring).next_position;
 }
 
 /* Whether the control thread must read the log. False: o->answer is complete. */
-static bool needs_log(struct node *node)
+static bool needs_log(struct requests *requests)
 {
-    struct node_observers *o = node->observers;
+    struct node_observers *o = requests->observers;
     const struct local_ask *ask = &o->question.ask;
     if (o->base < o->stored && ask->index <= o->stored) return true;
     o->answer.error = LOCKSTEP_ENOTFOUND;
     o->answer.index = o->stored;
     if (o->base < o->stored) return false;
-    log_position oldest = oldest_of_empty(node);
+    log_position oldest = oldest_of_empty(requests);
     bool gone = ask->position != 0 ? ask->position < oldest : ask->index <= o->base;
     if (gone) o->answer = (struct local_answer){.number = ask->number, .error = LOCKSTEP_EGONE, .oldest = oldest};
     return false;
 }
 
-static void observer_read_begin(struct node *node)
+static void observer_read_begin(struct requests *requests)
 {
-    struct node_observers *o = node->observers;
+    struct node_observers *o = requests->observers;
     struct storage_status status;
-    if (!node->transport->ops->asked(node->transport, &o->question)) return;
-    storage_status_read(node->storage, &status);
+    if (!requests->transport->ops->asked(requests->transport, &o->question)) return;
+    storage_status_read(requests->storage, &status);
     o->base = status.base;
     o->stored = status.stored;
     o->low = o->base + 1;
@@ -77,37 +78,37 @@ static void observer_read_begin(struct node *node)
     o->ret_bytes = o->ret_entries = 0;
     o->answer = (struct local_answer){
         .number = o->question.ask.number, .index = o->question.ask.index, .offset = o->question.ask.offset};
-    if (!needs_log(node)) {
-        answer_send(node);
-        node_wake(node, NODE_LOOP); /* other observers may wait */
+    if (!needs_log(requests)) {
+        answer_send(requests);
+        node_wake(&requests->common, NODE_LOOP); /* other observers may wait */
         return;
     }
     /* release: pairs with the acquire load in observers_control_work; the question must be visible before the
      * state. */
     atomic_store_explicit(&o->state, NODE_LOAD_READING, memory_order_release);
-    node_wake(node, NODE_CONTROL);
+    node_wake(&requests->common, NODE_CONTROL);
 }
 
-void node_observers_step(struct node *node)
+void node_observers_step(struct requests *requests)
 {
-    struct node_observers *o = node->observers;
-    if (node->transport->ops->asked == NULL) return;
+    struct node_observers *o = requests->observers;
+    if (requests->transport->ops->asked == NULL) return;
     int state = atomic_load_explicit(&o->state, memory_order_acquire); /* pairs with control's release */
     if (state == NODE_LOAD_DONE) {
         atomic_store_explicit(&o->state, NODE_LOAD_IDLE, memory_order_relaxed);
-        answer_send(node);
+        answer_send(requests);
     }
-    if (state != NODE_LOAD_READING) observer_read_begin(node);
+    if (state != NODE_LOAD_READING) observer_read_begin(requests);
 }
 
 /* --- control's thread ------------------------------------------------------------------------------------------- */
 
 /* Read one entry of the log. False: the answer holds the error. */
-static bool observer_read_entry(struct node *node, raft_index index, const uint8_t **ret_entry,
+static bool observer_read_entry(struct requests *requests, raft_index index, const uint8_t **ret_entry,
                                 struct entry_header *ret)
 {
-    struct node_observers *o = node->observers;
-    if (storage_read(node->control_reader, index, ret_entry, ret) == 0) return true;
+    struct node_observers *o = requests->observers;
+    if (storage_read(requests->control_reader, index, ret_entry, ret) == 0) return true;
     /* The observer asks again. The entry was compacted just now, memory was short, or the entry is corrupt and will be
      * removed (J7). */
     o->answer.error = LOCKSTEP_EUNAVAILABLE;
@@ -122,15 +123,15 @@ static void say_gone(struct node_observers *o, const struct entry_header *oldest
 
 /* Search for the entry that holds the wanted position: the last entry of low..high that does not begin after it. True:
  * the search has ended, with answer.index or answer.error. False: call again to continue. */
-static bool observer_search(struct node *node)
+static bool observer_search(struct requests *requests)
 {
-    struct node_observers *o = node->observers;
+    struct node_observers *o = requests->observers;
     const log_position wanted = o->question.ask.position;
     const uint8_t *entry;
     struct entry_header header;
     for (unsigned reads = 0; reads < SEARCH_READS_MAX; reads++) {
         raft_index middle = o->low + (o->high - o->low + 1) / 2;
-        if (!observer_read_entry(node, middle, &entry, &header)) return true;
+        if (!observer_read_entry(requests, middle, &entry, &header)) return true;
         if (header.first_position > wanted && o->low == o->high) { /* even the oldest entry begins after the position */
             say_gone(o, &header);
             return true;
@@ -151,19 +152,19 @@ static bool observer_search(struct node *node)
 }
 
 /* Fill the packet with entries from answer.index on: as many whole entries as fit, or a part of one entry. */
-static void observer_answer(struct node *node)
+static void observer_answer(struct requests *requests)
 {
-    struct node_observers *o = node->observers;
+    struct node_observers *o = requests->observers;
     const uint8_t *entry;
     struct entry_header header;
     uint8_t *to = o->packet + LOCAL_ANSWER_BYTES;
     if (o->answer.index <= o->base) {
-        if (observer_read_entry(node, o->base + 1, &entry, &header)) say_gone(o, &header);
+        if (observer_read_entry(requests, o->base + 1, &entry, &header)) say_gone(o, &header);
         return;
     }
     for (raft_index index = o->answer.index; index <= o->stored; index++) {
         uint32_t from = index == o->answer.index ? o->answer.offset : 0, capacity = CAPACITY - o->ret_bytes;
-        if (!observer_read_entry(node, index, &entry, &header)) break;
+        if (!observer_read_entry(requests, index, &entry, &header)) break;
         if (from >= header.bytes) {
             o->answer.error = LOCKSTEP_EINVAL;
             break;
@@ -179,21 +180,21 @@ static void observer_answer(struct node *node)
     if (o->ret_bytes > 0) o->answer.error = 0; /* the observer asks again for what failed after these bytes */
 }
 
-static void observers_control_work(struct node *node)
+static void observers_control_work(struct requests *requests)
 {
-    struct node_observers *o = node->observers;
+    struct node_observers *o = requests->observers;
     /* acquire: pairs with observer_read_begin()'s release */
     if (atomic_load_explicit(&o->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    bool found = o->answer.index != 0 || observer_search(node);
-    if (found && o->answer.error == 0) observer_answer(node);
-    storage_read_end(node->control_reader);
+    bool found = o->answer.index != 0 || observer_search(requests);
+    if (found && o->answer.error == 0) observer_answer(requests);
+    storage_read_end(requests->control_reader);
     if (!found) {
-        node_wake(node, NODE_CONTROL);
+        node_wake(&requests->common, NODE_CONTROL);
         return;
     }
     /* release: pairs with the acquire load in observers_turn; the answer must be visible before the state. */
     atomic_store_explicit(&o->state, NODE_LOAD_DONE, memory_order_release);
-    node_wake(node, NODE_LOOP);
+    node_wake(&requests->common, NODE_LOOP);
 }
 
-const struct node_part node_observers_part = {.state = NODE_STATE(observers), .control_work = observers_control_work};
+const struct requests_module node_observers_module = {NODE_STATE(observers), .control_work = observers_control_work};

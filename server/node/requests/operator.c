@@ -27,28 +27,30 @@ __attribute__((format(printf, 3, 4))) static void request_end(struct node_machin
 }
 
 /* Whether this node leads and has no pending machine change. Otherwise the caller must ask the leader, or ask again. */
-static bool request_may_change_machine(const struct node *node, struct node_machine_result *ret)
+static bool request_may_change_machine(const struct requests *requests, struct node_machine_result *ret)
 {
-    if (!raft_is_leader(node->raft)) ret->error = node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    if (!raft_is_leader(requests->raft))
+        ret->error = requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     snprintf(ret->text, sizeof ret->text, "waiting for the other members");
-    return ret->error == 0 && !node_machine_change_is_pending(node);
+    return ret->error == 0 && !node_machine_change_is_pending(&requests->apply);
 }
 
-static void request_skip(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret)
+static void request_skip(struct requests *requests, const struct node_machine_request *request,
+                         struct node_machine_result *ret)
 {
-    const struct machine_record *record = node_record(node);
-    const struct machine_halt *halt = node_machine_halt(node);
+    const struct machine_record *record = node_record(&requests->apply);
+    const struct machine_halt *halt = &requests->machine->halt;
     for (unsigned i = 0; i < machine_record_skipped(record); i++)
         if (record->skipped[i].position == request->position)
             request_end(ret, 0, "%s", skipped_text(&record->skipped[i]).text);
-    if (ret->done || !request_may_change_machine(node, ret)) return;
+    if (ret->done || !request_may_change_machine(requests, ret)) return;
     const char *why;
-    enum skip_safety safety = node_skip_safety(node, &why);
+    enum skip_safety safety = node_skip_safety(requests, &why);
     if (halt->at.index == 0 || halt->at.position != request->position || halt->fault.call != CALL_APPLY) {
         request_end(ret, LOCKSTEP_EINVAL,
                     "the leader is not halted at command %" PRIu64 "; `lockstep status` says where a machine is halted",
                     request->position);
-    } else if (node_member_past(node, halt->at, false) != 0 && node_machine_can_snapshot(node)) {
+    } else if (node_member_past(&requests->apply, halt->at, false) != 0 && requests->machine->can_snapshot) {
         request_end(ret, LOCKSTEP_EINVAL,
                     "another member has applied command %" PRIu64 "; wait until the others have taken its state",
                     request->position);
@@ -65,26 +67,26 @@ static void request_skip(struct node *node, const struct node_machine_request *r
                     "a client may have seen the result of command %" PRIu64
                     " and of later commands: %s; your confirmation "
                     "also covers the other commands up to position %" PRIu64 " that fail",
-                    request->position, why, ring_last(node->ring).next_position - 1);
+                    request->position, why, ring_last(requests->ring).next_position - 1);
     } else if (safety == SKIP_IN_DOUBT || safety == SKIP_SAFE) {
-        (void)node_skip_halting_command(node);
+        (void)node_skip_halting_command(requests);
     }
 }
 
 /* U10: every member must read the new level. */
-static void request_finalize_upgrade(struct node *node, bool members_change, struct node_machine_result *ret)
+static void request_finalize_upgrade(struct requests *requests, bool members_change, struct node_machine_result *ret)
 {
-    const struct configuration *c = &node_configuration(node)->configuration;
-    const uint32_t level = node->options.format_level_max;
+    const struct configuration *c = &node_configuration(&requests->replication)->configuration;
+    const uint32_t level = requests->options.format_level_max;
     struct configuration next;
-    if (node_configuration_committed(node)->configuration.format_level >= level)
+    if (node_configuration_committed(&requests->replication)->configuration.format_level >= level)
         request_end(ret, 0, "the cluster writes format level %u", level);
-    if (ret->done || !request_may_change_machine(node, ret) || c->format_level >= level) return;
+    if (ret->done || !request_may_change_machine(requests, ret) || c->format_level >= level) return;
     if (members_change) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
     for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
-        const struct report *report = node_report_of(node, c->members[i].id);
+        const struct report *report = node_report_of(&requests->apply, c->members[i].id);
         const char *name = c->members[i].name;
-        if (node_report_is_awaited(node, c->members[i].id)) return;
+        if (node_report_is_awaited(&requests->apply, c->members[i].id)) return;
         if (report == NULL)
             request_end(ret, LOCKSTEP_EINVAL,
                         "%s does not answer; start it, or remove it with `lockstep member remove`", name);
@@ -92,31 +94,31 @@ static void request_finalize_upgrade(struct node *node, bool members_change, str
             request_end(ret, LOCKSTEP_EINVAL,
                         "%s runs a build that cannot read format level %u; restart it with this build", name, level);
     }
-    if (ret->error != 0 || node_configuration_prepare(node, &next) != 0) return;
+    if (ret->error != 0 || node_configuration_prepare(requests, &next) != 0) return;
     next.format_level = level;
-    (void)node_propose_configuration(node, &next);
+    (void)node_propose_configuration(requests, &next);
 }
 
-void requests_machine_request(struct node *node, const struct node_machine_request *request, bool members_change,
-                              struct node_machine_result *ret)
+void requests_machine_request(struct requests *requests, const struct node_machine_request *request,
+                              bool members_change, struct node_machine_result *ret)
 {
-    lk_assert(!node->in_turn);
+    lk_assert(!requests->in_turn);
     *ret = (struct node_machine_result){.error = 0};
-    node_wake(node, NODE_LOOP);
-    if (!node_is_operational(node) || node->stopping)
+    node_wake(&requests->common, NODE_LOOP);
+    if (!node_is_operational(&requests->common) || requests->stopping)
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)
-        request_finalize_upgrade(node, members_change, ret);
+        request_finalize_upgrade(requests, members_change, ret);
     else if (request->action == NODE_MACHINE_STORE)
-        node_version_store_request(node, request, ret);
+        node_version_store_request(&requests->apply, request, ret);
     else if (request->action == NODE_MACHINE_SKIP)
-        request_skip(node, request, ret);
+        request_skip(requests, request, ret);
     else if (request->ticket == 0)
         request_end(ret, LOCKSTEP_EINVAL, "the ticket is 0; choose a random number");
     else if (request->action == NODE_MACHINE_UPGRADE || request->action == NODE_MACHINE_CONFIGURED)
-        node_upgrade_request(node, *request, ret);
-    else if (!node_version_is_stored(node, &request->id))
+        node_upgrade_request(requests, *request, ret);
+    else if (!node_version_is_stored(&requests->apply, &request->id))
         ret->error = LOCKSTEP_ENOTFOUND;
     else
-        node_dry_run_request(node, request, ret);
+        node_dry_run_request(&requests->apply, request, ret);
 }

@@ -56,27 +56,28 @@ struct node_proposals {
     uint64_t rewind_ns;      /* M12: the open entry sets log time back by so much */
 };
 
-uint64_t node_proposals_waiting(const struct node *node)
+uint64_t node_proposals_waiting(const struct requests *requests)
 {
-    return node->proposals->next - node->proposals->answered;
+    return requests->proposals->next - requests->proposals->answered;
 }
 
-uint64_t node_proposals_log_ns(const struct node *node)
+uint64_t node_proposals_log_ns(const struct requests *requests)
 {
-    return node->proposals->log_ns;
+    return requests->proposals->log_ns;
 }
 
 /* M8: whether commands enter the log, but get no answers. A machine that works through a queue does not count as stopped. */
-static bool log_time_is_stopped(struct node *node)
+static bool log_time_is_stopped(struct requests *requests)
 {
-    struct node_proposals *p = node->proposals;
-    raft_index commit_index = raft_commit_index(node->raft);
-    if (commit_index != p->commit_index || commit_index == raft_last_index(node->raft)) p->committed_ns = p->log_at_ns;
+    struct node_proposals *p = requests->proposals;
+    raft_index commit_index = raft_commit_index(requests->raft);
+    if (commit_index != p->commit_index || commit_index == raft_last_index(requests->raft))
+        p->committed_ns = p->log_at_ns;
     p->commit_index = commit_index;
-    if (p->log_at_ns - p->committed_ns > 2 * node->options.election_timeout_ns) return true;
-    const struct child *child = node_machine_child(node);
-    return node_machine_is_late(node) &&
-           (node_machine_is_starting(node) || child->stuck_ns > node->options.election_timeout_ns ||
+    if (p->log_at_ns - p->committed_ns > 2 * requests->options.election_timeout_ns) return true;
+    const struct child *child = requests->machine->child;
+    return node_machine_is_late(&requests->apply) &&
+           (node_machine_is_starting(&requests->apply) || child->stuck_ns > requests->options.election_timeout_ns ||
             child->channel.board->paused_index != 0);
 }
 
@@ -90,13 +91,13 @@ static uint64_t log_time_slew_ns(uint64_t log_ns, uint64_t passed_ns, struct maj
 
 /* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
  * timeout or longer, that time does not count, because no client could renew a lease. Returns the majority's time. */
-static struct majority_time log_time_pass(struct node *node)
+static struct majority_time log_time_pass(struct requests *requests)
 {
-    struct node_proposals *p = node->proposals;
-    struct majority_time time = node_majority_time(node);
-    uint64_t passed_ns = node_clock_ns(node) - p->log_at_ns;
+    struct node_proposals *p = requests->proposals;
+    struct majority_time time = node_majority_time(&requests->replication);
+    uint64_t passed_ns = node_clock_ns(&requests->common) - p->log_at_ns;
     p->log_at_ns += passed_ns;
-    if (!log_time_is_stopped(node) && passed_ns < node->options.election_timeout_ns)
+    if (!log_time_is_stopped(requests) && passed_ns < requests->options.election_timeout_ns)
         p->log_ns += log_time_slew_ns(p->log_ns, passed_ns, time);
     else
         p->log_was_stopped = true;
@@ -104,136 +105,139 @@ static struct majority_time log_time_pass(struct node *node)
     return time;
 }
 
-static bool log_time_is_late(const struct node *node, struct majority_time time)
+static bool log_time_is_late(const struct requests *requests, struct majority_time time)
 {
-    return time.reached_ns > node->proposals->log_ns + NODE_LOG_LATE_NS;
+    return time.reached_ns > requests->proposals->log_ns + NODE_LOG_LATE_NS;
 }
 
 /* M8: whether log time may be late by a whole outage. A timer that a command sets then would fire with the next leap. */
-static bool log_time_is_in_doubt(const struct node *node)
+static bool log_time_is_in_doubt(const struct requests *requests)
 {
-    const struct node_proposals *p = node->proposals;
-    bool was_stopped = p->log_was_stopped || node_clock_ns(node) - p->log_at_ns >= node->options.election_timeout_ns;
-    return was_stopped && !node_majority_time(node).is_known;
+    const struct node_proposals *p = requests->proposals;
+    bool was_stopped =
+        p->log_was_stopped || node_clock_ns(&requests->common) - p->log_at_ns >= requests->options.election_timeout_ns;
+    return was_stopped && !node_majority_time(&requests->replication).is_known;
 }
 
 /* Bring log time to the time of the next entry. Returns the entry's flags. */
-static uint8_t log_time_stamp(struct node *node, enum entry_type type)
+static uint8_t log_time_stamp(struct requests *requests, enum entry_type type)
 {
-    struct node_proposals *p = node->proposals;
-    struct majority_time time = log_time_pass(node);
+    struct node_proposals *p = requests->proposals;
+    struct majority_time time = log_time_pass(requests);
     if (p->rewind_ns != 0) {
-        node_log(node, NODE_LOG_WARN, "log time goes back by %s, at an operator's request",
+        node_log(&requests->common, NODE_LOG_WARN, "log time goes back by %s, at an operator's request",
                  text_about_duration(p->rewind_ns / NODE_MS).text);
         p->log_ns -= p->rewind_ns;
         p->rewind_ns = 0;
         return ENTRY_RESUMES | ENTRY_REWINDS;
     }
-    if (type != ENTRY_TERM && !log_time_is_late(node, time)) return 0;
+    if (type != ENTRY_TERM && !log_time_is_late(requests, time)) return 0;
     if (p->log_ns < time.reached_ns) p->log_ns = time.reached_ns;
     return ENTRY_RESUMES;
 }
 
 /* M12: how far log time is ahead of the majority's clocks; 0 = not so far that it is wrong. */
-static uint64_t log_time_excess_ns(const struct node *node)
+static uint64_t log_time_excess_ns(const struct requests *requests)
 {
-    uint64_t log_ns = node->proposals->log_ns, limit_ns = node_majority_time(node).limit_ns;
+    uint64_t log_ns = requests->proposals->log_ns, limit_ns = node_majority_time(&requests->replication).limit_ns;
     return log_ns > limit_ns && log_ns - limit_ns > CLOCKS_APART_NS ? log_ns - limit_ns : 0;
 }
 
-static void proposal_settle(struct node *node, const struct node_pending *pending, const struct reply *outcome)
+static void proposal_settle(struct requests *requests, const struct node_pending *pending, const struct reply *outcome)
 {
     if (pending->origin == NODE_ORIGIN_HERE)
-        node->owner.proposed(node->owner.context, pending->tag, outcome);
+        requests->owner.proposed(requests->owner.context, pending->tag, outcome);
     else if (pending->origin == NODE_ORIGIN_TICKS)
-        node_ticks_answer(node, outcome);
+        node_ticks_answer(requests, outcome);
     else
-        node_forward_answer(node, pending->origin, pending->tag, outcome);
+        node_forward_answer(requests, pending->origin, pending->tag, outcome);
 }
 
-static struct node_pending *pending_at(struct node *node, log_position position)
+static struct node_pending *pending_at(struct requests *requests, log_position position)
 {
-    return &node->proposals->table[position & (node->options.proposals_max - 1)];
+    return &requests->proposals->table[position & (requests->options.proposals_max - 1)];
 }
 
 /* Publish the claimed entry as the next entry of this term, and tell the core. */
-static void proposals_publish(struct node *node, uint8_t *entry, enum entry_type type, uint32_t bytes, uint32_t count,
-                              const struct raft_configuration *configuration)
+static void proposals_publish(struct requests *requests, uint8_t *entry, enum entry_type type, uint32_t bytes,
+                              uint32_t count, const struct raft_configuration *configuration)
 {
-    struct entry_base last = ring_last(node->ring);
-    uint8_t flags = log_time_stamp(node, type);
+    struct entry_base last = ring_last(requests->ring);
+    uint8_t flags = log_time_stamp(requests, type);
     struct entry_header header = {
         .bytes = bytes,
         .flags = flags,
         .type = (uint16_t)type,
         .count = count,
         .index = last.index + 1,
-        .term = raft_current_term(node->raft),
-        .time_ns = node->proposals->log_ns,
+        .term = raft_current_term(requests->raft),
+        .time_ns = requests->proposals->log_ns,
         .first_position = last.next_position,
         .previous_crc = last.crc,
     };
-    lk_assert(header.index == raft_last_index(node->raft) + 1);
+    lk_assert(header.index == raft_last_index(requests->raft) + 1);
     entry_seal(entry, &header);
-    ring_publish(node->ring, &header);
-    node->counters.entries_appended++;
-    node->counters.bytes_appended += bytes;
-    node->counters.commands_appended += count;
+    ring_publish(requests->ring, &header);
+    requests->counters.entries_appended++;
+    requests->counters.bytes_appended += bytes;
+    requests->counters.commands_appended += count;
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
                                .as.propose = {.index = header.index, .bytes = bytes, .configuration = configuration}};
-    const struct raft_result result = node_step(node, event);
+    const struct raft_result result = node_step(&requests->replication, event);
     lk_assert(result.error == 0); /* the callers checked raft_may_propose() and raft_persist_capacity() */
 }
 
 /* Publish the open entry, which may be empty. */
-static void proposals_seal(struct node *node)
+static void proposals_seal(struct requests *requests)
 {
-    struct node_proposals *p = node->proposals;
+    struct node_proposals *p = requests->proposals;
     uint8_t *entry = p->open;
     lk_assert(entry != NULL);
-    lk_assert(p->open_first == ring_last(node->ring).next_position);
+    lk_assert(p->open_first == ring_last(requests->ring).next_position);
     p->open = NULL;
-    proposals_publish(node, entry, ENTRY_COMMANDS, p->open_bytes, p->open_count, NULL);
-    if (p->open_count > 0) node_stages_begin(node, ring_last(node->ring), p->open_count, p->open_came_ns);
+    proposals_publish(requests, entry, ENTRY_COMMANDS, p->open_bytes, p->open_count, NULL);
+    if (p->open_count > 0)
+        node_stages_begin(&requests->common, ring_last(requests->ring), p->open_count, p->open_came_ns);
 }
 
-static bool may_seal(const struct node *node)
+static bool may_seal(const struct requests *requests)
 {
-    return raft_persist_capacity(node->raft) > NODE_PERSIST_CAPACITY_TO_SEAL &&
-           storage_persist_fits(node->storage, node->proposals->open_bytes) &&
-           raft_may_propose(node->raft, node->proposals->open_bytes) && !log_time_is_in_doubt(node);
+    return raft_persist_capacity(requests->raft) > NODE_PERSIST_CAPACITY_TO_SEAL &&
+           storage_persist_fits(requests->storage, requests->proposals->open_bytes) &&
+           raft_may_propose(requests->raft, requests->proposals->open_bytes) && !log_time_is_in_doubt(requests);
 }
 
 /* Make space in the open entry for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
  * entry is sealed at once, perhaps in the middle of a turn's input. This is safe: the core has not changed since the
  * last turn, so the commands count as earlier than all input that still waits. */
-static int command_capacity(struct node *node, uint32_t payload_bytes)
+static int command_capacity(struct requests *requests, uint32_t payload_bytes)
 {
-    struct node_proposals *p = node->proposals;
+    struct node_proposals *p = requests->proposals;
     uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
-    if (p->term_entry_due || raft_is_transferring(node->raft) || node_machine_refuses(node))
+    if (p->term_entry_due || raft_is_transferring(requests->raft) || apply_machine_refuses(&requests->apply))
         return LOCKSTEP_EUNAVAILABLE;
-    if (node->holds_commands) return LOCKSTEP_EFULL;
-    if (p->next - p->answered >= node->options.proposals_max || node_disk_refuses(node)) return LOCKSTEP_EFULL;
-    uint32_t entry_bytes_max = node_entry_bytes_max(node);
+    if (requests->holds_commands) return LOCKSTEP_EFULL;
+    if (p->next - p->answered >= requests->options.proposals_max || node_disk_refuses(&requests->replication))
+        return LOCKSTEP_EFULL;
+    uint32_t entry_bytes_max = node_entry_bytes_max(&requests->replication);
     if (ENTRY_HEADER_BYTES + bytes > entry_bytes_max) return LOCKSTEP_ETOOBIG;
     if (p->open != NULL && p->open_bytes + bytes > entry_bytes_max) {
-        if (!may_seal(node)) return LOCKSTEP_EFULL;
-        proposals_seal(node);
+        if (!may_seal(requests)) return LOCKSTEP_EFULL;
+        proposals_seal(requests);
     }
     if (p->open == NULL) {
-        if (!raft_may_propose(node->raft, ENTRY_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
-        if (!storage_persist_fits(node->storage, entry_bytes_max)) return LOCKSTEP_EFULL;
-        int rc = ring_claim(node->ring, entry_bytes_max, &p->open);
+        if (!raft_may_propose(requests->raft, ENTRY_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
+        if (!storage_persist_fits(requests->storage, entry_bytes_max)) return LOCKSTEP_EFULL;
+        int rc = ring_claim(requests->ring, entry_bytes_max, &p->open);
         if (rc != 0) {
             p->open = NULL;
             return rc;
         }
         p->open_bytes = ENTRY_HEADER_BYTES;
         p->open_count = 0;
-        p->open_first = ring_last(node->ring).next_position;
+        p->open_first = ring_last(requests->ring).next_position;
     }
-    return raft_may_propose(node->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
+    return raft_may_propose(requests->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
 }
 
 struct command_header node_command_header(const struct node_command *command)
@@ -248,230 +252,233 @@ struct command_header node_command_header(const struct node_command *command)
     };
 }
 
-int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag)
+int node_propose_from(struct requests *requests, const struct node_command *command, uint8_t origin, uint64_t tag)
 {
-    struct node_proposals *p = node->proposals;
-    if (!node_is_operational(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
-    if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
-    if (command->payload_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
+    struct node_proposals *p = requests->proposals;
+    if (!node_is_operational(&requests->common) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!raft_is_leader(requests->raft)) return requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    if (command->payload_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
     if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS && !command->rewinds)
         return LOCKSTEP_EINVAL;
     if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
-    if (node_command_is_quarantined(node, command)) return LOCKSTEP_EQUARANTINED;
+    if (node_command_is_quarantined(&requests->apply, command)) return LOCKSTEP_EQUARANTINED;
     struct command_header header = node_command_header(command);
     if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))
         return LOCKSTEP_EINVAL;
-    int rc = command_capacity(node, header.bytes + header.client_bytes);
-    if (rc == LOCKSTEP_EFULL && !command->waits) node->counters.rejected_full++;
+    int rc = command_capacity(requests, header.bytes + header.client_bytes);
+    if (rc == LOCKSTEP_EFULL && !command->waits) requests->counters.rejected_full++;
     if (rc != 0) return rc;
     if (command->rewinds) {
-        if (!node_majority_time(node).is_known) return LOCKSTEP_EUNAVAILABLE;
-        uint64_t excess_ns = log_time_excess_ns(node);
+        if (!node_majority_time(&requests->replication).is_known) return LOCKSTEP_EUNAVAILABLE;
+        uint64_t excess_ns = log_time_excess_ns(requests);
         if (excess_ns == 0) return LOCKSTEP_EEXIST;
         p->rewind_ns = excess_ns;
     }
-    if (command->kind == COMMAND_SESSION_OPEN) header.session = session_id(node_cluster_id(node), p->next);
+    if (command->kind == COMMAND_SESSION_OPEN)
+        header.session = session_id(replication_cluster_id(&requests->replication), p->next);
     p->open_bytes += (uint32_t)command_write_named(p->open + p->open_bytes, &header, command->payload, command->client);
-    lk_assert(p->open_bytes <= node_entry_bytes_max(node));
+    lk_assert(p->open_bytes <= node_entry_bytes_max(&requests->replication));
     lk_assert(p->next == p->open_first + p->open_count);
-    *pending_at(node, p->next) = (struct node_pending){.tag = tag, .origin = origin};
-    if (p->open_count == 0) p->open_came_ns = node_clock_ns(node);
+    *pending_at(requests, p->next) = (struct node_pending){.tag = tag, .origin = origin};
+    if (p->open_count == 0) p->open_came_ns = node_clock_ns(&requests->common);
     p->open_count++;
     p->next++;
     return 0;
 }
 
 /* Claim space for an entry that is not filled with commands. NULL = no space now. */
-static uint8_t *proposals_claim(struct node *node, uint32_t bytes)
+static uint8_t *proposals_claim(struct requests *requests, uint32_t bytes)
 {
     uint8_t *entry;
-    if (raft_persist_capacity(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return NULL;
-    return ring_claim(node->ring, bytes, &entry) == 0 ? entry : NULL;
+    if (raft_persist_capacity(requests->raft) < 2 || !storage_persist_fits(requests->storage, bytes)) return NULL;
+    return ring_claim(requests->ring, bytes, &entry) == 0 ? entry : NULL;
 }
 
-void node_propose_snapshot(struct node *node)
+void node_propose_snapshot(struct requests *requests)
 {
-    node->proposals->marker_due = true;
+    requests->proposals->marker_due = true;
 }
 
-static void marker_append(struct node *node)
+static void marker_append(struct requests *requests)
 {
-    if (raft_is_transferring(node->raft) || node_proposals_clear(node) != 0 ||
-        raft_persist_capacity(node->raft) <= NODE_PERSIST_CAPACITY_TO_SEAL ||
-        !raft_may_propose(node->raft, ENTRY_HEADER_BYTES))
+    if (raft_is_transferring(requests->raft) || node_proposals_clear(requests) != 0 ||
+        raft_persist_capacity(requests->raft) <= NODE_PERSIST_CAPACITY_TO_SEAL ||
+        !raft_may_propose(requests->raft, ENTRY_HEADER_BYTES))
         return;
-    uint8_t *entry = proposals_claim(node, ENTRY_HEADER_BYTES);
-    node->proposals->marker_due = entry == NULL;
-    if (entry != NULL) proposals_publish(node, entry, ENTRY_SNAPSHOT, ENTRY_HEADER_BYTES, 0, NULL);
+    uint8_t *entry = proposals_claim(requests, ENTRY_HEADER_BYTES);
+    requests->proposals->marker_due = entry == NULL;
+    if (entry != NULL) proposals_publish(requests, entry, ENTRY_SNAPSHOT, ENTRY_HEADER_BYTES, 0, NULL);
 }
 
-static void term_begin(struct node *node)
+static void term_begin(struct requests *requests)
 {
-    struct node_proposals *p = node->proposals;
-    p->log_ns = ring_last(node->ring).time_ns;
-    p->log_at_ns = p->committed_ns = node_clock_ns(node);
+    struct node_proposals *p = requests->proposals;
+    p->log_ns = ring_last(requests->ring).time_ns;
+    p->log_at_ns = p->committed_ns = node_clock_ns(&requests->common);
     p->log_was_stopped = true;
-    if (p->log_ns == 0 && log_time_is_in_doubt(node)) return; /* a new log has no time to continue from */
-    uint8_t *entry = proposals_claim(node, ENTRY_HEADER_BYTES);
+    if (p->log_ns == 0 && log_time_is_in_doubt(requests)) return; /* a new log has no time to continue from */
+    uint8_t *entry = proposals_claim(requests, ENTRY_HEADER_BYTES);
     if (entry == NULL) return; /* the next turn tries again */
     p->term_entry_due = false;
-    proposals_publish(node, entry, ENTRY_TERM, ENTRY_HEADER_BYTES, 0, NULL);
-    p->answered = p->next = ring_last(node->ring).next_position;
-    node_machine_answer_from(node, &p->answered);
+    proposals_publish(requests, entry, ENTRY_TERM, ENTRY_HEADER_BYTES, 0, NULL);
+    p->answered = p->next = ring_last(requests->ring).next_position;
+    node_machine_answer_from(&requests->apply, &p->answered);
 }
 
-void node_proposals_step(struct node *node)
+void node_proposals_step(struct requests *requests)
 {
-    struct node_proposals *p = node->proposals;
-    if (!raft_is_leader(node->raft)) return;
+    struct node_proposals *p = requests->proposals;
+    if (!raft_is_leader(requests->raft)) return;
     if (p->term_entry_due) {
-        term_begin(node);
+        term_begin(requests);
         return;
     }
-    raft_index settled = raft_commit_index(node->raft);
-    if (raft_durable_index(node->raft) > settled) settled = raft_durable_index(node->raft);
-    if (raft_last_index(node->raft) - settled >= NODE_SEALED_MAX) return;
+    raft_index settled = raft_commit_index(requests->raft);
+    if (raft_durable_index(requests->raft) > settled) settled = raft_durable_index(requests->raft);
+    if (raft_last_index(requests->raft) - settled >= NODE_SEALED_MAX) return;
     if (p->open != NULL && p->open_count > 0) {
-        if (!may_seal(node)) return;
-        proposals_seal(node);
+        if (!may_seal(requests)) return;
+        proposals_seal(requests);
     }
-    if (p->marker_due && !node->stopping) marker_append(node);
+    if (p->marker_due && !requests->stopping) marker_append(requests);
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
-    if (node->stopping || command_capacity(node, 0) != 0 || !may_seal(node)) return;
-    bool is_late = log_time_is_late(node, log_time_pass(node));
-    uint64_t session_due_ns = node_machine_status(node)->session_due_ns;
-    if (is_late || (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns))
-        proposals_seal(node);
+    if (requests->stopping || command_capacity(requests, 0) != 0 || !may_seal(requests)) return;
+    bool is_late = log_time_is_late(requests, log_time_pass(requests));
+    uint64_t session_due_ns = node_machine_status(&requests->apply)->session_due_ns;
+    if (is_late || (session_due_ns <= p->log_ns && ring_last(requests->ring).time_ns < session_due_ns))
+        proposals_seal(requests);
 }
 
-int node_proposals_clear(struct node *node)
+int node_proposals_clear(struct requests *requests)
 {
-    struct node_proposals *p = node->proposals;
+    struct node_proposals *p = requests->proposals;
     if (p->term_entry_due) return LOCKSTEP_EUNAVAILABLE;
     if (p->open == NULL) return 0;
     if (p->open_count > 0) {
-        if (!may_seal(node)) return LOCKSTEP_EFULL;
-        proposals_seal(node);
+        if (!may_seal(requests)) return LOCKSTEP_EFULL;
+        proposals_seal(requests);
         return 0;
     }
-    ring_abandon(node->ring);
+    ring_abandon(requests->ring);
     p->open = NULL;
     return 0;
 }
 
-int node_configuration_prepare(struct node *node, struct configuration *ret)
+int node_configuration_prepare(struct requests *requests, struct configuration *ret)
 {
     struct raft_configuration now, plan;
     raft_member about;
-    int rc = node_proposals_clear(node);
+    int rc = node_proposals_clear(requests);
     if (rc != 0) return rc;
-    *ret = node_configuration(node)->configuration;
+    *ret = node_configuration(&requests->replication)->configuration;
     node_configuration_core(ret, &now);
     /* SAME: this leader may change the configuration now, and no other change is under way. */
-    return raft_change_plan(node->raft, &now, false, &plan, &about) == RAFT_CHANGE_SAME ? 0 : LOCKSTEP_EUNAVAILABLE;
+    return raft_change_plan(requests->raft, &now, false, &plan, &about) == RAFT_CHANGE_SAME ? 0 : LOCKSTEP_EUNAVAILABLE;
 }
 
-int node_propose_configuration(struct node *node, const struct configuration *configuration)
+int node_propose_configuration(struct requests *requests, const struct configuration *configuration)
 {
     uint8_t body[CONFIGURATION_BYTES_MAX];
     struct raft_configuration core;
     uint32_t body_bytes = configuration_write(configuration, body), bytes = ENTRY_HEADER_BYTES + body_bytes;
-    lk_assert(node->proposals->open == NULL && raft_is_leader(node->raft));
-    if (raft_is_transferring(node->raft))
+    lk_assert(requests->proposals->open == NULL && raft_is_leader(requests->raft));
+    if (raft_is_transferring(requests->raft))
         return LOCKSTEP_EUNAVAILABLE; /* the next leader appends it, or this node if the transfer fails */
-    uint8_t *entry = proposals_claim(node, bytes);
+    uint8_t *entry = proposals_claim(requests, bytes);
     if (entry == NULL) return LOCKSTEP_EFULL;
-    int rc = node_configuration_push(node, ring_last(node->ring).index + 1, configuration);
+    int rc = node_configuration_push(&requests->replication, ring_last(requests->ring).index + 1, configuration);
     if (rc != 0) {
-        ring_abandon(node->ring);
+        ring_abandon(requests->ring);
         return rc;
     }
     memcpy(entry + ENTRY_HEADER_BYTES, body, body_bytes);
     node_configuration_core(configuration, &core);
-    proposals_publish(node, entry, ENTRY_CONFIGURATION, bytes, 0, &core);
+    proposals_publish(requests, entry, ENTRY_CONFIGURATION, bytes, 0, &core);
     return 0;
 }
 
-bool node_propose_silence(struct node *node, raft_member id)
+bool node_propose_silence(struct requests *requests, raft_member id)
 {
     uint32_t bytes = ENTRY_HEADER_BYTES + sizeof id;
-    if (node_proposals_clear(node) != 0 || !raft_may_propose(node->raft, bytes)) return false;
-    uint8_t *entry = proposals_claim(node, bytes);
+    if (node_proposals_clear(requests) != 0 || !raft_may_propose(requests->raft, bytes)) return false;
+    uint8_t *entry = proposals_claim(requests, bytes);
     if (entry == NULL) return false;
     memcpy(entry + ENTRY_HEADER_BYTES, &id, sizeof id);
-    proposals_publish(node, entry, ENTRY_SILENCE, bytes, 0, NULL);
-    node_wake(node, NODE_LOOP);
+    proposals_publish(requests, entry, ENTRY_SILENCE, bytes, 0, NULL);
+    node_wake(&requests->common, NODE_LOOP);
     return true;
 }
 
-void node_proposals_begin_at(struct node *node, log_position next)
+void node_proposals_begin_at(struct requests *requests, log_position next)
 {
-    node->proposals->answered = node->proposals->next = next;
+    requests->proposals->answered = requests->proposals->next = next;
 }
 
-void node_proposals_lead(struct node *node)
+void node_proposals_lead(struct requests *requests)
 {
-    struct node_proposals *p = node->proposals;
+    struct node_proposals *p = requests->proposals;
     lk_assert(p->open == NULL && p->next == p->answered);
     p->term_entry_due = true;
 }
 
-void node_proposals_lose(struct node *node)
+void node_proposals_lose(struct requests *requests)
 {
-    struct node_proposals *p = node->proposals;
+    struct node_proposals *p = requests->proposals;
     log_position sealed_end = p->next;
     if (p->open != NULL) {
         sealed_end = p->open_first;
-        ring_abandon(node->ring);
+        ring_abandon(requests->ring);
         p->open = NULL;
     }
-    node_stages_forget(node);
-    node_machine_answer_from(node, NULL);
-    node_proposals_give_up(node, sealed_end);
+    node_stages_forget(&requests->common);
+    node_machine_answer_from(&requests->apply, NULL);
+    node_proposals_give_up(requests, sealed_end);
     while (p->answered != p->next)
-        proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
+        proposal_settle(requests, pending_at(requests, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
     p->term_entry_due = p->marker_due = false;
     p->rewind_ns = 0;
 }
 
-log_position node_proposals_unanswered(const struct node *node)
+log_position node_proposals_unanswered(const struct requests *requests)
 {
-    return node->proposals->answered;
+    return requests->proposals->answered;
 }
 
-void node_proposals_give_up(struct node *node, log_position position)
+void node_proposals_give_up(struct requests *requests, log_position position)
 {
-    struct node_proposals *p = node->proposals;
+    struct node_proposals *p = requests->proposals;
     while (p->answered < position && p->answered < p->next)
-        proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_EUNKNOWN});
+        proposal_settle(requests, pending_at(requests, p->answered++), &(struct reply){.error = LOCKSTEP_EUNKNOWN});
 }
 
-void node_proposals_answer(struct node *node, log_position position, const struct reply *reply)
+void node_proposals_answer(struct requests *requests, log_position position, const struct reply *reply)
 {
-    struct node_proposals *p = node->proposals;
+    struct node_proposals *p = requests->proposals;
     /* the answer belongs to an earlier leadership */
     if (position < p->answered || position >= p->next) return;
-    node_proposals_give_up(node, position); /* the machine has started again from a snapshot that contains those */
-    struct node_pending pending = *pending_at(node, p->answered++);
-    proposal_settle(node, &pending, reply);
+    node_proposals_give_up(requests, position); /* the machine has started again from a snapshot that contains those */
+    struct node_pending pending = *pending_at(requests, p->answered++);
+    proposal_settle(requests, &pending, reply);
 }
 
-static void proposals_status(const struct node *node, struct node_status *ret)
+static void proposals_status(const struct requests *requests, struct node_status *ret)
 {
-    if (!node_is_operational(node) || !raft_is_leader(node->raft) || node->proposals->term_entry_due) return;
-    uint64_t excess_ns = log_time_excess_ns(node);
+    if (!node_is_operational(&requests->common) || !raft_is_leader(requests->raft) ||
+        requests->proposals->term_entry_due)
+        return;
+    uint64_t excess_ns = log_time_excess_ns(requests);
     if (excess_ns != 0)
         node_warn(ret, PROBLEM_LOG_TIME_AHEAD, "log time is %s ahead of the majority's clocks",
                   text_about_duration(excess_ns / NODE_MS).text);
 }
 
-static int proposals_open(struct node *node)
+static int proposals_open(struct requests *requests)
 {
-    lk_assert((node->options.proposals_max & (node->options.proposals_max - 1)) == 0);
-    struct node_proposals *p = node->proposals;
-    p->table = node_alloc(node, node->options.proposals_max * sizeof *p->table);
+    lk_assert((requests->options.proposals_max & (requests->options.proposals_max - 1)) == 0);
+    struct node_proposals *p = requests->proposals;
+    p->table = node_alloc(&requests->common, requests->options.proposals_max * sizeof *p->table);
     return p->table != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_proposals_part = {
-    .state = NODE_STATE(proposals), .open = proposals_open, .status = proposals_status};
+const struct requests_module node_proposals_module = {NODE_STATE(proposals), .open = proposals_open,
+                                                      .status = proposals_status};

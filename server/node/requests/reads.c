@@ -20,7 +20,7 @@
 #include <string.h>
 
 #include "server/node/apply/answers.h"
-#include "server/node/apply/replica.h"
+#include "server/node/apply/children.h"
 #include "server/node/replication/leadership.h"
 #include "server/node/requests/backups.h"
 #include "server/node/requests/events.h"
@@ -77,49 +77,52 @@ struct node_reads {
 enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
 
 /* Size of each queue in bytes; a power of two. */
-static uint64_t reads_capacity(const struct node *node)
+static uint64_t reads_capacity(const struct requests *requests)
 {
     uint64_t bytes = 1 << 16;
-    while (bytes < 4 * (uint64_t)node->options.command_bytes_max + (1 << 20)) bytes *= 2;
+    while (bytes < 4 * (uint64_t)requests->options.command_bytes_max + (1 << 20)) bytes *= 2;
     return bytes;
 }
 
-uint32_t node_reads_waiting(const struct node *node)
+uint32_t node_reads_waiting(const struct requests *requests)
 {
-    return node->reads->taken;
+    return requests->reads->taken;
 }
 
-static uint32_t read_slot_take(struct node *node, uint8_t origin, uint64_t tag)
+static uint32_t read_slot_take(struct requests *requests, uint8_t origin, uint64_t tag)
 {
-    struct node_reads *r = node->reads;
+    struct node_reads *r = requests->reads;
     uint32_t query = r->free;
     r->free = r->table[query].next_free;
     r->taken++;
-    r->table[query] = (struct node_query_slot){
-        .tag = tag, .era = node_era(node), .shows_max = UINT64_MAX, .origin = origin, .state = NODE_QUERY_WAITING};
+    r->table[query] = (struct node_query_slot){.tag = tag,
+                                               .era = node_era(&requests->replication),
+                                               .shows_max = UINT64_MAX,
+                                               .origin = origin,
+                                               .state = NODE_QUERY_WAITING};
     return query;
 }
 
-static void read_slot_free(struct node *node, uint32_t query)
+static void read_slot_free(struct requests *requests, uint32_t query)
 {
-    node->reads->table[query].state = NODE_QUERY_FREE;
-    node->reads->table[query].next_free = node->reads->free;
-    node->reads->free = query;
-    node->reads->taken--;
+    requests->reads->table[query].state = NODE_QUERY_FREE;
+    requests->reads->table[query].next_free = requests->reads->free;
+    requests->reads->free = query;
+    requests->reads->taken--;
 }
 
-static void read_settle(struct node *node, uint32_t query, const struct reply *answer)
+static void read_settle(struct requests *requests, uint32_t query, const struct reply *answer)
 {
-    struct node_query_slot slot = node->reads->table[query];
-    read_slot_free(node, query);
+    struct node_query_slot slot = requests->reads->table[query];
+    read_slot_free(requests, query);
     if (slot.origin == NODE_ORIGIN_HERE)
-        node->owner.queried(node->owner.context, slot.tag, answer);
+        requests->owner.queried(requests->owner.context, slot.tag, answer);
     else if (slot.origin == NODE_ORIGIN_EVENTS)
-        node_events_index(node, answer);
+        node_events_index(requests, answer);
     else if (slot.origin == NODE_ORIGIN_BACKUPS)
-        node_backups_index(node, slot.tag, answer);
+        node_backups_index(requests, slot.tag, answer);
     else
-        node_forward_answer(node, slot.origin, slot.tag, answer);
+        node_forward_answer(requests, slot.origin, slot.tag, answer);
 }
 
 /* --- the queues --- */
@@ -131,9 +134,10 @@ static uint64_t read_record_bytes(uint32_t bytes)
 
 /* Append a record. A record never wraps: the unused bytes at the end of the memory are skipped by a record with query
  * UINT32_MAX, or by nothing if not even a record's head fits there. False: no space. */
-static bool read_put(struct node *node, struct node_read_queue *q, const struct node_read *read, const uint8_t *query)
+static bool read_put(struct requests *requests, struct node_read_queue *q, const struct node_read *read,
+                     const uint8_t *query)
 {
-    uint64_t capacity = reads_capacity(node), needed = read_record_bytes(read->bytes);
+    uint64_t capacity = reads_capacity(requests), needed = read_record_bytes(read->bytes);
     uint64_t to_end = capacity - (q->tail & (capacity - 1));
     uint64_t skip = to_end < needed ? to_end : 0;
     if (needed > capacity || q->tail + skip + needed - q->head > capacity) return false;
@@ -151,9 +155,9 @@ static bool read_put(struct node *node, struct node_read_queue *q, const struct 
 
 /* The first record at or after *position, without skipped ones; *position becomes the record's own. NULL: the tail is
  * reached. */
-static struct node_read *read_queue_at(struct node *node, struct node_read_queue *q, uint64_t *position)
+static struct node_read *read_queue_at(struct requests *requests, struct node_read_queue *q, uint64_t *position)
 {
-    uint64_t capacity = reads_capacity(node);
+    uint64_t capacity = reads_capacity(requests);
     while (*position != q->tail) {
         uint64_t to_end = capacity - (*position & (capacity - 1));
         struct node_read *read = (struct node_read *)(void *)(q->bytes + (*position & (capacity - 1)));
@@ -171,23 +175,23 @@ static struct node_read *read_queue_at(struct node *node, struct node_read_queue
 
 /* The last entry that the running machine will apply without waiting for anybody. U3: queries for later entries are
  * parked, so the old version still answers the others while its successor starts. */
-static raft_index reads_limit(const struct node *node)
+static raft_index reads_limit(const struct requests *requests)
 {
-    const struct child *child = node_machine_child(node);
-    return child != NULL && child->end.index != 0 ? child->end.index - 1 : raft_commit_index(node->raft);
+    const struct child *child = requests->machine->child;
+    return child != NULL && child->end.index != 0 ? child->end.index - 1 : raft_commit_index(requests->raft);
 }
 
 /* Run a read whose index is known. If the index is not committed here yet, the read is parked: the machine's mailbox
  * keeps its order, so the read would hold up all others there. Error: the mailbox or the queue is full. */
-static int read_run(struct node *node, const struct node_read *read, const uint8_t *query)
+static int read_run(struct requests *requests, const struct node_read *read, const uint8_t *query)
 {
-    struct node_reads *r = node->reads;
+    struct node_reads *r = requests->reads;
     int rc;
-    if (read->record.min_index <= reads_limit(node)) {
-        rc = node_queries_add(node, read->query, &read->record, query, read->bytes);
+    if (read->record.min_index <= reads_limit(requests)) {
+        rc = node_queries_add(&requests->apply, read->query, &read->record, query, read->bytes);
         if (rc == 0) r->table[read->query].state = NODE_QUERY_RUNNING;
     } else {
-        rc = read_put(node, &r->queues[NODE_READS_PARKED], read, query) ? 0 : LOCKSTEP_EFULL;
+        rc = read_put(requests, &r->queues[NODE_READS_PARKED], read, query) ? 0 : LOCKSTEP_EFULL;
         if (rc == 0) r->parked_bytes += read_record_bytes(read->bytes);
         if (rc == 0 && read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
     }
@@ -195,57 +199,58 @@ static int read_run(struct node *node, const struct node_read *read, const uint8
 }
 
 /* Continue a read with the index that the leader gave for the time read->asked_ns, or end it with an error. */
-static void read_release(struct node *node, struct node_read *read, int error, raft_index index)
+static void read_release(struct requests *requests, struct node_read *read, int error, raft_index index)
 {
-    struct node_reads *r = node->reads;
+    struct node_reads *r = requests->reads;
     if (error == 0 && read->asked_ns > r->known_ns) {
         r->known_ns = read->asked_ns;
         r->known_index = index;
     }
     if (r->table[read->query].state == NODE_QUERY_CANCELLED) {
-        read_slot_free(node, read->query);
+        read_slot_free(requests, read->query);
         return;
     }
     if (error == 0 && read->index_only) {
-        read_settle(node, read->query, &(struct reply){.index = index, .position = raft_current_term(node->raft)});
+        read_settle(requests, read->query,
+                    &(struct reply){.index = index, .position = raft_current_term(requests->raft)});
         return;
     }
-    r->table[read->query].shows_max = r->table[read->query].era == node_era(node) ? index : 0;
+    r->table[read->query].shows_max = r->table[read->query].era == node_era(&requests->replication) ? index : 0;
     if (read->record.min_index < index) read->record.min_index = index;
-    if (error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
-    if (error == LOCKSTEP_EFULL) node->counters.rejected_full++;
-    if (error != 0) read_settle(node, read->query, &(struct reply){.error = error});
+    if (error == 0) error = read_run(requests, read, (const uint8_t *)(read + 1));
+    if (error == LOCKSTEP_EFULL) requests->counters.rejected_full++;
+    if (error != 0) read_settle(requests, read->query, &(struct reply){.error = error});
 }
 
-static void queue_release(struct node *node, struct node_read_queue *q, uint64_t ready_ticket, uint64_t failed_ticket,
-                          raft_index index)
+static void queue_release(struct requests *requests, struct node_read_queue *q, uint64_t ready_ticket,
+                          uint64_t failed_ticket, raft_index index)
 {
     while (q->head != q->ticketed) {
-        struct node_read *read = read_queue_at(node, q, &q->head);
+        struct node_read *read = read_queue_at(requests, q, &q->head);
         if (read == NULL || q->head >= q->ticketed) break;
         bool ready = read->ticket != 0 && read->ticket <= ready_ticket;
         if (!ready && read->ticket > failed_ticket) break;
         /* For a linearizable query the caller is told to ask the leader; a follower read may be repeated at this node. */
-        bool other_leads = node->leader != 0 && node->leader != node->identity.member_id;
-        bool go_there = other_leads && q == &node->reads->queues[NODE_READS_ROUNDS];
+        bool other_leads = requests->leader != 0 && requests->leader != requests->identity.member_id;
+        bool go_there = other_leads && q == &requests->reads->queues[NODE_READS_ROUNDS];
         q->head += read_record_bytes(read->bytes);
-        read_release(node, read, ready ? 0 : go_there ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE, index);
+        read_release(requests, read, ready ? 0 : go_there ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE, index);
     }
 }
 
 /* Choose the queue that a query joins first. NODE_READ_QUEUES: none, the query only waits for its min_index and
  * *ret_index. */
-static int queue_choose(const struct node *node, const struct node_query *query, uint64_t now_ns, unsigned *ret_queue,
-                        raft_index *ret_index)
+static int queue_choose(const struct requests *requests, const struct node_query *query, uint64_t now_ns,
+                        unsigned *ret_queue, raft_index *ret_index)
 {
-    const struct node_reads *r = node->reads;
-    bool leads = raft_is_leader(node->raft);
+    const struct node_reads *r = requests->reads;
+    bool leads = raft_is_leader(requests->raft);
     *ret_queue = leads ? NODE_READS_ROUNDS : NODE_READS_INDEXES;
     *ret_index = 0;
     switch (query->consistency) {
     case NODE_LINEARIZABLE:
         if (leads) return 0;
-        return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+        return requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     case NODE_LOCAL: *ret_queue = NODE_READ_QUEUES; return 0;
     case NODE_BOUNDED_STALE:
         if (r->known_ns != 0 && now_ns - r->known_ns <= query->max_staleness_ns) {
@@ -256,24 +261,26 @@ static int queue_choose(const struct node *node, const struct node_query *query,
         break;
     case NODE_FOLLOWER: break;
     }
-    return leads || node->leader != 0 ? 0 : LOCKSTEP_EUNAVAILABLE;
+    return leads || requests->leader != 0 ? 0 : LOCKSTEP_EUNAVAILABLE;
 }
 
-static int query_take(struct node *node, const struct node_query *query, bool index_only, uint8_t origin, uint64_t tag)
+static int query_take(struct requests *requests, const struct node_query *query, bool index_only, uint8_t origin,
+                      uint64_t tag)
 {
-    struct node_reads *r = node->reads;
-    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
-    if (query->query_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
+    struct node_reads *r = requests->reads;
+    if (!node_is_operational(&requests->common)) return LOCKSTEP_EUNAVAILABLE;
+    if (query->query_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
     bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;
-    if (checks_cluster && query->cluster_id != node_cluster_id(node)) return LOCKSTEP_ENOTFOUND;
-    uint64_t now_ns = node_clock_ns(node);
+    if (checks_cluster && query->cluster_id != replication_cluster_id(&requests->replication))
+        return LOCKSTEP_ENOTFOUND;
+    uint64_t now_ns = node_clock_ns(&requests->common);
     unsigned queue;
     raft_index index;
-    int rc = queue_choose(node, query, now_ns, &queue, &index);
+    int rc = queue_choose(requests, query, now_ns, &queue, &index);
     if (rc != 0) return rc;
-    if (node_machine_refuses(node)) return LOCKSTEP_EUNAVAILABLE; /* X4: a follower gets no index either */
+    if (apply_machine_refuses(&requests->apply)) return LOCKSTEP_EUNAVAILABLE; /* X4: a follower gets no index either */
     if (r->free == UINT32_MAX) {
-        node->counters.rejected_full++;
+        requests->counters.rejected_full++;
         return LOCKSTEP_EFULL;
     }
     struct node_read read = {
@@ -282,104 +289,104 @@ static int query_take(struct node *node, const struct node_query *query, bool in
                    .session = query->session,
                    .seq = query->seq},
         .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),
-        .query = read_slot_take(node, origin, tag),
+        .query = read_slot_take(requests, origin, tag),
         .bytes = query->query_bytes,
         .index_only = index_only,
     };
     if (query->client != NULL)
         memcpy(read.record.client, query->client, strnlen(query->client, sizeof read.record.client - 1));
     if (queue == NODE_READ_QUEUES) {
-        rc = read_run(node, &read, query->query);
-    } else if (!read_put(node, &r->queues[queue], &read, query->query)) {
+        rc = read_run(requests, &read, query->query);
+    } else if (!read_put(requests, &r->queues[queue], &read, query->query)) {
         rc = LOCKSTEP_EFULL;
     }
-    if (rc == LOCKSTEP_EFULL) node->counters.rejected_full++;
+    if (rc == LOCKSTEP_EFULL) requests->counters.rejected_full++;
     if (rc != 0)
-        read_slot_free(node, read.query);
+        read_slot_free(requests, read.query);
     else if (query->ret_place != NULL)
         *query->ret_place = read.query;
     return rc;
 }
 
-int node_query_from(struct node *node, const struct node_query *query, uint8_t origin, uint64_t tag)
+int node_query_from(struct requests *requests, const struct node_query *query, uint8_t origin, uint64_t tag)
 {
-    return query_take(node, query, false, origin, tag);
+    return query_take(requests, query, false, origin, tag);
 }
 
-int node_index_from(struct node *node, uint8_t origin, uint64_t tag)
+int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag)
 {
     const struct node_query query = {.consistency = origin < RAFT_MEMBERS_MAX ? NODE_LINEARIZABLE : NODE_FOLLOWER};
-    return query_take(node, &query, true, origin, tag);
+    return query_take(requests, &query, true, origin, tag);
 }
 
 /* --- the turn --- */
 
-void node_read_round_step(struct node *node)
+void node_read_round_step(struct requests *requests)
 {
-    struct node_read_queue *q = &node->reads->queues[NODE_READS_ROUNDS];
-    struct node_read *read = read_queue_at(node, q, &q->ticketed);
+    struct node_read_queue *q = &requests->reads->queues[NODE_READS_ROUNDS];
+    struct node_read *read = read_queue_at(requests, q, &q->ticketed);
     if (read == NULL) return;
     /* Read the clock after the reads arrived: a lease that is valid now was valid when they arrived. */
-    struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(node)};
-    const struct raft_result result = node_step(node, event);
+    struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(&requests->common)};
+    const struct raft_result result = node_step(&requests->replication, event);
     if (result.error == LOCKSTEP_EFULL) return; /* the next turn asks again */
-    for (; read != NULL; read = read_queue_at(node, q, &q->ticketed)) {
+    for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
         /* Without leadership there is no ticket. Ticket 0 is released below as failed, with all reads before it. */
         read->ticket = result.error == 0 ? result.read_ticket : 0;
         read->asked_ns = event.now_ns;
         q->ticketed += read_record_bytes(read->bytes);
     }
-    if (result.error != 0) queue_release(node, q, 0, UINT64_MAX, 0);
+    if (result.error != 0) queue_release(requests, q, 0, UINT64_MAX, 0);
 }
 
-void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index)
+void node_reads_release(struct requests *requests, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index)
 {
-    queue_release(node, &node->reads->queues[NODE_READS_ROUNDS], ready_ticket, failed_ticket, index);
+    queue_release(requests, &requests->reads->queues[NODE_READS_ROUNDS], ready_ticket, failed_ticket, index);
 }
 
 /* Ask the leader for an index. Only one question is open at a time; reads that arrive meanwhile share the next one. */
-static void ask_index(struct node *node)
+static void ask_index(struct requests *requests)
 {
-    struct node_reads *r = node->reads;
+    struct node_reads *r = requests->reads;
     struct node_read_queue *q = &r->queues[NODE_READS_INDEXES];
-    if (node->now_ns >= r->index_due_ns) { /* the question or the answer may be lost */
-        r->index_due_ns = node->now_ns + INDEX_HEARTBEATS * node->options.heartbeat_ns;
-        (void)node_forward_index(node, r->index_ticket);
+    if (requests->now_ns >= r->index_due_ns) { /* the question or the answer may be lost */
+        r->index_due_ns = requests->now_ns + INDEX_HEARTBEATS * requests->options.heartbeat_ns;
+        (void)node_forward_index(requests, r->index_ticket);
     }
-    struct node_read *read = read_queue_at(node, q, &q->ticketed);
+    struct node_read *read = read_queue_at(requests, q, &q->ticketed);
     if (read == NULL || r->index_due_ns != UINT64_MAX) return;
-    uint64_t ticket = r->index_ticket + 1, now_ns = node_clock_ns(node);
-    bool may_ask = !raft_is_leader(node->raft) && !node->stopping;
-    int rc = may_ask ? node_forward_index(node, ticket) : LOCKSTEP_EUNAVAILABLE;
+    uint64_t ticket = r->index_ticket + 1, now_ns = node_clock_ns(&requests->common);
+    bool may_ask = !raft_is_leader(requests->raft) && !requests->stopping;
+    int rc = may_ask ? node_forward_index(requests, ticket) : LOCKSTEP_EUNAVAILABLE;
     if (rc == LOCKSTEP_EFULL) return; /* the next turn tries again */
     r->index_ticket = ticket;
-    if (rc == 0) r->index_due_ns = now_ns + INDEX_HEARTBEATS * node->options.heartbeat_ns;
-    for (; read != NULL; read = read_queue_at(node, q, &q->ticketed)) {
+    if (rc == 0) r->index_due_ns = now_ns + INDEX_HEARTBEATS * requests->options.heartbeat_ns;
+    for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
         read->ticket = ticket;
         read->asked_ns = now_ns;
         q->ticketed += read_record_bytes(read->bytes);
     }
-    if (rc != 0) queue_release(node, q, 0, ticket, 0);
+    if (rc != 0) queue_release(requests, q, 0, ticket, 0);
 }
 
-void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index index, raft_term term)
+void node_reads_index(struct requests *requests, uint64_t ticket, int error, raft_index index, raft_term term)
 {
-    struct node_reads *r = node->reads;
+    struct node_reads *r = requests->reads;
     if (ticket != r->index_ticket || r->index_due_ns == UINT64_MAX) return; /* answered before */
     r->index_due_ns = UINT64_MAX;
     const struct raft_event event = {.type = RAFT_EVENT_COMMITTED, .as.committed = {.index = index, .term = term}};
-    if (error == 0) node_step(node, event);
-    queue_release(node, &r->queues[NODE_READS_INDEXES], error == 0 ? ticket : 0, ticket, index);
+    if (error == 0) node_step(&requests->replication, event);
+    queue_release(requests, &r->queues[NODE_READS_INDEXES], error == 0 ? ticket : 0, ticket, index);
 }
 
 /* Close the gaps of reads that ended before older ones, so that a read that waits long occupies only its own bytes. */
-static void parked_compact(struct node *node)
+static void parked_compact(struct requests *requests)
 {
-    struct node_read_queue *q = &node->reads->queues[NODE_READS_PARKED], old = *q;
+    struct node_read_queue *q = &requests->reads->queues[NODE_READS_PARKED], old = *q;
     q->tail = q->head;
-    for (struct node_read *read; (read = read_queue_at(node, &old, &old.head)) != NULL;) {
+    for (struct node_read *read; (read = read_queue_at(requests, &old, &old.head)) != NULL;) {
         const struct node_read kept = *read;
-        bool put = read_put(node, q, &kept, (const uint8_t *)(read + 1)); /* a record only moves towards the head */
+        bool put = read_put(requests, q, &kept, (const uint8_t *)(read + 1)); /* a record only moves towards the head */
         lk_assert(put);
         old.head += read_record_bytes(kept.bytes);
     }
@@ -387,64 +394,67 @@ static void parked_compact(struct node *node)
 
 /* Go through the parked reads: run those whose index is committed, end those whose deadline has passed, and free
  * cancelled ones. If the machine's mailbox is full, that read and all after it stay. */
-static void reads_unpark(struct node *node)
+static void reads_unpark(struct requests *requests)
 {
-    struct node_reads *r = node->reads;
+    struct node_reads *r = requests->reads;
     struct node_read_queue *q = &r->queues[NODE_READS_PARKED];
-    raft_index commit = reads_limit(node);
-    bool too_late = node->now_ns >= r->parked_due_ns;
-    if (commit == r->parked_commit && !too_late && !node->stopping) return;
+    raft_index commit = reads_limit(requests);
+    bool too_late = requests->now_ns >= r->parked_due_ns;
+    if (commit == r->parked_commit && !too_late && !requests->stopping) return;
     r->parked_commit = commit;
     r->parked_due_ns = UINT64_MAX;
     struct node_read *read;
-    for (uint64_t at = q->head; (read = read_queue_at(node, q, &at)) != NULL; at += read_record_bytes(read->bytes)) {
-        int error = node->stopping ? LOCKSTEP_EUNAVAILABLE : node->now_ns >= read->deadline_ns ? LOCKSTEP_ETIMEDOUT : 0;
+    for (uint64_t at = q->head; (read = read_queue_at(requests, q, &at)) != NULL;
+         at += read_record_bytes(read->bytes)) {
+        int error = requests->stopping                      ? LOCKSTEP_EUNAVAILABLE
+                    : requests->now_ns >= read->deadline_ns ? LOCKSTEP_ETIMEDOUT
+                                                            : 0;
         bool cancelled = r->table[read->query].state == NODE_QUERY_CANCELLED;
         if (!cancelled && error == 0 && read->record.min_index > commit) {
             if (read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
             continue;
         }
-        if (!cancelled && error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
+        if (!cancelled && error == 0) error = read_run(requests, read, (const uint8_t *)(read + 1));
         if (error == LOCKSTEP_EFULL) { /* the mailbox is full: the machine's next answers start a turn */
             r->parked_commit = 0;
             r->parked_due_ns = read->deadline_ns < r->parked_due_ns ? read->deadline_ns : r->parked_due_ns;
             break;
         }
         if (cancelled)
-            read_slot_free(node, read->query);
+            read_slot_free(requests, read->query);
         else if (error != 0)
-            read_settle(node, read->query, &(struct reply){.error = error});
+            read_settle(requests, read->query, &(struct reply){.error = error});
         read->query = UINT32_MAX; /* read_queue_at() skips the record from now on */
         r->parked_bytes -= read_record_bytes(read->bytes);
     }
-    (void)read_queue_at(node, q, &q->head);
-    if (q->tail - q->head > r->parked_bytes + reads_capacity(node) / 2) parked_compact(node);
+    (void)read_queue_at(requests, q, &q->head);
+    if (q->tail - q->head > r->parked_bytes + reads_capacity(requests) / 2) parked_compact(requests);
 }
 
-void node_reads_step(struct node *node)
+void node_reads_step(struct requests *requests)
 {
-    reads_unpark(node);
-    ask_index(node);
+    reads_unpark(requests);
+    ask_index(requests);
 }
 
-static uint64_t reads_deadline_ns(const struct node *node)
+static uint64_t reads_deadline_ns(const struct requests *requests)
 {
-    const struct node_reads *r = node->reads;
+    const struct node_reads *r = requests->reads;
     return r->index_due_ns < r->parked_due_ns ? r->index_due_ns : r->parked_due_ns;
 }
 
-void node_reads_answer(struct node *node, uint32_t tag, const struct reply *answer)
+void node_reads_answer(struct requests *requests, uint32_t tag, const struct reply *answer)
 {
-    lk_assert(tag < node->options.queries_max);
-    const struct node_query_slot *slot = &node->reads->table[tag];
+    lk_assert(tag < requests->options.queries_max);
+    const struct node_query_slot *slot = &requests->reads->table[tag];
     lk_assert(slot->state == NODE_QUERY_RUNNING);
-    bool shows_too_much = slot->era != node_era(node) && answer->index > slot->shows_max;
-    read_settle(node, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
+    bool shows_too_much = slot->era != node_era(&requests->replication) && answer->index > slot->shows_max;
+    read_settle(requests, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
 }
 
-bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag)
+bool node_reads_cancel(struct requests *requests, uint32_t place, uint8_t origin, uint64_t tag)
 {
-    struct node_reads *r = node->reads;
+    struct node_reads *r = requests->reads;
     struct node_query_slot *slot = &r->table[place];
     if (slot->state != NODE_QUERY_WAITING || slot->origin != origin || slot->tag != tag) return false;
     slot->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next turn */
@@ -452,25 +462,25 @@ bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64
     return true;
 }
 
-static int reads_open(struct node *node)
+static int reads_open(struct requests *requests)
 {
-    struct node_reads *r = node->reads;
-    r->table = node_alloc(node, node->options.queries_max * sizeof *r->table);
+    struct node_reads *r = requests->reads;
+    r->table = node_alloc(&requests->common, requests->options.queries_max * sizeof *r->table);
     if (r->table == NULL) return LOCKSTEP_ENOMEM;
-    for (uint32_t i = 0; i < node->options.queries_max; i++)
-        r->table[i].next_free = i + 1 < node->options.queries_max ? i + 1 : UINT32_MAX;
+    for (uint32_t i = 0; i < requests->options.queries_max; i++)
+        r->table[i].next_free = i + 1 < requests->options.queries_max ? i + 1 : UINT32_MAX;
     r->parked_due_ns = r->index_due_ns = UINT64_MAX;
     /* The queues are large and need not be zeroed. */
-    uint8_t *bytes = malloc(NODE_READ_QUEUES * reads_capacity(node));
+    uint8_t *bytes = malloc(NODE_READ_QUEUES * reads_capacity(requests));
     if (bytes == NULL) return LOCKSTEP_ENOMEM;
-    for (unsigned i = 0; i < NODE_READ_QUEUES; i++) r->queues[i].bytes = bytes + i * reads_capacity(node);
+    for (unsigned i = 0; i < NODE_READ_QUEUES; i++) r->queues[i].bytes = bytes + i * reads_capacity(requests);
     return 0;
 }
 
-static void reads_close(struct node *node)
+static void reads_close(struct requests *requests)
 {
-    free(node->reads->queues[0].bytes);
+    free(requests->reads->queues[0].bytes);
 }
 
-const struct node_part node_reads_part = {
-    .state = NODE_STATE(reads), .open = reads_open, .close = reads_close, .deadline_ns = reads_deadline_ns};
+const struct requests_module node_reads_module = {NODE_STATE(reads), .open = reads_open, .close = reads_close,
+                                                  .deadline_ns = reads_deadline_ns};

@@ -50,10 +50,10 @@ struct node_skip_promises {
     char why[NODE_WHY_BYTES_MAX];
 };
 
-enum skip_safety node_skip_safety(const struct node *node, const char **ret_why)
+enum skip_safety node_skip_safety(const struct requests *requests, const char **ret_why)
 {
-    *ret_why = node->skip_promises->why;
-    return raft_is_leader(node->raft) ? node->skip_promises->safety : SKIP_NOT_NEEDED;
+    *ret_why = requests->skip_promises->why;
+    return raft_is_leader(requests->raft) ? requests->skip_promises->safety : SKIP_NOT_NEEDED;
 }
 
 static bool reach_passes(struct log_point reached, struct log_point at)
@@ -61,100 +61,103 @@ static bool reach_passes(struct log_point reached, struct log_point at)
     return log_point_is_passed(at, reached.index, reached.position);
 }
 
-static void skip_promise_set(struct node *node, struct skip_promise promise)
+static void skip_promise_set(struct requests *requests, struct skip_promise promise)
 {
-    const struct child *child = node_machine_child(node);
+    const struct child *child = requests->machine->child;
     /* A machine that already has the entry could apply the command at any moment. */
     if (promise.at.index != 0 && child != NULL && child->granted >= promise.at.index &&
-        !reach_passes(node_machine_reached(node), promise.at))
-        node_machine_end(node);
-    if (reach_passes(node_machine_reached(node), promise.at)) promise.at = (struct log_point){0, 0};
-    node->skip_promise = promise;
-    if (promise.at.index != 0) node->skip_promises->own_ns = node->now_ns;
-    node->skip_promises->change_index = node_machine_change_index(node);
-    node_reports_soon(node);
+        !reach_passes(requests->machine->reached, promise.at))
+        node_machine_end(&requests->apply);
+    if (reach_passes(requests->machine->reached, promise.at)) promise.at = (struct log_point){0, 0};
+    requests->skip_promise = promise;
+    if (promise.at.index != 0) requests->skip_promises->own_ns = requests->now_ns;
+    requests->skip_promises->change_index = node_machine_change_index(&requests->apply);
+    node_reports_soon(&requests->apply);
 }
 
-static void skip_promise_expire(struct node *node)
+static void skip_promise_expire(struct requests *requests)
 {
-    struct node_skip_promises *p = node->skip_promises;
-    if (node->skip_promise.at.index == 0) return;
-    if (p->change_index != node_machine_change_index(node) ||
-        raft_term_at(node->raft, node->effects.commit) > node->skip_promise.term)
-        skip_promise_set(node,
-                         (struct skip_promise){.term = node->skip_promise.term, .round = node->skip_promise.round});
+    struct node_skip_promises *p = requests->skip_promises;
+    if (requests->skip_promise.at.index == 0) return;
+    if (p->change_index != node_machine_change_index(&requests->apply) ||
+        raft_term_at(requests->raft, requests->effects.commit) > requests->skip_promise.term)
+        skip_promise_set(requests, (struct skip_promise){.term = requests->skip_promise.term,
+                                                         .round = requests->skip_promise.round});
 }
 
-static void skip_promise_follow_leader(struct node *node)
+static void skip_promise_follow_leader(struct requests *requests)
 {
-    const struct skip_promise *own = &node->skip_promise;
-    const struct report *leader = node_report_of(node, node->leader);
-    if (leader == NULL || leader->skip_promise.term != raft_current_term(node->raft) ||
-        leader->change_index != node_machine_change_index(node))
+    const struct skip_promise *own = &requests->skip_promise;
+    const struct report *leader = node_report_of(&requests->apply, requests->leader);
+    if (leader == NULL || leader->skip_promise.term != raft_current_term(requests->raft) ||
+        leader->change_index != node_machine_change_index(&requests->apply))
         return;
     if (leader->skip_promise.term == own->term ? leader->skip_promise.round > own->round : own->at.index == 0)
-        skip_promise_set(node, leader->skip_promise);
+        skip_promise_set(requests, leader->skip_promise);
 }
 
 /* --- the leader ------------------------------------------------------------------------------------------------- */
 
-void node_member_heard(struct node *node, unsigned peer)
+void node_member_heard(struct requests *requests, unsigned peer)
 {
-    node->skip_promises->exposures[peer].heard_ns = node->now_ns;
-    node->silent_terms[peer] = 0;
+    requests->skip_promises->exposures[peer].heard_ns = requests->now_ns;
+    requests->silent_terms[peer] = 0;
 }
 
-static void exposures_update(struct node *node)
+static void exposures_update(struct requests *requests)
 {
-    struct node_skip_promises *p = node->skip_promises;
-    bool is_due = node->now_ns >= p->look_ns;
-    if (is_due) p->look_ns = node->now_ns + SKIP_PROMISES_LOOK_NS;
+    struct node_skip_promises *p = requests->skip_promises;
+    bool is_due = requests->now_ns >= p->look_ns;
+    if (is_due) p->look_ns = requests->now_ns + SKIP_PROMISES_LOOK_NS;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct exposure *e = &p->exposures[peer];
         struct transport_peer_status status;
-        raft_member id = node_peer_at(node, peer)->kind == NODE_PEER_MEMBER ? node_peer_at(node, peer)->id : 0;
-        bool is_silent = node_member_is_silent(node, peer);
-        if (e->connected && !is_silent) e->index = raft_last_index(node->raft);
+        raft_member id = node_peer_at(&requests->replication, peer)->kind == NODE_PEER_MEMBER
+                             ? node_peer_at(&requests->replication, peer)->id
+                             : 0;
+        bool is_silent = node_member_is_silent(&requests->replication, peer);
+        if (e->connected && !is_silent) e->index = raft_last_index(requests->raft);
         if (e->id != id) {
             if (p->removed_index < e->index) p->removed_index = e->index;
-            *e = (struct exposure){.id = id, .heard_ns = node->now_ns};
-            node->silent_terms[peer] = 0;
+            *e = (struct exposure){.id = id, .heard_ns = requests->now_ns};
+            requests->silent_terms[peer] = 0;
         }
         /* A new connection must be noticed at once; its end may be noticed later. */
-        if (id == 0 || peer == node->options.self || (e->connected && !is_silent && !is_due)) continue;
-        node->transport->ops->peer_status(node->transport, peer, &status);
+        if (id == 0 || peer == requests->options.self || (e->connected && !is_silent && !is_due)) continue;
+        requests->transport->ops->peer_status(requests->transport, peer, &status);
         e->connected = status.connected_in || status.connected_out || status.shared_memory;
         bool has_read = is_silent && status.read_to != e->read_to;
-        if (has_read) node_member_heard(node, peer);
-        if (!has_read && (!e->connected || node_member_is_silent(node, peer))) continue;
-        if (node->now_ns - e->heard_ns > SKIP_PROMISES_SILENT_NS && node_propose_silence(node, id)) {
-            node->silent_terms[peer] = raft_current_term(node->raft);
+        if (has_read) node_member_heard(requests, peer);
+        if (!has_read && (!e->connected || node_member_is_silent(&requests->replication, peer))) continue;
+        if (requests->now_ns - e->heard_ns > SKIP_PROMISES_SILENT_NS && node_propose_silence(requests, id)) {
+            requests->silent_terms[peer] = raft_current_term(requests->raft);
             e->read_to = status.read_to;
         }
-        e->index = raft_last_index(node->raft);
+        e->index = raft_last_index(requests->raft);
     }
 }
 
 /* Whether the machine is halted because the newest version does not start. */
-static bool skip_promises_halted_at_version(const struct node *node)
+static bool skip_promises_halted_at_version(const struct requests *requests)
 {
-    const struct machine_record *record = node_record(node);
-    const struct machine_halt *halt = node_machine_halt(node);
-    return halt->fault.call != CALL_APPLY && node_upgrade_begins_at(node, halt->at) &&
+    const struct machine_record *record = node_record(&requests->apply);
+    const struct machine_halt *halt = &requests->machine->halt;
+    return halt->fault.call != CALL_APPLY && node_upgrade_begins_at(&requests->apply, halt->at) &&
            !version_same(&record->previous.id, &record->active.id);
 }
 
 /* X11: a lack of memory is no reason for a skip. Another version may still take over, or be rolled back. */
-static bool skip_promises_are_for_skip(const struct node *node)
+static bool skip_promises_are_for_skip(const struct requests *requests)
 {
-    return node_machine_halt(node)->fault.call == CALL_APPLY && !node_upgrade_has_priority(node);
+    return requests->machine->halt.fault.call == CALL_APPLY && !node_upgrade_has_priority(requests);
 }
 
-static bool report_is_halted_here(const struct node *node, const struct report *report)
+static bool report_is_halted_here(const void *context, const struct report *report)
 {
-    if ((report->flags & REPORT_LACKS_MEMORY) != 0 && skip_promises_are_for_skip(node)) return false;
-    return report->change_index == node_machine_change_index(node) &&
-           log_point_compare(report->halted_at, node_machine_halt(node)->at) == 0;
+    const struct requests *requests = context;
+    if ((report->flags & REPORT_LACKS_MEMORY) != 0 && skip_promises_are_for_skip(requests)) return false;
+    return report->change_index == node_machine_change_index(&requests->apply) &&
+           log_point_compare(report->halted_at, requests->machine->halt.at) == 0;
 }
 
 static void skip_promises_doubt(struct node_skip_promises *p, const char *name, const char *reason)
@@ -163,117 +166,117 @@ static void skip_promises_doubt(struct node_skip_promises *p, const char *name, 
 }
 
 /* Returns whether all members that can have the command have promised. Names those that never will. */
-static bool skip_promises_collect(struct node *node, struct log_point at)
+static bool skip_promises_collect(struct requests *requests, struct log_point at)
 {
-    struct node_skip_promises *p = node->skip_promises;
+    struct node_skip_promises *p = requests->skip_promises;
     /* Over a link that works one way, a member reports but follows neither a request nor its withdrawal. */
-    bool is_overdue =
-        node->skip_promise.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
-    bool complete =
-        node->skip_promise.term == raft_current_term(node->raft) && log_point_compare(node->skip_promise.at, at) == 0;
+    bool is_overdue = requests->skip_promise.term == raft_current_term(requests->raft) &&
+                      requests->now_ns - p->own_ns > SKIP_PROMISES_ANSWER_NS;
+    bool complete = requests->skip_promise.term == raft_current_term(requests->raft) &&
+                    log_point_compare(requests->skip_promise.at, at) == 0;
     /* The skip of an earlier command has taken all results of this command back. A new result needs that skip. */
-    const struct machine_change *d = &node_record(node)->newest;
+    const struct machine_change *d = &node_record(&requests->apply)->newest;
     bool follows_skip = d->kind == MACHINE_CHANGE_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
     raft_index since = follows_skip ? d->index : at.index;
     log_position unanswered = follows_skip && p->unanswered > at.position ? p->unanswered : at.position;
-    if (raft_term_at(node->raft, since) != raft_current_term(node->raft))
+    if (raft_term_at(requests->raft, since) != raft_current_term(requests->raft))
         skip_promises_doubt(p, "a leader of an earlier term", "accepted the command");
-    else if (reach_passes(node_machine_reached(node), at) ||
-             (at.position != 0 && node_proposals_unanswered(node) > unanswered))
-        skip_promises_doubt(p, node->identity.name, "has applied it before");
+    else if (reach_passes(requests->machine->reached, at) ||
+             (at.position != 0 && node_proposals_unanswered(requests) > unanswered))
+        skip_promises_doubt(p, requests->identity.name, "has applied it before");
     if (p->removed_index >= since) skip_promises_doubt(p, "a member", "was removed since");
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct exposure *e = &p->exposures[peer];
-        const char *name = node->options.members[peer].name;
+        const char *name = requests->options.members[peer].name;
         if (e->index < since) continue;
-        const struct report *report = node_report_of(node, e->id);
+        const struct report *report = node_report_of(&requests->apply, e->id);
         if (report == NULL)
             skip_promises_doubt(p, name, "does not answer");
-        else if (node_report_known_since(node, peer) >= since)
+        else if (node_report_known_since(&requests->apply, peer) >= since)
             skip_promises_doubt(p, name, "was restarted since");
         else if (reach_passes(report->reached, at))
             skip_promises_doubt(p, name, "has applied it");
-        else if (is_overdue && (report->skip_promise.term != node->skip_promise.term ||
-                                report->skip_promise.round != node->skip_promise.round))
+        else if (is_overdue && (report->skip_promise.term != requests->skip_promise.term ||
+                                report->skip_promise.round != requests->skip_promise.round))
             skip_promises_doubt(p, name, "does not hear the leader");
-        else if (memcmp(&report->skip_promise, &node->skip_promise, sizeof node->skip_promise) != 0)
+        else if (memcmp(&report->skip_promise, &requests->skip_promise, sizeof requests->skip_promise) != 0)
             complete = false;
     }
     return complete;
 }
 
 /* Append the skip of the command at which the machine is halted, and of later commands with the same bytes (X7). */
-static int skip_append(struct node *node)
+static int skip_append(struct requests *requests)
 {
-    const struct machine_halt *halt = node_machine_halt(node);
+    const struct machine_halt *halt = &requests->machine->halt;
     struct configuration next;
     struct machine_record *record = &next.machine;
-    int rc = node_machine_change_begin(node, MACHINE_CHANGE_SKIP, halt->at, &next);
+    int rc = node_machine_change_begin(requests, MACHINE_CHANGE_SKIP, halt->at, &next);
     if (rc != 0) return rc;
     memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
     /* X7: another version gets its own chance with the same bytes. */
     log_position end =
-        record->active_from > halt->at.position ? record->active_from : ring_last(node->ring).next_position;
+        record->active_from > halt->at.position ? record->active_from : ring_last(requests->ring).next_position;
     record->skipped[0] = (struct skipped_command){halt->at.position, halt->mark, halt->fault, end - 1};
     record->skipped_count++;
-    return node_propose_configuration(node, &next);
+    return node_propose_configuration(requests, &next);
 }
 
-int node_skip_halting_command(struct node *node)
+int node_skip_halting_command(struct requests *requests)
 {
-    int rc = skip_append(node);
-    if (rc == 0) node->skip_promises->unanswered = node_proposals_unanswered(node);
+    int rc = skip_append(requests);
+    if (rc == 0) requests->skip_promises->unanswered = node_proposals_unanswered(requests);
     return rc;
 }
 
-static void skip_promises_lead(struct node *node)
+static void skip_promises_lead(struct requests *requests)
 {
-    struct node_skip_promises *p = node->skip_promises;
-    const struct machine_halt *halt = node_machine_halt(node);
-    struct skip_promise wanted = {.term = raft_current_term(node->raft), .round = node->skip_promise.round + 1};
-    if (node_machine_change_is_pending(node) ||
-        (node->skip_promise.at.index != 0 && node->skip_promise.term != wanted.term))
+    struct node_skip_promises *p = requests->skip_promises;
+    const struct machine_halt *halt = &requests->machine->halt;
+    struct skip_promise wanted = {.term = raft_current_term(requests->raft), .round = requests->skip_promise.round + 1};
+    if (node_machine_change_is_pending(&requests->apply) ||
+        (requests->skip_promise.at.index != 0 && requests->skip_promise.term != wanted.term))
         return;
-    if (halt->at.index != 0 && (halt->fault.call == CALL_APPLY || skip_promises_halted_at_version(node))) {
-        bool complete = skip_promises_collect(node, halt->at);
-        bool has_majority = node_reports_majority(node, report_is_halted_here);
+    if (halt->at.index != 0 && (halt->fault.call == CALL_APPLY || skip_promises_halted_at_version(requests))) {
+        bool complete = skip_promises_collect(requests, halt->at);
+        bool has_majority = node_reports_majority(&requests->apply, report_is_halted_here, requests);
         /* Without a skip promise the members keep trying, so they go on when memory is free again. */
-        if (node_machine_lacks_memory(node) && skip_promises_are_for_skip(node))
-            skip_promises_doubt(p, node->identity.name, "only lacks memory");
-        else if (!has_majority && node->now_ns - p->halted_ns > SKIP_PROMISES_ALONE_NS)
+        if (node_machine_lacks_memory(&requests->apply) && skip_promises_are_for_skip(requests))
+            skip_promises_doubt(p, requests->identity.name, "only lacks memory");
+        else if (!has_majority && requests->now_ns - p->halted_ns > SKIP_PROMISES_ALONE_NS)
             skip_promises_doubt(p, "most voters", "have not failed there yet");
         if (p->why[0] == 0 && has_majority) wanted.at = halt->at;
         p->safety = p->why[0] != 0 ? SKIP_IN_DOUBT : complete && wanted.at.index != 0 ? SKIP_SAFE : SKIP_PENDING;
     }
-    if (log_point_compare(wanted.at, node->skip_promise.at) != 0) skip_promise_set(node, wanted);
-    if (p->safety != SKIP_SAFE || node->options.stops_on_fault || node_upgrade_has_priority(node)) return;
+    if (log_point_compare(wanted.at, requests->skip_promise.at) != 0) skip_promise_set(requests, wanted);
+    if (p->safety != SKIP_SAFE || requests->options.stops_on_fault || node_upgrade_has_priority(requests)) return;
     if (halt->fault.call == CALL_APPLY)
-        (void)node_skip_halting_command(node); /* if this fails, the next turn tries again */
+        (void)node_skip_halting_command(requests); /* if this fails, the next turn tries again */
     else
-        (void)node_append_version_change(node, MACHINE_CHANGE_ROLLBACK, node_record(node)->previous, halt->at,
-                                         node_record(node)->active_from);
+        (void)node_append_version_change(requests, MACHINE_CHANGE_ROLLBACK, node_record(&requests->apply)->previous,
+                                         halt->at, node_record(&requests->apply)->active_from);
 }
 
-void node_skip_promises_step(struct node *node)
+void node_skip_promises_step(struct requests *requests)
 {
-    if (node->skip_promises->safety == SKIP_NOT_NEEDED) node->skip_promises->halted_ns = node->now_ns;
-    node->skip_promises->safety = SKIP_NOT_NEEDED;
-    node->skip_promises->why[0] = 0;
-    skip_promise_expire(node);
-    if (raft_is_leader(node->raft)) {
-        exposures_update(node);
-        skip_promises_lead(node);
-    } else if (node->leader != 0) {
-        skip_promise_follow_leader(node);
+    if (requests->skip_promises->safety == SKIP_NOT_NEEDED) requests->skip_promises->halted_ns = requests->now_ns;
+    requests->skip_promises->safety = SKIP_NOT_NEEDED;
+    requests->skip_promises->why[0] = 0;
+    skip_promise_expire(requests);
+    if (raft_is_leader(requests->raft)) {
+        exposures_update(requests);
+        skip_promises_lead(requests);
+    } else if (requests->leader != 0) {
+        skip_promise_follow_leader(requests);
     }
 }
 
-static void skip_promises_status(const struct node *node, struct node_status *ret)
+static void skip_promises_status(const struct requests *requests, struct node_status *ret)
 {
-    if (node->skip_promises->safety == SKIP_IN_DOUBT && node_machine_halt(node)->memory_fault == MEMORY_FAULT_NONE)
+    if (requests->skip_promises->safety == SKIP_IN_DOUBT && requests->machine->halt.memory_fault == MEMORY_FAULT_NONE)
         node_warn(ret, PROBLEM_SKIP_IN_DOUBT,
                   "the leader does not decide by itself, because a client may have seen a result: %s",
-                  node->skip_promises->why);
+                  requests->skip_promises->why);
 }
 
-const struct node_part node_skip_promises_part = {.state = NODE_STATE(skip_promises), .status = skip_promises_status};
+const struct requests_module node_skip_promises_module = {NODE_STATE(skip_promises), .status = skip_promises_status};

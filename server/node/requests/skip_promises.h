@@ -4,7 +4,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_SKIP_PROMISES_H
 #define LOCKSTEP_SERVER_NODE_SKIP_PROMISES_H
 
-#include "server/node/core.h"
+#include "server/node/requests/layer.h"
 
 enum skip_safety {
     SKIP_NOT_NEEDED, /* this node does not lead, or is not halted at a command or a new version */
@@ -14,10 +14,10 @@ enum skip_safety {
 };
 
 /* The verdict of this turn. With DOUBT, *ret_why names the members that may have answered. */
-enum skip_safety node_skip_safety(const struct node *node, const char **ret_why);
+enum skip_safety node_skip_safety(const struct requests *requests, const char **ret_why);
 /* A message of this peer has arrived. */
-void node_member_heard(struct node *node, unsigned peer);
+void node_member_heard(struct requests *requests, unsigned peer);
 /* Append the entry that skips the command at which this leader is halted. Errors as node_append_version_change(). */
-int node_skip_halting_command(struct node *node);
+int node_skip_halting_command(struct requests *requests);
 
 #endif

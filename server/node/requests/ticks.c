@@ -22,72 +22,73 @@ struct node_ticks {
 };
 
 /* How long until the next tick; UINT64_MAX = no tick is wanted. */
-static uint64_t ticks_wait_ns(const struct node *node)
+static uint64_t ticks_wait_ns(const struct requests *requests)
 {
-    const struct node_ticks *t = node->ticks;
-    uint64_t due_ns = node_machine_status(node)->tick_due_ns, log_ns = node_proposals_log_ns(node);
-    if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(node->raft) || node_machine_is_starting(node))
+    const struct node_ticks *t = requests->ticks;
+    uint64_t due_ns = node_machine_status(&requests->apply)->tick_due_ns, log_ns = node_proposals_log_ns(requests);
+    if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(requests->raft) ||
+        node_machine_is_starting(&requests->apply))
         return UINT64_MAX;
     if (due_ns <= t->proposed_ns) due_ns = t->proposed_ns + TICKS_REPEAT_NS;
     if (due_ns > log_ns) return due_ns - log_ns;
-    return t->resume_ns > node->now_ns ? t->resume_ns - node->now_ns : 0;
+    return t->resume_ns > requests->now_ns ? t->resume_ns - requests->now_ns : 0;
 }
 
-static bool ticks_follow_skip(const struct node *node)
+static bool ticks_follow_skip(const struct requests *requests)
 {
-    return node->ticks->skipped_term != 0 && node->ticks->skipped_term == raft_current_term(node->raft);
+    return requests->ticks->skipped_term != 0 && requests->ticks->skipped_term == raft_current_term(requests->raft);
 }
 
-void node_ticks_step(struct node *node)
+void node_ticks_step(struct requests *requests)
 {
-    struct node_ticks *t = node->ticks;
+    struct node_ticks *t = requests->ticks;
     /* The next term's log time may be lower, and so is log time that was rewound. */
-    if (!raft_is_leader(node->raft) || t->proposed_ns > node_proposals_log_ns(node)) t->proposed_ns = 0;
-    if (ticks_wait_ns(node) != 0) return;
-    struct node_command tick = {.kind = ticks_follow_skip(node) ? COMMAND_TICK_AFTER_SKIP : COMMAND_TICK,
+    if (!raft_is_leader(requests->raft) || t->proposed_ns > node_proposals_log_ns(requests)) t->proposed_ns = 0;
+    if (ticks_wait_ns(requests) != 0) return;
+    struct node_command tick = {.kind = ticks_follow_skip(requests) ? COMMAND_TICK_AFTER_SKIP : COMMAND_TICK,
                                 .waits = true};
-    if (node_propose_from(node, &tick, NODE_ORIGIN_TICKS, 0) != 0) return;
+    if (node_propose_from(requests, &tick, NODE_ORIGIN_TICKS, 0) != 0) return;
     t->is_open = true;
-    t->proposed_ns = node_proposals_log_ns(node);
-    t->resume_ns = node->now_ns + TICKS_GAP_NS;
-    node_wake(node, NODE_LOOP);
+    t->proposed_ns = node_proposals_log_ns(requests);
+    t->resume_ns = requests->now_ns + TICKS_GAP_NS;
+    node_wake(&requests->common, NODE_LOOP);
 }
 
-void node_ticks_answer(struct node *node, const struct reply *outcome)
+void node_ticks_answer(struct requests *requests, const struct reply *outcome)
 {
-    struct node_ticks *t = node->ticks;
+    struct node_ticks *t = requests->ticks;
     t->is_open = false;
-    t->skipped_term = outcome->error == LOCKSTEP_ESKIPPED ? raft_current_term(node->raft) : 0;
+    t->skipped_term = outcome->error == LOCKSTEP_ESKIPPED ? raft_current_term(requests->raft) : 0;
     if (t->skipped_term == 0) return;
-    if (t->pause_ns == 0 || node->now_ns - t->skipped_ns > TICKS_FORGET_NS)
+    if (t->pause_ns == 0 || requests->now_ns - t->skipped_ns > TICKS_FORGET_NS)
         t->pause_ns = TICKS_PAUSE_NS_MIN;
     else if (t->pause_ns < TICKS_PAUSE_NS_MAX)
         t->pause_ns *= 2;
-    t->skipped_ns = node->now_ns;
-    t->resume_ns = node->now_ns + t->pause_ns;
+    t->skipped_ns = requests->now_ns;
+    t->resume_ns = requests->now_ns + t->pause_ns;
 }
 
-void node_ticks_forget_skips(struct node *node)
+void node_ticks_forget_skips(struct requests *requests)
 {
-    *node->ticks = (struct node_ticks){.is_open = node->ticks->is_open};
+    *requests->ticks = (struct node_ticks){.is_open = requests->ticks->is_open};
 }
 
 /* A tick that is due here was refused in this turn. The event that makes space for the tick causes the next turn. */
-static uint64_t ticks_deadline_ns(const struct node *node)
+static uint64_t ticks_deadline_ns(const struct requests *requests)
 {
-    uint64_t wait_ns = ticks_wait_ns(node);
+    uint64_t wait_ns = ticks_wait_ns(requests);
     if (wait_ns == 0 || wait_ns == UINT64_MAX) return UINT64_MAX;
-    return node->now_ns + (wait_ns > TICKS_GAP_NS ? wait_ns : TICKS_GAP_NS);
+    return requests->now_ns + (wait_ns > TICKS_GAP_NS ? wait_ns : TICKS_GAP_NS);
 }
 
-static void ticks_status(const struct node *node, struct node_status *ret)
+static void ticks_status(const struct requests *requests, struct node_status *ret)
 {
-    if (ticks_follow_skip(node) && node->now_ns < node->ticks->resume_ns)
+    if (ticks_follow_skip(requests) && requests->now_ns < requests->ticks->resume_ns)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "a timer or a waiting message has broken the machine, so all of them wait for up to a minute; see "
                   "`lockstep machine "
                   "skipped`, and upgrade to a repaired machine");
 }
 
-const struct node_part node_ticks_part = {
-    .state = NODE_STATE(ticks), .deadline_ns = ticks_deadline_ns, .status = ticks_status};
+const struct requests_module node_ticks_module = {NODE_STATE(ticks), .deadline_ns = ticks_deadline_ns,
+                                                  .status = ticks_status};

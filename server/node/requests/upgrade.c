@@ -45,123 +45,127 @@ static bool upgrade_is_in_dry_run(const struct node_upgrade *u)
     return u->step == UPGRADE_DRY_RUN || u->step == UPGRADE_APPEND;
 }
 
-bool node_upgrade_has_priority(const struct node *node)
+bool node_upgrade_has_priority(const struct requests *requests)
 {
-    return node->upgrade->step == UPGRADE_WAIT || upgrade_is_in_dry_run(node->upgrade);
+    return requests->upgrade->step == UPGRADE_WAIT || upgrade_is_in_dry_run(requests->upgrade);
 }
 
 /* Whether an earlier version is halted at a command, and so never reaches the place where the active version begins. */
-static bool upgrade_is_blocked(const struct node *node)
+static bool upgrade_is_blocked(const struct requests *requests)
 {
-    const struct machine_halt *halt = node_machine_halt(node);
-    return halt->at.index != 0 && halt->fault.call == CALL_APPLY && !node_machine_change_is_pending(node) &&
-           !version_same(&halt->version.id, &node_record(node)->active.id);
+    const struct machine_halt *halt = &requests->machine->halt;
+    return halt->at.index != 0 && halt->fault.call == CALL_APPLY && !node_machine_change_is_pending(&requests->apply) &&
+           !version_same(&halt->version.id, &node_record(&requests->apply)->active.id);
 }
 
-int node_machine_change_begin(struct node *node, enum machine_change_kind kind, struct log_point at,
+int node_machine_change_begin(struct requests *requests, enum machine_change_kind kind, struct log_point at,
                               struct configuration *ret)
 {
-    int rc = node_machine_change_is_pending(node) ? LOCKSTEP_EUNAVAILABLE : node_configuration_prepare(node, ret);
+    int rc = node_machine_change_is_pending(&requests->apply) ? LOCKSTEP_EUNAVAILABLE
+                                                              : node_configuration_prepare(requests, ret);
     if (rc != 0) return rc;
-    raft_index index = ring_last(node->ring).index + 1;
+    raft_index index = ring_last(requests->ring).index + 1;
     if (at.index == 0) at.index = index;
-    ret->machine.newest =
-        (struct machine_change){.kind = kind, .index = index, .previous = node_machine_change_index(node), .at = at};
-    node_wake(node, NODE_LOOP);
+    ret->machine.newest = (struct machine_change){
+        .kind = kind, .index = index, .previous = node_machine_change_index(&requests->apply), .at = at};
+    node_wake(&requests->common, NODE_LOOP);
     return 0;
 }
 
-int node_append_version_change(struct node *node, enum machine_change_kind kind, struct machine_version version,
+int node_append_version_change(struct requests *requests, enum machine_change_kind kind, struct machine_version version,
                                struct log_point at, log_position from)
 {
     struct configuration next;
     struct machine_record *record = &next.machine;
-    int rc = node_machine_change_begin(node, kind, at, &next);
+    int rc = node_machine_change_begin(requests, kind, at, &next);
     if (rc != 0) return rc;
     /* Nothing may return to a version that has never run: one that was to begin after the command before which
      * the machine is halted, or one that is replaced at its own beginning. */
-    const struct machine_halt *halt = node_machine_halt(node);
+    const struct machine_halt *halt = &requests->machine->halt;
     if (halt->at.index != 0 && halt->fault.call == CALL_APPLY)
         record->previous = halt->version;
-    else if (!node_upgrade_begins_at(node, at))
+    else if (!node_upgrade_begins_at(&requests->apply, at))
         record->previous = record->active;
     record->active = version;
     record->active_index = record->newest.index;
-    record->active_from = at.index != 0 ? from : ring_last(node->ring).next_position;
-    return node_propose_configuration(node, &next);
+    record->active_from = at.index != 0 ? from : ring_last(requests->ring).next_position;
+    return node_propose_configuration(requests, &next);
 }
 
-static void upgrade_wait(struct node *node)
+static void upgrade_wait(struct requests *requests)
 {
-    struct node_upgrade *u = node->upgrade;
-    if (upgrade_is_in_dry_run(u)) node_dry_run_end(node);
+    struct node_upgrade *u = requests->upgrade;
+    if (upgrade_is_in_dry_run(u)) node_dry_run_end(&requests->apply);
     u->step = UPGRADE_WAIT;
-    u->term = raft_current_term(node->raft);
+    u->term = raft_current_term(requests->raft);
     u->result = (struct node_machine_result){.text = "waiting for the leader's machine to start"};
 }
 
-__attribute__((format(printf, 3, 4))) static void upgrade_end(struct node *node, int error, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void upgrade_end(struct requests *requests, int error, const char *format,
+                                                              ...)
 {
-    struct node_upgrade *u = node->upgrade;
+    struct node_upgrade *u = requests->upgrade;
     va_list arguments;
     va_start(arguments, format);
     vsnprintf(u->result.text, sizeof u->result.text, format, arguments);
     va_end(arguments);
     u->result.error = error;
     u->result.done = error == 0;
-    if (upgrade_is_in_dry_run(u)) node_dry_run_end(node);
+    if (upgrade_is_in_dry_run(u)) node_dry_run_end(&requests->apply);
     u->step = UPGRADE_NONE;
-    node_log(node, error == 0 ? NODE_LOG_INFO : NODE_LOG_WARN, "upgrade to %.12s: %s", version_hex(&u->request.id).text,
-             u->result.text);
+    node_log(&requests->common, error == 0 ? NODE_LOG_INFO : NODE_LOG_WARN, "upgrade to %.12s: %s",
+             version_hex(&u->request.id).text, u->result.text);
 }
 
-static void upgrade_begin(struct node *node, const struct node_machine_request *request)
+static void upgrade_begin(struct requests *requests, const struct node_machine_request *request)
 {
-    struct node_upgrade *u = node->upgrade;
-    const struct machine_record *newest = &node_configuration(node)->configuration.machine;
+    struct node_upgrade *u = requests->upgrade;
+    const struct machine_record *newest = &node_configuration(&requests->replication)->configuration.machine;
     *u = (struct node_upgrade){.step = UPGRADE_SWITCH,
                                .request = *request,
-                               .began_ns = node->now_ns,
-                               .term = raft_current_term(node->raft),
-                               .halted_at = node_machine_halt(node)->at,
+                               .began_ns = requests->now_ns,
+                               .term = raft_current_term(requests->raft),
+                               .halted_at = requests->machine->halt.at,
                                .confirmed_at = u->confirmed_at,
                                .index = newest->active_index};
-    if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(node)) return;
+    if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(requests)) return;
     u->step = UPGRADE_DRY_RUN;
-    u->replays = !node_machine_can_snapshot(node) && node_snapshot_index(node) == 0;
-    u->index = node_machine_limit(node);
-    node_dry_run_begin(node, &request->id, u->replays, u->halted_at);
+    u->replays = !requests->machine->can_snapshot && node_snapshot_index(&requests->apply) == 0;
+    u->index = node_machine_limit(&requests->apply);
+    node_dry_run_begin(&requests->apply, &request->id, u->replays, u->halted_at);
 }
 
-static bool report_passed_dry_run(const struct node *node, const struct report *report)
+static bool report_passed_dry_run(const void *context, const struct report *report)
 {
-    return report->dry_run.number == node_dry_run_report(node)->number && report->dry_run.state == DRY_RUN_PASSED;
+    const struct requests *requests = context;
+    return report->dry_run.number == node_dry_run_report(&requests->apply)->number &&
+           report->dry_run.state == DRY_RUN_PASSED;
 }
 
-static void upgrade_collect(struct node *node)
+static void upgrade_collect(struct requests *requests)
 {
-    struct node_upgrade *u = node->upgrade;
-    const struct configuration *c = &node_configuration(node)->configuration;
-    const struct dry_run_report *own = node_dry_run_report(node);
+    struct node_upgrade *u = requests->upgrade;
+    const struct configuration *c = &node_configuration(&requests->replication)->configuration;
+    const struct dry_run_report *own = node_dry_run_report(&requests->apply);
     uint64_t start_ns = 0, resident_bytes = 0;
     char names[512] = "";
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
-        const struct report *report = node_report_of(node, member->id);
+        const struct report *report = node_report_of(&requests->apply, member->id);
         if (report == NULL) continue;
         /* Over a link that works one way, a member reports but never learns of the dry run. */
-        if (report->dry_run.number != own->number && node->now_ns - u->began_ns > UPGRADE_JOIN_NS) continue;
+        if (report->dry_run.number != own->number && requests->now_ns - u->began_ns > UPGRADE_JOIN_NS) continue;
         if (report->dry_run.number == own->number && report->dry_run.state == DRY_RUN_FAILED) {
-            upgrade_end(node, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s", member->name,
+            upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s", member->name,
                         report->dry_run.why);
             return;
         }
         snprintf(u->result.text, sizeof u->result.text, "trying the new version on %s", member->name);
-        if (!report_passed_dry_run(node, report)) return;
+        if (!report_passed_dry_run(requests, report)) return;
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", member->name);
         if (start_ns < report->dry_run.start_ns) start_ns = report->dry_run.start_ns;
         if (resident_bytes < report->dry_run.resident_bytes) resident_bytes = report->dry_run.resident_bytes;
     }
-    if (u->replays && node_dry_run_compared(node) < u->index) return;
+    if (u->replays && node_dry_run_compared(&requests->apply) < u->index) return;
     snprintf(u->tried, sizeof u->tried,
              "starts on %s in %" PRIu64 " ms with %" PRIu64 " MiB of memory, from %" PRIu64 " KiB of state; ", names,
              start_ns / NODE_MS, (resident_bytes + (1 << 20) - 1) >> 20, (own->state_bytes + 1023) >> 10);
@@ -169,176 +173,190 @@ static void upgrade_collect(struct node *node)
 }
 
 /* X5: a version that counts from the place where the machine is halted needs the same care as a skip. */
-static bool upgrade_may_pass_halt(struct node *node)
+static bool upgrade_may_pass_halt(struct requests *requests)
 {
     const char *why;
-    enum skip_safety safety = node_skip_safety(node, &why);
+    enum skip_safety safety = node_skip_safety(requests, &why);
     /* D3: another member has come further, and this node is about to take its state. */
-    if (node_machine_can_snapshot(node) && node_member_past(node, node->upgrade->halted_at, false) != 0) return false;
-    bool is_confirmed = node->upgrade->request.confirmed &&
-                        log_point_compare(node->upgrade->confirmed_at, node->upgrade->halted_at) == 0;
+    if (requests->machine->can_snapshot && node_member_past(&requests->apply, requests->upgrade->halted_at, false) != 0)
+        return false;
+    bool is_confirmed = requests->upgrade->request.confirmed &&
+                        log_point_compare(requests->upgrade->confirmed_at, requests->upgrade->halted_at) == 0;
     if (safety == SKIP_SAFE || (safety == SKIP_IN_DOUBT && is_confirmed)) return true;
-    node->upgrade->result.needs_confirmation = safety == SKIP_IN_DOUBT;
+    requests->upgrade->result.needs_confirmation = safety == SKIP_IN_DOUBT;
     if (safety == SKIP_IN_DOUBT)
-        upgrade_end(node, LOCKSTEP_EINVAL,
+        upgrade_end(requests, LOCKSTEP_EINVAL,
                     "the new version would apply the log from entry %" PRIu64
                     " on, and a client may have seen results from there: %s",
-                    node->upgrade->halted_at.index, why);
-    if (safety == SKIP_NOT_NEEDED && !node_machine_change_is_pending(node))
-        upgrade_end(node, LOCKSTEP_EINVAL,
+                    requests->upgrade->halted_at.index, why);
+    if (safety == SKIP_NOT_NEEDED && !node_machine_change_is_pending(&requests->apply))
+        upgrade_end(requests, LOCKSTEP_EINVAL,
                     "the active version cannot hand its state over: %s; if the new file gives the same answers, start "
                     "the nodes with it and --substitute-for %.12s",
-                    node_machine_halt(node)->why, version_hex(&node_machine_halt(node)->version.id).text);
+                    requests->machine->halt.why, version_hex(&requests->machine->halt.version.id).text);
     return false;
 }
 
-static void upgrade_append_change(struct node *node)
+static void upgrade_append_change(struct requests *requests)
 {
-    struct node_upgrade *u = node->upgrade;
+    struct node_upgrade *u = requests->upgrade;
     struct log_point at = u->halted_at;
-    log_position from = at.position != 0 ? at.position : node_record(node)->active_from;
+    log_position from = at.position != 0 ? at.position : node_record(&requests->apply)->active_from;
     snprintf(u->result.text, sizeof u->result.text, "waiting for the other members");
-    if (!node_reports_majority(node, report_passed_dry_run)) return; /* U2 */
-    if (at.index != 0 && !upgrade_may_pass_halt(node)) return;
+    if (!node_reports_majority(&requests->apply, report_passed_dry_run, requests)) return; /* U2 */
+    if (at.index != 0 && !upgrade_may_pass_halt(requests)) return;
     /* The version before must have started here, or a fault of that version would be blamed on this one. */
-    if (at.index == 0 && node_machine_status(node)->applied_index < node_machine_change_index(node)) return;
+    if (at.index == 0 &&
+        node_machine_status(&requests->apply)->applied_index < node_machine_change_index(&requests->apply))
+        return;
     if (u->replays) {
-        if (node_proposals_clear(node) != 0 || node_dry_run_compared(node) < raft_last_index(node->raft)) return;
+        if (node_proposals_clear(requests) != 0 ||
+            node_dry_run_compared(&requests->apply) < raft_last_index(requests->raft))
+            return;
         at = (struct log_point){1, 0};
         from = 1;
     }
-    if (node_append_version_change(node, MACHINE_CHANGE_VERSION, node_dry_run_version(node), at, from) != 0) return;
-    node_dry_run_end(node);
-    u->index = raft_last_index(node->raft);
+    if (node_append_version_change(requests, MACHINE_CHANGE_VERSION, node_dry_run_version(&requests->apply), at,
+                                   from) != 0)
+        return;
+    node_dry_run_end(&requests->apply);
+    u->index = raft_last_index(requests->raft);
     u->step = UPGRADE_SWITCH;
 }
 
-static void upgrade_switch(struct node *node)
+static void upgrade_switch(struct requests *requests)
 {
-    struct node_upgrade *u = node->upgrade;
-    const struct machine_record *record = node_record(node);
-    const struct machine_halt *halt = node_machine_halt(node);
+    struct node_upgrade *u = requests->upgrade;
+    const struct machine_record *record = node_record(&requests->apply);
+    const struct machine_halt *halt = &requests->machine->halt;
     snprintf(u->result.text, sizeof u->result.text, "switching to the new version%s%s", halt->at.index != 0 ? ": " : "",
              halt->at.index != 0 ? halt->why : "");
-    if (node->effects.commit < u->index) return;
+    if (requests->effects.commit < u->index) return;
     if (version_same(&record->active.id, &u->request.id)) {
-        if (node_machine_status(node)->applied_index >= record->active_index)
-            upgrade_end(node, 0, "%s %s (%.12s) %sactive from position %" PRIu64 " on", node->options.plugin->name,
-                        record->active.text, version_hex(&record->active.id).text,
+        if (node_machine_status(&requests->apply)->applied_index >= record->active_index)
+            upgrade_end(requests, 0, "%s %s (%.12s) %sactive from position %" PRIu64 " on",
+                        requests->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
                         u->tried[0] != 0 ? u->tried : "is already ", record->active_from);
-        else if (raft_is_leader(node->raft) && upgrade_is_blocked(node))
-            upgrade_wait(node); /* a second machine change lets the version begin at that command */
-        else if (halt->at.index != 0 && !raft_is_leader(node->raft))
-            upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the machine is halted here, so the next leader tells the result");
+        else if (raft_is_leader(requests->raft) && upgrade_is_blocked(requests))
+            upgrade_wait(requests); /* a second machine change lets the version begin at that command */
+        else if (halt->at.index != 0 && !raft_is_leader(requests->raft))
+            upgrade_end(requests, LOCKSTEP_EUNAVAILABLE,
+                        "the machine is halted here, so the next leader tells the result");
     } else if (record->active_index <= u->index) {
-        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "leadership changed before the upgrade was committed");
+        upgrade_end(requests, LOCKSTEP_EUNAVAILABLE, "leadership changed before the upgrade was committed");
     } else if (record->newest.kind == MACHINE_CHANGE_ROLLBACK) {
-        upgrade_end(node, LOCKSTEP_EINVAL,
+        upgrade_end(requests, LOCKSTEP_EINVAL,
                     "the new version passed its dry run but then started on no member, so %s %s goes on: %s",
-                    node->options.plugin->name, record->active.text, halt->why);
+                    requests->options.plugin->name, record->active.text, halt->why);
     } else {
-        upgrade_end(node, LOCKSTEP_EINVAL,
+        upgrade_end(requests, LOCKSTEP_EINVAL,
                     "another version has become active meanwhile; look at `lockstep machine versions`");
     }
 }
 
-static bool upgrade_configured_is_active(const struct node *node)
+static bool upgrade_configured_is_active(const struct requests *requests)
 {
-    return version_same(&node->options.plugin->file.id, &node_configuration(node)->configuration.machine.active.id);
+    return version_same(&requests->options.plugin->file.id,
+                        &node_configuration(&requests->replication)->configuration.machine.active.id);
 }
 
 /* The first member that is not known to have this node's configured file; NULL = all have it. A silent member no longer
  * counts when the log names that file, so that a new leader can report the result of an upgrade. */
-static const struct configuration_member *upgrade_member_without_file(const struct node *node)
+static const struct configuration_member *upgrade_member_without_file(const struct requests *requests)
 {
-    const struct configuration *c = &node_configuration(node)->configuration;
+    const struct configuration *c = &node_configuration(&requests->replication)->configuration;
     for (uint32_t i = 0; i < c->member_count; i++) {
-        const struct report *report = node_report_of(node, c->members[i].id);
-        if (report != NULL ? !version_same(&report->configured, &node->options.plugin->file.id)
-                           : !upgrade_configured_is_active(node))
+        const struct report *report = node_report_of(&requests->apply, c->members[i].id);
+        if (report != NULL ? !version_same(&report->configured, &requests->options.plugin->file.id)
+                           : !upgrade_configured_is_active(requests))
             return &c->members[i];
     }
     return NULL;
 }
 
 /* Whether the machine is in a condition that says how an upgrade must be made. */
-static bool upgrade_may_begin(const struct node *node)
+static bool upgrade_may_begin(const struct requests *requests)
 {
-    const struct runner_status *status = node_machine_status(node);
-    return raft_is_leader(node->raft) && !node_machine_change_is_pending(node) &&
-           raft_term_at(node->raft, node->effects.commit) == raft_current_term(node->raft) &&
-           (node_machine_halt(node)->at.index != 0 ||
-            (status->started && status->applied_index >= node_machine_change_index(node) && !node_machine_fails(node)));
+    const struct runner_status *status = node_machine_status(&requests->apply);
+    return raft_is_leader(requests->raft) && !node_machine_change_is_pending(&requests->apply) &&
+           raft_term_at(requests->raft, requests->effects.commit) == raft_current_term(requests->raft) &&
+           (requests->machine->halt.at.index != 0 ||
+            (status->started && status->applied_index >= node_machine_change_index(&requests->apply) &&
+             !node_machine_fails(&requests->apply)));
 }
 
-void node_upgrade_step(struct node *node)
+void node_upgrade_step(struct requests *requests)
 {
-    struct node_upgrade *u = node->upgrade;
-    if (node_upgrade_has_priority(node) && (!raft_is_leader(node->raft) || raft_current_term(node->raft) != u->term))
-        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the dry run");
-    bool has_moved = log_point_compare(u->halted_at, node_machine_halt(node)->at) != 0;
-    u->halted_at = node_machine_halt(node)->at;
+    struct node_upgrade *u = requests->upgrade;
+    if (node_upgrade_has_priority(requests) &&
+        (!raft_is_leader(requests->raft) || raft_current_term(requests->raft) != u->term))
+        upgrade_end(requests, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the dry run");
+    bool has_moved = log_point_compare(u->halted_at, requests->machine->halt.at) != 0;
+    u->halted_at = requests->machine->halt.at;
     if (upgrade_is_in_dry_run(u)) {
-        if (u->replays && (has_moved || !upgrade_may_begin(node)))
-            upgrade_wait(node); /* a comparison must end where the machine is halted */
-        else if (node_dry_run_report(node)->state == DRY_RUN_FAILED)
-            upgrade_end(node, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
-                        node->identity.name, node_dry_run_report(node)->why);
+        if (u->replays && (has_moved || !upgrade_may_begin(requests)))
+            upgrade_wait(requests); /* a comparison must end where the machine is halted */
+        else if (node_dry_run_report(&requests->apply)->state == DRY_RUN_FAILED)
+            upgrade_end(requests, LOCKSTEP_EINVAL, "the dry run failed on %s, so nothing has changed: %s",
+                        requests->identity.name, node_dry_run_report(&requests->apply)->why);
     }
-    if (u->step == UPGRADE_WAIT && upgrade_may_begin(node)) upgrade_begin(node, &u->request);
-    if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(node)->state == DRY_RUN_PASSED) upgrade_collect(node);
-    if (u->step == UPGRADE_APPEND) upgrade_append_change(node);
-    if (u->step == UPGRADE_SWITCH) upgrade_switch(node);
-    node->holds_commands = u->step == UPGRADE_APPEND && u->replays;
+    if (u->step == UPGRADE_WAIT && upgrade_may_begin(requests)) upgrade_begin(requests, &u->request);
+    if (u->step == UPGRADE_DRY_RUN && node_dry_run_report(&requests->apply)->state == DRY_RUN_PASSED)
+        upgrade_collect(requests);
+    if (u->step == UPGRADE_APPEND) upgrade_append_change(requests);
+    if (u->step == UPGRADE_SWITCH) upgrade_switch(requests);
+    requests->holds_commands = u->step == UPGRADE_APPEND && u->replays;
 }
 
 /* X5: a confirmation is about the place where the machine is halted when it comes, however often it is repeated. */
-static void upgrade_take(struct node *node, const struct node_machine_request *request)
+static void upgrade_take(struct requests *requests, const struct node_machine_request *request)
 {
-    struct node_upgrade *u = node->upgrade;
-    if (!u->request.confirmed || u->request.ticket != request->ticket) u->confirmed_at = node_machine_halt(node)->at;
+    struct node_upgrade *u = requests->upgrade;
+    if (!u->request.confirmed || u->request.ticket != request->ticket) u->confirmed_at = requests->machine->halt.at;
     u->request = *request;
 }
 
-void node_upgrade_request(struct node *node, struct node_machine_request request, struct node_machine_result *ret)
+void node_upgrade_request(struct requests *requests, struct node_machine_request request,
+                          struct node_machine_result *ret)
 {
-    struct node_upgrade *u = node->upgrade;
+    struct node_upgrade *u = requests->upgrade;
     bool is_configured = request.action == NODE_MACHINE_CONFIGURED;
-    const struct configuration_member *other = is_configured ? upgrade_member_without_file(node) : NULL;
-    if (is_configured) request.id = node->options.plugin->file.id;
+    const struct configuration_member *other = is_configured ? upgrade_member_without_file(requests) : NULL;
+    if (is_configured) request.id = requests->options.plugin->file.id;
     bool is_same = version_same(&u->request.id, &request.id);
-    if (is_same && u->step != UPGRADE_NONE) upgrade_take(node, &request);
+    if (is_same && u->step != UPGRADE_NONE) upgrade_take(requests, &request);
     if (is_same && u->request.ticket == request.ticket && u->result.error != LOCKSTEP_EUNAVAILABLE) {
         *ret = u->result;
-    } else if (!raft_is_leader(node->raft)) {
-        ret->error = node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
-    } else if (node_upgrade_has_priority(node)) {
+    } else if (!raft_is_leader(requests->raft)) {
+        ret->error = requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    } else if (node_upgrade_has_priority(requests)) {
         ret->error = LOCKSTEP_EINVAL;
         snprintf(ret->text, sizeof ret->text, "an upgrade to %.12s is under way; wait for its end",
                  version_hex(&u->request.id).text);
     } else if (other != NULL) {
-        ret->error = node_report_is_awaited(node, other->id) ? 0 : LOCKSTEP_EINVAL;
+        ret->error = node_report_is_awaited(&requests->apply, other->id) ? 0 : LOCKSTEP_EINVAL;
         snprintf(ret->text, sizeof ret->text,
                  "%s does not report the configured file of %s, %.12s; start all members with one file", other->name,
-                 node->identity.name, version_hex(&request.id).text);
-    } else if (!is_configured && !node_version_is_stored(node, &request.id) &&
-               !version_same(&request.id, &node_record(node)->previous.id)) {
+                 requests->identity.name, version_hex(&request.id).text);
+    } else if (!is_configured && !node_version_is_stored(&requests->apply, &request.id) &&
+               !version_same(&request.id, &node_record(&requests->apply)->previous.id)) {
         ret->error = LOCKSTEP_ENOTFOUND; /* the dry run can fetch the previous version, which the members keep (U2) */
     } else {
-        upgrade_take(node, &request);
-        upgrade_wait(node);
+        upgrade_take(requests, &request);
+        upgrade_wait(requests);
     }
 }
 
-static void upgrade_status(const struct node *node, struct node_status *ret)
+static void upgrade_status(const struct requests *requests, struct node_status *ret)
 {
-    if (!node_is_operational(node)) return;
-    if (node_format_level(node) < node->options.format_level_max && raft_is_leader(node->raft))
+    if (!node_is_operational(&requests->common)) return;
+    if (node_format_level(&requests->replication) < requests->options.format_level_max &&
+        raft_is_leader(requests->raft))
         node_warn(ret, PROBLEM_UPGRADE_WAITS,
                   "the cluster writes format level %u; when all members run this build for good, run `lockstep cluster "
                   "finalize-upgrade`",
-                  node_format_level(node));
-    ret->may_upgrade = !upgrade_configured_is_active(node) && upgrade_member_without_file(node) == NULL;
+                  node_format_level(&requests->replication));
+    ret->may_upgrade = !upgrade_configured_is_active(requests) && upgrade_member_without_file(requests) == NULL;
 }
 
-const struct node_part node_upgrade_part = {.state = NODE_STATE(upgrade), .status = upgrade_status};
+const struct requests_module node_upgrade_module = {NODE_STATE(upgrade), .status = upgrade_status};

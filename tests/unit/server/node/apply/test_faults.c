@@ -2,6 +2,7 @@
 /* test_faults.c - X1 to X9 on whole simulated nodes. Unless a test opens a session, the faulty command has
  * position 2. */
 #include "server/node/apply/install.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 
 static uint64_t skipped_count(void)
@@ -717,7 +718,7 @@ START_TEST(install_of_the_leader_replaces_a_state_transfer) /* D3 */
         cluster_machine_fault(cluster, follower,
                               (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1});
     cluster_files_full(cluster, follower, !_i);
-    run_until(!_i || node_install_restores(cluster_node(cluster, follower)), MINUTE);
+    run_until(!_i || node_install_restores(&cluster_node(cluster, follower)->apply), MINUTE);
     cluster_run(cluster, SECOND);
     isolate(follower, true);
     cluster_run(cluster, SECOND);

@@ -2,6 +2,7 @@
 /* test_reports.c - D1 to D5: members compare their hashes, and repair a replica that differs. The simulator checks
  * that equal replicas raise no alarm. */
 #include "server/node/apply/replays.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 
 static void expect_alarm_only(unsigned i, const char *words)
@@ -269,7 +270,7 @@ START_TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)
     replay(follower, false);
     run_until(replay_alarm(leader) && replay_alarm(follower), 3 * SECOND);
     cluster_run(cluster, 5 * SECOND);
-    ck_assert_uint_ne(node_replay_abstains(cluster_node(cluster, leader)), 0);
+    ck_assert_uint_ne(node_replay_abstains(&cluster_node(cluster, leader)->apply), 0);
 }
 END_TEST
 

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "server/node/replication/fetch.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/nodes.h"
 
 enum { AFTER_BYTES = 20000 };
@@ -128,7 +129,7 @@ static uint64_t run_until_more_is_held(struct cluster *cluster, unsigned leader,
 {
     for (unsigned step = 0;
          step < 50000 && cluster_applied_count(cluster, peer) < cluster_applied_count(cluster, leader); step++) {
-        uint64_t offset = node_fetch_progress(cluster_node(cluster, leader), peer)->offset;
+        uint64_t offset = node_fetch_progress(&cluster_node(cluster, leader)->replication, peer)->offset;
         if (offset > held) return offset;
         cluster_run(cluster, CLUSTER_MS / 10);
     }

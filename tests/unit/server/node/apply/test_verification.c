@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_verification.c - which snapshots come into force (N5), and how snapshots bound a replay (N1). */
 #include "server/node/apply/machine_changes.h"
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "server/node/requests/proposals.h"
 #include "tests/unit/server/node/machines.h"
 
@@ -126,7 +126,7 @@ START_TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* 
     propose_many(cluster, leader, 200, 1);
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1, .how = CLUSTER_FAILS});
     upgrade_ask(CLUSTER_V2);
-    run_until(node_machine_change_index(cluster_node(cluster, leader)) != 0, SECOND);
+    run_until(node_machine_change_index(&cluster_node(cluster, leader)->apply) != 0, SECOND);
 }
 END_TEST
 
@@ -299,10 +299,10 @@ START_TEST(log_time_advances_while_the_machine_works_through_a_queue) /* M8 */
 {
     begin_with((struct cluster_options){.nodes = 1, .command_ns = CLUSTER_MS / 10, .snapshot_after_bytes = KEEPS_LOG});
     propose_many(cluster, leader, 20000, 20); /* 2 s of work in 1 s */
-    uint64_t before_ns = node_proposals_log_ns(cluster_node(cluster, leader));
+    uint64_t before_ns = node_proposals_log_ns(&cluster_node(cluster, leader)->requests);
     propose_many(cluster, leader, 1000, 20);
-    ck_assert(node_machine_is_late(cluster_node(cluster, leader)));
-    ck_assert_uint_gt(node_proposals_log_ns(cluster_node(cluster, leader)), before_ns);
+    ck_assert(node_machine_is_late(&cluster_node(cluster, leader)->apply));
+    ck_assert_uint_gt(node_proposals_log_ns(&cluster_node(cluster, leader)->requests), before_ns);
 }
 END_TEST
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_versions.c - U1 to U10 on whole simulated nodes. cluster_check() demands one version at each position. */
 #include "server/node/apply/dry_run.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 
 /* The stored file of a version at node i; NULL = the node has none. */
@@ -187,7 +188,7 @@ START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /*
     upgrade_ask(CLUSTER_V2);
     /* The command comes after the dry runs, which need a running machine, and before the machine change. */
     for (unsigned i = 0; i < node_count; i++)
-        run_until(node_dry_run_report(cluster_node(cluster, i))->state == DRY_RUN_PASSED, SECOND);
+        run_until(node_dry_run_report(&cluster_node(cluster, i)->apply)->state == DRY_RUN_PASSED, SECOND);
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
     run_until(record_at(leader).active_index != 0, SECOND);
     cluster_run(cluster, 45 * SECOND); /* the second try hangs */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* O1, O2: reports, may_fail, readiness, history and events of simulated clusters. */
 #include "base/text.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
 
 /* Whether some node answers a new command, after time for an election. */
@@ -299,7 +300,7 @@ START_TEST(hostile_report_yields_only_printable_text_and_plain_commands)
     cluster_owner_warns(cluster, follower, &warning);
     sim_net_edit_reports(cluster_net(cluster), follower, report_garbled);
     for (unsigned round = 0; round < 1000; round++) {
-        node_reports_soon(cluster_node(cluster, follower));
+        node_reports_soon(&cluster_node(cluster, follower)->apply);
         cluster_run(cluster, CLUSTER_MS);
         const struct overview *o = view(leader);
         expect_printable(o->nodes[follower].figures.version);

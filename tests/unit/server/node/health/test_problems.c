@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
 #include "server/node/apply/machine.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
 
 /* Each function brings a problem about, or with `on` = false does what the advice says. */
@@ -400,7 +401,7 @@ static void figures_publish(void)
 {
     for (unsigned round = 0; round < 2; round++) {
         for (unsigned i = 0; i < node_count; i++) {
-            struct channel *channel = &node_machine_child(cluster_node(cluster, i))->channel;
+            struct channel *channel = &cluster_node(cluster, i)->machine->child->channel;
             *channel->application = figures;
             channel->board->application_step = APPLICATION_READY;
         }

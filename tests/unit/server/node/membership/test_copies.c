@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "server/node/replication/peers.h"
 #include "tests/unit/server/node/nodes.h"
 
@@ -130,7 +130,7 @@ START_TEST(member_ends_by_what_it_held_and_not_by_less)
     node_transport_handshake(node, &handshake);
     raft_term term = raft_term_at(node->raft, 5);
     const raft_member peer = cluster_node(cluster, (leader + 1) % 3)->identity.member_id;
-    const unsigned number = node_peer_of(node, peer);
+    const unsigned number = node_peer_of(&node->replication, peer);
     const struct transport_known held = {.boot = handshake.boot, .index = 5, .term = term, .from = peer};
     ck_assert_int_eq(owner.self_known(owner.context, number, &held, reason), 0);
     const struct transport_known not_held[] = {{.boot = handshake.boot, .index = 1000, .term = term, .from = peer},

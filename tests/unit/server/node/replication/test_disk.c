@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/nodes.h"
 
 static struct cluster *start(unsigned nodes, uint64_t seed)

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "server/node/replication/fetch.h"
+#include "server/node/layers.h"
 #include "server/node/replication/loads.c" /* two tests look at the part's private state */
 #include "tests/unit/server/node/nodes.h"
 
@@ -223,7 +224,7 @@ START_TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
     struct transport_message message;
     unsigned copies = 0;
     for (unsigned ms = 0; ms < 3000; ms++) {
-        node_fetch(node, &request, node_peer_at(node, ASKER)->id);
+        node_fetch(&node->replication, &request, node_peer_at(&node->replication, ASKER)->id);
         cluster_run(a->cluster, CLUSTER_MS);
         for (; a->transport->ops->next(a->transport, &message); a->transport->ops->consume(a->transport))
             copies += message.type == MESSAGE_FETCH;
@@ -264,7 +265,7 @@ START_TEST(leader_with_another_entry_of_the_same_index_and_term_is_the_proof_of_
     ck_assert_uint_ne(own.crc, other.crc);
     ck_assert_int_eq(ring_find(node->ring, header.index - 1, &slot), 0);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (strcmp(node->options.members[i].name, "n3") == 0) asker = node_peer_at(node, i)->id;
+        if (strcmp(node->options.members[i].name, "n3") == 0) asker = node_peer_at(&node->replication, i)->id;
     const struct raft_message append = {
         .type = RAFT_APPEND_ENTRIES,
         .from = asker,
@@ -363,7 +364,7 @@ START_TEST(node_with_an_entry_of_an_unknown_type_votes_and_does_not_lead) /* M5 
     const struct entry_base own = ring_last(node->ring);
     raft_member asker = 0;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (strcmp(node->options.members[i].name, "n3") == 0) asker = node_peer_at(node, i)->id;
+        if (strcmp(node->options.members[i].name, "n3") == 0) asker = node_peer_at(&node->replication, i)->id;
     uint8_t entry[ENTRY_HEADER_BYTES];
     struct entry_header header = {.bytes = ENTRY_HEADER_BYTES,
                                   .type = 77,

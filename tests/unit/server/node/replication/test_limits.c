@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/nodes.h"
 
 /* A large command is a quarter of a small ring, so with its header it exceeds that ring's limit.

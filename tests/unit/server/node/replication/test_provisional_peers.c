@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_provisional_peers.c - I4: what the key of a node that is no member can do, and how a node with an old log finds back. */
 #include "server/node/membership/bootstrap.h"
+#include "server/node/layers.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/fetch.h"
 #include "server/node/replication/peers.h"
@@ -166,7 +167,7 @@ START_TEST(a_provisional_peer_may_only_lead_and_only_while_no_member_does)
         (void)provisional->ops->send(provisional, &sends[1]);
         cluster_run(cluster, 100 * CLUSTER_MS);
     }
-    ck_assert(cluster_runs(cluster, 0) && !node_removal_is_known(cluster_node(cluster, 0)));
+    ck_assert(cluster_runs(cluster, 0) && !node_removal_is_known(&cluster_node(cluster, 0)->replication));
 
     sim_net_detach(cluster_net(cluster), 3);
     provisional = stranger_attach(cluster, 3, &handshake);
@@ -185,16 +186,17 @@ START_TEST(only_a_member_confirms_a_name)
     node_transport_handshake(cluster_node(cluster, 1), &handshake);
     set_isolated(true);
     struct node *node = cluster_node(cluster, 0);
-    struct storage_configuration forged = *node_configuration(node);
+    struct storage_configuration forged = *node_configuration(&node->replication);
     handshake.member_id = handshake.configuration_index = forged.index = 4711;
     ck_assert_int_eq(greet(cluster, 0, &handshake, reason), 0); /* a provisional peer that calls itself n2 */
     snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
-    const raft_member senders[] = {handshake.member_id++, node_peer_at(node, 2)->id};
+    const raft_member senders[] = {handshake.member_id++, node_peer_at(&node->replication, 2)->id};
     snprintf(handshake.name, sizeof handshake.name, "n9");
     ck_assert_int_eq(greet(cluster, 0, &handshake, reason), LOCKSTEP_EDENIED);
     for (unsigned i = 0; i < 2; i++) {
-        const struct transport_message message = {.peer = node_peer_of(node, senders[i]), .member_id = senders[i]};
-        node_peers_vouch(node, &message, &forged);
+        const struct transport_message message = {.peer = node_peer_of(&node->replication, senders[i]),
+                                                  .member_id = senders[i]};
+        node_peers_vouch(&node->replication, &message, &forged);
         ck_assert_int_eq(greet(cluster, 0, &handshake, reason), i == 0 ? LOCKSTEP_EDENIED : 0);
     }
     cluster_close(cluster);
@@ -206,8 +208,9 @@ START_TEST(a_node_that_is_being_added_cannot_end_the_leader_by_its_answer)
     begin(3, 3);
     struct node *node = cluster_node(cluster, leader_of(cluster));
     const struct transport_owner owner = node_transport_owner(node);
-    const struct transport_known forged = {.boot = 4711, .from = node_peer_at(node, (leader_of(cluster) + 1) % 3)->id};
-    unsigned peer = node_peer_take(node, NODE_PEER_JOINING, "n4", "n4:1", "3:2");
+    const struct transport_known forged = {.boot = 4711,
+                                           .from = node_peer_at(&node->replication, (leader_of(cluster) + 1) % 3)->id};
+    unsigned peer = node_peer_take(&node->replication, NODE_PEER_JOINING, "n4", "n4:1", "3:2");
     ck_assert_int_eq(owner.self_known(owner.context, peer, &forged, reason), LOCKSTEP_EFOREIGN);
     cluster_run(cluster, SECOND);
     for (unsigned i = 0; i < 3; i++) ck_assert(cluster_runs(cluster, i));
@@ -276,15 +279,17 @@ static int greet_after_vouch(unsigned member, const struct storage_configuration
     snprintf(handshake.name, sizeof handshake.name, "n9");
     handshake.member_id = handshake.configuration_index = 4711;
     if (forged != NULL)
-        node_peers_vouch(node, &(struct transport_message){.peer = member, .member_id = node_peer_at(node, member)->id},
-                         forged);
+        node_peers_vouch(
+            &node->replication,
+            &(struct transport_message){.peer = member, .member_id = node_peer_at(&node->replication, member)->id},
+            forged);
     return greet(cluster, 0, &handshake, reason);
 }
 
 START_TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads)
 {
     begin(3, 3);
-    struct storage_configuration forged = *node_configuration(cluster_node(cluster, 0));
+    struct storage_configuration forged = *node_configuration(&cluster_node(cluster, 0)->replication);
     forged.index = 4711;
     snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
     set_isolated(true);
@@ -350,12 +355,12 @@ START_TEST(a_removed_name_stays_removed_after_the_host_went_down)
     begin_at(DURABILITY_LEVEL_MEMORY, 4, 4);
     struct transport_handshake handshake = fourth_is_removed();
     first_is_left_alone();
-    node_peer_names_leader(cluster_node(cluster, 0), 3, "n4");
+    node_peer_names_leader(&cluster_node(cluster, 0)->replication, 3, "n4");
     for (unsigned i = 0; i < 2; i++, handshake.cluster_id = 0) {
         ck_assert_int_ne(greet(cluster, 0, &handshake, reason), 0);
         ck_assert_ptr_nonnull(strstr(reason, "n4 was removed"));
     }
-    node_peer_names_leader(cluster_node(cluster, 0), 1, "n4"); /* the name was admitted again */
+    node_peer_names_leader(&cluster_node(cluster, 0)->replication, 1, "n4"); /* the name was admitted again */
     ck_assert_int_eq(greet(cluster, 0, &handshake, reason), 0);
     cluster_close(cluster);
 }
@@ -373,8 +378,9 @@ START_TEST(a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log)
         record.configuration.constants.secret[0] ^= 1;
         const uint32_t bytes = bootstrap_record_write(&record, complete + 8);
         memcpy(complete + 4, &bytes, sizeof bytes);
-        node_bootstrap_message(node, &(struct transport_message){.peer = 3, .body = complete, .body_bytes = 8 + bytes});
-        ck_assert(node_bootstrap_is_again(node) == !has_secret);
+        node_bootstrap_message(&node->membership,
+                               &(struct transport_message){.peer = 3, .body = complete, .body_bytes = 8 + bytes});
+        ck_assert(node_bootstrap_is_again(&node->membership) == !has_secret);
     }
     cluster_close(cluster);
 }

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "server/node/replication/clocks.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 
 #define DAY ((int64_t)(24 * HOUR))
@@ -129,10 +130,11 @@ START_TEST(reports_that_have_waited_through_an_outage_do_not_tell_the_time)
     cluster_run(cluster, HOUR);
     cluster_pause(cluster, leader, false);
     cluster_run(cluster, 10 * CLUSTER_MS);
-    ck_assert(!node_majority_time(cluster_node(cluster, leader)).is_known);
+    ck_assert(!node_majority_time(&cluster_node(cluster, leader)->replication).is_known);
     for (unsigned i = 0; i < node_count; i++) cluster_pause(cluster, i, false);
     cluster_run(cluster, 100 * CLUSTER_MS);
-    ck_assert_uint_gt(node_majority_time(cluster_node(cluster, leader)).reached_ns, cluster_wall_ns(cluster) - SECOND);
+    ck_assert_uint_gt(node_majority_time(&cluster_node(cluster, leader)->replication).reached_ns,
+                      cluster_wall_ns(cluster) - SECOND);
 }
 END_TEST
 

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/layers.h"
 #include "tests/unit/server/node/nodes.h"
 
 static struct {

@@ -1,0 +1,113 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* layer.h - the lowest layer: what every module of a node needs, and how a layer is built on the one below.
+ * Thread: loop, unless a comment names another thread. */
+#ifndef LOCKSTEP_SERVER_NODE_COMMON_LAYER_H
+#define LOCKSTEP_SERVER_NODE_COMMON_LAYER_H
+
+#include <assert.h>
+#include <stdatomic.h>
+
+#include "base/assert.h"
+#include "server/node/common/telemetry.h"
+
+/* The first member of a layer's struct: the layer below, once with a name and once without (-fms-extensions). So
+ * &apply->replication is the argument for a function of that layer, and apply->raft is short for apply->replication.raft.
+ * Nothing leads from a layer to the layers above. */
+/* clang-format off */
+#define NODE_LAYER_BELOW(layer) union { struct layer layer; struct layer; }
+/* clang-format on */
+
+/* What modules.c does for each module of a layer. Each member may be left out.
+ * state_bytes   of the module's private struct, which is allocated and zeroed before `open`
+ * open          prepares that struct. The data directory is not open yet. Returns 0 or ENOMEM.
+ * close         frees all that node_alloc() did not give. Called only if open succeeded, and before the storage closes.
+ * deadline_ns   when the module needs a loop iteration even if nothing happens; UINT64_MAX = never
+ * control_work  does the work that may wait for the disk. Thread: control, after a node_wake() for NODE_CONTROL.
+ * status        adds fields and warnings. If the node is operational, ret->raft, ret->storage and ret->runner are filled. */
+#define NODE_MODULE_TYPE(layer)                                                                                        \
+    struct layer##_module {                                                                                            \
+        size_t state_bytes;                                                                                            \
+        int (*open)(struct layer *);                                                                                   \
+        void (*close)(struct layer *);                                                                                 \
+        uint64_t (*deadline_ns)(const struct layer *);                                                                 \
+        void (*control_work)(struct layer *);                                                                          \
+        void (*status)(const struct layer *, struct node_status *ret);                                                 \
+    }
+#define NODE_STATE(name) .state_bytes = sizeof(struct node_##name)
+
+#define NODE_MS UINT64_C(1000000)
+enum { NODE_ALLOCATIONS_MAX = 64 }; /* calls of node_alloc() */
+
+/* How far a read is that the loop hands to the control thread. */
+enum node_load_state { NODE_LOAD_IDLE, NODE_LOAD_WANTED, NODE_LOAD_READING, NODE_LOAD_DONE };
+
+/* Every module may read these fields. The comments say which file changes them. */
+struct common {
+    /* node.c. peers.c keeps options.members up to date, by peer number; a free number has an empty name. */
+    struct node_options options;
+    uint32_t listed_count; /* number of members in the configuration file */
+    struct node_env env;
+    struct node_owner owner;
+    void *listener;  /* the first argument of every event */
+    uint64_t now_ns; /* read at the beginning of an iteration, and by receive.c after each message */
+    /* When this turn began, and the time since the turn before. peers.c asks for a turn every 250 ms. passed_ns is at
+     * most twice that, so that a host that was paused does not blame its machine. */
+    uint64_t turn_ns, passed_ns;
+    bool in_turn; /* node_drain() runs: its callbacks may not propose or query */
+
+    _Atomic bool operational; /* start.c; storage and core are open */
+    bool stopping;            /* stop.c */
+    struct node_host host;    /* node_host_set() */
+
+    /* common.c */
+    int failed; /* the error that ends the process; 0 = none */
+    char failed_why[NODE_WHY_BYTES_MAX];
+    void *allocations[NODE_ALLOCATIONS_MAX];
+    unsigned allocation_count;
+
+    /* Any module */
+    bool changed; /* call the owner's `changed` at the end of this turn */
+    struct node_counters counters;
+    struct node_durations durations;
+
+    struct node_telemetry *telemetry; /* private to telemetry.c */
+};
+
+NODE_MODULE_TYPE(common);
+extern const struct common_module node_telemetry_module;
+
+static inline bool node_is_operational(const struct common *common)
+{
+    return atomic_load_explicit(&common->operational, memory_order_relaxed); /* only the loop stores the flag */
+}
+
+/* The monotonic clock, for callers to which common->now_ns is too old. Thread: any. */
+static inline uint64_t node_clock_ns(const struct common *common)
+{
+    return common->env.now_ns(common->env.context);
+}
+
+/* Tell a thread that it has work. Thread: any. */
+static inline void node_wake(const struct common *common, enum node_thread thread)
+{
+    common->env.wake(common->env.context, thread);
+}
+
+/* Zeroed memory for a part's `open`; node_close() frees it. NULL: not enough memory. */
+void *node_alloc(struct common *common, size_t bytes);
+/* Write a log line. Thread: any. */
+void node_log(struct common *common, enum node_log_level level, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+/* Let the process end after this turn, with this error and sentence. Only the first failure is kept. */
+void node_fail(struct common *common, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
+/* Truncate a text before the machine's own words, because people without the permission to read see problems and events.
+ * Returns whether the text had such words. */
+bool node_drop_machine_words(char *text, size_t capacity);
+/* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the
+ * line with this node's name in place of the words "this node". Warnings without space are dropped. */
+void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+/* The same for a problem of the member with this peer number. */
+void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line);
+
+#endif

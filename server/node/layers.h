@@ -1,0 +1,21 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* layers.h - the whole node, for the files beside this header. Outside this folder only tests include it. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_LAYERS_H
+#define LOCKSTEP_SERVER_NODE_LAYERS_H
+
+#include "server/node/health/layer.h"
+
+struct node {
+    NODE_LAYER_BELOW(health);
+    unsigned modules_open;
+};
+
+/* receive.c: handle the messages that have arrived. If there are more than a turn's budget, another turn is requested. */
+void node_messages_receive(struct node *node);
+
+/* modules.c: call the function of that name in every module. node_modules_open() returns 0 or ENOMEM. */
+int node_modules_open(struct node *node);
+void node_modules_close(struct node *node);
+void node_modules_control_work(struct node *node);
+
+#endif

@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* modules.c - the list of all modules, and what is done for each of them (NODE_MODULE_TYPE).
+ * Thread: loop, except node_modules_control_work(). */
+#include <string.h>
+#include <sys/param.h>
+
+#include "server/node/apply/replica.h"
+#include "server/node/health/health.h"
+#include "server/node/layers.h"
+
+/* The layer and the name of each module. The warnings in the status have this order, so moving a module changes behaviour. */
+/* clang-format off */
+#define MODULES(X) \
+    X(replication, configurations) X(replication, handshake) X(membership, bootstrap) X(membership, repair) \
+    X(replication, leadership) X(apply, machine_changes) X(replication, clocks) X(common, telemetry) \
+    X(health, alerts) X(replication, disk) X(replication, messages) X(replication, loads) X(replication, fetch) \
+    X(requests, observers) X(apply, install) X(apply, snapshots) X(apply, watchdog) X(membership, stop) \
+    X(requests, upgrade) X(membership, limits) X(membership, change) X(requests, proposals) X(apply, children) \
+    X(apply, answers) X(requests, events) X(apply, replays) X(apply, machine) X(requests, skip_promises) \
+    X(apply, divergence) X(apply, verification) X(apply, dry_run) X(apply, versions) X(requests, reads) \
+    X(requests, backups) X(requests, forwards) X(replication, promise) X(replication, holds) X(requests, ticks) \
+    X(apply, lag) X(health, member_health) X(health, overview) X(health, cluster_health) X(apply, reports) \
+    X(replication, peers)
+/* clang-format on */
+
+int node_modules_open(struct node *node)
+{
+#define OPEN(layer, name)                                                                                              \
+    if (node_##name##_module.state_bytes != 0 &&                                                                       \
+        (node->name = node_alloc(&node->common, node_##name##_module.state_bytes)) == NULL)                            \
+        return LOCKSTEP_ENOMEM;                                                                                        \
+    if (node_##name##_module.open != NULL && node_##name##_module.open(&node->layer) != 0) return LOCKSTEP_ENOMEM;     \
+    node->modules_open++;
+    MODULES(OPEN)
+    return 0;
+}
+
+void node_modules_close(struct node *node)
+{
+    unsigned count = 0;
+#define CLOSE(layer, name)                                                                                             \
+    if (count++ < node->modules_open && node_##name##_module.close != NULL) node_##name##_module.close(&node->layer);
+    MODULES(CLOSE)
+}
+
+void node_modules_control_work(struct node *node)
+{
+#define WORK(layer, name)                                                                                              \
+    if (node_##name##_module.control_work != NULL) node_##name##_module.control_work(&node->layer);
+    MODULES(WORK)
+}
+
+uint64_t node_deadline_ns(const struct node *node)
+{
+    uint64_t first_ns = node_is_operational(&node->common) ? node->effects.deadline_ns : UINT64_MAX, due_ns;
+#define DEADLINE(layer, name)                                                                                          \
+    due_ns = node_##name##_module.deadline_ns != NULL ? node_##name##_module.deadline_ns(&node->layer) : UINT64_MAX;   \
+    first_ns = MIN(first_ns, due_ns);
+    MODULES(DEADLINE)
+    return first_ns;
+}
+
+void node_status_read(struct node *node, struct node_status *ret)
+{
+    memset(ret, 0, sizeof *ret);
+    ret->operational = node_is_operational(&node->common);
+    ret->identity = node->identity;
+    ret->counters = node->counters;
+    ret->counters.frames_refused += node->transport->ops->frames_refused(node->transport);
+    ret->leader_peer = RAFT_MEMBERS_MAX;
+    if (ret->operational) {
+        raft_status_read(node->raft, &ret->raft);
+        storage_status_read(node->storage, &ret->storage);
+        node_machine_status_read(&node->apply, &ret->runner);
+        ret->leader_peer = replication_leader(&node->replication);
+        ret->last_term = ring_last(node->ring).term;
+        ret->counters.append_entries_inflight_max = ret->raft.append_entries_inflight_max;
+    }
+#define STATUS(layer, name)                                                                                            \
+    if (node_##name##_module.status != NULL) node_##name##_module.status(&node->layer, ret);
+    MODULES(STATUS)
+    ret->not_ready = node_health_not_ready(&node->health, ret);
+    ret->ready = ret->not_ready == NULL;
+}
