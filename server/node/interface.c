@@ -1,18 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* interface.c - the functions of the public headers that pass a call on to a layer, or read a layer's state. The layers
  * do not know struct node, so they cannot define these functions themselves. Thread: loop. */
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/versions.h"
-#include "server/node/health/health.h"
 #include "server/node/layers.h"
-#include "server/node/membership/change.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/disk.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/forwards.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/reads.h"
 
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
 {

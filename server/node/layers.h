@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_LAYERS_H
 #define LOCKSTEP_SERVER_NODE_LAYERS_H
 
-#include "server/node/health/layer.h"
+#include "server/node/health/health.h"
 
 struct node {
     NODE_LAYER_BELOW(health);

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The struct of a layer has the struct below it as an unnamed member (common/layer.h).
+# The struct of a layer has the struct below it as an unnamed member (common/common.h).
 layer_args = ['-fms-extensions'] + cc.get_supported_arguments('-Wno-microsoft-anon-tag')
 
 # The node alone, without loop, threads or sockets: what the simulator runs too.

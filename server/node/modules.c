@@ -4,8 +4,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "server/node/apply/replica.h"
-#include "server/node/health/health.h"
 #include "server/node/layers.h"
 
 /* The layer and the name of each module. The warnings in the status have this order, so moving a module changes behaviour. */

@@ -9,29 +9,7 @@
 
 #include "server/node/node.h"
 
-#include "server/node/apply/answers.h"
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/install.h"
-#include "server/node/apply/lag.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/health/health.h"
 #include "server/node/layers.h"
-#include "server/node/membership/bootstrap.h"
-#include "server/node/membership/limits.h"
-#include "server/node/membership/repair.h"
-#include "server/node/membership/restarts.h"
-#include "server/node/membership/start.h"
-#include "server/node/replication/handshake.h"
-#include "server/node/replication/leadership.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/backups.h"
-#include "server/node/requests/events.h"
-#include "server/node/requests/forwards.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/reads.h"
-#include "server/node/requests/ticks.h"
 
 enum { NODE_QUEUE_BYTES = 16 << 20 }; /* the default size of the machine's queues */
 

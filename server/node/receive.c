@@ -1,17 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* receive.c - takes the messages of peers from the transport, checks that the sender may send them, and hands each to its
  * layer. Thread: loop. */
-#include "server/node/apply/install.h"
-#include "server/node/apply/versions.h"
-#include "server/node/health/health.h"
 #include "server/node/layers.h"
-#include "server/node/membership/bootstrap.h"
-#include "server/node/membership/repair.h"
-#include "server/node/replication/leadership.h"
-#include "server/node/replication/messages.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/forwards.h"
-#include "server/node/requests/skip_promises.h"
 
 enum { NODE_MESSAGES_A_TURN_MAX = 256 };
 

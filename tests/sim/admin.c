@@ -4,14 +4,7 @@
  * The operator confirms a machine change only if the simulator knows that no replica can ever pass the place. */
 #include <string.h>
 
-#include "server/node/apply/divergence.h"
 #include "server/node/layers.h"
-#include "server/node/apply/machine.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/versions.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/requests/skip_promises.h"
-#include "server/node/requests/upgrade.h"
 #include "tests/sim/world.h"
 
 enum { CHUNK_BYTES = 5 }; /* so a version's file has two chunks */

@@ -15,10 +15,7 @@
 
 #include "base/assert.h"
 #include "lockstep/client.h"
-#include "server/node/membership/bootstrap.h"
 #include "server/node/layers.h"
-#include "server/node/requests/skip_promises.h"
-#include "server/node/membership/repair.h"
 #include "storage/table.h"
 #include "tests/sim/world.h"
 

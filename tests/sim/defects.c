@@ -5,7 +5,6 @@
  *   - a command that one replica cannot apply, as long as another member can give its state. */
 #include <stdio.h>
 
-#include "server/node/apply/machine.h"
 #include "server/node/layers.h"
 #include "tests/sim/world.h"
 

@@ -11,7 +11,6 @@
 
 #include "base/ids.h"
 #include "lockstep/errors.h"
-#include "server/node/replication/peers.h"
 #include "server/node/layers.h"
 #include "storage/boot.h"
 #include "storage/frame.h"

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* health.c - A22, A23: compares the cluster health that the nodes report (O2) with the world, and takes voters away. run.c gives the order. */
-#include "server/node/apply/machine.h"
 #include "server/node/layers.h"
 #include "server/node/health/overview.h"
 #include "tests/sim/world.h"

@@ -7,10 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/divergence.h"
 #include "server/node/layers.h"
-#include "server/node/apply/machine.h"
-#include "server/node/apply/machine_changes.h"
 #include "tests/sim/world.h"
 
 struct known_change {

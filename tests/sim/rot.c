@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/membership/repair.h"
 #include "server/node/layers.h"
 #include "storage/frame.h"
 #include "storage/snapshot_file.h"

@@ -12,9 +12,7 @@
  *   outage     with durability "memory", in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
 
-#include "server/node/apply/machine.h"
 #include "server/node/layers.h"
-#include "server/node/apply/replays.h"
 #include "tests/sim/audit.h"
 #include "tests/sim/workload.h"
 

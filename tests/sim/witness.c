@@ -8,10 +8,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/apply/machine.h"
 #include "server/node/layers.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replays.h"
 #include "statemachine/entities/entities.h"
 #include "tests/sim/audit.h"
 

@@ -4,9 +4,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/apply/machine.h"
 #include "server/node/layers.h"
-#include "server/node/replication/configurations.h"
 #include "statemachine/runner_internal.h"
 #include "tests/support/cluster_internal.h"
 

@@ -1,13 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* answers.c - see answers.h.
+/* answers.c - queries on their way to the machine, and the machine's answers on their way back.
  * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
  * tag passes through memory that the machine can overwrite, and a new process can be asked again. */
-#include "server/node/apply/answers.h"
-
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/children.h"
+#include "server/node/apply/apply.h"
 
 enum {
     /* Answers of the machine handled in one turn; one answer is always handled. */

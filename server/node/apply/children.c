@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* children.c - see children.h.
+/* children.c - the node's child processes, each with one machine in it (X1).
  * Owns: the children, their processes, and the node's end of their channels, except queries and answers.
  *
  *   read the snapshot's head ─> choose the version ─> get its file ─> start the process ─> send the snapshot ─> send entries
@@ -8,8 +8,6 @@
  * - Reading from the disk is a job for the thread NODE_MACHINE. During a job, that thread owns the inbox and the
  *   fields marked so. A job is short and never waits for the child.
  * - A child knows the machine changes as of its start. A later one about an earlier entry ends all children (X6). */
-#include "server/node/apply/children.h"
-
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
@@ -17,12 +15,7 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replays.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/apply/verification.h"
-#include "server/node/apply/versions.h"
+#include "server/node/apply/apply.h"
 
 enum {
     CHILDREN_MAX = 8,         /* the machine, its successor, two readers of snapshots, three for a dry run, a spare */

@@ -1,20 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* divergence.c - see divergence.h.
+/* divergence.c - D2, D4: stops a replica whose hashes differ from those of a majority, and keeps the evidence.
  *
  *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> install.c brings another state
  *
  * The folder has `hashes.txt`, and `state`, an uncompressed snapshot of the differing state. A full disk costs only the evidence. */
-#include "server/node/apply/divergence.h"
-
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/machine.h"
-#include "server/node/apply/replays.h"
-#include "server/node/apply/reports.h"
-#include "server/node/apply/snapshots.h"
+#include "server/node/apply/apply.h"
 
 #define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* D4 */
 #define DIVERGENCE_DONOR_NS (5000 * NODE_MS)        /* D5 */

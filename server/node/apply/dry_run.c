@@ -1,20 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dry_run.c - see dry_run.h.
+/* dry_run.c - U6: tries another version beside the running machine.
  * Owns: the candidate's child, a child that restores the candidate's own snapshot, and a child with the active version.
  *   - Without a comparison, the candidate starts from a snapshot of the running machine, as it will at the upgrade. The
  *     candidate cannot compare the hash of that snapshot, so the active version restores such a snapshot first (N5).
  *   - In a comparison, both children start from the newest snapshot on the disk and get the same entries. */
-#include "server/node/apply/dry_run.h"
-
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/reports.h"
-#include "server/node/apply/versions.h"
+#include "server/node/apply/apply.h"
 
 enum {
     DRY_RUN_TURN_BYTES_MAX = 256 << 10,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* install.c - see install.h.
+/* install.c - this node takes the snapshot of another member, in place of its log or beside it.
  * Owns: the incoming snapshot, and the child that restores it.
  *
  *   FETCH the chunks ──> RESTORE: a second machine starts from them ──> PLACE the snapshot, and adopt that machine
@@ -10,18 +10,11 @@
  * - Until PLACE the node works as if no snapshot had come. A snapshot is placed only after its donor has confirmed the
  *   stored checksum, and a machine has read it completely with the right hash.
  * - The node goes on asking during RESTORE, so that the donor keeps the log after the snapshot (T63). */
-#include "server/node/apply/install.h"
-
 #include <inttypes.h>
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/machine.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/reports.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/replication/configurations.h"
+#include "server/node/apply/apply.h"
 
 #define INSTALL_PAUSE_NS     (500 * NODE_MS) /* after a failure; for D3 the pause doubles */
 #define INSTALL_PAUSE_NS_MAX (60000 * NODE_MS)

@@ -1,11 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lag.c - see lag.h. */
-#include "server/node/apply/lag.h"
-
-#include "server/node/apply/replica.h"
-#include "server/node/apply/reports.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/disk.h"
+/* lag.c - measures how long entries wait for the machine (O7), and compares that with other members (X10). */
+#include "server/node/apply/apply.h"
 
 #define LAG_MARK_NS (100 * NODE_MS) /* between two marks; the apply lag is too low by this much at most */
 enum { LAG_MARKS = 1024 };

@@ -8,21 +8,12 @@
  *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
  *
  * Nothing here is stored. After a restart the node meets the same faults again. */
-#include "server/node/apply/machine.h"
-
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/answers.h"
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/install.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replays.h"
-#include "server/node/apply/reports.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/replication/leadership.h"
+#include "server/node/apply/apply.h"
 
 #define MACHINE_RETRY_NS_MIN (500 * NODE_MS)
 #define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)

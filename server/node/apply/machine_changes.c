@@ -1,16 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_changes.c - see machine_changes.h.
+/* machine_changes.c - which version applies which commands, and which commands are skipped, by the log (U1, X6).
  * Owns: the committed machine changes after the newest snapshot.
  * A configuration holds only the newest machine change, which names the entry of the machine change before. A start follows this
  * chain back to the snapshot, so the node knows every machine change before the machine applies an entry (X6). */
-#include "server/node/apply/machine_changes.h"
-
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/replica.h"
-#include "server/node/replication/configurations.h"
+#include "server/node/apply/apply.h"
 
 enum { BAD_RELEASE_SKIPS = 3 };
 #define BAD_RELEASE_GAP_NS   (600000 * NODE_MS) /* skips that are further apart are not in a row */

@@ -1,15 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replays.c - see replays.h. The reply hash is a chain (M6), so the newest hashes cover all earlier answers.
+/* replays.c - D5: compares a machine that applies the log again with the hashes that this node had before. The reply hash is a chain (M6), so the newest hashes cover all earlier answers.
  * Owns: the file `hashes`. It is never flushed: an older record is still true, and a missing record only costs a comparison. */
-#include "server/node/apply/replays.h"
-
 #include <inttypes.h>
 #include <string.h>
 
 #include "base/crc32c.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/reports.h"
+#include "server/node/apply/apply.h"
 #include "storage/record_file.h"
 
 #define REPLAYS_STORE_NS (100 * NODE_MS)

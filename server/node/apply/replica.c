@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replica.c - see replica.h. */
-#include "server/node/apply/replica.h"
-
-#include "server/node/apply/machine_changes.h"
+/* replica.c - the condition of this node's replica of the machine, for all modules that need to know it. */
+#include "server/node/apply/apply.h"
 
 const struct runner_status *node_machine_status(const struct apply *apply)
 {

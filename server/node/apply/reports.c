@@ -8,20 +8,12 @@
  *     and equal skipped commands (U3, X6).
  *   - A replay reports no hash until it has been compared with the first run (D5).
  *   - A report says how things are, not what has changed. A lost report only delays. */
-#include "server/node/apply/reports.h"
-
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/lag.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replays.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/versions.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
+#include "server/node/apply/apply.h"
 
 #define REPORT_NS        (1000 * NODE_MS)
 #define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine is halted, or hashes differ */

@@ -7,19 +7,13 @@
  *
  * - While a peer or a backup receives a snapshot from this node, no new one is taken: the peer still needs the present snapshot and the log
  *   after it. If the log has meanwhile grown to HOLD_MAX snapshot intervals, it is not kept for the peer any longer (T63). */
-#include "server/node/apply/snapshots.h"
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "base/crc32c.h"
-#include "server/node/apply/divergence.h"
-#include "server/node/apply/install.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/verification.h"
+#include "server/node/apply/apply.h"
 #include "server/node/common/pace.h"
 #include "storage/snapshot_file.h"
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* verification.c - see verification.h. Owns: the child that restores the written snapshot.
+/* verification.c - N5: a snapshot that this node has written comes into force only when it is known to be good. Owns: the child that restores the written snapshot.
  *
  *   WRITTEN ──> VERIFYING: a child restores the file, and compares hash() ──> VERIFIED, or REJECTED
  *      └──────> the machine has checked the bytes, or another member has ───> VERIFIED
@@ -9,16 +9,10 @@
  *   paused while it wrote, here or on a member with the same bytes. So followers pause, and the leader relies on them.
  *   Nor can a restore show that the state is whole, so a snapshot that only contradicts the other members is rejected.
  * - A rejected snapshot is taken again at once with a pause, which gives a good snapshot of a state that is not frozen. */
-#include "server/node/apply/verification.h"
-
 #include <inttypes.h>
 #include <string.h>
 
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/reports.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/replication/configurations.h"
+#include "server/node/apply/apply.h"
 
 #define VERIFICATION_WAIT_NS (1000 * NODE_MS) /* added to the cost of a snapshot, in each wait for a snapshot */
 

@@ -1,17 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* versions.c - see versions.h.
+/* versions.c - the files of the machine's versions at this node.
  * Thread: loop, except versions_control_work(). Owns: the folder of the files, and the one file that is arriving.
  *
  * A file arrives in memory, from an operator, from any members, or from a member's directory on this computer (U8). It is
  * stored only if its SHA-256 is right. The control thread does one job at a time: it stores, seeks or removes a file. */
-#include "server/node/apply/versions.h"
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
+#include "server/node/apply/apply.h"
 
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a chunk, before a file counts as missing */
 #define FILE_SEEK_NS    (500 * NODE_MS)         /* between two searches in the members' directories */

@@ -6,10 +6,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/apply/lag.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/reports.h"
-#include "server/node/replication/configurations.h"
+#include "server/node/apply/apply.h"
 
 #define WATCHDOG_SLOW_NS  (5000 * NODE_MS)
 #define WATCHDOG_OFFER_NS (1000 * NODE_MS) /* between two offers of leadership */

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/common/layer.h"
+#include "server/node/common/common.h"
 
 void node_log(struct common *common, enum node_log_level level, const char *format, ...)
 {

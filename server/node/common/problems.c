@@ -4,7 +4,7 @@
 
 #include <assert.h>
 
-#include "server/node/common/layer.h"
+#include "server/node/common/common.h"
 
 static_assert(PROBLEM_CODES <= 64, "a set of codes is a uint64_t");
 

@@ -10,7 +10,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/common/layer.h"
+#include "server/node/common/common.h"
 
 enum { FOLLOWED_MAX = 1024 }; /* while so many entries are under way, further entries are not measured */
 

@@ -13,7 +13,6 @@
 
 #include "base/text.h"
 #include "server/node/health/health.h"
-#include "server/node/replication/peers.h"
 
 #define ALERTS_VERSIONS_NS (3600000 * NODE_MS) /* the time that a rolling upgrade may take */
 

@@ -8,9 +8,6 @@
 
 #include "base/text.h"
 #include "server/node/health/health.h"
-#include "server/node/replication/disk.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/backups.h"
 
 #define CLUSTER_HEALTH_SILENCE_NS (2000 * NODE_MS)
 #define CLUSTER_HEALTH_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; sums of ages cannot overflow */

@@ -6,14 +6,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/replica.h"
 #include "server/node/health/health.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/leadership.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/backups.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/reads.h"
 
 #define HEALTH_SECOND_NS     (1000 * NODE_MS)
 #define HEALTH_SLOW_FLUSH_NS (100 * NODE_MS)

@@ -7,11 +7,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/replica.h"
 #include "server/node/health/health.h"
-#include "server/node/replication/leadership.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/backups.h"
 
 #define OVERVIEW_UPDATE_NS       (240 * NODE_MS) /* peers.c asks for a turn every 250 ms */
 #define APPLICATION_PAUSE_NS_MIN (100 * NODE_MS)

@@ -19,16 +19,11 @@
  *             count.
  *   COMPLETE  the complete record, to a member or to a node that was admitted
  *   REFUSED   a cluster exists, and the asking id is not admitted; state: enum bootstrap_refusal */
-#include "server/node/membership/bootstrap.h"
-
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/membership/repair.h"
-#include "server/node/membership/start.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
+#include "server/node/membership/membership.h"
 
 #define NODE_BOOTSTRAP_RETRY_NS (50 * NODE_MS)
 

@@ -16,8 +16,6 @@
  *   - A silent voter is removed only by force, and never if this leader hears too few of the remaining voters.
  *   - A member that answers at its peer address is moved only to the address in its own configuration file: a typing error
  *     would disconnect the member. A member that does not answer has no connection to lose, and may be moved again. */
-#include "server/node/membership/change.h"
-
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -25,9 +23,7 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/membership/membership.h"
 
 #define NODE_CHANGE_DIAL_NS    (5000 * NODE_MS)
 #define NODE_CHANGE_LOOK_NS    (20 * NODE_MS)

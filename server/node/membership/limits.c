@@ -9,15 +9,10 @@
  *   - A rolling restart raises the limits. Each node says the size of its ring in its handshake. When all members have
  *     space for more, the leader appends a configuration with the larger number.
  *   - The number never falls, because the log holds entries of that size. */
-#include "server/node/membership/limits.h"
-
 #include <stdio.h>
 
 #include "base/text.h"
-#include "server/node/membership/change.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/membership/membership.h"
 
 struct node_limits {
     bool due; /* check in the next turn whether the rings of all members have become larger */

@@ -2,10 +2,7 @@
 /* recover.c - decides whether a running node may begin a new incarnation of its cluster alone (`recover --online`).
  * Thread: loop. server.c carries the recovery out. */
 #include "base/text.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/membership/layer.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
+#include "server/node/membership/membership.h"
 
 /* Whether this node is connected to a majority of the voters: of those after the running change if `after`, else of
  * those before. */

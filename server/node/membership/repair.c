@@ -16,17 +16,12 @@
  *             the log after the snapshot stay.
  *
  * Entries come first: a snapshot is requested when nothing else is missing. */
-#include "server/node/membership/repair.h"
-
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/snapshots.h"
-#include "server/node/membership/start.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
+#include "server/node/membership/membership.h"
 #include "storage/advice.h"
 #include "storage/builder.h"
 

@@ -22,16 +22,11 @@
  * Why this is safe: the old id never sends a message again, so it counts as a voter that is gone. The new id gets a
  * vote only by a configuration that a majority of the old voters committed. Without that majority nothing happens,
  * and every directory stays as it is. So `lockstep recover` can still begin with the best one. */
-#include "server/node/membership/restarts.h"
-
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/membership/bootstrap.h"
-#include "server/node/membership/change.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
+#include "server/node/membership/membership.h"
 
 #define NODE_RESTARTS_NS (60000 * NODE_MS) /* for one attempt to replace a member that lost its data */
 

@@ -6,22 +6,11 @@
  *   no complete bootstrap record ──> bootstrap.c ────────────────────┐
  *   corrupt entries or snapshot ──> repair.c ────────────────────────┼──> node_become_operational()
  *   durability "memory", data lost ──> restarts.c ──> bootstrap.c ───┘ */
-#include "server/node/membership/start.h"
-
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/apply/versions.h"
-#include "server/node/membership/bootstrap.h"
-#include "server/node/membership/repair.h"
-#include "server/node/membership/restarts.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/promise.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/membership/membership.h"
 #include "storage/forget.h"
 
 static void storage_wake(void *context, enum storage_part part)

@@ -3,11 +3,7 @@
  * Thread: loop. Owns: membership->stopping. */
 #include <sys/param.h>
 
-#include "server/node/apply/replica.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/membership/layer.h"
-#include "server/node/requests/forwards.h"
-#include "server/node/requests/proposals.h"
+#include "server/node/membership/membership.h"
 
 #define NODE_STOP_NS (3000 * NODE_MS) /* time limit for each of the two phases of a stop */
 

@@ -1,17 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* clocks.c - see clocks.h. Owns: the newest clock report of each member.
+/* clocks.c - M11: the time of day by the wall clocks of a majority of the voters. Owns: the newest clock report of each member.
  *   - A report's age is added by this node's monotonic clock. The time on the way is not added, so a clock is never taken to be
  *     later than it is.
  *   - A report may wait in a socket for as long as this process is paused. So a report counts only while the report that it
  *     echoes is recent.
  * Rule, worded in README.md: M11 majority-time. */
-#include "server/node/replication/clocks.h"
-
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
+#include "server/node/replication/replication.h"
 
 #define CLOCKS_SILENT_NS   (1500 * NODE_MS)              /* members report once a second */
 #define CLOCKS_ECHO_NS     (3000 * NODE_MS)              /* the age of an echo, without the time on the way */

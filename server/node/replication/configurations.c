@@ -8,14 +8,12 @@
  * configuration does not name it and is newer than every configuration that did.
  * A restored or recovered cluster has a new cluster id. Nodes with the same cluster id therefore share one history, and compare
  * configurations by index. Only identity.joined, which a node stored before it had a log, may come from an older history. */
-#include "server/node/replication/configurations.h"
-
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/replication/peers.h"
+#include "server/node/replication/replication.h"
 
 #define NODE_REMOVED_LINGER_NS (1000 * NODE_MS)
 

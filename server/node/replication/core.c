@@ -8,11 +8,7 @@
  *   sealed entries ──┘
  *
  * Space in every queue is reserved before an event is given to the core, so no effect can fail. */
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/disk.h"
-#include "server/node/replication/leadership.h"
-#include "server/node/replication/loads.h"
-#include "server/node/replication/messages.h"
+#include "server/node/replication/replication.h"
 
 /* S2: the epoch of the ring changes before an entry of the new term is written to the ring. */
 void node_ring_follow_raft(struct replication *replication, raft_index truncate_from)

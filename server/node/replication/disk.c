@@ -17,12 +17,10 @@
  *
  * Each of these states ends by itself. Only the time in which turns run is counted, so a disk does not count as
  * stalled because the process was stopped. */
-#include "server/node/replication/disk.h"
-
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/replication/configurations.h"
+#include "server/node/replication/replication.h"
 
 #define NODE_STALL_TIMEOUTS   10                /* election timeouts without a completed write: disk is stalled */
 #define NODE_SPACE_NS         (2500 * NODE_MS)  /* above 1 s: the storage looks for free space once a second */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fetch.c - see fetch.h.
+/* fetch.c - the one way to get bytes from another member, the donor: by their checksum, in chunks.
  * Thread: loop, except the functions that read. Owns: this node's open requests, and those of the other members.
  *
  *   requester  node_fetch() ── FETCH ──> donor  queue ──> find ──> read [control] ── FETCH_REPLY ──> requester  take
@@ -8,13 +8,11 @@
  * - The requester has one open request of each kind, and repeats it. The donor needs no memory of earlier requests.
  * - The donor reads one chunk at a time, and a member's newer request replaces its older request of that kind. So
  *   members that ask often delay only each other. */
-#include "server/node/replication/fetch.h"
-
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/replication/peers.h"
+#include "server/node/replication/replication.h"
 
 enum {
     FILE_CHUNK_BYTES = 32 << 10,

@@ -2,8 +2,6 @@
 /* handshake.c - I1: this node's handshake, and the checks of a peer's handshake that need no memory of that peer. peers.c
  * decides which peer a handshake is from.
  * Thread: loop. */
-#include "server/node/replication/handshake.h"
-
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -11,9 +9,7 @@
 #include "base/crc32c.h"
 #include "base/formats.h"
 #include "base/text.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/peers.h"
-#include "server/node/replication/promise.h"
+#include "server/node/replication/replication.h"
 
 enum {
     NODE_REFUSALS_REMEMBERED = 8,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* holds.c - frees the bytes of the ring that no reader needs, and measures which reader holds the rest.
  * Thread: loop. */
-#include "server/node/replication/layer.h"
+#include "server/node/replication/replication.h"
 
 struct node_holds {
     struct {

@@ -1,14 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* leadership.c - follows which member leads, logs why that changed, and hands leadership over on request.
  * Thread: loop. Owns: replication->leader, and the transfer that a caller waits for. */
-#include "server/node/replication/leadership.h"
-
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/disk.h"
-#include "server/node/replication/peers.h"
+#include "server/node/replication/replication.h"
 
 struct node_leadership {
     raft_term leader_term; /* the term in which replication->leader was last set */

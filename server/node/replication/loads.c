@@ -3,12 +3,10 @@
  * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a buffer for each such peer.
  *
  *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the buffer] -> DONE [control] -> IDLE [the core is told] */
-#include "server/node/replication/loads.h"
-
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/replication/peers.h"
+#include "server/node/replication/replication.h"
 
 static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)ENTRY_BYTES_MAX,
               "a load buffer holds one AppendEntries or one entry");

@@ -5,15 +5,10 @@
  *     accepted entries are copied into the ring. So no claim in the ring ever waits for a socket.
  *   - A send refers to entries by their ring position. Entries that have left the ring come from loads.c.
  *   - A node with a full ring continues to read messages: without space the core drops the entries and tells the leader so (R10). */
-#include "server/node/replication/messages.h"
-
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/leadership.h"
-#include "server/node/replication/loads.h"
-#include "server/node/replication/peers.h"
+#include "server/node/replication/replication.h"
 
 enum {
     NODE_ENTRIES_MAX = 16384, /* entries in one AppendEntries */

@@ -12,15 +12,11 @@
  *   MEMBER -> FREE       neither the committed configuration nor a later one names the peer
  *   PROVISIONAL -> FREE  also when a member leads, when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
  *                        for another PROVISIONAL only if no node answers at the address that the old one named */
-#include "server/node/replication/peers.h"
-
 #include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/fetch.h"
-#include "server/node/replication/handshake.h"
+#include "server/node/replication/replication.h"
 
 #define NODE_MEMBERS_LOOK_NS (250 * NODE_MS)
 #define NODE_LOST_NS         (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */

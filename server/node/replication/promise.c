@@ -2,7 +2,7 @@
 /* promise.c - R5: with leases, a voter promises its leader to elect nobody else for a while. That promise outlives
  * the process, so a start honours the longest promise that an earlier process may have made.
  * Thread: loop, except promise_control_work(). */
-#include "server/node/replication/promise.h"
+#include "server/node/replication/replication.h"
 
 struct node_promise {
     uint64_t over_ns;     /* when the previous process's promise expires; 0 = none is pending */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backups.c - see backups.h. docs/backups.md words the rules.
+/* backups.c - gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is. docs/backups.md words the rules.
  * Thread: loop, except the functions that read. Owns: the waiting requests, and the buffer of the one that is read.
  *
  *   NEWEST   the leader's read index ──> committed here ──> answer
@@ -7,16 +7,12 @@
  *
  * A request says where to begin, so the node keeps no state for a backup. An answer has about a megabyte, and the control
  * thread reads one at a time, in turns with its work for peers. */
-#include "server/node/requests/backups.h"
-
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/snapshots.h"
-#include "server/node/requests/reads.h"
+#include "server/node/requests/requests.h"
 
 enum {
     BACKUP_JOBS_MAX = 32,

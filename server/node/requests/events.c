@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* events.c - see events.h.
+/* events.c - keeps the machine's newest events, and decides how far watchers may read them.
  * Owns: the history and its topics, which outlive the machine's processes.
  *
  *   the mailbox `events` ──> history:  oldest ... shown ... finished ... newest
@@ -7,11 +7,7 @@
  * All watchers together are like one follower read that never ends. While there are any, the node asks the leader for a
  * read index twice a second. That tells the node of all skipped commands (W3), and that it is not isolated (W6).
  * Rules, worded in statemachine/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6 progress. */
-#include "server/node/requests/events.h"
-
-#include "server/node/apply/replica.h"
-#include "server/node/replication/leadership.h"
-#include "server/node/requests/reads.h"
+#include "server/node/requests/requests.h"
 
 enum { EVENTS_TURN_BYTES_MAX = 4 << 20 };
 

@@ -10,13 +10,9 @@
  * If no answer can come any more, a command's outcome is unknown; a query ends with an error and may be repeated, since reading
  * twice does no harm. This happens at once when the connection that carries the answers ends, or when another node becomes
  * leader. If a request or an answer was lost, it happens after NODE_FORWARD_TIMEOUT_NS. */
-#include "server/node/requests/forwards.h"
-
 #include <string.h>
 
-#include "server/node/replication/peers.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/reads.h"
+#include "server/node/requests/requests.h"
 
 #define NODE_FORWARD_TIMEOUT_NS (15000 * NODE_MS) /* longer than any default deadline, so the client has given up */
 #define NODE_FORWARD_SWEEP_NS   (100 * NODE_MS)

@@ -12,7 +12,7 @@
  * - The transport disconnects observers that do not read their answers. */
 #include <string.h>
 
-#include "server/node/requests/layer.h"
+#include "server/node/requests/requests.h"
 
 struct node_observers {
     _Atomic int state; /* enum node_load_state */

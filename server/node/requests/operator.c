@@ -5,14 +5,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/reports.h"
-#include "server/node/apply/versions.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/skip_promises.h"
-#include "server/node/requests/upgrade.h"
+#include "server/node/requests/requests.h"
 
 /* End a request. Error 0 = done. */
 __attribute__((format(printf, 3, 4))) static void request_end(struct node_machine_result *ret, int error,

@@ -10,18 +10,10 @@
  *     the end of a session, so that the session can end. After an outage, no command is sealed until the majority's time is known.
  *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
  *     in the open entry were certainly not appended. */
-#include "server/node/requests/proposals.h"
-
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/answers.h"
-#include "server/node/apply/machine.h"
-#include "server/node/replication/clocks.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/disk.h"
-#include "server/node/requests/forwards.h"
-#include "server/node/requests/ticks.h"
+#include "server/node/requests/requests.h"
 
 enum {
     /* A leader has at most this many sealed entries that are neither committed nor durable here. Until one of them

@@ -14,17 +14,10 @@
  * clock: the age of an index counts from when it was asked for, never from when the answer arrived.
  * Queries whose index is not committed here yet wait in a queue of their own, because they may wait long and must not delay
  * other queries. */
-#include "server/node/requests/reads.h"
-
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/apply/answers.h"
-#include "server/node/apply/children.h"
-#include "server/node/replication/leadership.h"
-#include "server/node/requests/backups.h"
-#include "server/node/requests/events.h"
-#include "server/node/requests/forwards.h"
+#include "server/node/requests/requests.h"
 
 #define NODE_READ_WAIT_NS (10000 * NODE_MS) /* for min_index, unless the query has its own timeout */
 

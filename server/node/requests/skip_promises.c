@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* skip_promises.c - see skip_promises.h.
+/* skip_promises.c - X5: finds out whether anybody can have seen a result of the command at which the leader is halted.
  * Owns: this node's skip promise, and the leader's knowledge of which entries each member can have.
  *
  *   a majority is halted ──> the leader promises ──> each member that may have the command promises ──> skip
@@ -13,17 +13,10 @@
  *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
  * - A member that is not waited for may have an open read from before; see node_era().
  * tests/explore/skip.c is a model of this file. */
-#include "server/node/requests/skip_promises.h"
-
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/reports.h"
-#include "server/node/replication/peers.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/upgrade.h"
+#include "server/node/requests/requests.h"
 
 #define SKIP_PROMISES_LOOK_NS   (100 * NODE_MS)
 #define SKIP_PROMISES_ALONE_NS  (5000 * NODE_MS) /* the operator may decide when a majority has not joined for so long */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* upgrade.c - see upgrade.h.
+/* upgrade.c - the leader makes another version the active version.
  *
  *   the operator asks ──> DRY_RUN on every member that is heard (U2, U6)
  *       ──> APPEND the machine-change entry ──> SWITCH: wait until the version runs here, or was rolled back
@@ -8,20 +8,12 @@
  * snapshots cannot hand its state over, so there the version counts from the first entry (U6).
  * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
  * Until that entry is in the log nothing has changed, so an upgrade may be given up at any step. */
-#include "server/node/requests/upgrade.h"
-
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
 
 #include "base/text.h"
-#include "server/node/apply/machine_changes.h"
-#include "server/node/apply/replica.h"
-#include "server/node/apply/reports.h"
-#include "server/node/apply/versions.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/skip_promises.h"
+#include "server/node/requests/requests.h"
 
 #define UPGRADE_JOIN_NS (5000 * NODE_MS) /* a member that hears the leader begins the dry run within this time */
 

@@ -18,7 +18,7 @@ HANDSHAKE_AT = 40  # offset in a reply, after {accepted, code, known start, inde
 REPLY_BYTES = HEADER_BYTES + HANDSHAKE_AT + HANDSHAKE_FORM.size + REASON_BYTES
 REPORT_BYTES, HEALTH_BYTES = 896, 552  # struct report, and the struct member_health that follows it
 HEALTH_HEAD = struct.pack("<II", HEALTH_BYTES, 0)  # no problems follow
-FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/fetch.h)
+FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/replication.h)
 FETCH_CHUNK = struct.Struct("<QQ48x")  # follows the request in a reply: offset, size of the file, a snapshot
 FETCH_FILE, FETCH_KINDS = 2, 3  # enum fetch_kind
 

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_faults.c - X1 to X9 on whole simulated nodes. Unless a test opens a session, the faulty command has
  * position 2. */
-#include "server/node/apply/install.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_lag.c - O7, X10: the apply lag, and what it decides, on whole simulated nodes. */
-#include "server/node/requests/upgrade.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
 

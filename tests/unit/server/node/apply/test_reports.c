@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_reports.c - D1 to D5: members compare their hashes, and repair a replica that differs. The simulator checks
  * that equal replicas raise no alarm. */
-#include "server/node/apply/replays.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 

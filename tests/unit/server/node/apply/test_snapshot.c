@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/replication/fetch.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/nodes.h"
 

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_verification.c - which snapshots come into force (N5), and how snapshots bound a replay (N1). */
-#include "server/node/apply/machine_changes.h"
 #include "server/node/layers.h"
-#include "server/node/requests/proposals.h"
 #include "tests/unit/server/node/machines.h"
 
 static uint64_t sum_of(uint64_t (*figure)(struct node_status status))

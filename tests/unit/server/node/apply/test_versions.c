@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_versions.c - U1 to U10 on whole simulated nodes. cluster_check() demands one version at each position. */
-#include "server/node/apply/dry_run.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
-#include "server/node/apply/machine.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/overviews.h"
 

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "server/node/layers.h"
-#include "server/node/replication/peers.h"
 #include "tests/unit/server/node/nodes.h"
 
 static struct cluster *start(uint64_t seed)

@@ -4,7 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/replication/fetch.h"
 #include "server/node/layers.h"
 #include "server/node/replication/loads.c" /* two tests look at the part's private state */
 #include "tests/unit/server/node/nodes.h"

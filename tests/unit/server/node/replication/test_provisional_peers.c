@@ -1,10 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_provisional_peers.c - I4: what the key of a node that is no member can do, and how a node with an old log finds back. */
-#include "server/node/membership/bootstrap.h"
 #include "server/node/layers.h"
-#include "server/node/replication/configurations.h"
-#include "server/node/replication/fetch.h"
-#include "server/node/replication/peers.h"
 #include "tests/unit/server/node/members.h"
 
 static struct cluster *cluster;

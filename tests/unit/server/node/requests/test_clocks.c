@@ -2,7 +2,6 @@
 /* test_clocks.c - log time with wrong clocks (M8, M11, M12), with whole nodes. */
 #include <stdlib.h>
 
-#include "server/node/replication/clocks.h"
 #include "server/node/layers.h"
 #include "tests/unit/server/node/machines.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* layer.h - the lowest layer: what every module of a node needs, and how a layer is built on the one below.
+/* common.h - the lowest layer: what every module of a node needs, and how a layer is built on the one below.
  * Thread: loop, unless a comment names another thread. */
-#ifndef LOCKSTEP_SERVER_NODE_COMMON_LAYER_H
-#define LOCKSTEP_SERVER_NODE_COMMON_LAYER_H
+#ifndef LOCKSTEP_SERVER_NODE_COMMON_COMMON_H
+#define LOCKSTEP_SERVER_NODE_COMMON_COMMON_H
 
 #include <assert.h>
 #include <stdatomic.h>

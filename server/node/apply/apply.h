@@ -1,0 +1,519 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* apply.h - the layer that runs the machine on the committed log, takes and installs snapshots, and compares the
+ * replicas. It appends nothing to the log.
+ * Thread: loop, unless a comment names another thread. */
+#ifndef LOCKSTEP_SERVER_NODE_APPLY_APPLY_H
+#define LOCKSTEP_SERVER_NODE_APPLY_APPLY_H
+
+#include "server/node/replication/replication.h"
+
+/* A member does not apply the log from `at` on. The leader's own promise asks all members for the same promise. */
+struct skip_promise {
+    raft_term term;
+    uint64_t round;      /* rises whenever the leader asks or takes its request back */
+    struct log_point at; /* index 0 = nothing is promised */
+};
+
+struct apply {
+    NODE_LAYER_BELOW(replication);
+    uint64_t lag_ns;        /* lag.c; O7, as of the last iteration */
+    raft_index diverged_at; /* divergence.c: the entry at which this replica differs; 0 = it does not differ */
+
+    /* The layers above set these fields. */
+    struct skip_promise skip_promise; /* skip_promises.c: this node's own promise */
+    bool holds_commands; /* upgrade.c: new commands wait until both versions have answered the whole log (U6) */
+
+    /* Events for the layers above. node.c sets these functions. */
+    void (*on_command_applied)(void *listener, log_position position, const struct reply *reply);
+    void (*on_query_answered)(void *listener, uint32_t tag, const struct reply *reply);
+    /* The machine goes on at the command `next`, from another member's snapshot. with_log: so does the log. */
+    void (*on_state_replaced)(void *listener, log_position next, bool with_log);
+
+    /* Each of these structs is defined in the file of its name. */
+    struct node_answers *answers;
+    struct node_children *children;
+    struct node_divergence *divergence;
+    struct node_dry_run *dry_run;
+    struct node_install *install;
+    struct node_lag *lag;
+    struct node_machine *machine;
+    struct node_machine_changes *machine_changes;
+    struct node_replays *replays;
+    struct node_reports *reports;
+    struct node_snapshots *snapshots;
+    struct node_verification *verification;
+    struct node_versions *versions;
+    struct node_watchdog *watchdog;
+};
+
+NODE_MODULE_TYPE(apply);
+extern const struct apply_module node_answers_module, node_children_module, node_divergence_module, node_dry_run_module,
+    node_install_module, node_lag_module, node_machine_module, node_machine_changes_module, node_replays_module,
+    node_reports_module, node_snapshots_module, node_verification_module, node_versions_module, node_watchdog_module;
+
+/* The work of these modules in each loop iteration; node.c has the order. */
+typedef void apply_step(struct apply *apply);
+apply_step node_install_step, node_snapshots_step, node_children_step, node_answers_step, node_replays_step,
+    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_versions_step,
+    node_lag_step;
+void node_watchdog_step(struct apply *apply, bool commands_wait);
+
+/* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
+bool apply_machine_refuses(const struct apply *apply);
+const struct session_limits *apply_sessions(const struct apply *apply);
+
+static inline bool node_state_differs(const struct apply *apply)
+{
+    return apply->diverged_at != 0;
+}
+
+static inline bool node_machine_is_late(const struct apply *apply)
+{
+    return apply->lag_ns > apply->options.election_timeout_ns;
+}
+
+/* --- answers.c: queries on their way to the machine, and the machine's answers on their way back. */
+/* Run a query as soon as its min_index has been applied; on_query_answered gets the answer with this tag. Queries run
+ * in the order of these calls, and outlive the machine's process. The bytes are copied.
+ * Errors  EFULL: retry later; ETOOBIG; EMACHINE: a query with these bytes broke the machine within the last minute. */
+int node_queries_add(struct apply *apply, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
+                     uint32_t count);
+/* The machine's process was closed: give the open queries to the next process. */
+void node_queries_rewind(struct apply *apply);
+/* X8: the machine failed in query(), so the oldest open query fails. false = the machine had no query. */
+bool node_queries_blame(struct apply *apply, struct machine_fault fault);
+/* Whether the machine has published answers that the next turn will hand out. */
+bool node_answers_wait(struct apply *apply);
+
+/* X7: refuse other commands with the bytes of this skipped command, for a minute. */
+void node_quarantine_command(struct apply *apply, const struct command_mark *mark);
+/* Another version may have repaired the fault, so refuse nothing any more. */
+void node_quarantine_lift(struct apply *apply);
+bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command);
+
+/* --- children.c: the node's child processes, each with one machine in it (X1). A child starts from a snapshot and then
+ * gets the committed entries (X2). The part that opened a child reads the child's answers, and closes the child.
+ * Thread: loop, except node_children_work(). */
+enum child_source {
+    CHILD_FROM_NEWEST,   /* the newest snapshot on the disk, or an empty state if there is none */
+    CHILD_FROM_INCOMING, /* the snapshot that another member has sent */
+    CHILD_FROM_WRITTEN,  /* N5: this node's snapshot that is not in force yet, with the version that wrote it */
+    CHILD_FROM_PARENT,   /* U3: a snapshot that another child takes now, and that never reaches the disk */
+};
+
+struct child_plan {
+    enum child_source source;
+    struct child *parent; /* FROM_PARENT. Unless this is a dry run, the parent must have reached its end. */
+    bool applies;         /* false: the child only starts, and gets no entries */
+    bool is_dry_run;
+    bool runs_candidate; /* in a dry run: run this file in place of the version that the log names */
+    struct version_id candidate;
+    struct log_point end;     /* in a dry run: stop here; index 0 = nowhere */
+    log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
+    log_position suspects_first, suspects_last;
+    raft_index suspect_index; /* N1: a snapshot before this entry spares the next start a replay; 0 = none */
+    /* X3: the child gets a quarter more memory. A replay repeats a leak, so without that reserve the machine could never
+     * take the snapshot that leaves the leak behind. */
+    bool follows_fault;
+};
+
+/* X11: what a fault has to do with memory. */
+enum memory_fault {
+    MEMORY_FAULT_NONE,
+    MEMORY_FAULT_FULL,    /* an allocation has failed */
+    MEMORY_FAULT_KILLED,  /* the process got SIGKILL, which the node did not send: usually the kernel's memory killer */
+    MEMORY_FAULT_COMMAND, /* either of these, although memory was plentiful before the command */
+};
+
+/* The owner may read these fields, and change plan.applies, marked_ns and writes_history. */
+struct child {
+    struct child_plan plan;
+    struct machine_version version;
+    struct entry_base base;                    /* the last whole entry of the snapshot */
+    struct runner_configuration configuration; /* of a snapshot from the disk */
+    uint64_t state_bytes;                      /* the size of a parent's snapshot */
+    struct log_point start, end;               /* the part of the log that this child applies; end.index 0 = open */
+    raft_index granted;                        /* the child has got no later entry */
+    struct node_process *process;              /* NULL: the snapshot or the version's file is not here yet */
+    struct channel channel;                    /* valid with `process` */
+    struct runner_status status;               /* as of this turn */
+    uint64_t stuck_ns;                         /* X9: for how long the runner has had work and made no progress */
+    uint64_t start_ns;                         /* how long the child needed to start */
+    uint64_t saved_ns, marked_ns; /* N1: status.apply_ns at the last snapshot for the disk, and at the last marker */
+    uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
+    bool writes_history;          /* W4: events.c has begun to take this machine's records */
+    /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
+    struct machine_fault fault;
+    enum memory_fault memory_fault;
+    char why[CHANNEL_TEXT_BYTES_MAX]; /* the fault with its details, as half a sentence */
+};
+
+static inline bool child_has_ended(const struct child *child)
+{
+    return child != NULL && child->fault.cause != CAUSE_NONE;
+}
+
+static inline bool child_runs(const struct child *child)
+{
+    return child != NULL && child->status.started && !child_has_ended(child);
+}
+
+/* Whether the child has ended, and not for a reason outside of the machine, such as the memory killer. */
+bool child_is_blamed(const struct child *child);
+
+/* Whether restore() has succeeded, but not with the state that the snapshot describes. */
+static inline bool child_found_state_wrong(const struct child *child)
+{
+    return child->fault.cause == CAUSE_STATE && child->fault.detail == LOCKSTEP_ECORRUPT;
+}
+
+/* Begin to start a child. NULL: closed children still occupy all places; try again in a later turn. */
+struct child *node_child_open(struct apply *apply, const struct child_plan *plan);
+/* Kill the child, and set *child to NULL. Does nothing if *child is NULL. */
+void node_child_close(struct apply *apply, struct child **child);
+
+/* Change plan.answer_from. This counts for the entries that the child gets from now on. */
+void child_answer_from(struct child *child, log_position first);
+/* The owner has finished with the answers that it passed in child->channel. */
+void child_answers_release(struct child *child);
+/* Ask a running child for a snapshot, unless a more urgent request is open. */
+void child_want_state(struct child *child, enum state_purpose purpose);
+/* X9: whether snapshot_write() has written nothing for runner.call_timeout. */
+bool node_child_writes_slowly(const struct apply *apply, const struct child *child);
+/* X8: whether this child's version has failed twice in snapshot calls. */
+bool node_child_fails_snapshots(const struct apply *apply, const struct child *child);
+
+/* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
+void node_children_work(struct apply *apply);
+
+/* --- divergence.c: D2, D4: stops a replica whose hashes differ from those of a majority, and keeps the evidence.
+ * Thread: loop, except node_evidence_open(). */
+/* Compare the members' hashes, and stop this replica if it is in the minority. */
+void node_divergence_check(struct apply *apply);
+/* Another state has replaced this node's state. */
+void node_divergence_end(struct apply *apply);
+/* Whether the evidence is kept, and a member's state may replace the differing state. */
+bool node_divergence_wants_state(const struct apply *apply);
+
+/* Create the folder of the evidence, and the file for the state at entry `index`. The caller closes *ret, and calls
+ * node_evidence_done() in any case. Returns an error of the disk. Thread: snapshots. */
+int node_evidence_open(struct apply *apply, raft_index index, struct disk_file **ret);
+void node_evidence_done(struct apply *apply);
+
+/* --- dry_run.c: U6: tries another version beside the running machine. No client sees the dry run's state or answers. */
+enum dry_run_state { DRY_RUN_RUNS, DRY_RUN_PASSED, DRY_RUN_FAILED };
+
+/* The dry run for an upgrade, as a part of a report. The leader's own dry run asks all members for the same dry run. */
+struct dry_run_report {
+    uint64_t number; /* random; 0 = no dry run */
+    struct version_id id;
+    uint64_t state; /* enum dry_run_state. PASSED: the file is stored, and the version has started */
+    uint64_t start_ns, resident_bytes, state_bytes;
+    char why[256]; /* FAILED: the reason */
+};
+
+const struct dry_run_report *node_dry_run_report(const struct apply *apply);
+/* Begin the leader's dry run, in place of any other dry run.
+ * compares  both versions also apply the log up to `end` (index 0 = no end), and a different answer fails the dry run */
+void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool compares, struct log_point end);
+void node_dry_run_end(struct apply *apply);
+/* The version that the dry run tests. Its text is known when the dry run has passed. */
+struct machine_version node_dry_run_version(const struct apply *apply);
+/* The last entry up to which all answers have been compared; UINT64_MAX = up to the dry run's end. */
+raft_index node_dry_run_compared(const struct apply *apply);
+
+void node_dry_run_request(struct apply *apply, const struct node_machine_request *request,
+                          struct node_machine_result *ret);
+
+/* --- install.c: this node takes the snapshot of another member, in place of its log or beside it. */
+/* The core has accepted this InstallSnapshot message, and the log lacks its entry. */
+void node_install_announced(struct apply *apply, const struct raft_message *message);
+/* See fetch_take. */
+int node_install_chunk(struct apply *apply, const struct fetch_chunk *chunk);
+/* Whether the leader's whole snapshot is stored and the install has not ended. */
+bool node_install_runs(const struct apply *apply);
+/* Whether the log thread is replacing the log. The storage's status may be ahead of the core meanwhile. */
+bool node_install_replaces_log(const struct apply *apply);
+/* Whether a machine is starting from another member's snapshot. */
+bool node_install_restores(const struct apply *apply);
+struct install_progress node_install_progress(const struct apply *apply);
+
+/* --- lag.c: measures how long entries wait for the machine (O7), and compares that with other members (X10). */
+/* The apply lag for comparisons with other members: UINT64_MAX if this node could serve no command as the leader. */
+uint64_t node_lag_as_leader_ns(const struct apply *apply);
+/* Whether the first lag is more than twice the other lag plus an election timeout. */
+bool node_lag_is_worse(const struct apply *apply, uint64_t lag_ns, uint64_t other_ns);
+/* Whether the lag of this member, which may be this node, is worse than the lag of a voter. */
+bool node_member_lags(const struct apply *apply, raft_member id);
+
+/* --- replica.c: the condition of this node's replica of the machine, for all modules that need to know it. machine.c is
+ * above most of those modules, and changes the condition. */
+/* U7: the advice when the active version cannot hand its state over. The argument is the version_hex(). */
+#define NODE_SUBSTITUTE_ADVICE "start the nodes with a repaired file and --substitute-for %.12s"
+
+/* X4: the place that the machine could not pass twice. */
+struct machine_halt {
+    struct log_point at; /* index 0 = the machine is not halted */
+    struct machine_fault fault;
+    enum memory_fault memory_fault;
+    struct machine_version version; /* the version that failed */
+    struct command_mark mark;       /* of the command, if the fault was in apply() */
+    char why[CHANNEL_TEXT_BYTES_MAX];
+};
+
+/* Any module may read these fields. Only machine.c and node_machine_retry() change them. */
+struct node_machine {
+    struct session_limits sessions; /* the limits that all members share */
+    struct child *child;            /* answers clients; NULL = none. It may be starting, or have just ended. */
+    struct child *successor;
+    bool can_snapshot; /* the newest version that ran here has snapshot functions */
+    enum node_machine_kind kind;
+    const log_position *unanswered; /* see node_machine_answer_from() */
+    struct log_point reached;       /* the furthest that any machine of this process has applied */
+    uint64_t skipped;               /* see node_machine_skipped() */
+    raft_index replay_index;        /* the commit index at the node's start */
+    raft_index change_index;        /* the newest machine change that this part has seen */
+    bool snapshot_owed;             /* a snapshot would spare the next start a fault or an old version */
+
+    /* The faults since the machine last made progress. */
+    unsigned faults;
+    struct log_point fault_at; /* of the newest fault */
+    log_position suspects_first, suspects_last;
+    raft_index suspect_index;    /* the entry of the suspect command, or the first entry after the suspect query */
+    uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
+    struct machine_halt halt;
+    char advice[NODE_WHY_BYTES_MAX];
+};
+
+/* The child's status as of this turn, and as of this moment. Both are zero unless the child runs. */
+const struct runner_status *node_machine_status(const struct apply *apply);
+void node_machine_status_read(const struct apply *apply, struct runner_status *ret);
+/* X11: whether the machine is halted for a lack of memory for which no command is to blame. */
+bool node_machine_lacks_memory(const struct apply *apply);
+/* How many commands were skipped. Until the machine has caught up, a machine change counts as one command. */
+uint64_t node_machine_skipped(const struct apply *apply);
+/* Whether the machine has failed at a command that it has not passed since, or refuses requests. */
+bool node_machine_fails(const struct apply *apply);
+/* Whether the machine is starting, applying old entries again, or changing its version. */
+bool node_machine_is_starting(const struct apply *apply);
+/* The last entry that the machine may get: the commit index, unless a skip promise or a pending machine change comes first. */
+raft_index node_machine_limit(const struct apply *apply);
+/* A halted machine tries again at once, because the reason of its fault may be gone. */
+void node_machine_retry(struct apply *apply);
+/* The last entry of the newest snapshot; 0 = there is none. */
+raft_index node_snapshot_index(const struct apply *apply);
+
+/* --- machine.c: keeps the user's machine running. */
+/* The node is about to be operational, with entries up to `commit` to apply. */
+void node_machine_start(struct apply *apply, raft_index commit);
+
+/* End the machine's process. Unless the machine is halted or differs, the next turn starts the machine again. */
+void node_machine_end(struct apply *apply);
+/* The snapshot from which this child has started is the newest snapshot now: the child replaces the machine. */
+void node_machine_adopt(struct apply *apply, struct child **child);
+/* This leader waits for the answers from the position *unanswered on, which rises as they come; NULL = for none. */
+void node_machine_answer_from(struct apply *apply, const log_position *unanswered);
+
+/* --- machine_changes.c: which version applies which commands, and which commands are skipped, by the log (U1, X6).
+ * A machine change is an upgrade, a rollback or a skip. Only committed machine-change entries count. */
+/* The committed record. Valid until the configurations change. */
+const struct machine_record *node_record(const struct apply *apply);
+/* The entry of the newest committed machine change; 0 = none. */
+raft_index node_machine_change_index(const struct apply *apply);
+/* Whether the log holds a machine-change entry that is not committed yet. */
+bool node_machine_change_is_pending(const struct apply *apply);
+
+/* Whether an upgrade has named the active version from this place on, and no snapshot contains that machine change yet. */
+bool node_upgrade_begins_at(const struct apply *apply, struct log_point point);
+
+/* The following functions take the last entry of a snapshot, `base`, and look at the machine changes after that entry. */
+
+/* Replace *version, which the snapshot names, by the version that applies the log at `point`. */
+void node_version_at(const struct apply *apply, raft_index base, struct log_point point,
+                     struct machine_version *version);
+/* The first place after `start` at which another version than `id` takes over; index 0 = none. */
+struct log_point node_version_end(const struct apply *apply, struct log_point start, const struct version_id *id);
+/* Whether one of those machine changes is about an entry up to `index`, and not just about its own entry. */
+bool node_machine_changes_reach_back(const struct apply *apply, raft_index base, raft_index index);
+/* The skipped commands. The caller frees *ret. Returns 0 or ENOMEM. */
+int node_machine_changes_skips(const struct apply *apply, raft_index base, struct skipped_command **ret,
+                               size_t *ret_count);
+/* The last entry that may be applied before the pending machine changes are committed or truncated; UINT64_MAX = any. */
+raft_index node_machine_changes_limit(const struct apply *apply);
+
+/* Read the machine changes after the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
+int node_machine_changes_recover(struct apply *apply, raft_index snapshot);
+/* This configuration is committed now. Returns whether its entry changes the machine. */
+bool node_machine_changes_commit(struct apply *apply, const struct storage_configuration *configuration);
+/* No machine will apply the entries up to this index again. */
+void node_machine_changes_forget(struct apply *apply, raft_index index);
+
+/* --- replays.c: D5: compares a machine that applies the log again with the hashes that this node had before. */
+/* The entry at which the machine has yet to be compared; 0 = the machine repeats nothing that this node has hashes of. */
+raft_index node_replay_goal(const struct apply *apply);
+/* The entry at which a replay has differed; 0 = none has, or no member has another state any more. */
+raft_index node_replay_differs(const struct apply *apply);
+/* The same entry, until all members agree: a state that was copied from a member is no second opinion. */
+raft_index node_replay_abstains(const struct apply *apply);
+/* This replica has the state of another member, or of all members. The alarm stays. */
+void node_replay_settle(struct apply *apply, bool all_agree);
+
+/* --- verification.c: N5: a snapshot that this node has written comes into force only when it is known to be good. */
+enum verification_state { SNAPSHOT_REJECTED, SNAPSHOT_WRITTEN, SNAPSHOT_VERIFYING, SNAPSHOT_VERIFIED };
+
+/* The snapshot that a member has written last, as a part of a report. */
+struct snapshot_report {
+    raft_index index;
+    uint64_t bytes;
+    uint32_t checksum;
+    uint32_t state;       /* enum verification_state */
+    uint64_t content_crc; /* before compression, which may differ between builds */
+};
+
+const struct snapshot_report *node_verification_report(const struct apply *apply);
+/* The machine has ended a snapshot for the disk. was_paused: it applied no command while it wrote the snapshot. */
+void node_verification_expect(struct apply *apply, const struct child *writer, bool is_whole, bool was_paused);
+/* Whether that snapshot is about to come into force, so that a machine should rather start from it a moment later. */
+bool node_verification_is_awaited(const struct apply *apply);
+/* Whether the machine must apply no command while it writes its next snapshot. */
+bool node_verification_needs_pause(const struct apply *apply);
+/* What has turned out wrong: the snapshots that the active version writes beside commands, or even those with a pause. */
+enum snapshot_flaw { FLAW_NONE, FLAW_NOT_FROZEN, FLAW_LOSES_STATE } node_snapshot_flaw(const struct apply *apply);
+
+/* --- reports.c: the members tell each other about their machines, at least once a second. */
+enum { REPORT_HASHES = 9 };
+
+enum report_flag {
+    REPORT_HEALTHY = 1,        /* the machine runs, is not halted, and does not differ */
+    REPORT_HAS_ACTIVE = 2,     /* the active version's file is stored */
+    REPORT_REPLAY_DIFFERS = 4, /* D5 */
+    REPORT_ALARM = 8,          /* the hashes differ from those of another member */
+    REPORT_ABSTAINS = 16,      /* D5: the hashes count for no majority */
+    REPORT_LACKS_MEMORY = 32,  /* X11: node_machine_lacks_memory() */
+};
+enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
+static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");
+
+/* The beginning of a MESSAGE_REPORT. health.h has the rest. */
+struct report {
+    log_position applied_position;
+    struct runner_hashes hashes[REPORT_HASHES]; /* the newest hashes, then checkpoints, newest first; index 0 = none */
+    uint32_t format_level;                      /* the highest level that the member's build reads */
+    uint32_t flags;                             /* enum report_flag */
+    uint64_t boot, number;                      /* the member's process, and the count of its reports */
+    raft_index applied_index, change_index;
+    uint64_t lag_ns; /* node_lag_as_leader_ns() */
+    struct clock_report clock;
+    struct log_point reached, halted_at;
+    struct skip_promise skip_promise;
+    struct version_id configured;
+    struct snapshot_report snapshot;
+    struct dry_run_report dry_run;
+};
+static_assert(sizeof(struct report) ==
+                  8 + REPORT_HASHES * 40 + 168 + sizeof(struct snapshot_report) + sizeof(struct dry_run_report),
+              "no padding on the wire");
+
+enum { DIVERGENCE_TEXT_BYTES = 4096 };
+
+/* D2: the members `names` have other hashes at this entry. */
+struct difference {
+    raft_index index;
+    char names[RAFT_MEMBERS_MAX * (IDENTITY_NAME_BYTES_MAX + 2)];
+    char hashes[DIVERGENCE_TEXT_BYTES]; /* a line for each member */
+};
+
+/* Returns false, and ignores the report, if a newer report of the same process has come before. */
+bool node_report_take(struct apply *apply, const struct transport_message *message, const struct report *received);
+/* Make this node's report, if one is due. Returns whether it was. */
+bool node_report_make(struct apply *apply, const struct snapshot_report *snapshot,
+                      const struct dry_run_report *dry_run);
+/* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
+ * shown that the node is in the minority. */
+bool node_reports_judge(struct apply *apply, struct difference *ret);
+/* Send a report in this turn or the next, because other members wait for the news. */
+void node_reports_soon(struct apply *apply);
+bool node_report_is_due(const struct apply *apply);
+/* The machine's process has ended. A report holds the hashes of one process only, because a majority that agrees with a
+ * later hash is taken to agree with the earlier hashes, too. */
+void node_reports_drop_hashes(struct apply *apply);
+/* This node's state was replaced, so its earlier hashes say nothing any more. */
+void node_reports_forget(struct apply *apply);
+
+/* The newest report of a member or of this node; NULL = none has come for three seconds. */
+const struct report *node_report_of(const struct apply *apply, raft_member id);
+/* Whether a member answers this leader, but the member's present process has not reported yet. */
+bool node_report_is_awaited(const struct apply *apply, raft_member id);
+/* The last entry of this node's log when the first report of this peer's present process came. */
+raft_index node_report_known_since(const struct apply *apply, unsigned peer);
+/* Whether `holds` is true for the reports of most voters. In a joint configuration, old and new voters count alike. */
+bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *context, const struct report *report),
+                           const void *context);
+/* Another member whose healthy machine has passed this place; 0 = none. Repeated calls name such members in turn.
+ * to_lead  only a voter counts, and only if this node's lag is worse than the voter's lag (X10) */
+raft_member node_member_past(struct apply *apply, struct log_point point, bool to_lead);
+
+/* --- snapshots.c: this node's own snapshots. Thread: loop, unless a function names another thread. */
+/* The storage was opened with this content. */
+void node_snapshots_start(struct apply *apply, const struct storage_recovered *recovered);
+/* An install has told the core that the log begins after this entry. */
+void node_snapshots_installed(struct apply *apply, raft_index base);
+/* J7: the corruption that a new snapshot is about to replace, as a sentence; NULL = there is none. */
+const char *node_snapshots_healing(const struct apply *apply);
+/* The option keep_bytes of the storage. */
+uint64_t node_snapshots_keep_bytes(const struct apply *apply);
+/* Whether a snapshot may be stored now. */
+bool node_machine_may_snapshot(const struct apply *apply);
+/* Ask the machine for a snapshot. false = the machine cannot take one now, or one is under way. */
+bool node_snapshot_want(struct apply *apply);
+/* Tell the machine whether it may take a snapshot. Returns true if this leader should append a marker (N1).
+ * kept_bytes, is_held  BK6: backups need so many more bytes of the log; and the newest snapshot */
+bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held);
+/* Whether a snapshot is being written, or is not in force yet. */
+bool node_snapshots_busy(const struct apply *apply);
+/* The machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes
+ * NODE_SNAPSHOTS; NULL = the snapshot is not wanted. false = ask again in a later turn. */
+bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, struct mailbox **ret_sink);
+/* The rest of that snapshot will not come. */
+void node_snapshots_abort(struct apply *apply);
+/* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none.
+ * ret_content_crc  the CRC-32C of its bytes before compression; not set with NULL */
+const struct storage_snapshot *node_snapshot_written(const struct apply *apply, uint32_t *ret_content_crc);
+/* X1: whether that written snapshot names another last entry or another configuration than the log has there. */
+bool node_snapshot_contradicts_log(const struct apply *apply);
+/* Put that snapshot into force, or delete it. */
+void node_snapshot_conclude(struct apply *apply, bool keep);
+/* About how long it takes to write and verify a snapshot. */
+uint64_t node_snapshot_cost_ns(const struct apply *apply);
+/* N1: from how much time of applying on a snapshot is cheaper than a replay; UINT64_MAX = never. */
+uint64_t node_snapshot_worth_ns(const struct apply *apply);
+/* Convert the configuration that runner_snapshot_peek() has checked; index 0 gives that of the bootstrap record. */
+void node_snapshot_configuration(const struct apply *apply, const struct runner_configuration *from,
+                                 struct configuration *ret);
+bool node_base_same(const struct entry_base *a, const struct entry_base *b);
+uint64_t node_snapshots_work(struct apply *apply); /* thread: snapshots; returns the same as node_work() */
+
+/* --- versions.c: the files of the machine's versions at this node. */
+/* Store the configured file, before the node is operational. Blocks. Returns 0, or an error of the disk with `why`. */
+int node_versions_start(struct apply *apply, char *why, size_t why_capacity);
+
+const struct version_list *node_versions_stored(const struct apply *apply);
+bool node_version_is_stored(const struct apply *apply, const struct version_id *id);
+/* The file that runs for this version. U7: the configured file substitutes for the version that the operator has named,
+ * if both have the same text. restore() learns the format of a snapshot from that text. */
+const struct version_id *node_version_file(const struct apply *apply, const struct machine_version *version);
+/* U5: get a file from the other members. Call this in every turn from since_ns on, while the result is EUNAVAILABLE.
+ * Returns 0: the file is stored; or an error, with the next step in `why`. */
+int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns,
+                      char why[NODE_WHY_BYTES_MAX]);
+/* The file that runs for this version is corrupt or gone. */
+void node_version_lost(struct apply *apply, const struct machine_version *version);
+
+void node_version_store_request(struct apply *apply, const struct node_machine_request *request,
+                                struct node_machine_result *ret);
+/* See fetch_take. */
+int node_version_chunk(struct apply *apply, const struct fetch_chunk *chunk);
+/* U2: an upgrade is under way, so no file counts as unused. */
+void node_versions_keep(struct apply *apply);
+
+#endif

@@ -1,0 +1,102 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* membership.h - the layer in which a node starts, joins, is repaired and stops, and the leader changes the members.
+ * Thread: loop, unless a comment names another thread. */
+#ifndef LOCKSTEP_SERVER_NODE_MEMBERSHIP_MEMBERSHIP_H
+#define LOCKSTEP_SERVER_NODE_MEMBERSHIP_MEMBERSHIP_H
+
+#include "server/node/requests/requests.h"
+
+struct membership {
+    NODE_LAYER_BELOW(requests);
+
+    /* Each of these structs is defined in the file of its name. */
+    struct node_bootstrap *bootstrap;
+    struct node_change *change;
+    struct node_limits *limits;
+    struct node_repair *repair;
+    struct node_stop *stop;
+};
+
+NODE_MODULE_TYPE(membership);
+extern const struct membership_module node_bootstrap_module, node_change_module, node_limits_module, node_repair_module,
+    node_stop_module;
+
+/* The work of these modules in each loop iteration; node.c has the order. */
+typedef void membership_step(struct membership *membership);
+membership_step node_change_begin_step, node_stop_step, node_joint_step, node_limits_step, node_change_step;
+
+/* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
+int membership_change_members(struct membership *membership, const struct node_change_request *request, uint64_t tag);
+int membership_recover_check(const struct membership *membership, char *why, size_t why_capacity);
+bool membership_limits_why(const struct membership *membership, char ret[TRANSPORT_REASON_BYTES_MAX]);
+void membership_stop(struct membership *membership);
+bool membership_drained(const struct membership *membership);
+
+/* --- bootstrap.c: a node without a cluster bootstraps one, or waits to be admitted (I2). */
+/* Begin to ask for a cluster: the directory has no complete bootstrap record. */
+void node_bootstrap_begin(struct membership *membership);
+/* Begin to ask under a new identity, which is stored only after the old cluster has admitted it (restarts.c).
+ * node_bootstrap_is_again() is true until then. */
+void node_bootstrap_again(struct membership *membership, const struct identity *identity);
+bool node_bootstrap_is_again(const struct membership *membership);
+/* The CONFIGURATION_SECRET_BYTES of this node's cluster, also while the node waits to be admitted again; NULL = none. */
+const uint8_t *node_bootstrap_secret(const struct membership *membership);
+/* The turn of a node that is neither operational nor in repair. */
+void node_bootstrap_step(struct membership *membership);
+void node_bootstrap_message(struct membership *membership, const struct transport_message *message);
+/* Called for every handshake, accepted or refused: a handshake may show that the cluster exists already.
+ * is_asked  this node asks the peer next, and logs the answer */
+void node_bootstrap_handshake(struct membership *membership, const struct transport_handshake *handshake,
+                              bool is_asked);
+/* Look at each peer's connections, and learn from a refusal that this node is not admitted, or was removed. */
+void node_bootstrap_look(struct membership *membership);
+
+/* --- change.c: the change of members that this leader carries out. */
+/* Whether a change runs, or begins in the next turn. */
+bool node_change_runs(const struct membership *membership);
+/* The member that the newest change adds or changes; 0 = none. */
+raft_member node_change_member(const struct membership *membership);
+/* Begin a change for the node itself, with no caller to answer. Returns false if another change runs.
+ * node_change_own_end() ends it while it waits for the new member to catch up. */
+bool node_change_own(struct membership *membership, const struct node_change_request *request);
+void node_change_own_end(struct membership *membership, const char *why);
+
+/* --- limits.c: how much a leader may append (R10). */
+/* Let the next turn of a leader raise the limit, if all rings allow that. */
+void node_limits_look(struct membership *membership);
+
+/* --- repair.c: a node gets corrupt data back from other members before it is operational (J7). */
+/* Begin a repair after storage_open() returned ECORRUPT and the sentence `why`: ask other members for the missing
+ * data.
+ * Always returns an error:
+ * EUNAVAILABLE  the repair has begun
+ * ECORRUPT      there is no other member to ask
+ * others        the repair cannot begin, for the reason in `why` */
+int node_repair_begin(struct membership *membership, const struct storage_recovered *recovered, char *why,
+                      size_t why_capacity);
+bool node_repair_runs(const struct membership *membership);
+void node_repair_step(struct membership *membership); /* during a repair */
+/* See fetch_take. */
+int node_repair_entry(struct membership *membership, const struct fetch_chunk *chunk);
+int node_repair_chunk(struct membership *membership, const struct fetch_chunk *chunk);
+/* The entries that other members have given, for storage_open(). The repair owns them until the node is operational. */
+const struct storage_patch *node_repair_patches(const struct membership *membership, uint32_t *ret_count);
+/* The number of entries and snapshots that were repaired since the start. */
+uint64_t node_repair_count(const struct membership *membership);
+
+/* --- restarts.c: durability "memory": a node that lost its data becomes a new member. */
+/* The data is lost: take a new member id and wait to be admitted.
+ * stored  the newest configuration in data.mdb; zeros = none */
+void node_restarts_begin(struct membership *membership, const struct storage_configuration *stored);
+void node_restarts_look(struct membership *membership); /* the leader replaces members that lost their data */
+
+/* --- start.c: from the data directory to a node that is operational. */
+/* Lock the directory, read the identity, and become operational if that needs no other node. Errors as node_open(). */
+int node_start(struct membership *membership, char *why, size_t why_capacity);
+/* Open storage and core. The bootstrap record must be complete.
+ * Returns EUNAVAILABLE if this node needs help from other members first: repair.c, restarts.c. */
+int node_become_operational(struct membership *membership, char *why, size_t why_capacity);
+/* The options with which the storage is opened, also for a repair. */
+void node_storage_options(struct membership *membership, struct storage_options *ret);
+
+#endif

@@ -1,0 +1,396 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* replication.h - the layer of the Raft core, the log and the peers. It knows nothing of the machine or of clients.
+ * Thread: loop, unless a comment names another thread. */
+#ifndef LOCKSTEP_SERVER_NODE_REPLICATION_REPLICATION_H
+#define LOCKSTEP_SERVER_NODE_REPLICATION_REPLICATION_H
+
+#include "server/node/common/common.h"
+#include "storage/snapshot_file.h"
+
+enum {
+    /* Peers' messages are handled only while the core has space for this many persists. Otherwise the messages wait in
+     * the transport. */
+    NODE_PERSIST_CAPACITY_TO_READ = 8,
+    /* A leader needs more space to seal an entry than to read messages. So it still reads them when its disk hangs. */
+    NODE_PERSIST_CAPACITY_TO_SEAL = 2 * NODE_PERSIST_CAPACITY_TO_READ,
+};
+
+struct replication {
+    NODE_LAYER_BELOW(common);
+    struct transport *transport;
+
+    /* membership/ sets these fields before the node is operational. */
+    struct identity_directory *directory;
+    struct identity identity;
+    uint64_t boot; /* number of this start, with a random part */
+    struct storage *storage;
+    struct storage_reader *control_reader;  /* used by the control thread alone */
+    struct storage_reader *snapshot_reader; /* used by the thread "snapshots" alone */
+    struct storage_reader *machine_reader;  /* used by the thread NODE_MACHINE alone */
+    struct ring *ring;
+    struct raft *raft;
+    void *raft_memory;
+
+    /* core.c */
+    struct raft_effects effects; /* the effects that were performed last */
+    raft_term ring_term;         /* the term and the role in the ring's header */
+    bool ring_leads;
+    raft_member leader; /* leadership.c; 0 = no leader is known */
+
+    /* The layers above set these fields. */
+    bool declines_leadership; /* watchdog.c: the core was told not to lead, because of the machine (M5, X4, X10) */
+    /* skip_promises.c: the term in which each peer counts as disconnected; 0 = none */
+    raft_term silent_terms[RAFT_MEMBERS_MAX];
+
+    /* Events for the layers above. node.c sets these functions. */
+    void (*on_role_changed)(void *listener, bool leads); /* this node's leadership begins or ends */
+    void (*on_leader_changed)(void *listener);           /* `leader` has changed */
+    void (*on_configuration_committed)(void *listener, const struct storage_configuration *configuration);
+    /* The read rounds up to ready_ticket are confirmed with this index, and those up to failed_ticket are given up. */
+    void (*on_reads_confirmed)(void *listener, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
+    void (*on_snapshot_wanted)(void *listener, raft_index needed); /* a member needs a newer snapshot */
+    bool (*member_lags)(void *listener, raft_member id);           /* X10: such a member is not offered leadership */
+
+    /* Each of these structs is defined in the file of its name. */
+    struct node_clocks *clocks;
+    struct node_configurations *configurations;
+    struct node_disk *disk;
+    struct node_fetch *fetch;
+    struct node_handshake *handshake;
+    struct node_holds *holds;
+    struct node_leadership *leadership;
+    struct node_loads *loads;
+    struct node_messages *messages;
+    struct node_peers *peers;
+    struct node_promise *promise;
+};
+
+NODE_MODULE_TYPE(replication);
+extern const struct replication_module node_clocks_module, node_configurations_module, node_disk_module,
+    node_fetch_module, node_handshake_module, node_holds_module, node_leadership_module, node_loads_module,
+    node_messages_module, node_peers_module, node_promise_module;
+
+/* The work of these modules in each loop iteration; node.c has the order. */
+typedef void replication_step(struct replication *replication);
+replication_step node_loads_step, node_clock_step, node_promise_step, node_holds_step;
+
+/* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
+void replication_transport_handshake(const struct replication *replication, struct transport_handshake *ret);
+int replication_transfer(struct replication *replication, const char *target, uint64_t tag);
+unsigned replication_leader(const struct replication *replication);
+uint64_t replication_cluster_id(const struct replication *replication);
+uint32_t replication_command_bytes_max(const struct replication *replication);
+bool replication_removed(const struct replication *replication);
+
+/* --- core.c: the way to the Raft core. */
+
+/* Give an event to the core, and tell the parts if leadership began or ended or the log was truncated. An event without a
+ * time happens at replication->now_ns. */
+struct raft_result node_step(struct replication *replication, struct raft_event event);
+/* Take the core's effects and perform them: send, persist, apply, answer. None of this can fail. */
+void node_take_and_perform(struct replication *replication);
+/* S2: publish a new term or role in the ring's header, and remove the entries from `truncate_from` on (0 = none). */
+void node_ring_follow_raft(struct replication *replication, raft_index truncate_from);
+
+/* --- clocks.c: M11: the time of day by the wall clocks of a majority of the voters. */
+#define CLOCKS_APART_NS (10000 * NODE_MS) /* a clock or a log time that is further from the majority is wrong */
+
+/* The part of a report that tells the sender's clocks. */
+struct clock_report {
+    uint64_t wall_ns;
+    uint64_t sent_ns; /* by the sender's monotonic clock */
+    uint64_t echo_ns; /* sent_ns of the receiver's newest report that the sender has; 0 = none */
+};
+
+/* The two times are equal unless a clock that is missing would decide between them. */
+struct majority_time {
+    bool is_known;       /* a majority has reported lately; otherwise the times say nothing */
+    uint64_t reached_ns; /* the latest time that a majority's clocks have reached; 0 if not known */
+    uint64_t limit_ns;   /* the earliest time that a majority's clocks have not passed; UINT64_MAX if not known */
+};
+
+struct clock_report node_clock_report(const struct replication *replication, unsigned peer);
+/* Returns whether the peer had been silent. That peer then needs a report soon, to have a recent echo. */
+bool node_clock_take(struct replication *replication, const struct transport_message *message,
+                     const struct clock_report *report);
+/* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be operational. */
+struct majority_time node_majority_time(const struct replication *replication);
+
+/* --- configurations.c: which nodes are members, by the log (R6).
+ * A returned configuration is valid until the list changes. NULL = this node has no cluster yet. */
+/* The newest configuration in the log, and the newest one that this node knows at all. A joining node knows the
+ * configuration that admitted it before its log contains it. */
+const struct storage_configuration *node_configuration(const struct replication *replication);
+const struct storage_configuration *node_configuration_known(const struct replication *replication);
+/* The newest committed configuration. The later ones, up to node_configuration(), follow it in an array. */
+const struct storage_configuration *node_configuration_committed(const struct replication *replication);
+/* The newest configuration that is known to be committed, also if it only admitted this node. Never NULL. */
+const struct storage_configuration *node_configuration_settled(const struct replication *replication);
+/* Whether the committed configuration or any newer one names this id. A removed member counts until its removal is
+ * committed, so that a leader that removes itself is heard until then (T35). */
+bool node_configurations_name(const struct replication *replication, raft_member id);
+/* Convert a configuration for the core, which knows no names or addresses. */
+void node_configuration_core(const struct configuration *from, struct raft_configuration *ret);
+
+/* Take the configurations of the log that was just opened. Returns 0 or ENOMEM. */
+int node_configurations_recover(struct replication *replication, const struct storage_recovered *recovered);
+/* The node cannot be operational yet. Take the members that it can ask for help from `known`, or from the bootstrap record if
+ * known->index is 0. Returns 0 or ENOMEM. */
+int node_configurations_assume(struct replication *replication, const struct storage_configuration *known);
+/* A configuration was appended as this entry. Returns 0 or ENOMEM. */
+int node_configuration_push(struct replication *replication, raft_index index,
+                            const struct configuration *configuration);
+/* The entries from `truncate_from` on were removed from the log. */
+void node_configurations_truncate(struct replication *replication, raft_index truncate_from);
+void node_configurations_commit(struct replication *replication, raft_index commit);
+/* A snapshot has replaced the log. Its configuration replaces all others. */
+void node_configuration_install(struct replication *replication, raft_index index,
+                                const struct configuration *configuration);
+
+/* R11: this node has learnt that it was removed from the cluster. node_removed() follows a little later. */
+void node_removal_note(struct replication *replication);
+bool node_removal_is_known(const struct replication *replication);
+
+/* U9: the format level, by the newest configuration that this node knows. */
+uint32_t node_format_level(const struct replication *replication);
+/* R10: how many bytes may be uncommitted, by the newest configuration; UINT64_MAX = this node has no cluster yet. */
+uint64_t node_agreed_bytes(const struct replication *replication);
+/* The size of the largest entry that this node seals as a leader. */
+uint32_t node_entry_bytes_max(const struct replication *replication);
+/* Find a member by its name, or by its id in sixteen hexadecimal digits. While a node is being replaced, the old and
+ * the new member may share a name; the voter is returned then. NULL: no such member. */
+const struct configuration_member *configuration_member_named(const struct configuration *c, const char *name);
+/* The id of that member in the newest configuration; 0 = there is none. */
+raft_member node_member_named(const struct replication *replication, const char *name);
+
+/* --- disk.c: the node's writes, and the trouble of its disk (J8). */
+/* The snapshot that comes from a leader, and needs space. */
+struct install_progress {
+    uint64_t chunk_ns; /* when the newest chunk came; 0 = none has come */
+    uint64_t bytes;    /* of the whole snapshot */
+};
+
+/* Tell the core which writes have become durable, and react to a disk in trouble. */
+void node_disk_step(struct replication *replication, struct install_progress install);
+/* Ask the journal to make the hard state and the entries of these effects durable. The core is told when they are. */
+void node_disk_persist(struct replication *replication, const struct raft_effects *effects);
+/* Whether commands must be refused because the journal has no space. */
+bool node_disk_refuses(const struct replication *replication);
+/* Whether this node neither leads nor votes because its journal is stalled. */
+bool node_disk_abstains(const struct replication *replication);
+/* The present trouble as a sentence, valid until the next turn; NULL = the disk works. */
+const char *node_disk_trouble(const struct replication *replication);
+
+/* --- fetch.c: the one way to get bytes from another member, the donor: by their checksum, in chunks. */
+#define FETCH_RETRY_NS_MIN (100 * NODE_MS)
+
+/* These numbers are sent to peers. Each kind is a row of the table in fetch.c. */
+enum fetch_kind {
+    FETCH_ENTRY,    /* J7: by index and header_crc, in one chunk */
+    FETCH_SNAPSHOT, /* the donor's newest snapshot, if it reaches entry `needed`. index and crc name the part that is
+                     * held; if the donor has another snapshot, it sends the first chunk of that snapshot */
+    FETCH_FILE,     /* U5: a version's file, by sha256 */
+    FETCH_KINDS,
+};
+
+/* The body of MESSAGE_FETCH. Fields that the kind does not use are zero. */
+struct fetch_request {
+    uint32_t kind, crc;
+    raft_index index, needed;
+    uint64_t offset; /* the requester holds so many bytes */
+    struct version_id sha256;
+};
+
+/* The body of MESSAGE_FETCH_REPLY begins with this struct, and the chunk follows. */
+struct fetch_reply {
+    struct fetch_request request;
+    uint64_t offset, total_bytes;   /* of the chunk; of the whole file */
+    struct snapshot_bytes snapshot; /* the donor's snapshot; base.index 0 = it has none to give */
+};
+static_assert(sizeof(struct fetch_reply) == 64 + 16 + 48, "no padding on the wire");
+
+struct fetch_chunk {
+    unsigned peer;
+    struct fetch_reply head;
+    const uint8_t *bytes;
+    size_t count; /* 0 = the donor lacks the bytes, or the requester holds the donor's whole snapshot */
+};
+
+/* Check and copy the reply to the newest request of a kind. Returns 0; EINVAL: the reply is malformed, and is counted;
+ * or another error: the chunk is not taken now. */
+typedef int fetch_take(void *listener, const struct fetch_chunk *chunk);
+
+/* Ask for a chunk. Call this in every turn while the chunk is wanted: the request is sent when it is due, and the reply
+ * goes to a fetch_take. Also before the node is operational.
+ * from  the member to ask; 0 = all members in turn */
+void node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from);
+/* The same for the chunk after `held`. Chunks that were stored before a restart are not fetched again (T40). */
+void node_fetch_snapshot(struct replication *replication, const struct storage_incoming *held, raft_index needed,
+                         raft_member from);
+
+/* How much of which snapshot of this node a peer held at its last request. */
+struct fetch_progress {
+    raft_index index;
+    uint64_t offset, bytes;
+    uint64_t moved_ns; /* when the peer last made progress */
+    bool is_for_log;   /* the peer lagged behind this leader's log */
+    bool has_failed;   /* the peer has begun this snapshot again, so the snapshot is no longer kept for the peer */
+};
+const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer);
+/* T63: whether a peer fetches or restores the newest snapshot. A newer snapshot would make the peer start over. */
+bool node_fetch_holds_snapshot(const struct replication *replication);
+
+void node_fetch_request_message(struct replication *replication, const struct transport_message *message);
+void node_fetch_reply_message(struct replication *replication, const struct transport_message *message,
+                              fetch_take *take);
+/* Answer the requests of other members. state_differs: D2, of this replica. */
+void node_fetch_step(struct replication *replication, bool state_differs);
+
+/* --- handshake.c: checks of the peer handshake with which every connection between nodes begins (I1). */
+/* Refuse a handshake, and log why. The peer receives the reason and may be an outsider, so the text reveals nothing about
+ * this node or its cluster that the handshake did not contain. A reason that was logged lately is not logged again: a node
+ * that waits to be admitted repeats its handshake all the time. Returns `code`. */
+int node_handshake_refuse(struct replication *replication, char *reason, int code, const char *format, ...)
+    __attribute__((format(printf, 4, 5)));
+/* Check the settings that must be the same on all nodes of a cluster. Returns 0, or an error with its reason. */
+int node_handshake_compare(struct replication *replication, const struct transport_handshake *handshake, char *reason);
+/* self_known of struct transport_owner: ends this node if a peer shows that the directory is an older copy. */
+int node_self_known(struct replication *replication, unsigned peer, const struct transport_known *known,
+                    char reason[TRANSPORT_REASON_BYTES_MAX]);
+
+/* --- leadership.c: which member leads, and since when. */
+/* The core's effects report another role, term or leader. */
+void node_leader_changed(struct replication *replication, const struct raft_effects *effects);
+/* The connection of replication->leader has ended. */
+void node_leader_hangup(struct replication *replication);
+/* Answer the caller of node_transfer() if these effects end the transfer. */
+void node_transfer_follow(struct replication *replication, const struct raft_effects *effects);
+
+/* For how long this node has known the present leader, and how many leaders the node has seen after its first. */
+uint64_t node_leader_age_ns(const struct replication *replication);
+uint64_t node_leader_changes(const struct replication *replication);
+/* X5: a number that rises whenever this node may have missed a request for a skip promise. */
+uint64_t node_era(const struct replication *replication);
+void node_era_end(struct replication *replication);
+/* A connection with this peer was opened. */
+void node_era_connected(struct replication *replication, unsigned peer);
+
+/* --- loads.c: old entries for peers that lag. */
+/* Begin the reads that these effects ask for. The core gets an event when each read is done. */
+void node_loads_want(struct replication *replication, const struct raft_effects *effects);
+/* Let `send` refer to the bytes that were read for `s`. They stay unchanged until the transport has written them. */
+void node_load_lend(struct replication *replication, const struct raft_send *s, struct transport_send *send);
+
+/* --- messages.c: the Raft core's messages from and to peers. */
+/* Give a peer's message to the core, and store the entries that it accepts. Returns true for an InstallSnapshot whose
+ * snapshot this node must fetch. */
+bool node_raft_message(struct replication *replication, const struct transport_message *message);
+/* Queue the messages of these effects in the transport. */
+void node_messages_send(struct replication *replication, const struct raft_effects *effects);
+
+/* --- peers.c: the nodes that this node talks to.
+ * Each peer has a number below RAFT_MEMBERS_MAX. Other parts may read a peer; only peers.c changes it. */
+enum node_peer_kind {
+    NODE_PEER_FREE,
+    NODE_PEER_LISTED,      /* from the configuration file, before bootstrap */
+    NODE_PEER_MEMBER,      /* named by the newest configuration */
+    NODE_PEER_PROVISIONAL, /* I4: is not in the log, but claims a newer configuration and may lead this node */
+    NODE_PEER_JOINING,     /* dialled because it is to be admitted as a member */
+};
+
+struct node_peer {
+    uint8_t kind;       /* enum node_peer_kind */
+    raft_member id;     /* 0 = not known */
+    uint64_t boot_seen; /* the member's newest start, by a handshake from its own address */
+    /* The last entry that the member acknowledged to this node as leader, and the term of that entry. */
+    raft_index acked;
+    raft_term acked_term;
+    /* The cluster id in the last handshake from the member's own address; 0 = the node there has no complete bootstrap
+     * record. */
+    uint64_t handshake_cluster_id;
+    uint64_t said_cluster_id;     /* the cluster id in the handshake of the connection that was accepted last */
+    raft_index provisional_index; /* PROVISIONAL: index of the newer configuration that this peer knows */
+    uint64_t ring_bytes;          /* size of the member's ring, by the last handshake from its own address */
+    /* The number of the last handshake with this member's id, counted over the handshakes of all members; 0 = none came. */
+    uint64_t handshake_number;
+    raft_term far_term; /* R12: the highest term for which a message of this peer was refused; 0 = none */
+    /* Since when this node, as the leader, has heard nothing of the member; 0 = the member is heard. */
+    uint64_t silent_since_ns;
+    bool was_refused; /* I4: a log line has said that this peer sent a message that only members may send */
+    bool lost;        /* a log line has said that this member is lost */
+    /* The addresses in the member's own configuration file; "" = not known. */
+    char said_client[NODE_ADDRESS_BYTES_MAX], said_peer[NODE_ADDRESS_BYTES_MAX];
+    char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* I4, LISTED: the leader by this peer's last answer; "" = none */
+    bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
+    /* The member is dialled at the address in this node's configuration file, not at the one in the cluster's
+     * configuration. */
+    bool dials_listed;
+    uint64_t dial_ns; /* when the member was last connected, or when dials_listed last changed */
+};
+
+const struct node_peer *node_peer_at(const struct replication *replication, unsigned number);
+/* The number of this member; RAFT_MEMBERS_MAX = the member has none. */
+unsigned node_peer_of(const struct replication *replication, raft_member id);
+/* Take a free number for a node that is not a member. Returns RAFT_MEMBERS_MAX if there is none, or if `address` is not
+ * HOST:PORT. */
+unsigned node_peer_take(struct replication *replication, enum node_peer_kind kind, const char *name, const char *client,
+                        const char *address);
+void node_peer_release(struct replication *replication, unsigned number); /* does nothing unless the peer is JOINING */
+/* Queue a message of two parts for a peer. Returns 0, or an error of the transport's `send`: the message is lost. */
+int node_send(struct replication *replication, unsigned peer, enum transport_message_type type, const void *body,
+              size_t body_bytes, const uint8_t *more, size_t more_bytes);
+/* Whether this leader counts the peer as disconnected. The peer must get no log entries until it is heard again. */
+bool node_member_is_silent(const struct replication *replication, unsigned peer);
+/* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
+bool node_peer_is_proven(const struct replication *replication, unsigned number);
+/* I4: whether this peer is provisional, and no member has led this node for a while. */
+bool node_peer_may_lead(const struct replication *replication, unsigned number);
+/* I4: a member has sent a message as the leader of this node. */
+void node_peers_led(struct replication *replication);
+/* I4: a peer has sent its committed configuration. If the peer is a member that was asked, the names in it may be
+ * provisional peers until a member leads this node, or the peer is removed. */
+void node_peers_vouch(struct replication *replication, const struct transport_message *message,
+                      const struct storage_configuration *committed);
+/* I4: this node gives up its log. Until it is admitted again, it judges names by the newest of these configurations. */
+void node_peers_remember(struct replication *replication, const struct storage_configuration *committed);
+/* I4: a dialled peer has answered with the name of its leader; "" = none. */
+void node_peer_names_leader(struct replication *replication, unsigned number, const char *leader);
+/* I4: a peer that is no member has sent a request that only members may send. */
+void node_peer_request_refused(struct replication *replication, unsigned number);
+/* R12: the core has refused this message because its term is too far ahead. */
+void node_peer_term_refused(struct replication *replication, const struct transport_message *message);
+
+/* Give each member of node_configuration_known() a number now, and free the numbers of former members. */
+void node_peers_fill(struct replication *replication);
+/* The members, or this node's handshake, have changed. The transport is told at the end of the turn. */
+void node_peers_update(struct replication *replication);
+void node_peers_handshake_update(struct replication *replication);
+/* Update the transport's connections, also before the node is operational. Returns true four times a second: the regular
+ * look at the peers is due. */
+bool node_peers_step(struct replication *replication);
+/* Log the members that are lost, are back, or have moved. */
+void node_peers_look(struct replication *replication);
+/* Choose the address of a member, or free a provisional peer that is not needed. Returns the error with which the peer
+ * refuses this node; 0 = none. */
+int node_peer_look(struct replication *replication, unsigned number);
+/* I4: whether the members should be asked about a peer that was refused. */
+bool node_claims_are_open(const struct replication *replication);
+/* Whether this node's file lists or trusts the name. */
+bool node_name_is_listed(const struct replication *replication, const char *name);
+/* The advice to run `member move`, if the cluster knows another address of this node; NULL = the address is right. */
+const char *node_peers_move_advice(const struct replication *replication);
+
+/* handshake_check and peer_known of struct transport_owner. */
+int node_handshake_check(struct replication *replication, unsigned *number, const struct transport_handshake *handshake,
+                         char reason[TRANSPORT_REASON_BYTES_MAX]);
+void node_peer_known(struct replication *replication, const struct transport_handshake *handshake,
+                     struct transport_known *ret);
+
+/* --- promise.c: a voter's promise, on which the leader's lease relies (R5). */
+/* How long after hearing from a leader this node votes for nobody else; 0 = leases are off. */
+uint64_t node_promise_ns(const struct replication *replication);
+/* Take over the promise of the previous process, which had node_promise_ns() = previous_ns. Returns for how many ns
+ * from now the core must grant no vote; 0 = the present setting covers that promise. */
+uint64_t node_promise_inherit(struct replication *replication, uint64_t previous_ns);
+
+#endif

@@ -1,0 +1,175 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* requests.h - the layer that handles the requests of clients and of the operator. It has the leader's way into the log.
+ * Thread: loop, unless a comment names another thread. */
+#ifndef LOCKSTEP_SERVER_NODE_REQUESTS_REQUESTS_H
+#define LOCKSTEP_SERVER_NODE_REQUESTS_REQUESTS_H
+
+#include "server/node/apply/apply.h"
+#include "server/node/common/telemetry.h"
+
+enum {
+    NODE_ORIGIN_HERE = 0xff,    /* the request came from a client of this node, not from a peer */
+    NODE_ORIGIN_TICKS = 0xfe,   /* the command is this leader's own tick */
+    NODE_ORIGIN_EVENTS = 0xfd,  /* the read index is for this node's watchers */
+    NODE_ORIGIN_BACKUPS = 0xfc, /* the read index is for a backup */
+};
+
+struct requests {
+    NODE_LAYER_BELOW(apply);
+
+    /* Each of these structs is defined in the file of its name. */
+    struct node_backups *backups;
+    struct node_events *events;
+    struct node_forwards *forwards;
+    struct node_observers *observers;
+    struct node_proposals *proposals;
+    struct node_reads *reads;
+    struct node_skip_promises *skip_promises;
+    struct node_ticks *ticks;
+    struct node_upgrade *upgrade;
+};
+
+NODE_MODULE_TYPE(requests);
+extern const struct requests_module node_backups_module, node_events_module, node_forwards_module,
+    node_observers_module, node_proposals_module, node_reads_module, node_skip_promises_module, node_ticks_module,
+    node_upgrade_module;
+
+/* The work of these modules in each loop iteration; node.c has the order. */
+typedef void requests_step(struct requests *requests);
+requests_step node_observers_step, node_upgrade_step, node_read_round_step, node_proposals_step, node_events_step,
+    node_skip_promises_step, node_reads_step, node_backups_step, node_forwards_step, node_ticks_step;
+
+/* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
+struct node_watch_view requests_watch_view(struct requests *requests);
+int requests_backup(struct requests *requests, const struct backup_request *request, uint64_t tag);
+void requests_machine_request(struct requests *requests, const struct node_machine_request *request,
+                              bool members_change, struct node_machine_result *ret);
+
+/* --- backups.c: gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is. */
+/* The answer to a question for the leader's index. */
+void node_backups_index(struct requests *requests, uint64_t tag, const struct reply *answer);
+/* Whether a backup needs the newest snapshot, which a newer snapshot would replace. */
+bool node_backups_hold_snapshot(const struct requests *requests);
+/* BK6: how many more bytes of the log this node keeps for backups. */
+uint64_t node_backups_keep_bytes(const struct requests *requests);
+
+/* BK5: the backups that clients have reported to this node, and those that any member knows of. */
+struct backup_ages node_backups_own(const struct requests *requests);
+struct backup_ages node_backups_known(const struct requests *requests);
+/* Another member has reported its own backups. */
+void node_backups_hear(struct requests *requests, struct backup_ages ages);
+
+/* --- events.c: keeps the machine's newest events, and decides how far watchers may read them. */
+/* The next machine replaces the whole history, because the state that produced the history is given up. */
+void node_events_distrust(struct requests *requests);
+/* The answer to node_index_from() with NODE_ORIGIN_EVENTS. */
+void node_events_index(struct requests *requests, const struct reply *answer);
+
+/* --- forwards.c: requests that a follower sends to the leader, and their answers. */
+/* Send a request to the leader. Returns 0: exactly one answer will be reported with this tag or ticket. Otherwise
+ * EUNAVAILABLE (no leader is known), ENOTLEADER (the leader is not connected) or EFULL. */
+int node_forward_command(struct requests *requests, const struct node_command *command, uint64_t tag);
+int node_forward_query(struct requests *requests, const struct node_query *query, uint64_t tag);
+int node_forward_index(struct requests *requests, uint64_t ticket);
+/* Cancel a query of this node that was forwarded. place: its slot in the table. Returns false if the leader cannot
+ * be told now. */
+bool node_forward_cancel(struct requests *requests, uint32_t place);
+/* Whether no request waits for the leader. */
+bool node_forwards_idle(const struct requests *requests);
+/* End all requests that wait for the previous leader. */
+void node_forwards_leader_changed(struct requests *requests);
+/* The connection has ended, so no answer will come from this peer. */
+void node_forwards_hangup(struct requests *requests, unsigned number);
+
+void node_forward_request_message(struct requests *requests, const struct transport_message *message);
+void node_forward_reply_message(struct requests *requests, const struct transport_message *message);
+/* At the leader: answer the request `id` of the peer `origin`. */
+void node_forward_answer(struct requests *requests, uint8_t origin, uint64_t id, const struct reply *answer);
+
+/* --- proposals.c: the leader's way into the log. */
+/* The header of a command, for the log or for the leader. */
+struct command_header node_command_header(const struct node_command *command);
+/* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */
+int node_propose_from(struct requests *requests, const struct node_command *command, uint8_t origin, uint64_t tag);
+/* Seal the open entry, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is
+ * not possible in this turn. */
+int node_proposals_clear(struct requests *requests);
+/* As node_proposals_clear(), and copy the newest configuration for a change that keeps the members. */
+int node_configuration_prepare(struct requests *requests, struct configuration *ret);
+/* Append a configuration as an entry of its own. No entry may be open. After an error nothing has changed: EFULL,
+ * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
+int node_propose_configuration(struct requests *requests, const struct configuration *configuration);
+/* N1: append a marker for a snapshot, as soon as there is space. */
+void node_propose_snapshot(struct requests *requests);
+/* X5: append the log entry that names a silent member. Returns false if that is not possible in this turn. */
+bool node_propose_silence(struct requests *requests, raft_member id);
+/* The log was opened, or replaced by a snapshot. The next command has this position. */
+void node_proposals_begin_at(struct requests *requests, log_position next);
+void node_proposals_lead(struct requests *requests); /* leadership has begun */
+/* Leadership has ended: report an outcome for every waiting proposal. */
+void node_proposals_lose(struct requests *requests);
+/* The machine has applied a command: report the outcome. */
+void node_proposals_answer(struct requests *requests, log_position position, const struct reply *reply);
+/* The position of the oldest proposal that waits for its outcome, or of the next proposal. */
+log_position node_proposals_unanswered(const struct requests *requests);
+/* The machine will not answer the committed proposals before this position: their outcome is unknown. */
+void node_proposals_give_up(struct requests *requests, log_position position);
+/* M8: a leader's log time. No later entry has an earlier time, unless it rewinds (M12). */
+uint64_t node_proposals_log_ns(const struct requests *requests);
+/* How many accepted proposals wait for their outcome. */
+uint64_t node_proposals_waiting(const struct requests *requests);
+
+/* --- reads.c: queries that wait until the state is fresh enough. */
+/* As node_query(), but never forwards. origin: the peer that gets the answer, or NODE_ORIGIN_HERE. */
+int node_query_from(struct requests *requests, const struct node_query *query, uint8_t origin, uint64_t tag);
+/* A follower, events.c or backups.c asks for the index that the leader has committed. The answer's index is the result. */
+int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag);
+/* The leader's answer to the request with this ticket, or an error. term: the leader's term when it answered. */
+void node_reads_index(struct requests *requests, uint64_t ticket, int error, raft_index index, raft_term term);
+/* The core has confirmed the rounds up to ready_ticket with this index, and given up those up to failed_ticket. */
+void node_reads_release(struct requests *requests, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
+/* Cancel a query that still waits. Returns false if it no longer waits, or if another query has its place by now. */
+bool node_reads_cancel(struct requests *requests, uint32_t place, uint8_t origin, uint64_t tag);
+/* How many of the queries_max places are taken. */
+uint32_t node_reads_waiting(const struct requests *requests);
+/* The machine has answered a query. */
+void node_reads_answer(struct requests *requests, uint32_t tag, const struct reply *answer);
+
+/* --- skip_promises.c: X5: finds out whether anybody can have seen a result of the command at which the leader is halted. */
+enum skip_safety {
+    SKIP_NOT_NEEDED, /* this node does not lead, or is not halted at a command or a new version */
+    SKIP_PENDING,    /* some members have yet to fail, or to give their skip promise */
+    SKIP_IN_DOUBT,   /* an answer may exist, so only the operator can decide */
+    SKIP_SAFE,       /* nobody has seen a result, and nobody will before a machine change is committed */
+};
+
+/* The verdict of this turn. With DOUBT, *ret_why names the members that may have answered. */
+enum skip_safety node_skip_safety(const struct requests *requests, const char **ret_why);
+/* A message of this peer has arrived. */
+void node_member_heard(struct requests *requests, unsigned peer);
+/* Append the entry that skips the command at which this leader is halted. Errors as node_append_version_change(). */
+int node_skip_halting_command(struct requests *requests);
+
+/* --- ticks.c: the leader appends a tick when the machine's timers are due. */
+/* The outcome of the tick that this node has proposed. */
+void node_ticks_answer(struct requests *requests, const struct reply *outcome);
+/* Another version is active. That version may be repaired, so its timers get a fresh try, without a pause. */
+void node_ticks_forget_skips(struct requests *requests);
+
+/* --- upgrade.c: the leader makes another version the active version. */
+void node_upgrade_request(struct requests *requests, struct node_machine_request request,
+                          struct node_machine_result *ret);
+/* U6: whether an upgrade is on its way to a machine change. No other machine change may come first. */
+bool node_upgrade_has_priority(const struct requests *requests);
+
+/* Make the next configuration: the same members, and a new machine change. */
+int node_machine_change_begin(struct requests *requests, enum machine_change_kind kind, struct log_point at,
+                              struct configuration *ret);
+/* Append a machine-change entry, as the leader.
+ * at    index 0 = the machine change counts from its own entry on
+ * from  the first command of the version; ignored if at.index is 0
+ * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */
+int node_append_version_change(struct requests *requests, enum machine_change_kind kind, struct machine_version version,
+                               struct log_point at, log_position from);
+
+#endif
