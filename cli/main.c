@@ -61,7 +61,7 @@ static int no_such_command(const struct cli *cli, char **argv, int argc)
     snprintf(given, sizeof given, "%.100s", argv[0]);
     if (nearest != NULL)
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?", nearest);
-    return cli_fail(cli, EXIT_USAGE, given, "'lockstep help' lists all", "there is no such command");
+    return cli_fail(cli, EXIT_USAGE, given, "'lockstep help' lists all commands", "there is no such command");
 }
 
 /* --- flags --- */
@@ -101,7 +101,7 @@ static int no_such_flag(const struct cli *cli, const char *given)
     if (nearest != NULL)
         snprintf(advice, sizeof advice, "did you mean --%s?", nearest);
     else if (command->words_max > 0)
-        snprintf(advice, sizeof advice, "write -- before it if it is a word; 'lockstep help %s' lists its flags",
+        snprintf(advice, sizeof advice, "write -- before it if it is an argument; 'lockstep help %s' lists its flags",
                  command->name);
     else
         snprintf(advice, sizeof advice, "'lockstep help %s' lists its flags", command->name);
@@ -120,7 +120,7 @@ static int set_output(struct cli *cli, const char *value)
     if (strcmp(value, "json") == 0)
         cli->json = true;
     else if (strcmp(value, "table") != 0)
-        return cli_fail(cli, EXIT_USAGE, "--output", "it is json or table", "'%.60s' is no form of output", value);
+        return cli_fail(cli, EXIT_USAGE, "--output", "choose json or table", "'%.60s' is not an output format", value);
     return EXIT_OK;
 }
 
@@ -129,7 +129,7 @@ static int set_timeout(struct cli *cli, const char *value)
     uint64_t ns;
     if (!text_parse_duration(value, &ns) || ns < 1000000 || ns > 86400000000000ull)
         return cli_fail(cli, EXIT_USAGE, "--timeout", "give " TEXT_DURATION_FORM ", from 1ms to 1d",
-                        "'%.60s' is no duration", value);
+                        "'%.60s' is not a duration", value);
     cli->timeout_ms = (uint32_t)(ns / 1000000);
     return EXIT_OK;
 }
@@ -218,7 +218,7 @@ static int read_arguments(struct cli *cli, char **argv, int argc)
     if (words > command->words_max)
         return cli_fail(cli, EXIT_USAGE, command->name,
                         command->words_max == 0 ? "it takes flags only" : help_of(command),
-                        "'%.60s' is one word too many", argv[command->words_max]);
+                        "'%.60s' is one argument too many", argv[command->words_max]);
     return EXIT_OK;
 }
 

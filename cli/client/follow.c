@@ -89,14 +89,15 @@ int follow_begin(const struct cli *cli, const char *things, struct follow *ret)
                            .end_ns =
                                cli->timeout_ms == 0 ? UINT64_MAX : cli_now_ns() + (uint64_t)cli->timeout_ms * 1000000};
     if (from != NULL && !follow_read_start(from, &ret->start))
-        return cli_fail(cli, EXIT_USAGE, "--from", "the first position is 1", "'%.60s' is no position", from);
+        return cli_fail(cli, EXIT_USAGE, "--from", "positions start at 1", "'%.60s' is not a position", from);
     int rc = cli_id(cli, FOLLOW_CLUSTER_ID, &ret->start.cluster_id);
     if (rc == EXIT_OK) rc = cli_number(cli, FOLLOW_COUNT, 1, UINT64_MAX, &ret->left);
     if (rc != EXIT_OK) return rc;
     if (ret->start.position > 1 && ret->start.cluster_id == 0)
-        return cli_fail(cli, EXIT_USAGE, "--from", "",
-                        "a restored or recovered cluster has other commands at its positions; add --cluster-id with "
-                        "the id that was shown beside this one ('lockstep status --wide' has that of today's cluster)");
+        return cli_fail(
+            cli, EXIT_USAGE, "--from", "",
+            "a restored or recovered cluster has other commands at its positions; add --cluster-id with the "
+            "id that was shown beside this one ('lockstep status --wide' shows the current id)");
     return EXIT_OK;
 }
 
@@ -153,9 +154,8 @@ int follow_timeout(const struct follow *follow)
 {
     const struct cli *cli = follow->cli;
     if (cli->values[FOLLOW_COUNT] == NULL) return EXIT_OK;
-    return cli_fail(cli, EXIT_NOT_READY, cli->command->name, "",
-                    "the time is over, and %" PRIu64 " of %s %s did not come", follow->left, cli->values[FOLLOW_COUNT],
-                    follow->things);
+    return cli_fail(cli, EXIT_NOT_READY, cli->command->name, "", "timed out, and %" PRIu64 " of %s %s did not come",
+                    follow->left, cli->values[FOLLOW_COUNT], follow->things);
 }
 
 /* --- by the RPC Watch --- */

@@ -139,8 +139,8 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
         if (!lines->stopped || code == EXIT_UNKNOWN) {
             lines->exit_code = code;
             fprintf(stderr, "lockstep: propose: line %" PRIu64 ": %s" TEXT_ADVICE_BREAK "%s\n", line, result->text,
-                    code == EXIT_UNKNOWN ? "it may have been applied: look before you send it again"
-                                         : "it was surely not applied");
+                    code == EXIT_UNKNOWN ? "it may have been applied: check before you send it again"
+                                         : "it was definitely not applied");
         }
         lines->stopped = true;
         return;
@@ -263,9 +263,10 @@ static int lines_loop(struct lines *lines, struct lockstep_stream *stream, struc
                                 {.fd = reads ? 0 : -1, .events = POLLIN}};
         if (poll(fds, 2, wait_ms < 0 || wait_ms > 100 ? 100 : wait_ms) < 0 && errno != EINTR)
             return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "%s", strerror(errno));
-        if (lockstep_client_poll(client, 0) != 0) return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "no epoll");
+        if (lockstep_client_poll(client, 0) != 0)
+            return cli_fail(lines->cli, EXIT_FAILED, "poll", "", "epoll is not available");
         if (fds[1].revents != 0 && !read_some(lines)) {
-            lines->exit_code = cli_fail(lines->cli, EXIT_REFUSED, "propose", "one command is one line",
+            lines->exit_code = cli_fail(lines->cli, EXIT_REFUSED, "propose", "write one command per line",
                                         "line %" PRIu64 " is longer than %s", lines->sent + 1, show_bytes(LINES_BYTES));
             lines->stopped = true; /* still wait for the sent lines: one of them may have a more serious error */
         }
@@ -323,18 +324,19 @@ const struct command command_propose = {
     .words = "COMMAND...",
     .words_min = 1,
     .words_max = 1000,
-    .text = "apply a command on every node, once",
-    .details =
-        "The words are joined by one space. Of several words, each with a blank or a quote in it is quoted for the\n"
-        "machine; a single one is sent as it is. With the machine kv, these two do the same:\n"
-        "  lockstep propose put \"my colour\" blue\n"
-        "  lockstep propose 'put \"my colour\" blue'\n"
-        "For entities use 'lockstep ask', or give the command as a single word.\n"
-        "- reads commands from standard input, one a line, and streams them: they are applied in that order. At\n"
-        "the first line that is not applied nothing more is sent, and its number is said.\n"
-        "A command whose outcome is unknown is sent again until --timeout, and applied once (a session).\n"
-        "A command that breaks the machine is skipped and not sent again; the lines after it go on.\n"
-        "Exit: 5 where the machine refuses or the command is skipped, 6 where the outcome is unknown even then.\n",
+    .text = "submit a command to the state machine, exactly once",
+    .details = "The arguments are joined by spaces, and each argument that contains a space or a quote is quoted. A "
+               "single argument is sent unchanged. With the machine kv, these two do the same:\n"
+               "  lockstep propose put \"my colour\" blue\n"
+               "  lockstep propose 'put \"my colour\" blue'\n"
+               "For entities use 'lockstep ask', or give the command as a single argument.\n"
+               "With - as the command, commands are read from standard input, one per line, and applied in that "
+               "order. Sending stops at the first line that is not applied, and the error names that line.\n"
+               "A command whose outcome is unknown is retried until --timeout. The client session ensures that it is "
+               "applied only once.\n"
+               "A command that breaks the machine is skipped and not retried; the following lines are still sent.\n"
+               "Exit: 5 if the machine refuses or the command is skipped, 6 if the outcome is still unknown at "
+               "--timeout.\n",
     .talks = true,
     .flags = flags,
     .run = propose_run,

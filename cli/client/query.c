@@ -9,17 +9,16 @@
 
 enum { CONSISTENCY, MAX_STALENESS, LOCAL, MIN_INDEX, CLUSTER_ID, ENTITY };
 static const struct cli_flag flags[] = {
-    [CONSISTENCY] =
-        {"consistency", "HOW",
-         "linearizable (the default: the leader answers), follower (the same, but the node that is asked answers), "
-         "bounded-stale, or local"},
+    [CONSISTENCY] = {"consistency", "HOW",
+                     "linearizable (the default: the leader answers), follower (also linearizable, but the contacted "
+                     "node answers), bounded-stale, or local"},
     [MAX_STALENESS] = {"max-staleness", "TIME",
-                       "with bounded-stale: how old the state may be, 10s at most; 1s if not given"},
-    [LOCAL] = {"local", NULL, "the state of the node that is asked, as it is: --consistency local"},
+                       "with bounded-stale: how old the state may be, 10s at most; default: 1s"},
+    [LOCAL] = {"local", NULL, "the same as --consistency local: the contacted node's state, which may be stale"},
     [MIN_INDEX] = {"min-index", "N", "answer only from a state that has applied this index; wait for it"},
     [CLUSTER_ID] = {"cluster-id", "ID",
                     "the cluster_id that -o json showed beside that index; refused if the cluster has another"},
-    [ENTITY] = {"entity", "N", "the entity that is asked; 0 is the machine itself"},
+    [ENTITY] = {"entity", "N", "the entity to query; 0 is the machine itself"},
     {NULL, NULL, NULL},
 };
 
@@ -92,13 +91,13 @@ static int consistency_read(const struct cli *cli, struct lockstep_query *query)
             return cli_fail(cli, EXIT_USAGE, "--consistency", "write linearizable, follower, bounded-stale or local",
                             "there is no '%.60s'", text);
         if (cli->values[LOCAL] != NULL && how != LOCKSTEP_LOCAL)
-            return cli_fail(cli, EXIT_USAGE, "--local", "leave one of them out", "--consistency says %s", text);
+            return cli_fail(cli, EXIT_USAGE, "--local", "omit one of them", "--consistency says %s", text);
     }
     int rc = cli_duration(cli, MAX_STALENESS, 1000000, 10000000000, &staleness_ns);
     if (rc != EXIT_OK) return rc;
     if (cli->values[MAX_STALENESS] != NULL && how != LOCKSTEP_BOUNDED_STALE)
         return cli_fail(cli, EXIT_USAGE, "--max-staleness", "add --consistency bounded-stale",
-                        "it is for bounded-stale reads alone");
+                        "it applies only to bounded-stale reads");
     query->consistency = (enum lockstep_consistency)how;
     query->max_staleness_ms = (uint32_t)(staleness_ns / 1000000);
     return EXIT_OK;
@@ -143,10 +142,11 @@ const struct command command_query = {
     .words_min = 1,
     .words_max = 1000,
     .text = "read the machine's state",
-    .details = "The words are joined as those of propose; - reads the query from standard input. With the machine kv:\n"
+    .details = "The arguments are joined as for propose; - reads the query from standard input. With the machine "
+               "kv:\n"
                "  lockstep query get colour\n"
                "  lockstep query --consistency bounded-stale --max-staleness 500ms get colour\n"
-               "Exit: 5 where the machine refuses.\n",
+               "Exit: 5 if the machine refuses.\n",
     .talks = true,
     .flags = flags,
     .run = query_run,

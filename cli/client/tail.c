@@ -16,11 +16,11 @@
 enum { RESULTS = FOLLOW_FLAGS };
 static const struct cli_flag flags[] = {
     [FOLLOW_FROM] = {"from", "POSITION",
-                     "begin with this command of the log, from 1; default: what is committed from now on"},
+                     "begin with the command at this position, counted from 1; default: from now on"},
     [FOLLOW_CLUSTER_ID] = {"cluster-id", "ID",
-                           "the cluster_id that -o json showed beside that position; needed with one above 1"},
-    [FOLLOW_COUNT] = {"count", "N", "end after so many commands"},
-    [RESULTS] = {"results", NULL, "show what became of each command; always so for a node on another host"},
+                           "the cluster_id that -o json showed beside that position; required for a position above 1"},
+    [FOLLOW_COUNT] = {"count", "N", "exit after N commands"},
+    [RESULTS] = {"results", NULL, "show the result of each command; implied for a node on another host"},
     {NULL, NULL, NULL},
 };
 
@@ -180,20 +180,20 @@ const struct command command_tail = {
     .name = "tail",
     .words = "",
     .text = "print the commands as they are committed",
-    .details =
-        "Reads the memory of one node of this host and user, and the node's log for what is older; all that the\n"
-        "node does for it is to wake it. Each committed command comes once, in order, also when the node is started "
-        "again.\n"
-        "  lockstep tail --to 127.0.0.1:7402 --from 1 --count 10\n"
-        "From another host, or with --results, the commands come over the client port, each with its result: applied,\n"
-        "refused, repeated, skipped or dropped. Then only the newest commands are available (limits.events), and\n"
-        "another member takes over if the node fails.\n"
-        "To go on later, keep the position and the cluster_id that -o json shows: a cluster that was restored or\n"
-        "recovered has another id, and other commands at the old positions.\n"
-        "  lockstep tail --from 4711 --cluster-id 8ad31085d77dff74\n"
-        "--to names one node. Exit: 0 after --count, --timeout, SIGINT or SIGTERM, or when nobody reads any more;\n"
-        "3 fewer than --count came within --timeout; 4 the node is not there or shares no memory; 5 the position is\n"
-        "compacted away, or belongs to another cluster_id: the message says where to begin.\n",
+    .details = "Reads the shared memory of a node that runs on this host as the same user, and the node's log for "
+               "older commands. This puts almost no load on the node. Each committed command is printed once, in "
+               "order, even if the node restarts.\n"
+               "  lockstep tail --to 127.0.0.1:7402 --from 1 --count 10\n"
+               "From another host, or with --results, the commands come over the client port, each with its result: "
+               "applied, refused, repeated, skipped or dropped. Then only the newest commands are available "
+               "(limits.events), and another member takes over if the node fails.\n"
+               "To resume later, keep the position and the cluster_id that -o json shows: a cluster that was "
+               "restored or recovered has another id, and other commands at the old positions.\n"
+               "  lockstep tail --from 4711 --cluster-id 8ad31085d77dff74\n"
+               "--to names one node. Exit: 0 after --count, --timeout, SIGINT or SIGTERM, or when the output pipe is "
+               "closed; 3 fewer than --count commands came within --timeout; 4 the node is unreachable or shares no "
+               "memory; 5 the position is compacted away, or belongs to another cluster_id: the message says where "
+               "to begin.\n",
     .talks = true,
     .timeout = "no limit",
     .flags = flags,

@@ -14,8 +14,8 @@ static const struct cli_flag flags[] = {
     [FOLLOW_FROM] = {"from", "POSITION",
                      "begin with this command (17), or with this event of it (17.2); default: from now on"},
     [FOLLOW_CLUSTER_ID] = {"cluster-id", "ID",
-                           "the cluster_id that -o json showed beside that position; needed with one above 1"},
-    [FOLLOW_COUNT] = {"count", "N", "end after so many events"},
+                           "the cluster_id that -o json showed beside that position; required for a position above 1"},
+    [FOLLOW_COUNT] = {"count", "N", "exit after N events"},
     [EXACT] = {"exact", NULL, "PREFIX is a whole name: order/42, but not order/420"},
     [UNTIL] = {"until", "PHASE,...", "PREFIX is an entity: show it, and end when it is in one of these phases"},
     {NULL, NULL, NULL},
@@ -220,7 +220,7 @@ static int watching_run(struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, "watch", "write it like order/42", "--until and --exact need a name");
     for (int flag = 0; w.until != NULL && flag < FOLLOW_FLAGS; flag++)
         if (cli->values[flag] != NULL)
-            return cli_fail(cli, EXIT_USAGE, "--until", "leave one of them out", "it does not go with --%s",
+            return cli_fail(cli, EXIT_USAGE, "--until", "omit one of them", "it cannot be combined with --%s",
                             flags[flag].name);
     int rc = follow_begin(cli, "events", &w.follow);
     if (rc == EXIT_OK) rc = cli_connect(cli, &w.client);
@@ -240,16 +240,16 @@ const struct command command_watch = {
     .words = "[PREFIX]",
     .words_max = 1,
     .text = "print the machine's events, or wait for an entity's phase",
-    .details =
-        "Prints the events whose names begin with PREFIX, in order and each once. If the member fails, the watch goes\n"
-        "on at another member. kv names its events by key, entities by address.\n"
-        "  lockstep watch user/\n"
-        "  lockstep watch order/42 --until paid,cancelled --timeout 15m\n"
-        "A line begins with the position of the command and the number of the event. To go on after event 17.2:\n"
-        "  lockstep watch user/ --from 17.3 --cluster-id 8ad31085d77dff74\n"
-        "Exit: 0 after --count, --timeout or a signal, but with --until only if the phase was reached; 3 the events "
-        "or\n"
-        "the phase did not come in time; 5 the position is no longer kept, or the entity ended in another phase.\n",
+    .details = "Prints the events whose names begin with PREFIX, in order and each once. If the member fails, the "
+               "watch resumes at another member. kv names its events by key, entities by address.\n"
+               "  lockstep watch user/\n"
+               "  lockstep watch order/42 --until paid,cancelled --timeout 15m\n"
+               "A line begins with the position of the command and the number of the event. To resume after event "
+               "17.2:\n"
+               "  lockstep watch user/ --from 17.3 --cluster-id 8ad31085d77dff74\n"
+               "Exit: 0 after --count, --timeout or a signal, but with --until only if the phase was reached; 3 the "
+               "events or the phase did not come in time; 5 the position is no longer kept, or the entity ended in "
+               "another phase.\n",
     .talks = true,
     .timeout = "no limit",
     .flags = flags,

@@ -50,7 +50,7 @@ static void follow_on_signal(int number)
 static void upgrade_on_signal(int number)
 {
     static const char text[] =
-        "lockstep: machine upgrade: interrupted, but an upgrade that has begun goes on" TEXT_ADVICE_BREAK
+        "lockstep: machine upgrade: interrupted, but an upgrade that has started continues" TEXT_ADVICE_BREAK
         "'lockstep machine versions' shows the active version\n";
     ssize_t written = write(STDERR_FILENO, text, sizeof text - 1);
     (void)written;
@@ -93,8 +93,8 @@ static int action_ask(struct action *a, const Lockstep__V1__ChangeMachineRequest
         return a->response->failed ? cli_fail(cli, EXIT_REFUSED, cli->command->name, "", "%s", a->response->text)
                                    : EXIT_OK;
     if (!a->may_have_changed) return admin_fail(cli, &failure);
-    return cli_fail(cli, EXIT_UNKNOWN, cli->command->name, "the change may go on; repeating this command does no harm",
-                    "%s", failure.text);
+    return cli_fail(cli, EXIT_UNKNOWN, cli->command->name,
+                    "the change may still complete; it is safe to repeat this command", "%s", failure.text);
 }
 
 static int action_store(struct action *a)
@@ -307,7 +307,7 @@ static int action_find_version(struct action *a, const char *prefix)
     for (size_t i = 0; i < a->node->n_stored_sha256; i++)
         if (action_takes_version(a, a->node->stored_sha256[i], prefix)) return EXIT_OK;
     return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "'lockstep machine versions' lists the versions",
-                    "%.64s is no file, and %s has no such version", prefix, a->node->name);
+                    "%.64s is not a file, and %s has no such version", prefix, a->node->name);
 }
 
 static int action_prepare(struct action *a, const char *word)
@@ -383,7 +383,7 @@ static int machine_skip_run(struct cli *cli)
     uint64_t position;
     if (!text_parse_u64(cli->words[0], &position) || position == 0)
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep status' says where a machine is halted",
-                        "'%.60s' is no position", cli->words[0]);
+                        "'%.60s' is not a position", cli->words[0]);
     return action_run(cli, ACTION(SKIP), NULL, position);
 }
 
@@ -393,7 +393,7 @@ static int cluster_finalize_upgrade_run(struct cli *cli)
 }
 
 static const struct cli_flag try_flags[] = {
-    [FOLLOW] = {"follow", NULL, "go on with new commands, until Ctrl-C or --timeout"},
+    [FOLLOW] = {"follow", NULL, "continue with new commands, until Ctrl-C or --timeout"},
     {NULL, NULL, NULL},
 };
 
@@ -409,10 +409,11 @@ static const struct cli_flag upgrade_flags[] = {
 };
 
 #define DETAILS_DEPLOY                                                                                                 \
-    "A node takes code from a certificate with the permission \"deploy\", or from its own user or root on its own\n"   \
-    "computer.\n"
+    "A node accepts code from a client with the permission \"deploy\", or from its own user or root on "               \
+    "the same host.\n"
 #define DETAILS_LEADER                                                                                                 \
-    "Exit: 5 refused or not confirmed; 6 begun, but not known to be done: repeating the command does no harm.\n"
+    "Exit: 5 refused or not confirmed; 6 started, but the outcome is unknown: it is safe to repeat the "               \
+    "command.\n"
 
 const struct command command_machine_try = {
     .name = "machine try",
@@ -420,14 +421,15 @@ const struct command command_machine_try = {
     .words_min = 1,
     .words_max = 1,
     .text = "show which commands a new version would answer differently",
-    .details =
-        "A dry run: the active and the new version apply the commands after the newest snapshot, each in a process\n"
-        "of its own. A follower does the work, if one takes the file. All differences are counted;\n"
-        "if they come quickly, only some are shown.\n"
-        "This does not test restore() with the present state; the dry run of 'lockstep machine upgrade' "
-        "does.\n" DETAILS_DEPLOY
-        "Exit: 0 also if answers differ; 2 the file is no machine; 5 the new version does not start, or fails.\n\n"
-        "  lockstep machine try ./bank-2.so\n",
+    .details = "A dry run: the active and the new version apply the commands after the newest snapshot, each in a "
+               "process of its own. A follower does the work, if one accepts the file. All differences are counted; "
+               "if they come quickly, only some are shown.\n"
+               "This does not test restore() with the present state; the dry run of 'lockstep machine upgrade' "
+               "does.\n" DETAILS_DEPLOY
+               "Exit: 0 even if answers differ; 2 the file is not a machine; 5 the new version does not start, "
+               "or fails.\n"
+               "\n"
+               "  lockstep machine try ./bank-2.so\n",
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .flags = try_flags,
@@ -439,17 +441,17 @@ const struct command command_machine_upgrade = {
     .words = "[FILE.so|SHA256]",
     .words_max = 1,
     .text = "switch all replicas to another version of the machine",
-    .details =
-        "First every member that is heard starts the file in a dry run, with the present state. Then all replicas "
-        "switch\n"
-        "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To roll back,\n"
-        "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
-        "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
-        "With a FILE, the findings of 'lockstep machine check' are shown as warnings; they do not stop the "
-        "upgrade.\n" DETAILS_DEPLOY "The leader takes the file. Other computers get it only with TLS; otherwise run "
-        "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
-        "  lockstep machine upgrade ./bank-2.so\n"
-        "  lockstep machine upgrade --configured     # after a new package or image\n",
+    .details = "First every reachable member starts the file in a dry run, with the present state. Then all replicas "
+               "switch at one position; commands wait meanwhile. Earlier commands keep their effects and answers. "
+               "To roll back, name the older file, or its SHA-256 from 'lockstep machine versions'. That works even "
+               "if the active version fails at new commands. A machine without snapshots can only get a version with "
+               "the same answers.\n"
+               "With a FILE, the diagnostics of 'lockstep machine check' are shown as warnings; they do not stop the "
+               "upgrade.\n" DETAILS_DEPLOY
+               "The file is uploaded to the leader. Other hosts receive it only over TLS; otherwise run "
+               "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
+               "  lockstep machine upgrade ./bank-2.so\n"
+               "  lockstep machine upgrade --configured     # after a new package or image\n",
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .flags = upgrade_flags,
@@ -461,11 +463,10 @@ const struct command command_machine_store = {
     .words = "FILE.so",
     .words_min = 1,
     .words_max = 1,
-    .text = "give a version's file to a node",
-    .details =
-        "Without TLS, files do not travel between computers. Then run this command on each node's computer, with that\n"
-        "node as --to, before 'lockstep machine upgrade'. The active version does not change.\n" DETAILS_DEPLOY
-        "A node removes a file that has not been needed for an hour.\n",
+    .text = "upload a version of the machine to one node",
+    .details = "Without TLS, files are not sent between hosts. In that case, run this command on each node's host, "
+               "with that node as --to, before 'lockstep machine upgrade'. The active version does not "
+               "change.\n" DETAILS_DEPLOY "A node removes a file that has not been needed for an hour.\n",
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .run = machine_store_run,
@@ -477,11 +478,11 @@ const struct command command_machine_skip = {
     .words_min = 1,
     .words_max = 1,
     .text = "skip the command that has halted the machine",
-    .details =
-        "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the machine\n"
-        "halts, and 'lockstep status' names the position. Skipping may then take back an answer, so this command\n"
-        "says why and asks for the cluster's name. That covers all failing commands that are in the log by then.\n"
-        "Better, if possible: upgrade to a repaired version.\n" DETAILS_LEADER,
+    .details = "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the "
+               "machine halts, and 'lockstep status' names the position. Skipping may then invalidate a reply that a "
+               "client has seen, so this command says why and asks for the cluster's name. That covers all failing "
+               "commands that are in the log by then.\n"
+               "Better, if possible: upgrade to a repaired version.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .flags = confirm_flags,
@@ -491,7 +492,7 @@ const struct command command_machine_skip = {
 const struct command command_cluster_finalize_upgrade = {
     .name = "cluster finalize-upgrade",
     .words = "",
-    .text = "switch to the newest formats, once all members run this build",
+    .text = "enable the newest formats once all members are upgraded",
     .details =
         "A cluster that an older build bootstrapped keeps its format level, so that you can go back to that build.\n"
         "This command raises the level, which cannot be undone.\n"

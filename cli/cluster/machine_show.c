@@ -153,7 +153,7 @@ static int machine_skipped_run(struct cli *cli)
 const struct command command_machine_versions = {
     .name = "machine versions",
     .words = "",
-    .text = "the machine's active, configured and stored versions",
+    .text = "list the machine's active, configured and stored versions",
     .details = "A version is named by the SHA-256 of its file. The log decides which version is active. A restart with "
                "another\n"
                "file changes nothing until 'lockstep machine upgrade --configured'.\n",
@@ -164,7 +164,7 @@ const struct command command_machine_versions = {
 const struct command command_machine_skipped = {
     .name = "machine skipped",
     .words = "",
-    .text = "the commands that broke the machine and were skipped",
+    .text = "list the commands that were skipped after a machine fault",
     .details =
         "Shows the last 64, newest first, each with its position and the reason. While the log holds a command,\n"
         "'lockstep tail --from' shows its bytes; on a stopped node, 'lockstep log inspect DIR --commands' does.\n",

@@ -41,9 +41,9 @@ static void member_change_ended(void *context, const struct lockstep_result *res
 {
     static const char *const done[] = {[LOCKSTEP_MEMBER_ADD] = "is a voter now",
                                        [LOCKSTEP_MEMBER_PROMOTE] = "is a voter now",
-                                       [LOCKSTEP_MEMBER_REMOVE] = "is a member no more",
-                                       [LOCKSTEP_MEMBER_REPLACE] = "has taken the old one's place",
-                                       [LOCKSTEP_MEMBER_MOVE] = "is known at its new address now"};
+                                       [LOCKSTEP_MEMBER_REMOVE] = "is no longer a member",
+                                       [LOCKSTEP_MEMBER_REPLACE] = "has replaced the old member",
+                                       [LOCKSTEP_MEMBER_MOVE] = "is now registered at its new address"};
     struct member_run *run = context;
     const char *name = run->cli->command->name;
     char text[LOCKSTEP_TEXT_BYTES_MAX];
@@ -60,7 +60,7 @@ static void member_change_ended(void *context, const struct lockstep_result *res
         member_tell(run, gone ? done[LOCKSTEP_MEMBER_REMOVE] : text, result->index);
     else if (result->error == LOCKSTEP_ETIMEDOUT)
         run->exit_code =
-            cli_fail(run->cli, EXIT_UNKNOWN, name, "'lockstep status' shows how far it is", "%s", result->text);
+            cli_fail(run->cli, EXIT_UNKNOWN, name, "'lockstep status' shows the progress", "%s", result->text);
     else
         run->exit_code = cli_fail_result(run->cli, name, result);
 }
@@ -210,32 +210,33 @@ static int move_run(struct cli *cli)
 }
 
 #define DETAILS_ENDS                                                                                                   \
-    "Shows on standard error how far it is. Asked again, it goes on where it stopped. Exit: 3 not ready (another\n"    \
-    "change runs, the new node cannot be reached), 5 refused, with the reason, 6 not done in time.\n"
+    "Progress is shown on standard error. Repeating the command resumes an unfinished change. Exit: 3 not "            \
+    "ready (another change is in progress, or the new node is unreachable), 5 refused, with the reason, "              \
+    "6 not done in time.\n"
 
 static const struct cli_flag add_flags[] = {
-    [FLAG_CLIENT] = {"client", "HOST:PORT", "where clients reach it"},
-    [FLAG_PEER] = {"peer", "HOST:PORT", "where the other nodes reach it"},
-    [FLAG_LEARNER] = {"learner", NULL, "it stays a learner: holds the log, does not vote"},
+    [FLAG_CLIENT] = {"client", "HOST:PORT", "the node's client address"},
+    [FLAG_PEER] = {"peer", "HOST:PORT", "the node's peer address"},
+    [FLAG_LEARNER] = {"learner", NULL, "do not promote the node: it replicates the log, but does not vote"},
     [FLAG_PRIORITY] = {"priority", "0..255", "a member with a higher priority is preferred as leader"},
     {NULL, NULL, NULL},
 };
 
 static const struct cli_flag remove_flags[] = {
-    [FLAG_FORCE] = {"force", NULL, "also if it cannot be reached; refused if the quorum would be lost"},
+    [FLAG_FORCE] = {"force", NULL, "even if the member is unreachable; still refused if the quorum would be lost"},
     {NULL, NULL, NULL},
 };
 
 static const struct cli_flag replace_flags[] = {
-    {"client", "HOST:PORT", "where clients reach the new one; the old one's address if not given"},
-    {"peer", "HOST:PORT", "where the other nodes reach the new one; the old one's address if not given"},
-    {"priority", "0..255", "a higher priority is preferred as leader; the old one's if 0 or not given"},
+    {"client", "HOST:PORT", "the new node's client address; default: that of OLD"},
+    {"peer", "HOST:PORT", "the new node's peer address; default: that of OLD"},
+    {"priority", "0..255", "a higher priority is preferred as leader; 0 or default: the priority of OLD"},
     {NULL, NULL, NULL},
 };
 
 static const struct cli_flag move_flags[] = {
-    [FLAG_CLIENT] = {"client", "HOST:PORT", "where clients reach it now; unchanged if not given"},
-    [FLAG_PEER] = {"peer", "HOST:PORT", "where the other nodes reach it now; unchanged if not given"},
+    [FLAG_CLIENT] = {"client", "HOST:PORT", "the new client address; default: unchanged"},
+    [FLAG_PEER] = {"peer", "HOST:PORT", "the new peer address; default: unchanged"},
     {NULL, NULL, NULL},
 };
 
@@ -244,11 +245,11 @@ const struct command command_member_add = {
     .words = "NAME",
     .words_min = 1,
     .words_max = 1,
-    .text = "admit a new node: it learns, catches up, and votes",
-    .details =
-        "Start it first, with an empty data directory, the cluster's file and its own [node.NAME] section: it waits.\n"
-        "The leader dials it, and appends nothing unless cluster, versions, machine and durability "
-        "agree.\n" DETAILS_ENDS,
+    .text = "add a node as a learner; promote it once it has caught up",
+    .details = "Start the node first, with an empty data directory and a configuration file that has its [node.NAME] "
+               "section. The node waits to be added.\n"
+               "The leader connects to the node, and changes nothing unless cluster, versions, machine and "
+               "durability match.\n" DETAILS_ENDS,
     .talks = true,
     .timeout = "60s",
     .flags = add_flags,
@@ -260,7 +261,7 @@ const struct command command_member_promote = {
     .words = "NAME",
     .words_min = 1,
     .words_max = 1,
-    .text = "let a learner vote, when it has caught up",
+    .text = "promote a learner to a voter once it has caught up",
     .details = DETAILS_ENDS,
     .talks = true,
     .timeout = "60s",
@@ -272,10 +273,10 @@ const struct command command_member_remove = {
     .words = "NAME",
     .words_min = 1,
     .words_max = 1,
-    .text = "remove a member; its process ends by itself",
-    .details =
-        "NAME or the id that 'lockstep member list' shows. A voter that is not heard is removed with --force only,\n"
-        "and nothing is removed that would lose the quorum. Its directory is of no more use afterwards.\n" DETAILS_ENDS,
+    .text = "remove a member; its process then exits",
+    .details = "NAME can also be the id that 'lockstep member list' shows. Removing an unreachable voter needs "
+               "--force. A removal that would lose the quorum is always refused. The member's data directory cannot "
+               "be used again.\n" DETAILS_ENDS,
     .talks = true,
     .timeout = "60s",
     .flags = remove_flags,
@@ -287,11 +288,11 @@ const struct command command_member_replace = {
     .words = "OLD [NEW]",
     .words_min = 1,
     .words_max = 2,
-    .text = "put a new node in the place of one that was lost or emptied",
-    .details =
-        "Without NEW the new node has the name and the addresses of the old one: start it with an empty directory.\n"
-        "It learns and catches up; then it takes the old one's place in one step, so that no quorum "
-        "shrinks.\n" DETAILS_ENDS,
+    .text = "replace a member whose host or data was lost",
+    .details = "Without NEW the new node has the name and the addresses of the old one: start it with an empty "
+               "directory.\n"
+               "The new node catches up as a learner, and then replaces the old member by joint consensus, so the "
+               "number of voters never drops.\n" DETAILS_ENDS,
     .talks = true,
     .timeout = "60s",
     .flags = replace_flags,
@@ -303,13 +304,12 @@ const struct command command_member_move = {
     .words = "NAME",
     .words_min = 1,
     .words_max = 1,
-    .text = "tell the cluster that a member is at another address",
-    .details =
-        "Stop the member, write its new addresses into its configuration file, take its data directory along and "
-        "start\n"
-        "it there. It stays out until this command: its log, the leader's and 'lockstep status' show the command.\n"
-        "Move one member after the other, or write the new addresses into all files first: without a majority nothing\n"
-        "can be changed.\n" DETAILS_ENDS,
+    .text = "update a member's addresses",
+    .details = "Stop the member, write its new addresses into its configuration file, move its data directory, and "
+               "start it at the new addresses. The member cannot rejoin until you run this command. Its log, the "
+               "leader's log and 'lockstep status' show the exact command line.\n"
+               "Move one member at a time, or write the new addresses into all files first: without a majority "
+               "nothing can be changed.\n" DETAILS_ENDS,
     .talks = true,
     .timeout = "60s",
     .flags = move_flags,

@@ -125,9 +125,9 @@ __attribute__((format(printf, 1, 2))) static void status_say(const char *format,
 
 static const char *status_durability(const char *level)
 {
-    if (strcmp(level, "fsync") == 0) return ", durable by fsync";
-    if (strcmp(level, "os") == 0) return ", durable by the page cache";
-    return strcmp(level, "memory") == 0 ? ", in the memory of its hosts" : "";
+    if (strcmp(level, "fsync") == 0) return ", durability fsync";
+    if (strcmp(level, "os") == 0) return ", durability os (page cache)";
+    return strcmp(level, "memory") == 0 ? ", durability memory" : "";
 }
 
 static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
@@ -151,7 +151,8 @@ static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
         status_say("No backup is known.");
     if (cluster->change[0] != 0) status_say("Members are being changed: %s.", cluster->change);
     if (cluster->joint)
-        status_say("Configuration %" PRIu64 " is joint: old and new voters have to agree.", cluster->configuration);
+        status_say("Configuration %" PRIu64 " is in joint consensus: old and new voters must both agree.",
+                   cluster->configuration);
 }
 
 static void status_print_nodes(const Lockstep__V1__OverviewResponse *overview, bool is_wide)
@@ -258,7 +259,7 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
     status_print_notes(overview);
     fflush(stdout);
     if (code == EXIT_DIVERGED)
-        cli_complain("status", "the states of the nodes differ", "if this lasts, the machine is not deterministic");
+        cli_complain("status", "the states of the nodes differ", "if this persists, the machine is not deterministic");
     if (code == EXIT_NOT_READY)
         cli_complain("status", "there is no leader",
                      "the lines above say what the asked node waits for; --to asks another node");
@@ -273,11 +274,11 @@ static int status_run(struct cli *cli)
 const struct command command_status = {
     .name = "status",
     .words = "",
-    .text = "whether the cluster works, what may fail, and what to do",
-    .details =
-        "Asks one node, which answers for all members; its figures of the others are up to a second old. * marks the\n"
-        "leader. 'lockstep explain CODE' says more about a problem. -o json prints the object of /status.json.\n"
-        "Exit: 3 without a leader, 7 if states differ; other problems do not change the exit code.\n",
+    .text = "show the cluster's health, fault tolerance and problems",
+    .details = "Asks one node, which answers for all members; its figures for the other members are up to a second "
+               "old. * marks the leader. 'lockstep explain CODE' says more about a problem. -o json prints the "
+               "object of /status.json.\n"
+               "Exit: 3 without a leader, 7 if states differ; other problems do not change the exit code.\n",
     .talks = true,
     .timeout = "2s",
     .flags = status_flags,
@@ -337,8 +338,8 @@ static int member_list_run(struct cli *cli)
 const struct command command_member_list = {
     .name = "member list",
     .words = "",
-    .text = "names, ids, addresses, voter or learner, priority",
-    .details = "Any node answers, also without a leader.\n",
+    .text = "list the members with their ids, addresses and roles",
+    .details = "Any node answers, even without a leader.\n",
     .talks = true,
     .timeout = "2s",
     .run = member_list_run,

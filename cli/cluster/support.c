@@ -207,13 +207,12 @@ static const struct cli_flag flags[] = {
 const struct command command_support_bundle = {
     .name = "support bundle",
     .words = "",
-    .text = "write one file about all nodes, to ask for help",
-    .details =
-        "Asks any node for the members, and each member for its status, metrics, last 2,000 log lines, settings,\n"
-        "versions, kernel and mounts. Needs the permission \"operate\", but no leader.\n"
-        "The file is a tar archive of texts, without commands, state and keys. Log lines and error texts that\n"
-        "the machine itself has written are left out, because they may quote your data.\n"
-        "Exit: 0 if the file was written, even if some members did not answer.\n",
+    .text = "collect diagnostics from all nodes into one file",
+    .details = "Asks any node for the members, and each member for its status, metrics, last 2,000 log lines, "
+               "settings, versions, kernel and mounts. Needs the permission \"operate\", but no leader.\n"
+               "The file is a tar archive of text files, and contains no commands, state or keys. Log lines and "
+               "error texts that the machine itself has written are left out, because they may quote your data.\n"
+               "Exit: 0 if the file was written, even if some members did not answer.\n",
     .talks = true,
     .timeout = "5s for each node",
     .flags = flags,

@@ -18,7 +18,7 @@ enum { TOP_TITLE_COLUMNS = 11, TOP_VALUE_COLUMNS = 10 }; /* left and right of a 
 enum { CLIENTS, COUNT };
 static const struct cli_flag flags[] = {
     [CLIENTS] = {"clients", NULL, "show the clients of the asked node: connections, waiting requests, client quotas"},
-    [COUNT] = {"count", "N", "print N pictures, one below the other, and end"},
+    [COUNT] = {"count", "N", "print N updates one after the other, and exit"},
     {NULL, NULL, NULL},
 };
 
@@ -52,7 +52,7 @@ static void top_draw_health(const struct top *top, FILE *to)
 {
     const Lockstep__V1__OverviewResponse *overview = top->overview;
     if (top->failure.error != 0) {
-        fprintf(to, "No answer: this picture is %s old. Trying all members.\n%s\n\n",
+        fprintf(to, "No answer: these figures are %s old. Trying all members.\n%s\n\n",
                 text_about_duration((cli_now_ns() - top->answered_ns) / 1000000).text, top->failure.text);
         return;
     }
@@ -286,13 +286,11 @@ static int top_run(struct cli *cli)
 const struct command command_top = {
     .name = "top",
     .words = "",
-    .text = "watch load, delays and events, each second",
-    .details =
-        "Shows for each node: commands a second, commands behind the leader, the 99th percentile of its flushes, its\n"
-        "fullest queue, processor and memory. A chart has a bar a second; in the charts of times, each step is a "
-        "factor\n"
-        "of four. If the asked node is lost, another member is asked. The key q ends the command.\n"
-        "Without a terminal, or with -o json, prints one picture unless --count is given.\n",
+    .text = "watch load, latency and events, updated each second",
+    .details = "Shows for each node: commands per second, replication lag, p99 flush latency, the fullest queue, CPU "
+               "and memory. A chart has one bar per second; in latency charts, each step is a factor of four. If "
+               "the node stops answering, another member is asked. Press q to quit.\n"
+               "Without a terminal, or with -o json, prints one update unless --count is given.\n",
     .talks = true,
     .timeout = "2s",
     .flags = flags,

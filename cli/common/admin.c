@@ -138,9 +138,9 @@ const struct command command_leader_transfer = {
     .name = "leader transfer",
     .words = "[NAME]",
     .words_max = 1,
-    .text = "move leadership to a member, or to the most caught-up one",
-    .details =
-        "Ends when the new leader leads, or with the reason why it does not. Exit: 5 where there is no such member.\n",
+    .text = "transfer leadership to another member",
+    .details = "Without NAME, the most up-to-date voter is chosen. Waits until the transfer has succeeded or failed. "
+               "Exit: 5 if there is no such member.\n",
     .talks = true,
     .run = transfer_run,
 };
@@ -171,7 +171,7 @@ static int rewind_run(struct cli *cli)
     if (request.cluster == NULL)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name,
                         "check that the hosts' clocks are right, then give --confirm with the cluster's name",
-                        "nothing was changed: the machine would see its time fall");
+                        "nothing was changed: the machine would see time go backwards");
     return admin_call(cli, RPC_REWIND_TIME, &request.base, &lockstep__v1__rewind_time_response__descriptor,
                       rewind_print);
 }
@@ -184,7 +184,7 @@ static const struct cli_flag rewind_flags[] = {
 const struct command command_time_rewind = {
     .name = "time rewind",
     .words = "",
-    .text = "most clocks were ahead: set log time back to the corrected clocks",
+    .text = "set log time back after most clocks ran ahead",
     .details = "Use it when `status` shows log_time_ahead and the hosts' clocks are right again. Sessions and leases\n"
                "restart. The timers of entities move back with log time. Timers that fired are not undone,\n"
                "and times that the machine has stored stay as they are. Exit: 5 not confirmed.\n\n"

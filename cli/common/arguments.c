@@ -84,17 +84,17 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
 {
     int code = cli_exit_of(result);
     const char *advice = "";
-    if (result->error == LOCKSTEP_EHANDSHAKE) advice = "--ca, --certificate and --key name our files";
+    if (result->error == LOCKSTEP_EHANDSHAKE) advice = "check --ca, --certificate and --key";
     if (result->error == LOCKSTEP_EUNREACHABLE)
-        advice = cli->command->reads_from ? "is it running? --from HOST:PORT or LOCKSTEP_ENDPOINTS says where"
-                                          : "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS says where";
+        advice = cli->command->reads_from ? "is it running? --from HOST:PORT or LOCKSTEP_ENDPOINTS sets the address"
+                                          : "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS sets the address";
     if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
         result->error == LOCKSTEP_EMACHINE)
         advice = "repair the machine before you send it again";
     if (result->error == LOCKSTEP_EGONE)
-        advice = "read the state anew and go on from there; limits.events says how much a node keeps";
-    if (code == EXIT_UNKNOWN) advice = "it may have been applied: look before you send it again";
+        advice = "read the state again and resume from there; limits.events says how much a node keeps";
+    if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";
     return error_print(cli, code, cli_error_name(result->error), what, advice, result->text);
 }
 
@@ -111,7 +111,7 @@ int cli_number(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint
     }
     char what[64];
     snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
-    return cli_fail(cli, EXIT_USAGE, what, "", "'%.60s' is no whole number from %" PRIu64 " to %" PRIu64, text, min,
+    return cli_fail(cli, EXIT_USAGE, what, "", "'%.60s' is not a whole number from %" PRIu64 " to %" PRIu64, text, min,
                     max);
 }
 
@@ -125,7 +125,7 @@ int cli_id(const struct cli *cli, int flag, uint64_t *ret)
     }
     char what[64];
     snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
-    return cli_fail(cli, EXIT_USAGE, what, "", "'%.60s' is no id: 16 hexadecimal digits", text);
+    return cli_fail(cli, EXIT_USAGE, what, "", "'%.60s' is not an id of 16 hexadecimal digits", text);
 }
 
 int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint64_t *ret)
@@ -141,7 +141,7 @@ int cli_bytes(const struct cli *cli, int flag, uint64_t min, uint64_t max, uint6
     char what[64];
     snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
     return cli_fail(cli, EXIT_USAGE, what, "give bytes, or a whole number with KiB or MiB",
-                    "'%.60s' is no size from %" PRIu64 " to %" PRIu64 " bytes", text, min, max);
+                    "'%.60s' is not a size from %" PRIu64 " to %" PRIu64 " bytes", text, min, max);
 }
 
 int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_ns, uint64_t *ret_ns)
@@ -155,7 +155,7 @@ int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_
     }
     char what[64];
     snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
-    return cli_fail(cli, EXIT_USAGE, what, "give " TEXT_DURATION_FORM, "'%.60s' is no duration from %s to %s", text,
+    return cli_fail(cli, EXIT_USAGE, what, "give " TEXT_DURATION_FORM, "'%.60s' is not a duration from %s to %s", text,
                     show_duration(min_ns), show_duration(max_ns));
 }
 
@@ -168,7 +168,7 @@ int cli_confirm(const struct cli *cli, int flag, const char *cluster)
                         "if the plan is right, give --confirm with the cluster's name",
                         "nothing was changed: nobody confirmed it");
     if (given == NULL) {
-        printf("to go on, type the cluster's name: ");
+        printf("to continue, type the cluster's name: ");
         fflush(stdout);
         if (fgets(line, sizeof line, stdin) == NULL) line[0] = 0;
         line[strcspn(line, "\r\n")] = 0;

@@ -15,14 +15,14 @@
 
 #define CLIENT_RETRIES      "The client tries again until its deadline."
 #define SESSION_RESENDS     "With a session, the client sends the command again until its deadline, and it is applied once."
-#define CHECK_THE_STATE     "Check the state with a query before you send the command anew."
+#define CHECK_THE_STATE     "Check the state with a query before you send the command again."
 #define CHECK_THE_ENDPOINTS "Check that a node runs, and that --to or LOCKSTEP_ENDPOINTS names its client address."
 
 static const struct error_text {
     int error;
     const char *meaning, *by_itself, *to_do;
 } error_texts[] = {
-    {LOCKSTEP_EFULL, "A queue, a limit of the node, or the client quota is used up. The request was not taken.",
+    {LOCKSTEP_EFULL, "A queue, a limit of the node, or the client quota is used up. The request was rejected.",
      CLIENT_RETRIES,
      "Send fewer requests at a time. 'lockstep top' shows the fullest queue, and 'lockstep top --clients' shows the "
      "quotas."},
@@ -30,7 +30,7 @@ static const struct error_text {
      "The client goes to the leader that the node names.",
      "Check that the client can reach the addresses in 'lockstep member list'."},
     {LOCKSTEP_EUNAVAILABLE, "The node knows no leader, or is starting or stopping.", CLIENT_RETRIES,
-     "If this lasts, 'lockstep status' says what is missing."},
+     "If this persists, 'lockstep status' says what is missing."},
     {LOCKSTEP_EINVAL, "The request is malformed, the cluster's state forbids it, or the node's build does not know it.",
      "", "Correct the request. The message says what is wrong."},
     {LOCKSTEP_ECORRUPT, "Stored or received bytes are not those that were written.",
@@ -38,26 +38,26 @@ static const struct error_text {
      "Run 'lockstep log verify' on the stopped node's directory, and check its disk. If the node cannot start, empty "
      "its directory and run 'lockstep member replace'."},
     {LOCKSTEP_EIO, "The operating system could not read, write or flush.",
-     "A node ends after a failed flush, because a second flush would prove nothing.",
+     "A node exits after a failed flush, because a second flush would prove nothing.",
      "Read the kernel's log, repair the disk, and start again."},
-    {LOCKSTEP_ENOSPC, "A file system has no space for a write.", "A running node goes on when there is space again.",
+    {LOCKSTEP_ENOSPC, "A file system has no space for a write.", "A running node continues when there is space again.",
      "Free space, but delete no file of a data directory."},
     {LOCKSTEP_ENOMEM, "The operating system refused memory or address space.", "",
      "Raise the memory limit of the process, or lower the sizes in the configuration file."},
     {LOCKSTEP_ETOOBIG, "A command, query or reply is larger than its limit.", "",
      "Split the request, or ask for less."},
     {LOCKSTEP_ELAPPED,
-     "A reader of the node's shared memory was so slow that newer log entries took the place of unread entries.",
-     "Followers and 'lockstep tail' go on from the log, and miss nothing.",
+     "A reader of the node's shared memory was so slow that newer log entries overwrote unread entries.",
+     "Followers and 'lockstep tail' continue from the log, and miss nothing.",
      "If this happens often, make the reader faster or the ring larger."},
     {LOCKSTEP_EGONE, "The node no longer keeps the commands or events at this position.", "",
-     "Read the state anew, and follow from its position."},
+     "Read the state again, and follow from its position."},
     {LOCKSTEP_EVERSION, "A file or a message has a format that this build cannot read.", "",
      "Use the build that wrote it, or a newer build."},
     {LOCKSTEP_EFOREIGN,
      "A directory, a position or a peer belongs to another cluster or member. A cluster gets a new id by 'recover' and "
      "by 'backup restore'.",
-     "", "Check the directory and the addresses. After a new id, forget old positions and read the state anew."},
+     "", "Check the directory and the addresses. After a new id, forget old positions and read the state again."},
     {LOCKSTEP_ELOCKED, "Another process, usually a running node, holds the data directory.",
      "The lock ends with that process.", "Stop that node first, or choose another directory."},
     {LOCKSTEP_EUNKNOWN,
@@ -65,11 +65,11 @@ static const struct error_text {
      "applied later.",
      SESSION_RESENDS, CHECK_THE_STATE},
     {LOCKSTEP_ETIMEDOUT, "No answer came before the deadline. A command that was sent may still be applied.",
-     SESSION_RESENDS, "Run 'lockstep status', or raise --timeout. Check the state before you send the command anew."},
+     SESSION_RESENDS, "Run 'lockstep status', or raise --timeout. Check the state before you send the command again."},
     {LOCKSTEP_ENOTFOUND, "The member, file, session or cluster id does not exist, or no longer exists.",
      "The client opens a new session for commands that were certainly not applied.",
      "Check the name. If a session has ended, check the state for its unanswered commands."},
-    {LOCKSTEP_EUNREACHABLE, "No endpoint took a connection. The message has the reason for each endpoint.", "",
+    {LOCKSTEP_EUNREACHABLE, "No endpoint accepted a connection. The message has the reason for each endpoint.", "",
      CHECK_THE_ENDPOINTS},
     {LOCKSTEP_EPROTO, "The answer is not what a lockstep node sends.", "",
      "Check that the address is a node's client port, and that any proxy passes gRPC."},
@@ -77,18 +77,20 @@ static const struct error_text {
      "Wait for all answers before you close. A command that was sent may have been applied."},
     {LOCKSTEP_EABI, "The file is not a machine that this build can load.", "",
      "Build the machine with this version's header, and run 'lockstep machine check' on it."},
-    {LOCKSTEP_EEXIST, "The file, member or state that the request would create is there already.", "",
+    {LOCKSTEP_EEXIST, "The file, member or state that the request would create already exists.", "",
      "Choose another name, unless this is the result that you wanted."},
     {LOCKSTEP_EWINDOW,
-     "The command's seq is so old that the session has forgotten it. This copy was not applied, but an earlier copy "
-     "may have been.",
-     "", "Repair the client: it must not send a seq before all commands a whole window earlier are answered."},
+     "The command's sequence number is so old that the session has forgotten it. This copy was not "
+     "applied, but an earlier copy may have been.",
+     "",
+     "Repair the client: it must not run more than the session's window ahead of its oldest "
+     "unanswered command."},
     {LOCKSTEP_EREPLIED, "The command was sent again. The first copy was applied, and its reply has been dropped since.",
      "", "Do not send the command again. Use a query to read its result."},
     {LOCKSTEP_ESKIPPED, "The command is in the log, but the machine crashed or hung at it.",
-     "Every replica leaves the command out and goes on.",
+     "Every replica skips the command and continues.",
      "Read the reason in 'lockstep machine skipped', repair the machine, and run 'lockstep machine upgrade'."},
-    {LOCKSTEP_EQUARANTINED, "An equal command was skipped lately, so this copy was not appended.",
+    {LOCKSTEP_EQUARANTINED, "An identical command was skipped recently, so this copy was not appended.",
      "The quarantine ends after a minute.",
      "Stop sending this command until the machine is repaired. 'lockstep machine skipped' has the reason."},
     {LOCKSTEP_EMACHINE, "The machine crashed or hung in this query.",
@@ -105,10 +107,10 @@ static const struct error_text {
 static const struct exit_text {
     const char *name, *summary, *meaning, *to_do;
 } exit_texts[] = {
-    [EXIT_OK] =
-        {"ok", "success",
-         "The command did what was asked. 'lockstep status' also ends so if a cluster with a leader has problems.",
-         "Nothing. A script finds the cluster health in 'lockstep status -o json'."},
+    [EXIT_OK] = {"ok", "success",
+                 "The command did what was asked. 'lockstep status' also exits with 0 if a cluster with a leader "
+                 "has problems.",
+                 "Nothing. A script finds the cluster health in 'lockstep status -o json'."},
     [EXIT_FAILED] = {"failed", "failed", "The command failed for a reason that has no exit code of its own.",
                      "Read the message on standard error."},
     [EXIT_USAGE] = {"usage", "wrong command line or configuration",
@@ -116,9 +118,9 @@ static const struct exit_text {
                     "Correct what the message names. 'lockstep help COMMAND' shows the arguments."},
     [EXIT_NOT_READY] = {"not-ready", "no leader, or no space for the request",
                         "A node answers, but has no leader, is starting or stopping, or is full. Nothing was changed.",
-                        "Try again. If this lasts, 'lockstep status' says what is missing."},
+                        "Try again. If this persists, 'lockstep status' says what is missing."},
     [EXIT_UNREACHABLE] = {"unreachable", "no endpoint could be reached",
-                          "No endpoint took a connection, or every TLS handshake failed.", CHECK_THE_ENDPOINTS},
+                          "No endpoint accepted a connection, or every TLS handshake failed.", CHECK_THE_ENDPOINTS},
     [EXIT_REFUSED] = {"refused", "refused by the machine or the cluster",
                       "The machine refused the command, or the cluster's state or the client's permissions forbid it.",
                       "Remove the cause that the message names before you try again."},
@@ -202,7 +204,7 @@ static void explain_print(const struct explanation *e)
     if (e->kind == EXPLAIN_ERROR) printf("%s: an error, usually with exit code %d\n", e->code, e->exit_code);
     if (e->kind == EXPLAIN_EXIT) printf("%s: exit code %d\n", e->code, e->exit_code);
     explain_section("What it means", e->meaning);
-    explain_section("What happens by itself", e->by_itself);
+    explain_section("What happens automatically", e->by_itself);
     explain_section("What to do", e->to_do);
 }
 

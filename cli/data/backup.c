@@ -88,14 +88,13 @@ static int create_offline(const struct cli *cli, const struct backup_target *tar
     struct inspection *inspection;
     char why[BACKUP_WHY_BYTES];
     int code = offline_open(cli, cli->words[0], cli->values[CREATE_JOURNAL], &inspection);
-    if (code == EXIT_REFUSED)
-        fputs("  or leave the directory out: the backup is then made of the running cluster\n", stderr);
+    if (code == EXIT_REFUSED) fputs("  or omit the directory to back up the running cluster\n", stderr);
     if (code != EXIT_OK) return code;
     int rc = backup_create(inspection, target, cli_wall_ns(), ret, why, sizeof why);
     inspect_close(inspection);
     if (rc != 0) return offline_fail(cli, rc, why);
     if (cli->values[CREATE_MARK] == NULL || backup_mark(cli->words[0])) return EXIT_OK;
-    return cli_fail(cli, EXIT_FAILED, cli->words[0], "make the directory writable, or leave --mark out",
+    return cli_fail(cli, EXIT_FAILED, cli->words[0], "make the directory writable, or omit --mark",
                     "the backup is complete, but its mark cannot be written: %s", strerror(errno));
 }
 
@@ -130,7 +129,7 @@ static int create_run(struct cli *cli)
     bool is_offline = cli->word_count > 0;
     if (path == NULL) return cli_fail(cli, EXIT_USAGE, what, "give --to FILE", "--to is missing");
     if (is_offline && (cli->to != NULL || cli->values[CREATE_ONLINE] != NULL || cli->values[CREATE_STALE] != NULL))
-        return cli_fail(cli, EXIT_USAGE, what, "leave the directory out",
+        return cli_fail(cli, EXIT_USAGE, what, "omit the directory",
                         "--online, --from and --stale are for a running cluster");
     if (!is_offline && (cli->values[CREATE_JOURNAL] != NULL || cli->values[CREATE_MARK] != NULL))
         return cli_fail(cli, EXIT_USAGE, what, "name its directory", "--journal and --mark are for a stopped node");
@@ -365,10 +364,10 @@ static int restore_run(struct cli *cli)
 
 static const struct cli_flag create_flags[] = {
     [CREATE_TO] = {"to", "FILE", "the backup, a new file; - is standard output"},
-    [CREATE_ONLINE] = {"online", NULL, "of the running cluster, as always without DIR"},
-    [CREATE_STALE] = {"stale", NULL, "take what one member knows to be committed; needs no leader"},
+    [CREATE_ONLINE] = {"online", NULL, "back up the running cluster; the default without DIR"},
+    [CREATE_STALE] = {"stale", NULL, "back up what one member knows to be committed; needs no leader"},
     [CREATE_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
-    [CREATE_MARK] = {"mark", NULL, "as an exception, write to DIR: the time, for `status` and the metrics"},
+    [CREATE_MARK] = {"mark", NULL, "record the time of the backup in DIR, for `status` and the metrics"},
     {NULL, NULL, NULL},
 };
 
@@ -380,8 +379,8 @@ static const struct cli_flag verify_flags[] = {
 };
 
 static const struct cli_flag restore_flags[] = {
-    [RESTORE_CONFIG] = {"config", "FILE", "of the new cluster; lockstep.toml if not given"},
-    [RESTORE_NODE] = {"node", "NAME", "its first node, whose data directory is made; default: LOCKSTEP_NODE"},
+    [RESTORE_CONFIG] = {"config", "FILE", "the new cluster's configuration file; default: lockstep.toml"},
+    [RESTORE_NODE] = {"node", "NAME", "the first node, whose data directory is created; default: LOCKSTEP_NODE"},
     [RESTORE_UNTIL] = {UNTIL_FLAG},
     {NULL, NULL, NULL},
 };
@@ -390,15 +389,16 @@ const struct command command_backup_create = {
     .name = "backup create",
     .words = "[DIR]",
     .words_max = 1,
-    .text = "put all that a cluster has committed into one file",
-    .details =
-        "The backup has every command that was acknowledged before it began: snapshot, log and the machine's files,\n"
-        "with checksums. Any member serves it, and the cluster works meanwhile. Needs the permission \"backup\". The\n"
-        "file appears when it is complete and durable.\n"
-        "With DIR, the backup is made from the data directory of a stopped node. Nothing in DIR is written.\n"
-        "Exit: 3 no leader; 5 DIR is in use, or the file is there; 7 DIR is corrupt.\n\n"
-        "  lockstep backup create --from 10.0.0.2:7401 --to demo.backup\n"
-        "  lockstep backup create --to - | gpg --encrypt -r ops >demo.backup.gpg\n",
+    .text = "write a full backup of the cluster to one file",
+    .details = "The backup has every command that was acknowledged before it began: snapshot, log and the machine's "
+               "files, with checksums. Any member serves it, while the cluster keeps running. Needs the permission "
+               "\"backup\". The file appears when it is complete and durable.\n"
+               "With DIR, the backup is made from the data directory of a stopped node. DIR is not modified, except "
+               "by --mark.\n"
+               "Exit: 3 no leader; 5 DIR is in use, or the file exists; 7 DIR is corrupt.\n"
+               "\n"
+               "  lockstep backup create --from 10.0.0.2:7401 --to demo.backup\n"
+               "  lockstep backup create --to - | gpg --encrypt -r ops >demo.backup.gpg\n",
     .talks = true,
     .reads_from = true,
     .timeout = "10s for each request",
@@ -411,12 +411,14 @@ const struct command command_backup_verify = {
     .words = "FILE|DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "check every byte of a backup, and say what it holds",
+    .text = "check every byte of a backup, and show its contents",
     .details = "DIR is the folder of a continuous backup; - is standard input.\n"
-               "With --restore, the machine in the backup runs in a child process, as your user and with the memory\n"
-               "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log\n"
+               "With --restore, the machine in the backup runs in a child process, as your user and with the memory "
+               "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log "
                "with its upgrades and skipped commands. Nothing is written.\n"
-               "Exit: 7 corrupt, with the place, or the machine fails; 1 of another version, or it cannot be read.\n\n"
+               "Exit: 7 corrupt, with the location, or the machine fails; 1 unreadable, or written by another "
+               "version.\n"
+               "\n"
                "  lockstep backup verify --restore /backup/demo-2026-11-21\n",
     .flags = verify_flags,
     .run = backup_verify_run,
@@ -427,14 +429,14 @@ const struct command command_backup_restore = {
     .words = "FILE|DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "begin a cluster again from a backup, with one node",
-    .details = "Makes the node's data directory, which must be new or empty. The cluster gets a new id, so that no "
-               "node of the old\n"
-               "one is listened to any more; the others are added to it with empty directories.\n"
-               "DIR is the folder of a continuous backup; - is standard input. --until goes back to before a mistake:\n"
-               "'lockstep tail' shows positions, and 'lockstep backup list' what can be reached.\n"
-               "Exit: 5 the directory holds a node's files, or that point is not in the backup; 7 the backup is\n"
-               "corrupt. Nothing was made then.\n\n"
+    .text = "create a new one-node cluster from a backup",
+    .details = "Creates the node's data directory, which must be new or empty. The cluster gets a new id, so nodes "
+               "of the old cluster are refused. Add the other nodes afterwards, with empty directories.\n"
+               "DIR is the folder of a continuous backup; - is standard input. --until goes back to before a "
+               "mistake: 'lockstep tail' shows positions, and 'lockstep backup list' what can be reached.\n"
+               "Exit: 5 the directory holds a node's files, or that point is not in the backup; 7 the backup is "
+               "corrupt. In both cases nothing is created.\n"
+               "\n"
                "  lockstep backup restore demo.backup --config lockstep.toml --node n1\n"
                "  lockstep backup restore /backup --node n1 --until 2031-05-17T09:30:00Z\n",
     .flags = restore_flags,

@@ -133,7 +133,7 @@ static int backup_follow_run(struct cli *cli)
         return EXIT_USAGE;
     f.signals = cli_signals_open();
     if (f.signals < 0)
-        return cli_fail(cli, EXIT_FAILED, cli->command->name, "raise the limit of open files", "no signalfd");
+        return cli_fail(cli, EXIT_FAILED, cli->command->name, "raise the limit of open files", "signalfd() failed");
     int code = backup_link_open(&f.for_log, cli, false);
     if (code == EXIT_OK) code = backup_link_open(&f.for_bases, cli, false);
     f.for_log.is_quiet = f.for_bases.is_quiet = true;
@@ -150,8 +150,9 @@ static int backup_follow_run(struct cli *cli)
 
 static const struct cli_flag follow_flags[] = {
     [FOLLOW_EVERY] = {"every", "TIME", "write the new log entries to a file this often; default: 1s"},
-    [FOLLOW_BASE_EVERY] = {"base-every", "TIME", "fetch a new base this often; default: 1d"},
-    [FOLLOW_BASE_AFTER] = {"base-after", "SIZE", "or after so much log, but no less than four bases; default: 1GiB"},
+    [FOLLOW_BASE_EVERY] = {"base-every", "TIME", "fetch a new base backup this often; default: 1d"},
+    [FOLLOW_BASE_AFTER] = {"base-after", "SIZE",
+                           "or after this much log, but at least four times the size of the base; default: 1GiB"},
     [FOLLOW_KEEP] = {"keep", "TIME", "how far back a restore can go; default: 7d"},
     {NULL, NULL, NULL},
 };
@@ -162,13 +163,16 @@ const struct command command_backup_follow = {
     .words_min = 1,
     .words_max = 1,
     .text = "keep a continuous backup of a running cluster in a folder",
-    .details =
-        "Copies a base, which is a member's snapshot, and from then on the log. It goes on across failovers and its\n"
-        "own restarts. If the members no longer have the next entries, it reports the gap and goes on with a new\n"
-        "base. A file never changes once it has its name, so any tool can copy DIR. Needs the permission \"backup\".\n"
-        "It runs until SIGTERM or Ctrl-C, and then copies the log a last time; exit 0 means that this has worked.\n"
-        "Exit: 5 DIR is in use or has another cluster's backup; 7 the cluster has lost entries that DIR has.\n\n"
-        "  lockstep backup follow /backup --from 10.0.0.2:7401 --keep 30d\n",
+    .details = "Copies a base backup, which is a member's snapshot, and then streams the log. It continues across "
+               "failovers and its own restarts. If the members no longer have the next entries, it reports the gap "
+               "and continues with a new base. A file never changes once it has its name, so any tool can copy DIR. "
+               "Needs the permission \"backup\".\n"
+               "It runs until SIGTERM or Ctrl-C, and then copies the log one last time; exit 0 means that this copy "
+               "succeeded.\n"
+               "Exit: 5 DIR is in use or has another cluster's backup; 7 the cluster has lost entries that DIR "
+               "has.\n"
+               "\n"
+               "  lockstep backup follow /backup --from 10.0.0.2:7401 --keep 30d\n",
     .talks = true,
     .reads_from = true,
     .timeout = "10s for each request",
@@ -275,7 +279,7 @@ const struct command command_backup_list = {
     .words = "DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "the positions and times that a continuous backup can reach",
+    .text = "list the restore points of a continuous backup",
     .details =
         "A restore can go to every point of each range. After `recover` or a restore, the cluster's positions are\n"
         "reused, so each incarnation has a folder of its own, the newest last. Name such a folder to restore\n"

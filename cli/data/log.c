@@ -109,7 +109,7 @@ static void log_show(const struct inspect_view *v)
     if (v->stored >= v->first)
         printf("          in data.mdb: ..%" PRIu64 ", %s\n", v->stored, show_bytes(v->table.entries_bytes));
     if (v->last > v->stored)
-        printf("          in the journal alone: %" PRIu64 "..%" PRIu64 ", %s\n", v->stored + 1, v->last,
+        printf("          only in the journal: %" PRIu64 "..%" PRIu64 ", %s\n", v->stored + 1, v->last,
                show_bytes(v->tail_bytes));
     if (v->table.snapshot.base.index != 0)
         printf("snapshot  of entry %" PRIu64 ", %s\n", v->table.snapshot.base.index,
@@ -133,7 +133,7 @@ static void log_summary_show(struct inspection *inspection, const char *director
         if (is->state == IDENTITY_FRESH)
             printf("cluster   none: it was never part of one\n");
         else
-            printf("cluster   %s%s, id %016" PRIx64 "\n          machine %s, durable by %s\n", is->bootstrap.cluster,
+            printf("cluster   %s%s, id %016" PRIx64 "\n          machine %s, durability %s\n", is->bootstrap.cluster,
                    is->state == IDENTITY_PENDING ? " (not bootstrapped yet)" : "", log_cluster_id(v),
                    is->bootstrap.machine, offline_level_name(is->bootstrap.configuration.level));
     }
@@ -341,7 +341,7 @@ static int inspect_run(struct cli *cli)
             printf("\n%8s  %-10s %4s %10s %7s %7s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "ENTRIES",
                    "TERM", "LAST", "COMMIT");
         int rc = inspect_frames(inspection, frame_show, cli);
-        if (rc != 0) code = offline_fail(cli, rc, "the journal cannot be read; look at the disk");
+        if (rc != 0) code = offline_fail(cli, rc, "the journal cannot be read; check the disk");
     }
     inspect_close(inspection);
     return code;
@@ -355,7 +355,7 @@ static int log_verify_run(struct cli *cli)
     int rc = inspect_verify(inspection);
     if (rc != 0) {
         inspect_close(inspection);
-        return offline_fail(cli, rc, "out of memory; free some");
+        return offline_fail(cli, rc, "out of memory; free some memory");
     }
     inspect_verify_versions(inspection);
     const struct inspect_view *v = inspect_view(inspection);
@@ -390,7 +390,7 @@ static const struct cli_flag inspect_flags[] = {
     [INSPECT_TO] = {"to", "INDEX", "list log entries, up to this one"},
     [INSPECT_COMMANDS] = {"commands", NULL, "list log entries with the commands in them"},
     [INSPECT_FRAMES] = {"frames", NULL, "list the journal's frames that the next start replays"},
-    [INSPECT_WIDE] = {"wide", NULL, "add the file and the byte of each listed entry"},
+    [INSPECT_WIDE] = {"wide", NULL, "add the file and the byte offset of each listed entry"},
     {NULL, NULL, NULL},
 };
 
@@ -401,7 +401,7 @@ const struct command command_log_inspect = {
     .words = "DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "what a stopped node's data directory holds",
+    .text = "show the contents of a stopped node's data directory",
     .details = OFFLINE_DETAILS "\n"
                                "  lockstep log inspect /var/lib/lockstep\n"
                                "  lockstep log inspect data/n1 --from 100 --to 120 --commands\n"

@@ -141,7 +141,7 @@ int offline_restore_options(const struct cli *cli, const char *config, const cha
     int rc = server_options_read(config, node, NULL, 0, server, why);
     if (rc != 0) return cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, what, "", "%s", why);
     if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random || random[0] == 0 || random[1] == 0)
-        return cli_fail(cli, EXIT_FAILED, what, "run it again", "the system gives no random numbers");
+        return cli_fail(cli, EXIT_FAILED, what, "run it again", "the system cannot provide random numbers");
     server_restore_options(server, random[0], random[1], ret);
     return EXIT_OK;
 }

@@ -10,10 +10,12 @@
 #include "storage/restore.h"
 #include "storage/inspect.h"
 
-#define OFFLINE_JOURNAL_FLAG "journal", "DIR", "the folder of its journal, if the configuration names a journal_dir"
+#define OFFLINE_JOURNAL_FLAG                                                                                           \
+    "journal", "DIR", "the directory of the node's journal, if the configuration names a journal_dir"
 #define OFFLINE_DETAILS                                                                                                \
-    "DIR is a node's data directory; the node is stopped. Nothing in it is written.\n"                                 \
-    "Exit: 5 in use by a running node, 7 corrupt, with each place; 1 of a newer version, or it cannot be read.\n"
+    "DIR is the data directory of a stopped node, and is not modified.\n"                                              \
+    "Exit: 5 in use by a running node, 7 corrupt, with each location; 1 unreadable, or written by a newer "            \
+    "version.\n"
 
 /* Open a data directory. journal  its folder; NULL = in the data directory. ret  EXIT_OK, or the exit code after
  * writing the error */

@@ -36,31 +36,29 @@ static void recover_plan_show(const struct plan *plan)
     const struct inspect_view *v = &plan->view;
     char lost[1024];
     members_lost(plan, lost, sizeof lost);
-    printf("plan: cluster %s goes on with %s alone, from %s\n", v->identity.bootstrap.cluster, v->identity.name,
-           plan->directory);
-    printf("  it leaves behind    %s: their directories are refused from then on\n", lost[0] != 0 ? lost : "nobody");
-    printf("  it has              all up to log entry %" PRIu64 " of term %" PRIu64 ", %s\n", v->last,
+    printf("plan: cluster %s continues with %s as its only member, from %s\n", v->identity.bootstrap.cluster,
+           v->identity.name, plan->directory);
+    printf("  members removed     %s: their data directories will be refused\n", lost[0] != 0 ? lost : "nobody");
+    printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 ", %s\n", v->last,
            plan->last.index != 0 ? plan->last.term : v->table.base.term,
            offline_time(plan->last.index != 0 ? plan->last.time_ns : v->table.base.time_ns));
     if (v->last > v->commit)
-        printf("  it cannot know      whether entries %" PRIu64 "..%" PRIu64
-               " were committed: they count from then on, also where a client was\n"
+        printf("  uncertain           entries %" PRIu64 "..%" PRIu64 " may not have been committed; they will be, "
+               "even if a client was\n"
                "                      told that their outcome is unknown\n",
                v->commit + 1, v->last);
-    printf("  what may be lost    every entry after %" PRIu64
-           " that the others had committed without this node, acknowledged to\n"
-           "                      clients or not; nobody can tell from here whether there are any\n",
+    printf("  what may be lost    every entry after %" PRIu64 " that the other members committed without this "
+           "node, even if it was\n"
+           "                      acknowledged to a client; this node cannot tell whether such entries exist\n",
            v->last);
     if (v->power_lost)
-        printf("                      This host went down, and at durability \"%s\" the newest entries were in its "
-               "memory\n"
-               "                      alone: the log ends where its journal cannot be read\n",
+        printf("                      This host crashed, and at durability \"%s\" the newest entries were only in its\n"
+               "                      memory: the log ends where its journal cannot be read\n",
                offline_level_name(v->identity.bootstrap.configuration.level));
-    printf(
-        "better, if it can be done\n%s"
-        "  recover another survivor: run 'lockstep log inspect' on each, and compare the last entry; the one with the\n"
-        "  highest term has the most, and among those the one with the highest number\n",
-        v->power_lost ? "" : "  start a majority of the members again: nothing is lost then\n");
+    printf("better options, if possible\n"
+           "%s  recover another survivor: run 'lockstep log inspect' on each, and choose the most up-to-date log:\n"
+           "  the highest term of the last entry, and then the highest index\n",
+           v->power_lost ? "" : "  restart a majority of the members: then nothing is lost\n");
 }
 
 static void recover_plan_json(struct json *json, const struct plan *plan)
@@ -121,17 +119,17 @@ static int recover_run(struct cli *cli)
     const char *config = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
     char why[1024];
     if (cli->values[ONLINE] != NULL && (cli->values[CONFIG] != NULL || cli->values[NODE] != NULL))
-        return cli_fail(cli, EXIT_USAGE, "recover", "leave them out: --to names the node", "%s",
-                        "--config and --node are of a node that is stopped");
+        return cli_fail(cli, EXIT_USAGE, "recover", "omit them: --to names the node", "%s",
+                        "--config and --node are for a stopped node");
     if (cli->values[ONLINE] != NULL) return recover_online(cli);
     if (cli->to != NULL)
         return cli_fail(cli, EXIT_USAGE, "recover", "to ask a running node, give --online too",
-                        "--to is of a node that runs");
+                        "--to is for a running node");
     int code = offline_restore_options(cli, config, cli->values[NODE], &server, &options);
     if (code == EXIT_OK) code = recover_look(cli, &options, &plan);
     if (code != EXIT_OK) return code;
     if (strcmp(plan.view.identity.bootstrap.cluster, options.cluster) != 0)
-        return cli_fail(cli, EXIT_REFUSED, "recover", "give the file of its own cluster",
+        return cli_fail(cli, EXIT_REFUSED, "recover", "give the configuration file of that cluster",
                         "%s belongs to cluster \"%s\", %s says \"%s\"", plan.directory,
                         plan.view.identity.bootstrap.cluster, config, options.cluster);
     struct json json = json_to(stdout);
@@ -154,7 +152,7 @@ static int recover_run(struct cli *cli)
         json_number(&json, "last", result.last.index);
         json_number(&json, "term", result.last.term);
     } else {
-        printf("done: cluster %s is %016" PRIx64 " from now on, with %s alone\n", result.bootstrap.cluster,
+        printf("done: cluster %s has the new id %016" PRIx64 ", and %s is its only member\n", result.bootstrap.cluster,
                result.configuration.configuration.cluster_id, options.node);
     }
     offline_restore_next(cli, &json, &server, config);
@@ -163,30 +161,29 @@ static int recover_run(struct cli *cli)
 }
 
 static const struct cli_flag flags[] = {
-    [CONFIG] = {"config", "FILE", "the cluster's file; lockstep.toml if not given"},
-    [NODE] = {"node", "NAME", "the survivor, on whose host this runs; default: LOCKSTEP_NODE"},
+    [CONFIG] = {"config", "FILE", "the configuration file; default: lockstep.toml"},
+    [NODE] = {"node", "NAME", "the surviving node; run the command on its host; default: LOCKSTEP_NODE"},
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it"},
-    [ONLINE] = {"online", NULL, "the survivor runs: it is asked at --to, and keeps running"},
+    [ONLINE] = {"online", NULL, "recover the running node at --to, without stopping it"},
     {NULL, NULL, NULL},
 };
 
 const struct command command_recover = {
     .name = "recover",
     .words = "",
-    .text = "a majority is lost for good: go on with this node alone",
-    .details =
-        "Prints its plan and what may be lost, and asks for the cluster's name before it changes anything. Every node "
-        "of the\n"
-        "cluster that still runs has to be stopped. The cluster gets a new id: no other member's directory is taken\n"
-        "again; the others are added with empty ones. If interrupted, it can be run again.\n"
-        "With --online the survivor that runs at --to does it: it closes, makes itself the only member, and opens\n"
-        "again, in a moment; clients have to connect anew.\n"
-        "Exit: 5 not confirmed, in use by a running node, or, online, a majority is heard; 7 the directory is "
-        "corrupt:\n"
-        "nothing was changed. 6: it was begun, and is not known to be done.\n\n"
-        "  lockstep recover --config lockstep.toml --node n2\n"
-        "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"
-        "  lockstep recover --online --to 10.0.0.2:7401\n",
+    .text = "force a new one-node cluster after permanent quorum loss",
+    .details = "Prints its plan and what may be lost, and asks for the cluster's name before it changes anything. "
+               "Stop all remaining nodes first. The cluster gets a new id, so the other members' data directories "
+               "are refused; add those nodes again with empty directories. An interrupted recovery can be "
+               "repeated.\n"
+               "With --online, the running node at --to makes itself the only member, and restarts internally. "
+               "Clients must reconnect.\n"
+               "Exit: 5 not confirmed, in use by a running node, or (with --online) a majority is reachable; 7 the "
+               "directory is corrupt. In these cases nothing was changed. 6 started, but the outcome is unknown.\n"
+               "\n"
+               "  lockstep recover --config lockstep.toml --node n2\n"
+               "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"
+               "  lockstep recover --online --to 10.0.0.2:7401\n",
     .talks = true,
     .timeout = "60s",
     .flags = flags,

@@ -23,32 +23,32 @@ static bool is_other(const struct lockstep_status *s, const struct lockstep_memb
 
 static void online_plan_show(const struct lockstep_status *s, const char *endpoint)
 {
-    printf("plan: cluster %s goes on with %s alone, which runs at %s\n", s->cluster, s->name, endpoint);
-    printf("  it leaves behind    ");
+    printf("plan: cluster %s continues with %s as its only member, which runs at %s\n", s->cluster, s->name, endpoint);
+    printf("  members removed     ");
     bool any = false;
     for (uint32_t i = 0; i < s->member_count; i++) {
         if (!is_other(s, &s->members[i])) continue;
         printf("%s%s", any ? ", " : "", s->members[i].name);
         any = true;
     }
-    printf("%s: their directories are refused from then on\n", any ? "" : "nobody");
-    printf("  it has              all up to log entry %" PRIu64 " of term %" PRIu64 "\n", s->last_index, s->last_term);
+    printf("%s: their data directories will be refused\n", any ? "" : "nobody");
+    printf("  log kept            up to entry %" PRIu64 " of term %" PRIu64 "\n", s->last_index, s->last_term);
     if (s->last_index > s->commit_index)
-        printf("  it cannot know      whether entries %" PRIu64 "..%" PRIu64
-               " were committed: they count from then on, also where a client was\n"
+        printf("  uncertain           entries %" PRIu64 "..%" PRIu64 " may not have been committed; they will be, "
+               "even if a client was\n"
                "                      told that their outcome is unknown\n",
                s->commit_index + 1, s->last_index);
-    printf(
-        "  what may be lost    every entry after %" PRIu64
-        " that the others had committed without this node, acknowledged to\n"
-        "                      clients or not; nobody can tell from here whether there are any\n"
-        "  meanwhile           it closes all connections and opens again; commands that wait have an unknown outcome\n",
-        s->last_index);
-    printf("better, if it can be done\n"
-           "  start a majority of the members again: nothing is lost then\n"
-           "  recover another survivor: the one with the highest term of its last entry, and among those with the "
-           "highest\n"
-           "  last entry, has the most\n");
+    printf("  what may be lost    every entry after %" PRIu64 " that the other members committed without this "
+           "node, even if it was\n"
+           "                      acknowledged to a client; this node cannot tell whether such entries exist\n"
+           "  meanwhile           the node closes all connections and restarts; pending commands have an "
+           "unknown outcome\n",
+           s->last_index);
+    printf("better options, if possible\n"
+           "  restart a majority of the members: then nothing is lost\n"
+           "  recover another survivor: choose the most up-to-date log, which has the highest term of the "
+           "last entry,\n"
+           "  and then the highest index\n");
 }
 
 static void online_plan_json(struct json *json, const struct lockstep_status *s, const char *endpoint)
@@ -74,7 +74,7 @@ static void next_show(const struct cli *cli, struct json *json, const struct loc
     if (cli->json)
         json_array(json, "next");
     else
-        printf("next, for each that is to come back, started with an empty directory:\n");
+        printf("next, start each node that should rejoin with an empty directory, and run:\n");
     for (uint32_t i = 0; i < before->member_count; i++) {
         const struct lockstep_member *m = &before->members[i];
         if (!is_other(before, m)) continue;
@@ -115,11 +115,11 @@ static int online_recover(const struct cli *cli, struct lockstep_client *client)
         return cli_fail_result(cli, WHAT, &result);
     snprintf(endpoint, sizeof endpoint, "%s", result.endpoint);
     if (before.cluster_id == 0)
-        return cli_fail(cli, EXIT_REFUSED, WHAT,
-                        "stop it and look at its directory with 'lockstep log inspect'; 'lockstep recover --config "
-                        "FILE --node NAME' "
-                        "can go on with it",
-                        "%s at %s is no member that runs", before.name, endpoint);
+        return cli_fail(
+            cli, EXIT_REFUSED, WHAT,
+            "stop it and look at its directory with 'lockstep log inspect'; 'lockstep recover --config FILE "
+            "--node NAME' can recover it",
+            "%s at %s is not a running member", before.name, endpoint);
     struct json json = json_to(stdout);
     if (cli->json) {
         json_object(&json, NULL);
@@ -137,7 +137,7 @@ static int online_recover(const struct cli *cli, struct lockstep_client *client)
         if (result.error == LOCKSTEP_EINVAL)
             return cli_fail(cli, EXIT_REFUSED, WHAT, "", "nothing was changed: %s", result.text);
         if (result.error == LOCKSTEP_EUNKNOWN || result.error == LOCKSTEP_ETIMEDOUT)
-            return cli_fail(cli, EXIT_UNKNOWN, WHAT, "'lockstep status' shows whether it is another cluster now", "%s",
+            return cli_fail(cli, EXIT_UNKNOWN, WHAT, "'lockstep status' shows whether the cluster has a new id", "%s",
                             result.text);
         return cli_fail_result(cli, WHAT, &result);
     }
@@ -153,7 +153,7 @@ static int online_recover(const struct cli *cli, struct lockstep_client *client)
         json_number(&json, "last", after.last_index);
         json_number(&json, "term", after.term);
     } else {
-        printf("done: cluster %s is %016" PRIx64 " from now on, with %s alone\n", after.cluster, cluster_id,
+        printf("done: cluster %s has the new id %016" PRIx64 ", and %s is its only member\n", after.cluster, cluster_id,
                after.name);
     }
     next_show(cli, &json, &before, endpoint);

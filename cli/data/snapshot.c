@@ -93,7 +93,7 @@ const struct command command_snapshot_list = {
     .words = "DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "the snapshots in a stopped node's data directory",
+    .text = "list the snapshots in a stopped node's data directory",
     .details = OFFLINE_DETAILS "\n  lockstep snapshot list data/n1\n  lockstep snapshot list data/n1 -o json\n",
     .run = list_run,
 };
@@ -103,7 +103,7 @@ const struct command command_snapshot_verify = {
     .words = "DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "read them, and check every byte",
+    .text = "check every byte of a stopped node's snapshots",
     .details = OFFLINE_DETAILS "\n  lockstep snapshot verify data/n1\n  lockstep snapshot verify data/n1 -o json\n",
     .run = snapshot_verify_run,
 };

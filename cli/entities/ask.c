@@ -52,16 +52,16 @@ const struct command command_ask = {
     .words = "ADDRESS MESSAGE...",
     .words_min = 2,
     .words_max = 1000,
-    .text = "send a message to an entity, once",
+    .text = "send a message to an entity (an actor), exactly once",
     .details = "The message's fields follow as NAME=VALUE, or as a JSON object. Missing fields are 0.\n"
                "  lockstep ask order/42 place customer=7 items=3,5,8 note=\"a gift\"\n"
                "  lockstep ask order/42 place '{\"customer\": 7}'\n"
                "Prints the entity's phase after the message, and the fields of its answer.\n"
-               "An entity that was stopped after a fault takes only these messages, from an operator:\n"
-               "  .resume    go on with the record as it is\n"
+               "An entity that was stopped after a fault accepts only these messages, from an operator:\n"
+               "  .resume    continue with the current record\n"
                "  .restart   start over in the first phase, with an empty record\n"
                "  .end       remove the entity\n"
-               "Exit: 5 where the message is refused, 6 where the outcome is still unknown at --timeout.\n",
+               "Exit: 5 if the message is refused, 6 if the outcome is still unknown at --timeout.\n",
     .talks = true,
     .run = ask_run,
 };

@@ -12,7 +12,7 @@ enum { AGAIN, DROP, CONFIRM };
 static const struct cli_flag flags[] = {
     [AGAIN] = {"again", "ID|all", "send this dead letter again, or all; it stays if it fails again"},
     [DROP] = {"drop", "ID|all", "delete this dead letter, or all"},
-    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop all without a question"},
+    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop all without a prompt"},
     {NULL, NULL, NULL},
 };
 
@@ -125,7 +125,7 @@ static void dead_letters_flush(struct dead_letters_batch *batch)
         is_sent = is_sent || lockstep_stream_send(batch->stream, batch->proposals, batch->count, 0) == 0;
         if ((!is_sent && cli_now_ns() > end_ns) || lockstep_client_poll(client, 100) != 0)
             batch->exit_code = cli_fail(cli, EXIT_NOT_READY, "dead-letters", "'lockstep status' says what is missing",
-                                        "no leader takes the commands: %s", lockstep_client_trouble(client));
+                                        "no leader accepts the commands: %s", lockstep_client_trouble(client));
     }
 }
 
@@ -239,11 +239,11 @@ const struct command command_dead_letters = {
     .name = "dead-letters",
     .words = "",
     .text = "list, resend or drop messages that no entity could handle",
-    .details =
-        "Prints each dead letter with its reason, oldest first. Equal ones are counted. A dead letter stays until you\n"
-        "settle it: remove the cause, for example by an upgrade, and then use --again. --again ID sends one of the\n"
-        "counted copies, and --drop ID deletes all copies.\n"
-        "Exit: 5 where there is no such dead letter, a message fails again, or nobody has confirmed --drop all.\n",
+    .details = "Prints each dead letter with its reason, oldest first. Identical ones are listed once, with a count. "
+               "A dead letter stays until you resend or drop it: remove the cause, for example by an upgrade, and "
+               "then use --again. --again ID sends one of the counted copies, and --drop ID deletes all copies.\n"
+               "Exit: 5 if there is no such dead letter, a message fails again, or nobody has confirmed --drop "
+               "all.\n",
     .talks = true,
     .flags = flags,
     .run = dead_letters_run,

@@ -10,10 +10,10 @@ static const struct cli_flag flags[] = {
     [FAILED] = {"failed", NULL, "the queue's failed jobs instead of its open jobs"},
     [RETRY] = {"retry", "ID|QUEUE", "offer this failed job, or all failed jobs of this queue, to the workers again"},
     [DROP] = {"drop", "ID|QUEUE", "delete this job, or all failed jobs of this queue"},
-    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop many jobs without a question"},
-    [ATTEMPTS] = {"attempts", "N", "set how often a job of the queue is tried; 20 at first"},
-    [BACKOFF] = {"backoff", "TIME", "set the pause after the first failure, which then doubles; 1s at first"},
-    [BACKOFF_MAX] = {"backoff-max", "TIME", "set the longest pause; 5m at first"},
+    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, to drop many jobs without a prompt"},
+    [ATTEMPTS] = {"attempts", "N", "set how often a job of the queue is tried; initially 20"},
+    [BACKOFF] = {"backoff", "TIME", "set the pause after the first failure, which then doubles; initially 1s"},
+    [BACKOFF_MAX] = {"backoff-max", "TIME", "set the longest pause; initially 5m"},
     {NULL, NULL, NULL},
 };
 
@@ -233,11 +233,11 @@ static int jobs_run_settle(const struct cli *cli, int flag)
 {
     const char *target = cli->values[flag];
     if (cli->word_count > 0)
-        return cli_fail(cli, EXIT_USAGE, "jobs", "give the queue as the flag's value", "--%s takes no further word",
+        return cli_fail(cli, EXIT_USAGE, "jobs", "give the queue as the flag's value", "--%s takes no further argument",
                         flags[flag].name);
     if (!jobs_is_id(target) && !name_is_valid(target))
-        return cli_fail(cli, EXIT_USAGE, "jobs", "'lockstep jobs' lists the queues", "'%.60s' is no job and no queue",
-                        target);
+        return cli_fail(cli, EXIT_USAGE, "jobs", "'lockstep jobs' lists the queues",
+                        "'%.60s' is neither a job nor a queue", target);
     return entity_client_run(cli, jobs_settle, &flag);
 }
 
@@ -264,7 +264,7 @@ static int jobs_command_run(struct cli *cli)
         return cli_fail(cli, EXIT_USAGE, "jobs", "'lockstep jobs' lists the queues", "QUEUE is missing");
     if (cli->word_count == 0) return entity_client_run(cli, jobs_list_queues, NULL);
     if (!name_is_valid(cli->words[0]))
-        return cli_fail(cli, EXIT_USAGE, "jobs", "a name has " NAME_FORM, "'%.60s' is no queue", cli->words[0]);
+        return cli_fail(cli, EXIT_USAGE, "jobs", "a name has " NAME_FORM, "'%.60s' is not a queue name", cli->words[0]);
     return configures ? jobs_run_configure(cli) : entity_client_run(cli, jobs_list_queue, NULL);
 }
 
@@ -272,16 +272,15 @@ const struct command command_jobs = {
     .name = "jobs",
     .words = "[QUEUE]",
     .words_max = 1,
-    .text = "queues and their jobs; retry or drop failed jobs",
-    .details =
-        "  lockstep jobs\n"
-        "  lockstep jobs payments --failed\n"
-        "  lockstep jobs --retry payments\n"
-        "  lockstep jobs payments --attempts 100 --backoff-max 1h\n"
-        "Without a word, prints all queues. With a queue, prints its open jobs, oldest first. A job that has used\n"
-        "up its attempts, and that no rule takes back, stays as a failed job until you retry or drop it. A retried\n"
-        "job keeps its id, and has all its attempts again.\n"
-        "Exit: 5 where there is no such job, or nobody has confirmed --drop QUEUE.\n",
+    .text = "list queues and their jobs; retry or drop failed jobs",
+    .details = "  lockstep jobs\n"
+               "  lockstep jobs payments --failed\n"
+               "  lockstep jobs --retry payments\n"
+               "  lockstep jobs payments --attempts 100 --backoff-max 1h\n"
+               "Without QUEUE, prints all queues. With a queue, prints its open jobs, oldest first. A job that has "
+               "used up its attempts, and whose failure no rule handles, remains as a failed job until you retry or "
+               "drop it. A retried job keeps its id, and has all its attempts again.\n"
+               "Exit: 5 if there is no such job, or nobody has confirmed --drop QUEUE.\n",
     .talks = true,
     .flags = flags,
     .run = jobs_command_run,

@@ -11,8 +11,8 @@ enum { PHASE, STOPPED, COUNT, TYPES };
 static const struct cli_flag flags[] = {
     [PHASE] = {"phase", "NAME", "only entities in this phase"},
     [STOPPED] = {"stopped", NULL, "only entities that were stopped after a fault"},
-    [COUNT] = {"count", "N", "at most so many entities"},
-    [TYPES] = {"types", NULL, "instead, each type with the number of its entities, and its phases"},
+    [COUNT] = {"count", "N", "list at most N entities"},
+    [TYPES] = {"types", NULL, "list the types instead, with their phases and numbers of entities"},
     {NULL, NULL, NULL},
 };
 
@@ -56,10 +56,10 @@ const struct command command_show = {
     .words = "ADDRESS",
     .words_min = 1,
     .words_max = 1,
-    .text = "an entity's phase, record and timer",
+    .text = "show an entity's phase, record and timer",
     .details = "The read is linearizable: it shows every message that was answered before.\n"
                "  lockstep show order/42\n"
-               "Exit: 5 where the entity does not exist.\n",
+               "Exit: 5 if the entity does not exist.\n",
     .talks = true,
     .run = show_run,
 };
@@ -125,11 +125,11 @@ static int list_command_run(struct cli *cli)
     int rc = cli_number(cli, COUNT, 1, UINT64_MAX, &count_max);
     if (rc != EXIT_OK) return rc;
     if (values[PHASE] != NULL && !name_is_valid(values[PHASE]))
-        return cli_fail(cli, EXIT_USAGE, "--phase", "'lockstep list --types' names the phases", "'%.60s' is no name",
-                        values[PHASE]);
+        return cli_fail(cli, EXIT_USAGE, "--phase", "'lockstep list --types' names the phases",
+                        "'%.60s' is not a valid name", values[PHASE]);
     if (values[TYPES] == NULL) return entity_client_run(cli, list_entities, &count_max);
     if (cli->word_count > 0 || values[PHASE] != NULL || values[STOPPED] != NULL || values[COUNT] != NULL)
-        return cli_fail(cli, EXIT_USAGE, "--types", "leave the other arguments out", "it always counts all entities");
+        return cli_fail(cli, EXIT_USAGE, "--types", "omit the other arguments", "it always counts all entities");
     return entity_client_run(cli, list_types, NULL);
 }
 
@@ -137,12 +137,11 @@ const struct command command_list = {
     .name = "list",
     .words = "[TYPE[/PREFIX]]",
     .words_max = 1,
-    .text = "all entities, or those of a type or a phase",
-    .details =
-        "  lockstep list order --phase paid\n"
-        "  lockstep list line/42/\n"
-        "The entities come in no useful order. Messages go on meanwhile; an entity that exists all the while is\n"
-        "listed once. The time grows with the number of all entities, also for a short list.\n",
+    .text = "list all entities, or those of a type or a phase",
+    .details = "  lockstep list order --phase paid\n"
+               "  lockstep list line/42/\n"
+               "The entities are listed in no particular order. The list is not a snapshot, but an entity that "
+               "exists throughout is listed exactly once. Listing scans all entities, even if few match.\n",
     .talks = true,
     .flags = flags,
     .run = list_command_run,

@@ -13,8 +13,9 @@ enum { STATE_MEMORY_PER_QUOTA = 4 };
 
 enum { MESSAGES, TURNS };
 static const struct cli_flag limits_flags[] = {
-    [MESSAGES] = {"messages", "N", "how many messages one command may cause in all; 1000000 at first"},
-    [TURNS] = {"turns", "N", "how many turns a command or a tick runs before the rest waits; 10000 at first"},
+    [MESSAGES] = {"messages", "N", "how many messages one command may cause in all; initially 1000000"},
+    [TURNS] = {"turns", "N",
+               "how many messages a command or a timer tick handles before the rest wait; initially 10000"},
     {NULL, NULL, NULL},
 };
 
@@ -113,8 +114,8 @@ static int state_quota_run(struct cli *cli)
     char change[64];
     uint64_t bytes;
     if (!text_parse_bytes(cli->words[0], &bytes) || bytes == 0 || bytes > STATE_QUOTA_BYTES_MAX)
-        return cli_fail(cli, EXIT_USAGE, "state quota", "give " TEXT_BYTES_FORM, "'%.60s' is no size from 1B to 64TiB",
-                        cli->words[0]);
+        return cli_fail(cli, EXIT_USAGE, "state quota", "give " TEXT_BYTES_FORM,
+                        "'%.60s' is not a size from 1B to 64TiB", cli->words[0]);
     snprintf(change, sizeof change, "\"quota\":%" PRIu64, bytes);
     return state_connect_and_call(cli, change);
 }
@@ -130,12 +131,12 @@ static int state_limits_run(struct cli *cli)
     return state_connect_and_call(cli, messages != 0 || turns != 0 ? change : NULL);
 }
 
-#define STATE_EXIT "Exit: 5 where the machine has no quota, or the client lacks the permission `operate`.\n"
+#define STATE_EXIT "Exit: 5 if the machine has no quota, or the client lacks the permission `operate`.\n"
 
 const struct command command_state_usage = {
     .name = "state usage",
     .words = "",
-    .text = "the size of the state, and its quota",
+    .text = "show the size of the state, and its quota",
     .details = "Entities, jobs, dead letters and waiting messages all count towards the quota.\n" STATE_EXIT,
     .talks = true,
     .run = state_usage_run,
@@ -147,11 +148,11 @@ const struct command command_state_quota = {
     .words_min = 1,
     .words_max = 1,
     .text = "set how large the state may grow",
-    .details =
-        "  lockstep state quota 8GiB\n"
-        "Above the quota, commands that make the state grow are refused. Reads, deletions and the answers of\n"
-        "workers always pass. Above twice the quota, timers and waiting messages wait. Nothing is ever deleted.\n"
-        "Give each member's machine four times the quota as memory.\n" STATE_EXIT,
+    .details = "  lockstep state quota 8GiB\n"
+               "Above the quota, commands that make the state grow are refused. Reads, deletions and the answers of "
+               "workers are always accepted. Above twice the quota, timers and waiting messages are paused. Nothing "
+               "is ever deleted.\n"
+               "Allow each member's machine four times the quota in memory.\n" STATE_EXIT,
     .talks = true,
     .run = state_quota_run,
 };

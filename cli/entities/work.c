@@ -24,11 +24,11 @@ enum { DEAD_LETTER_BYTES_MAX = 90000, DEAD_LETTER_BYTES_SHORT = 640 };
 enum { EXEC, PARALLEL, LEASE, LIMIT, COUNT, DRAIN };
 static const struct cli_flag flags[] = {
     [EXEC] = {"exec", "COMMAND", "the shell command that does a job"},
-    [PARALLEL] = {"parallel", "N", "how many jobs run at the same time; 1 if not given"},
-    [LEASE] = {"lease", "TIME", "how long a job stays with this worker if the worker dies; 30s if not given"},
+    [PARALLEL] = {"parallel", "N", "how many jobs run at the same time; default: 1"},
+    [LEASE] = {"lease", "TIME", "how long a job stays with this worker if the worker dies; default: 30s"},
     [LIMIT] = {"limit", "TIME", "kill a program that runs longer, and let its job fail"},
-    [COUNT] = {"count", "N", "end after so many jobs, done or failed"},
-    [DRAIN] = {"drain", NULL, "end when the queue has no open job"},
+    [COUNT] = {"count", "N", "exit after N jobs, done or failed"},
+    [DRAIN] = {"drain", NULL, "exit when the queue has no open job"},
     {NULL, NULL, NULL},
 };
 
@@ -203,7 +203,7 @@ static bool task_report_answer(struct work *work, struct task *task, const char 
         if (task->remark[0] == 0)
             text_printable(task->remark, sizeof task->remark, entities->reply.text, entities->reply.bytes);
         if (++task->refusals <= 2) return false;
-        task_print_unreported(work, task, "the cluster takes no answer for this job");
+        task_print_unreported(work, task, "the cluster refuses the answer for this job");
         return true;
     } else if (entities->reply.bytes > 0) {
         end.outcome = "dead_letter";
@@ -435,7 +435,7 @@ static int work_loop(struct entity_client *entities, void *context)
     struct work *work = context;
     work->entities = entities;
     if (work->cli->terminal && !work->cli->json)
-        printf("taking the jobs of %s; Ctrl-C ends that\n", work->cli->words[0]);
+        printf("taking the jobs of %s; press Ctrl-C to stop\n", work->cli->words[0]);
     while ((work->jobs_left > 0 || work->task_count > 0) && work->interruptions < 2) {
         work_wait(work);
         work_advance_tasks(work);
@@ -449,7 +449,7 @@ static int work_loop(struct entity_client *entities, void *context)
 static int work_read_flags(const struct cli *cli, struct work *work)
 {
     if (!name_is_valid(cli->words[0]))
-        return cli_fail(cli, EXIT_USAGE, "work", "a name has " NAME_FORM, "'%.60s' is no queue", cli->words[0]);
+        return cli_fail(cli, EXIT_USAGE, "work", "a name has " NAME_FORM, "'%.60s' is not a queue name", cli->words[0]);
     if (cli->values[EXEC] == NULL || cli->values[EXEC][0] == 0)
         return cli_fail(cli, EXIT_USAGE, "work", "'lockstep help work' shows how", "--exec COMMAND is missing");
     int rc = cli_number(cli, PARALLEL, 1, WORK_PARALLEL_MAX, &work->parallel);
@@ -466,7 +466,7 @@ static int work_run(struct cli *cli)
     int rc = work_read_flags(cli, &work);
     if (rc != EXIT_OK) return rc;
     work.signals_fd = cli_signals_open();
-    if (work.signals_fd < 0) return cli_fail(cli, EXIT_FAILED, "work", "", "signalfd refused");
+    if (work.signals_fd < 0) return cli_fail(cli, EXIT_FAILED, "work", "", "signalfd() failed");
     rc = entity_client_run(cli, work_loop, &work);
     close(work.signals_fd);
     return rc;
@@ -477,19 +477,21 @@ const struct command command_work = {
     .words = "QUEUE",
     .words_min = 1,
     .words_max = 1,
-    .text = "do the jobs of entities with a program of yours",
-    .details =
-        "  lockstep work payments --exec ./charge.sh\n"
-        "The program reads a line such as `charge cents=1999`. Its environment has JOB_ID, JOB_ATTEMPT, JOB_ENTITY,\n"
-        "JOB_MESSAGE, JOB_FIELDS (JSON), and a variable such as FIELD_cents for each field.\n"
-        "The program prints a message for the entity, such as `charged payment=5150` or `charged {\"payment\": 5150}`, "
-        "or\n"
-        "nothing. All other output belongs on standard error; an output that is no answer becomes a dead letter.\n"
-        "After an exit code other than 0 the job is tried again, in 1 s, 2 s and so on up to 5 min, 20 times in all.\n"
-        "'lockstep jobs' changes these numbers, and retries the jobs that have failed.\n"
-        "A job may run twice, so pass JOB_ID on as idempotency key. The lease is prolonged while the program runs.\n"
-        "Ctrl-C or SIGTERM lets the running jobs finish.\n"
-        "Exit: 1 where the shell cannot run the program (126, 127). Jobs that fail do not change the exit code.\n",
+    .text = "run a worker that passes each job to your program",
+    .details = "  lockstep work payments --exec ./charge.sh\n"
+               "The program reads a line such as `charge cents=1999`. Its environment has JOB_ID, JOB_ATTEMPT, "
+               "JOB_ENTITY, JOB_MESSAGE, JOB_FIELDS (JSON), and a variable such as FIELD_cents for each field.\n"
+               "The program prints a message for the entity, such as `charged payment=5150` or `charged "
+               "{\"payment\": 5150}`, or nothing. All other output belongs on standard error; output that is not a "
+               "valid message becomes a dead letter.\n"
+               "After an exit code other than 0 the job is tried again, in 1 s, 2 s and so on up to 5 min, 20 times "
+               "in all.\n"
+               "'lockstep jobs' changes these numbers, and retries the jobs that have failed.\n"
+               "A job may run twice, so pass JOB_ID on as idempotency key. The lease is renewed while the program "
+               "runs.\n"
+               "Ctrl-C or SIGTERM lets the running jobs finish.\n"
+               "Exit: 1 if the shell cannot run the program (126, 127). Jobs that fail do not change the exit "
+               "code.\n",
     .talks = true,
     .flags = flags,
     .run = work_run,

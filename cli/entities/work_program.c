@@ -133,9 +133,9 @@ void work_program_advance(struct work_program *program)
     program_close_output(program);
     if (program->failure[0] != 0) return;
     if (WIFSIGNALED(status)) {
-        why_say(program->failure, "the program was ended by signal %d", WTERMSIG(status));
+        why_say(program->failure, "the program was killed by signal %d", WTERMSIG(status));
     } else if (WEXITSTATUS(status) != 0) {
-        why_say(program->failure, "the program ended with exit code %d", WEXITSTATUS(status));
+        why_say(program->failure, "the program exited with code %d", WEXITSTATUS(status));
         if (WEXITSTATUS(status) == SHELL_CANNOT_RUN || WEXITSTATUS(status) == SHELL_NOT_FOUND)
             program->advice = "check its path and its permissions";
     }

@@ -202,7 +202,7 @@ const struct command command_complete = {
     .name = "complete",
     .words = "-- [WORD...]",
     .words_max = INT32_MAX,
-    .text = "the words that the Tab key offers in bash, zsh and fish",
+    .text = "print Tab completions for bash, zsh and fish",
     .details =
         "Prints the commands, flags, members or problem codes that begin with the last word. Asks the cluster for\n"
         "the names of members. Ends within 2 s, and prints no errors.\n"

@@ -34,7 +34,7 @@ const struct cli_flag *help_flags(const struct command *command)
              command->timeout != NULL ? command->timeout : "10s");
     for (; command->flags != NULL && command->flags[count].name != NULL; count++) flags[count] = command->flags[count];
     for (size_t i = 0; command->talks && i < sizeof talking / sizeof talking[0]; i++) flags[count++] = talking[i];
-    flags[count++] = (struct cli_flag){"output", "json|table", "or -o: for programs, or for people (the default)"};
+    flags[count++] = (struct cli_flag){"output", "json|table", "the output format, also -o; default: table"};
     flags[count] = (struct cli_flag){NULL, NULL, NULL};
     return flags;
 }
@@ -84,10 +84,12 @@ static void print_command(const struct command *command)
 
 static void help_all(void)
 {
-    printf("lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes.\n\n"
-           "usage: lockstep COMMAND [FLAGS] [WORDS]\n");
+    printf("lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes.\n"
+           "\n"
+           "usage: lockstep COMMAND [FLAGS] [ARGUMENTS]\n");
     for (int i = 0; cli_commands[i] != NULL; i++) print_command(cli_commands[i]);
-    printf("\nA cluster on this host, to try it: lockstep local\n"
+    printf("\n"
+           "To try a cluster on this host: lockstep local\n"
            "Every command takes -o json. 'lockstep help COMMAND' says more.\n"
            "Exit: 0 ok, 1 failed, 2 usage, 3 not ready, 4 unreachable, 5 refused,\n"
            "6 outcome unknown, 7 corruption or divergence.\n");
@@ -134,7 +136,7 @@ bool cli_help_group(const struct cli *cli, const char *word)
             if (cli->json)
                 json_array(&json, NULL);
             else
-                printf("usage: lockstep %s COMMAND [FLAGS] [WORDS]\n", word);
+                printf("usage: lockstep %s COMMAND [FLAGS] [ARGUMENTS]\n", word);
         }
         if (cli->json)
             command_json(&json, command);
@@ -155,7 +157,7 @@ static const struct cli_flag own_flags[] = {
 static int help_manual(const struct cli *cli)
 {
     const char *page = cli->word_count > 0 ? cli->words[0] : "lockstep";
-    if (cli->json) return cli_fail(cli, EXIT_USAGE, "help", "leave out --man or -o json", "a manual page is not JSON");
+    if (cli->json) return cli_fail(cli, EXIT_USAGE, "help", "omit --man or -o json", "a manual page is not JSON");
     if (strcmp(page, "lockstep") == 0)
         manual_print_program();
     else if (strcmp(page, "lockstep.toml") == 0)
@@ -196,7 +198,7 @@ static int help_run(struct cli *cli)
     const char *nearest = text_nearest(name, names, (size_t)count, true);
     if (nearest != NULL)
         return cli_fail(cli, EXIT_USAGE, "help", "", "there is no command '%s'; did you mean '%s'?", name, nearest);
-    return cli_fail(cli, EXIT_USAGE, "help", "'lockstep help' lists all", "there is no command '%s'", name);
+    return cli_fail(cli, EXIT_USAGE, "help", "'lockstep help' lists all commands", "there is no command '%s'", name);
 }
 
 static int version_run(struct cli *cli)
@@ -224,4 +226,5 @@ const struct command command_help = {
     .flags = own_flags,
     .run = help_run,
 };
-const struct command command_version = {.name = "version", .words = "", .text = "the version", .run = version_run};
+const struct command command_version = {
+    .name = "version", .words = "", .text = "print the version", .run = version_run};

@@ -101,7 +101,7 @@ static void manual_explanations(enum explanation_kind kind)
         if (kind == EXPLAIN_EXIT) printf("%d ", e.exit_code);
         roff_put("", e.code);
         roff_put("", e.meaning);
-        if (e.by_itself[0] != 0) roff_put(".br\n.I What happens by itself:\n", e.by_itself);
+        if (e.by_itself[0] != 0) roff_put(".br\n.I What happens automatically:\n", e.by_itself);
         roff_put(".br\n.I What to do:\n", e.to_do);
     }
 }
@@ -109,10 +109,11 @@ static void manual_explanations(enum explanation_kind kind)
 void manual_print_program(void)
 {
     roff_begin("LOCKSTEP 1", "lockstep - run and operate a replicated state machine");
-    roff_section("SYNOPSIS", "lockstep COMMAND [FLAGS] [WORDS]");
+    roff_section("SYNOPSIS", "lockstep COMMAND [FLAGS] [ARGUMENTS]");
     roff_section("DESCRIPTION",
-                 "lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes. The same program is "
-                 "the server, the client and the operator's tool. 'lockstep local' starts a cluster on this computer.\n"
+                 "lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes. The same "
+                 "program is the server, the client and the operator's tool. 'lockstep local' starts a cluster on "
+                 "this host.\n"
                  "An error has two lines on standard error: what went wrong, and what to do.");
     roff_section("OPTIONS", "Flags come after the command; -- ends them. Every command takes --help and --output. "
                             "The commands that talk to a cluster take all of these:");

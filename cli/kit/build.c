@@ -149,10 +149,11 @@ const struct command command_machine_build = {
     .words_min = 1,
     .words_max = SOURCES_MAX,
     .text = "compile entities or a machine to a .so file",
-    .details =
-        "Sources are C (.c), C++ (.cpp, .cc) or Rust (.rs). lockstep's headers are part of this program.\n"
-        "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one message.\n"
-        "The same sources and compilers give the same bytes. Nodes need no compiler to run the result.\n",
+    .details = "Sources are C (.c), C++ (.cpp, .cc) or Rust (.rs). lockstep's headers are part of this program.\n"
+               "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one "
+               "message.\n"
+               "Builds are reproducible with the same sources and compilers. Nodes need no compiler to run the "
+               "result.\n",
     .flags = build_flags,
     .run = machine_build_run,
 };

@@ -35,7 +35,7 @@ static const struct {
     [HAZARD_RANDOM] = {"random", true, "uses the process's random numbers", "compute them from the position",
                        "rand random drand48 lrand48 mrand48 getrandom getentropy arc4random* _ZNSt13random_device*"},
     [HAZARD_HOST] =
-        {"host", true, "depends on its computer", "send settings as commands",
+        {"host", true, "depends on its host", "send settings as commands",
          "getenv secure_getenv environ getpid gettid getuid gethostname uname setlocale localtime* mktime ctime*"},
     [HAZARD_THREADS] = {"threads", true, "starts threads or processes", "do all work within lockstep's calls",
                         "pthread_create thrd_create fork system popen posix_spawn* execl* execv* _ZNSt6thread*"},
@@ -233,7 +233,7 @@ const struct command command_machine_check = {
     .words = "FILE.so",
     .words_min = 1,
     .words_max = 1,
-    .text = "name the symbols of a machine that can make replicas differ",
+    .text = "check a machine for nondeterministic library calls",
     .details =
         "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads,\n"
         "files and foreign libraries are errors (exit 1). Output, libm and static variables are warnings.\n"

@@ -26,7 +26,7 @@ static const struct starter starter_entities = {
         {"machine build NAME.c", "makes NAME.so"},
         {"machine run NAME.so", "a prompt: try `NAME/1 add amount=5`, then `+ 10s`"},
         {"machine test NAME.so", "searches for mistakes"},
-        {"local --dir NAME-data --machine ./NAME.so", "three nodes; go on in a second terminal"},
+        {"local --dir NAME-data --machine ./NAME.so", "three nodes; continue in a second terminal"},
         {"ask NAME/1 add amount=5", "sends a message"},
         {"show NAME/1", "closed after ten seconds"},
     }};
@@ -38,7 +38,7 @@ static const struct starter starter_plain = {
         {"machine build --native NAME.c", "makes NAME.so"},
         {"machine run NAME.so", "a prompt: try `add 5`, `+ 10s`, `? get`"},
         {"machine test NAME.so NAME.txt", "searches for mistakes"},
-        {"local --dir NAME-data --machine ./NAME.so", "three nodes; go on in a second terminal"},
+        {"local --dir NAME-data --machine ./NAME.so", "three nodes; continue in a second terminal"},
         {"propose add 5", "sends a command"},
         {"query get", "0 again after ten seconds"},
     }};
@@ -133,8 +133,8 @@ const struct command command_machine_new = {
     .words = "NAME",
     .words_min = 1,
     .words_max = 1,
-    .text = "write NAME.c, the beginning of a machine of your own",
-    .details = "The file has a type of entities with a timer, and runs as it is. No file is overwritten.\n",
+    .text = "create NAME.c, a template for your own state machine",
+    .details = "The file defines an entity type with a timer, and runs without changes. No file is overwritten.\n",
     .flags = starter_flags,
     .run = starter_run,
 };

@@ -50,23 +50,23 @@ enum {
     NO_SESSION
 };
 static const struct cli_flag flags[] = {
-    [CONNECTIONS] = {"connections", "N", "connections, one stream on each with --stream; 1 if not given"},
+    [CONNECTIONS] = {"connections", "N", "connections, one stream on each with --stream; default: 1"},
     [INFLIGHT] = {"inflight", "N",
-                  "unary: commands in flight, all connections together; 64 if not given. Streams: "
-                  "messages in flight on each; 16"},
-    [BYTES] = {"bytes", "SIZE", "bytes of a command; 64 if not given"},
+                  "commands in flight on all connections together; default: 64. With --stream: messages in flight "
+                  "on each stream; default: 16"},
+    [BYTES] = {"bytes", "SIZE", "bytes of a command; default: 64"},
     [STREAM] = {"stream", NULL, "ProposeStream instead of Propose"},
-    [BATCH] = {"batch", "N", "commands in one message of a stream; 64 if not given"},
-    [DURATION] = {"duration", "TIME", "of the measurement; 10s if not given"},
-    [WARMUP] = {"warmup", "TIME", "before it; 2s if not given"},
+    [BATCH] = {"batch", "N", "commands in one message of a stream; default: 64"},
+    [DURATION] = {"duration", "TIME", "how long to measure; default: 10s"},
+    [WARMUP] = {"warmup", "TIME", "how long to run before measuring; default: 2s"},
     [COMMAND] = {"command", "TEXT",
                  "what to propose, for machines other than kv and counter; each # becomes a random digit"},
-    [LOCAL] = {"local", "N", "nodes of the bench's own cluster; 3 if not given"},
-    [DIR] = {"dir", "DIR", "where its temporary directory is made; default: $TMPDIR, or /var/tmp"},
-    [MACHINE] = {"machine", "NAME|FILE.so", "of its own cluster; kv if not given"},
-    [DURABILITY] = {"durability", "LEVEL", "of its own cluster: fsync; os, memory: not flushed"},
-    [TLS] = {"tls", NULL, "its own cluster requires TLS of clients and peers"},
-    [NO_SESSION] = {"no-session", NULL, "commands without a session: one with an unknown outcome is not sent again"},
+    [LOCAL] = {"local", "N", "the number of nodes in the temporary cluster; default: 3"},
+    [DIR] = {"dir", "DIR", "where to create the temporary cluster; default: $TMPDIR, or /var/tmp"},
+    [MACHINE] = {"machine", "NAME|FILE.so", "the temporary cluster's machine; default: kv"},
+    [DURABILITY] = {"durability", "LEVEL", "of the temporary cluster: fsync, os or memory"},
+    [TLS] = {"tls", NULL, "use mTLS in the temporary cluster"},
+    [NO_SESSION] = {"no-session", NULL, "use no session, so a command with an unknown outcome is not retried"},
     {NULL, NULL, NULL},
 };
 
@@ -342,7 +342,7 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
     bool fsync_level = cli->values[DURABILITY] == NULL || strcmp(cli->values[DURABILITY], "fsync") == 0;
     if (fsync_level && strcmp(r->file_system, "tmpfs") == 0) {
         rc = cli_fail(cli, EXIT_REFUSED, "bench", "give --dir on a disk",
-                      "%s is in memory (tmpfs): a flush there costs nothing and says nothing", directory);
+                      "%s is in memory (tmpfs): a flush there is free, so the result would be meaningless", directory);
         cluster_remove(directory);
         return rc;
     }
@@ -396,7 +396,7 @@ static int read_options(const struct cli *cli, struct bench_options *o, uint64_t
                         show_bytes(bytes), show_bytes(LOCKSTEP_MESSAGE_BYTES_MAX));
     o->no_session = cli->values[NO_SESSION] != NULL;
     if (o->stream && !o->no_session && batch > BENCH_WINDOW)
-        return cli_fail(cli, EXIT_USAGE, "--batch", "take less, or --no-session",
+        return cli_fail(cli, EXIT_USAGE, "--batch", "lower it, or add --no-session",
                         "a session has at most %d commands in flight", BENCH_WINDOW);
     o->connections = (uint32_t)connections;
     o->inflight = (uint32_t)inflight;
@@ -415,7 +415,7 @@ static int bench_run(struct cli *cli)
     for (size_t i = 0; cli->to != NULL && i < sizeof own_only / sizeof own_only[0]; i++)
         if (cli->values[own_only[i]] != NULL)
             return cli_fail(cli, EXIT_USAGE, "bench", "omit one of them",
-                            "--to names a cluster, and --%s is for one that bench makes", flags[own_only[i]].name);
+                            "--to names a cluster, and --%s is only for a temporary cluster", flags[own_only[i]].name);
     cluster_catch_signals();
     if (cli->to != NULL) return run_against(cli, cli->to, NULL, &report);
     return run_own(cli, (uint32_t)nodes, &report);
@@ -425,12 +425,10 @@ const struct command command_bench = {
     .name = "bench",
     .words = "",
     .text = "measure throughput, latency and processor time",
-    .details =
-        "Makes a cluster of its own on this host and takes it away again; another one is loaded only when --to\n"
-        "names it. A closed loop: each answer lets the next command go. Latency runs from the send of a command,\n"
-        "or of its message, to its answer. The commands overwrite 10,000 keys a connection (kv), so that\n"
-        "memory does not grow.\n"
-        "Exit: 5 where the directory is in memory (tmpfs) and the level is fsync.\n",
+    .details = "Runs a temporary cluster on this host, unless --to names an existing cluster. The load is a closed "
+               "loop: each reply triggers the next command. Latency is the time from sending a command to receiving "
+               "its reply. With kv, each connection overwrites 10,000 keys, so that memory does not grow.\n"
+               "Exit: 5 if the directory is in memory (tmpfs) and the durability is fsync.\n",
     .talks = true,
     .flags = flags,
     .run = bench_run,

@@ -21,16 +21,18 @@ enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };
 
 enum { NODES, DIR, MACHINE, SUBSTITUTE_FOR, PORT, DURABILITY, TLS, NO_RESTART };
 static const struct cli_flag flags[] = {
-    [NODES] = {"nodes", "N", "how many, 1 to 16; 3 if not given"},
-    [DIR] = {"dir", "DIR", "where data and logs live; ./lockstep-data if not given"},
-    [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; kv if not given"},
+    [NODES] = {"nodes", "N", "the number of nodes, 1 to 16; default: 3"},
+    [DIR] = {"dir", "DIR", "the directory for data and logs; default: ./lockstep-data"},
+    [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; default: kv"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
                         "run the configured file in place of this broken version, also for old commands"},
     [PORT] = {"port", "BASE",
-              "the first client port; 7401 if not given. Peers are 100 above; with --tls, pages 200 above"},
-    [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},
+              "the first client port; default: 7401. Peer ports are 100 higher; with --tls, monitor ports are "
+              "200 higher"},
+    [DURABILITY] = {"durability", "LEVEL",
+                    "fsync (default), os or memory; the last two can lose commands when a host crashes"},
     [TLS] = {"tls", NULL, "require mTLS; makes a CA, the nodes' certificates, and the client admin"},
-    [NO_RESTART] = {"no-restart", NULL, "do not start a node again that died"},
+    [NO_RESTART] = {"no-restart", NULL, "do not restart a node that has died"},
     {NULL, NULL, NULL},
 };
 
@@ -142,7 +144,7 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
     print_first_commands(cli, cluster);
     printf("  kill -9 %d        # %s leads: another one takes over\n", (int)cluster->nodes[leader].pid,
            cluster->nodes[leader].name);
-    printf("Ctrl-C stops all nodes; the data stay in %s\n", cluster->directory);
+    printf("Ctrl-C stops all nodes; the data stays in %s\n", cluster->directory);
     fflush(stdout);
 }
 
@@ -182,7 +184,7 @@ static int local_watch(const struct cli *cli, struct local_cluster *cluster, int
             /* A node that exits with 0 was stopped by the user or removed from the cluster: leave it stopped. */
             bool in_order = cluster->nodes[gone].exit_code == EXIT_OK;
             is_due[gone] = restart && !in_order && !is_hopeless(&cluster->nodes[gone]);
-            print_end(cli, cluster, (uint32_t)gone, is_due[gone] ? ", starts again in 2 s" : ", stays down");
+            print_end(cli, cluster, (uint32_t)gone, is_due[gone] ? ", restarts in 2 s" : ", stays down");
         }
         uint32_t alive = 0;
         for (uint32_t i = 0; i < cluster->count; i++) {
@@ -194,7 +196,7 @@ static int local_watch(const struct cli *cli, struct local_cluster *cluster, int
             }
             if (is_due[i] || cluster->nodes[i].pid != 0) alive++;
         }
-        if (alive == 0) return cli_fail(cli, EXIT_FAILED, "local", "their logs say why", "no node runs any more");
+        if (alive == 0) return cli_fail(cli, EXIT_FAILED, "local", "their logs say why", "no node is running any more");
     }
 }
 
@@ -211,7 +213,7 @@ static int run_cluster(const struct cli *cli, struct local_cluster *cluster, int
     if (!cli->json)
         printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", cluster->count,
                cluster->count == 1 ? "node" : "nodes", cluster->machine, cluster->directory,
-               cluster->was_there ? ", going on with the data that are there" : "");
+               cluster->was_there ? ", reusing the existing data" : "");
     for (uint32_t i = 0; i < cluster->count; i++) {
         int rc = local_start_node(cli, cluster, i);
         if (rc != EXIT_OK) return rc;
@@ -253,26 +255,26 @@ static int local_run(struct cli *cli)
     if (rc != 0) return cli_fail(cli, EXIT_FAILED, "local", "", "%s", why);
 
     int signals = cli_signals_open();
-    if (signals < 0) return cli_fail(cli, EXIT_FAILED, "local", "", "signalfd refused");
+    if (signals < 0) return cli_fail(cli, EXIT_FAILED, "local", "", "signalfd() failed");
     rc = run_cluster(cli, &cluster, signals);
     if (!cli->json) printf("stopping %s\n", cluster.count == 1 ? "the node" : "all nodes");
     fflush(stdout);
     int stopped = cluster_stop(&cluster, -1, LOCAL_STOP_MS);
     close(signals);
     if (rc == EXIT_OK && stopped == LOCKSTEP_ETIMEDOUT)
-        rc = cli_fail(cli, EXIT_FAILED, "local", "look into the logs", "a node did not stop in time and was killed");
+        rc = cli_fail(cli, EXIT_FAILED, "local", "check the logs", "a node did not stop in time and was killed");
     return rc;
 }
 
 const struct command command_local = {
     .name = "local",
     .words = "",
-    .text = "a cluster of real processes on this host, to try things",
-    .details =
-        "Goes on with the data of an existing directory. A node that dies is started again after 2 s; all die with\n"
-        "this process. The directory's lockstep.toml is an ordinary one.\n"
-        "Started again with a rebuilt machine file, the cluster upgrades by itself; old commands keep their effects.\n"
-        "Exit: 2 where a port is in use, or the directory has another cluster than the flags say.\n",
+    .text = "start a cluster on this host, for development and tests",
+    .details = "Reuses the data in an existing directory. A node that dies is restarted after 2 s. All nodes stop "
+               "with this process. The directory's lockstep.toml is an ordinary configuration file.\n"
+               "After a restart with a rebuilt machine file, the cluster upgrades automatically; earlier commands "
+               "keep their effects.\n"
+               "Exit: 2 if a port is in use, or the flags do not match the cluster in the directory.\n",
     .flags = flags,
     .run = local_run,
 };

@@ -105,7 +105,7 @@ static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY
             const char *colon = strrchr(addresses[k], ':');
             if (colon == NULL || port_is_free((uint32_t)strtoul(colon + 1, NULL, 10))) continue;
             COMPLAIN("%s of %s: the port is in use by another process; %s", addresses[k], cluster->nodes[i].name,
-                     cluster->was_there ? "end that process first: it may be this very cluster"
+                     cluster->was_there ? "stop that process first: it may be this same cluster"
                                         : "choose others with --port");
             return LOCKSTEP_EEXIST;
         }

@@ -17,16 +17,16 @@
 enum { CONFIG, CLUSTER, FOLDER, VALID, NEW_KEY, HOST, ROTATE = NEW_KEY, RETIRE = HOST, OLD_KEYS = VALID };
 
 #define SHARED_FLAGS                                                                                                   \
-    [CONFIG] = {"config", "FILE", "the cluster's file; default: lockstep.toml, if there is one"},                      \
+    [CONFIG] = {"config", "FILE", "the configuration file; default: lockstep.toml, if there is one"},                  \
     [CLUSTER] = {"cluster", "NAME", "the cluster's name; default: the file's, or the CA's"},                           \
     [FOLDER] = {"dir", "DIR", "the folder of the CA and the certificates; default: tls, beside the file"}
 #define HOLDER_FLAGS                                                                                                   \
-    [VALID] = {"valid", "DURATION", "from now; default: 365d"}, [NEW_KEY] = {"new-key", NULL,                          \
-                                                                             "when renewing, replace the key too"}
+    [VALID] = {"valid", "DURATION", "how long the certificate is valid; default: 365d"},                               \
+    [NEW_KEY] = {"new-key", NULL, "when renewing, replace the key too"}
 
 static const struct cli_flag ca_flags[] = {
     SHARED_FLAGS,
-    [VALID] = {"valid", "DURATION", "from now; default: 3650d"},
+    [VALID] = {"valid", "DURATION", "how long the certificate is valid; default: 3650d"},
     [ROTATE] = {"rotate", NULL, "add a new CA, which signs from now on; the old one stays trusted"},
     [RETIRE] = {"retire", NULL, "end a rotation: trust only the new CA"},
     {NULL, NULL, NULL},
@@ -40,7 +40,7 @@ static const struct cli_flag node_flags[] = {
 static const struct cli_flag client_flags[] = {SHARED_FLAGS, HOLDER_FLAGS, {NULL, NULL, NULL}};
 static const struct cli_flag revoke_flags[] = {
     SHARED_FLAGS,
-    [OLD_KEYS] = {"old-keys", NULL, "spare the key of NAME.pem, and revoke only the name's earlier keys"},
+    [OLD_KEYS] = {"old-keys", NULL, "keep the key of NAME.pem valid, and revoke only the name's earlier keys"},
     {NULL, NULL, NULL},
 };
 
@@ -108,7 +108,7 @@ static void cert_print_next(const struct cli *cli, const struct certificate_requ
 {
     const char *name = request->name;
     if (request->kind == HOLDER_NODE)
-        printf("Copy ca.pem, %s.pem and %s.key to the node.\nA running node reads them by itself.\n", name, name);
+        printf("Copy ca.pem, %s.pem and %s.key to the node.\nA running node reloads them automatically.\n", name, name);
     else if (request->kind == HOLDER_CLIENT)
         printf(
             "Give ca.pem, %s.pem and %s.key to the client,\nand list its permissions under [access] on every node.\n",
@@ -147,7 +147,8 @@ static int cert_hosts(const struct cli *cli, const struct config_value *root, co
     else if (certificate_file_read(path, &previous, why) == 0)
         text_append(hosts, capacity, "%s", previous.hosts);
     if (hosts[0] != 0) return EXIT_OK;
-    return cli_fail(cli, EXIT_USAGE, cli->command->name, "say --host HOST, or --config with a file that lists the node",
+    return cli_fail(cli, EXIT_USAGE, cli->command->name,
+                    "give --host HOST, or --config with a file that lists the node",
                     "the address of node %.64s is not known", cli->words[0]);
 }
 
@@ -207,7 +208,8 @@ static int cert_revoke(const struct cli *cli, const char *folder)
     } else if (count == 0) {
         printf("%s has no further certificate to revoke.\n", word);
     } else {
-        printf("%s: revoked %u certificate%s of %s\nCopy ca.crl to all nodes. A running node reads it by itself.\n",
+        printf("%s: revoked %u certificate%s of %s\n"
+               "Copy ca.crl to all nodes. A running node reloads it automatically.\n",
                list, count, count == 1 ? "" : "s", word);
     }
     return EXIT_OK;
@@ -262,14 +264,22 @@ static int cert_show_run(struct cli *cli)
 const struct command command_cert_ca = {
     .name = "cert ca",
     .words = "",
-    .text = "make the certificate authority (CA) of a cluster",
-    .details =
-        "Writes ca.pem and ca.key, and never overwrites a CA (exit 5). For mTLS, run this beside lockstep.toml:\n"
-        "\n  lockstep cert ca\n  lockstep cert node n1\n  lockstep cert client ops\n\n"
-        "and add to that file:\n"
-        "\n  [tls]\n  [access]\n  ops = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", "
-        "\"backup\"]\n\n"
-        "To replace the CA: --rotate, hand out ca.pem, renew every certificate, --retire, hand out ca.pem.\n",
+    .text = "create the certificate authority (CA) of a cluster",
+    .details = "Writes ca.pem and ca.key, and never overwrites a CA (exit 5). For mTLS, run this beside "
+               "lockstep.toml:\n"
+               "\n"
+               "  lockstep cert ca\n"
+               "  lockstep cert node n1\n"
+               "  lockstep cert client ops\n"
+               "\n"
+               "and add to that file:\n"
+               "\n"
+               "  [tls]\n"
+               "  [access]\n"
+               "  ops = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", \"backup\"]\n"
+               "\n"
+               "To replace the CA: --rotate, distribute ca.pem, renew every certificate, --retire, distribute "
+               "ca.pem.\n",
     .flags = ca_flags,
     .run = cert_ca_run,
 };
@@ -279,7 +289,7 @@ const struct command command_cert_node = {
     .words = "NAME",
     .words_min = 1,
     .words_max = 1,
-    .text = "make or renew the certificate of a node",
+    .text = "issue or renew the certificate of a node",
     .details =
         "Writes NAME.pem and NAME.key. gRPC libraries and curl check the host that they dial, so the certificate\n"
         "also names the host of the node's client address, localhost, and the hosts of --host.\n"
@@ -293,7 +303,7 @@ const struct command command_cert_client = {
     .words = "NAME",
     .words_min = 1,
     .words_max = 1,
-    .text = "make or renew the certificate of a client",
+    .text = "issue or renew the certificate of a client",
     .details = "Writes NAME.pem and NAME.key. The client has the permissions that [access] lists for NAME.\n"
                "\n  lockstep cert client billing --valid 30d\n",
     .flags = client_flags,
@@ -306,12 +316,14 @@ const struct command command_cert_revoke = {
     .words_min = 1,
     .words_max = 1,
     .text = "revoke the certificates of a name, or of one key",
-    .details =
-        "Adds them to ca.crl, the revocation list. With a NAME, all its certificates are revoked; with a FILE, that\n"
-        "certificate and all others of its key. The next renewal makes a new key.\n"
-        "\n  lockstep cert revoke billing\n\n"
-        "To replace a key without an outage: renew with --new-key, hand the files out, and then:\n"
-        "\n  lockstep cert revoke n1 --old-keys\n",
+    .details = "Adds them to ca.crl, the revocation list. With a NAME, all its certificates are revoked; with a "
+               "FILE, that certificate and all others of its key. The next renewal makes a new key.\n"
+               "\n"
+               "  lockstep cert revoke billing\n"
+               "\n"
+               "To replace a key without an outage: renew with --new-key, distribute the files, and then:\n"
+               "\n"
+               "  lockstep cert revoke n1 --old-keys\n",
     .flags = revoke_flags,
     .run = cert_revoke_run,
 };
@@ -321,7 +333,7 @@ const struct command command_cert_show = {
     .words = "FILE",
     .words_min = 1,
     .words_max = 1,
-    .text = "the names and dates of the certificates in a file",
+    .text = "show the names and dates of the certificates in a file",
     .details = "Signatures are not checked.\n\n  lockstep cert show tls/n1.pem\n",
     .run = cert_show_run,
 };

@@ -135,9 +135,8 @@ static enum check_result config_check_addresses(struct checker *c)
         int error = address_try_bind(found);
         freeaddrinfo(found);
         if (error != 0 && !(error == EADDRINUSE && runs))
-            return checker_say(c, CHECK_FAILED,
-                               "%s cannot be bound: %s; name a free port and an address of this computer", own[i],
-                               strerror(error));
+            return checker_say(c, CHECK_FAILED, "%s cannot be bound: %s; name a free port and an address of this host",
+                               own[i], strerror(error));
         text_append(c->text, sizeof c->text, "%s%s %s", i > 0 ? ", " : "", own[i],
                     error == 0 ? "is free" : "is in use");
     }
@@ -387,10 +386,11 @@ static const struct cli_flag flags[] = {SERVE_FLAGS, {NULL, NULL, NULL}};
 const struct command command_config_check = {
     .name = "config check",
     .words = "",
-    .text = "try what a node needs to start, and change nothing",
-    .details = "Tries the file, the machine, the addresses, the directory, the certificates, and 100 flushes on the\n"
-               "journal's disk. Run it on the node's computer, as the node's user. The node may be running.\n"
-               "Exit: 0 also with warnings; 2 where a check has failed.\n"
+    .text = "check that a node could start, without changing anything",
+    .details = "Checks the file, the machine, the addresses, the directory and the certificates, and times 100 "
+               "flushes on the journal's disk. Run it on the node's host, as the node's user. The node may be "
+               "running.\n"
+               "Exit: 0 even with warnings; 2 if a check has failed.\n"
                "  lockstep config check --config /etc/lockstep/lockstep.toml --node n1\n",
     .overrides = true,
     .flags = flags,
@@ -400,7 +400,7 @@ const struct command command_config_check = {
 const struct command command_config_show = {
     .name = "config show",
     .words = "",
-    .text = "each setting of a node, and where its value comes from",
+    .text = "show each setting of a node, and where its value comes from",
     .details = "Shows what 'lockstep serve' would use with the same flags and environment. The origin is a flag, a\n"
                "variable, a line of the file, or the default. 'lockstep help settings' explains them all.\n",
     .overrides = true,

@@ -51,18 +51,17 @@ const struct command command_serve = {
     .name = "serve",
     .words = "",
     .text = "run one node in the foreground",
-    .details =
-        "Log lines go to standard error. SIGTERM hands leadership over, finishes what runs and exits 0.\n"
-        "Certificates and [access] are read again when their files change, and on SIGHUP.\n"
-        "Settings: flags beat the environment (LOCKSTEP_LIMITS_RING=32MiB), which beats the file.\n"
-        "A cluster is bootstrapped once, when all nodes of the file run. Where the file lists one node, --bootstrap on "
-        "its\n"
-        "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"
-        "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
-        "Use --substitute-for only for a file that gives every old command the same effect, reply and hash.\n"
-        "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are corrupt; 1 where a "
-        "later\n"
-        "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",
+    .details = "Log lines go to standard error. On SIGTERM the node transfers leadership, finishes the requests in "
+               "progress, and exits with 0.\n"
+               "Certificates and [access] are read again when their files change, and on SIGHUP.\n"
+               "Settings: flags override the environment (LOCKSTEP_LIMITS_RING=32MiB), which overrides the file.\n"
+               "A cluster is bootstrapped once, when all nodes of the file run. If the file lists only one node, its "
+               "first start needs --bootstrap. Do not put that flag into a service file: a node that has lost its "
+               "data must not bootstrap a new cluster.\n"
+               "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
+               "Use --substitute-for only for a file that gives every old command the same effect, reply and hash.\n"
+               "Exit: 2 if flags, file or machine are wrong: nothing was created; 7 if data is corrupt; 1 if a later "
+               "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",
     .overrides = true,
     .flags = flags,
     .run = serve_run,

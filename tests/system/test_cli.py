@@ -59,12 +59,12 @@ class WithoutCluster(Case):
                               (["-o", "json", "status"], "flags come after the command, as in 'lockstep status -o json'"),
                               (["status", "--timeout"], "its value is missing\n  'lockstep help status' shows how"),
                               (["query", "q", "--max-staleness", "1s"], "add --consistency bounded-stale"),
-                              (["status", "now"], "one word too many"),
+                              (["status", "now"], "one argument too many"),
                               (["status", "--timeout", "5"], "such as"), (["status", "-o", "yaml"], "json or table"),
-                              (["local", "--nodes", "0"], "from 1 to 16"), (["query", "--min-index", "x", "get a"], "no whole number"),
+                              (["local", "--nodes", "0"], "from 1 to 16"), (["query", "--min-index", "x", "get a"], "not a whole number"),
                               (["status", "--to", "localhost"], "127.0.0.1:7401"), (["bench", "--batch", "3"], "--stream"),
                               (["bench", "--to", "127.0.0.1:1", "--local", "3"], "--local"), (["propose", "--entity"], "missing"),
-                              (["propose", "put", "a", "-x"], "write -- before it if it is a word")):
+                              (["propose", "put", "a", "-x"], "write -- before it if it is an argument")):
             code, _, err = run(*words)
             self.assertEqual(code, 2, words)
             self.assertIn(wanted, err)

@@ -107,11 +107,11 @@ class Commands(EntityCase):
 
     def test_wrong_arguments_are_named(self):
         for words, text in (("ask .take q", "not TYPE/KEY"), ("ask pump/1 set 5", "not NAME=VALUE"), ("show pump", "not TYPE/KEY"),
-                            ("list pump --types", "leave the other"), ('list --phase a"', "no name"), ("work q", "--exec"),
-                            ("work a/b --exec true", "no queue"), ("dead-letters --again 1 --drop 1", "exclude"),
-                            ("jobs --failed", "QUEUE is missing"), ("jobs a/b", "no queue"), ("jobs --retry a-b", "no job and no queue"),
-                            ("jobs q --drop q", "no further word"), ("jobs q --failed --attempts 1", "exclude"),
-                            ("jobs q --attempts 0", "--attempts"), ("state quota 4", "no size")):
+                            ("list pump --types", "omit the other"), ('list --phase a"', "not a valid name"), ("work q", "--exec"),
+                            ("work a/b --exec true", "not a queue name"), ("dead-letters --again 1 --drop 1", "exclude"),
+                            ("jobs --failed", "QUEUE is missing"), ("jobs a/b", "not a queue name"), ("jobs --retry a-b", "neither a job nor a queue"),
+                            ("jobs q --drop q", "no further argument"), ("jobs q --failed --attempts 1", "exclude"),
+                            ("jobs q --attempts 0", "--attempts"), ("state quota 4", "not a size")):
             self.assertIn(text, self.lockstep(*words.split(), code=2))
 
     def test_a_list_of_several_pages_has_each_entity_once(self):
@@ -159,7 +159,7 @@ class Commands(EntityCase):
                 "echo set level=1 new=2": ("dead_letter", "new"), "yes | head -c 999999": ("dead_letter", "too long"),
                 r"printf '\0set'": ("dead_letter", "zero byte"), "echo set level=1 2": ("dead_letter", "not NAME=VALUE"),
                 "printf 'set new=%099000d' 0": ("dead_letter", "no field `new`"),
-                "echo set; exit 3": ("failed", "exit code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15")}
+                "echo set; exit 3": ("failed", "exited with code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15")}
         self.propose_all(f"pump/ends service {json.dumps({'note': program})}" for program in ends)
         jobs = self.objects("work", "ends", "--exec", 'eval "$FIELD_note"', "--count", len(ends))
         self.assertEqual([job["outcome"] for job in jobs], [outcome for outcome, _ in ends.values()])

@@ -39,7 +39,7 @@ class Operator(LimitCase):
         self.assertEqual(len(set(ids)), count)
         self.assertIn("last attempt", self.json("work", "q", "--exec", "exit 3", "--count", "1")["why"])
         self.assertRegex(self.lockstep("jobs", "q", "--failed"),
-                         rf"^job {ids[0]} of pump/q: service .*  failed \w+ ago, attempt 1: the program ended with exit code 3\n$")
+                         rf"^job {ids[0]} of pump/q: service .*  failed \w+ ago, attempt 1: the program exited with code 3\n$")
         self.assertIn("has not failed", self.lockstep("jobs", "--retry", ids[1], code=5))
         self.fail_all("q")
         self.assertCountEqual([job["job"] for job in self.objects("jobs", "q", "--failed")], ids)

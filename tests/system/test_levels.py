@@ -133,7 +133,7 @@ class LevelOs(WithoutFlushes, Level):
         recover = [settings.PROGRAM, "recover", "--config", cluster.config, "--node", best.name]
         code, out, errors = process.run(recover, prefix=best.prefix)
         self.assertEqual(code, 5, errors)  # the confirmation is missing
-        self.assertIn("This host went down", out)
+        self.assertIn("This host crashed", out)
         code, out, errors = process.run([*recover, "--confirm", cluster.name], prefix=best.prefix)
         self.assertEqual(code, 0, errors)
         best.start()

@@ -431,7 +431,7 @@ class OneReplica(SharedFaulty):
             interrupted = self.background(self.command("machine", "upgrade", second), stderr=subprocess.STDOUT)
             self.wait(lambda: len(machines_of(self.leader)) == 2)
             interrupted.send_signal(signal.SIGINT)
-            self.assertIn("an upgrade that has begun goes on", interrupted.stdout.read())
+            self.assertIn("an upgrade that has started continues", interrupted.stdout.read())
             upgrade = self.background(self.command("machine", "upgrade", second), stderr=subprocess.STDOUT)
             say(upgrade.stdout.readline())  # a line of progress: this leader has the request
             if settings.FULL:

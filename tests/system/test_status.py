@@ -151,7 +151,7 @@ class RealNodes(Case):
         terminal = Terminal(self, cluster["n1"].client_endpoint)
         terminal.shows("as n1 sees it")
         cluster["n1"].kill()
-        terminal.shows("No answer: this picture is")
+        terminal.shows("No answer: these figures are")
         terminal.shows("n1 does not answer")
         terminal.top.terminate()
         terminal.is_given_back()
