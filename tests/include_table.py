@@ -13,6 +13,7 @@
   9.  Comments name their nouns: pronouns stay below PRONOUNS_MAX.
   10. A numbered rule is worded once, as **R6 short-name**, and each label that the product or a README cites has a rule.
   11. A user meets no rule's label: neither in USER_FILES nor in a string of the product.
+  12. No file uses a word of RETIRED where the field has a standard term.
 
 Prints `file:line: what; what instead` for each violation and exits 1. First it shows itself that each rule still bites.
 """
@@ -275,6 +276,21 @@ def rule_labels(files):
                 yield path, number, f"no README words a rule {label}; cite a rule that exists"
 
 
+# The beginning of a word, and the standard term.
+RETIRED = {"birth": "bootstrap", "founded": "bootstrapped", "pledg": "skip promise", "chronicle": "event log", "parcel": "message",
+           "patience": "timeout", "barred": "quarantined", "takeover": "state transfer", "verdict": "cluster health"}
+RETIRED_WORD = re.compile(rf"(?<![a-z])({'|'.join(RETIRED)})")
+RETIRED_EXEMPT = NOT_TEXT + ("tests/include_table.py", "tests/mutants/")
+
+
+def retired_words(files):
+    """Check 12: yields (path, line number, what). Line 0 is the file's name."""
+    for path in sorted(path for path in files if not path.startswith(RETIRED_EXEMPT)):
+        for number, line in enumerate([path] + files[path].decode("utf-8", "replace").splitlines()):
+            for word in RETIRED_WORD.findall(line.lower()):
+                yield path, number, f'"{word}" is no standard term; write "{RETIRED[word]}", or another usual word'
+
+
 def check(files):
     """files: {path: bytes}. The violations as printed, in order."""
     found = []
@@ -290,6 +306,7 @@ def check(files):
     found += [f"docs/tour.md:{number}: {what}" for number, what in tour(files)]
     found += [f"{path}:1: {what}" for path, what in pronouns(files)]
     found += [f"{path}:{number}: {what}" for path, number, what in rule_labels(files)]
+    found += [f"{path}:{number}: {what}" for path, number, what in retired_words(files)]
     present = {folder.split("/")[0] for folder in FOLDERS} & known
     for folder in sorted(present):
         if f"{folder}/README.md" not in files:
@@ -375,6 +392,8 @@ def self_test():
         ("base/README.md", "see style.m" + "d", "not in this tree"),
         ("base/README.md", "see scenarios.m" + "d", "not in this tree"),
         ("base/README.md", "see tests/style.m" + "d", "not in this tree"),
+        ("base/a.c", "int NODE_PATIENCE_NS;", 'write "timeout"'),
+        ("base/test_birth.c", "int a;", 'write "bootstrap"'),
         ("base/a.c", "int a; ", "blanks at its end"),
         ("base/a.c", "int a;\r", "CR LF"),
         ("base/a.c", "\tint a;", "a tab"),

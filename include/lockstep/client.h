@@ -482,7 +482,7 @@ const char *lockstep_tail_text(const struct lockstep_tail *tail);
 
 /* --- watch: follow the machine's events, or the commands, at any member ---
  * Every event comes once, in the order of the log. If a member fails, hangs or is isolated, the watch goes on at another
- * member, and tries for as long as it is open; lockstep_client_trouble() says why it waits. docs/watch.md has the rules. */
+ * member, and tries for as long as it is open; lockstep_client_trouble() says why it waits. docs/watch.md has the guarantees. */
 
 struct lockstep_watch;
 

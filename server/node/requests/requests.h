@@ -143,7 +143,7 @@ enum skip_safety {
     SKIP_SAFE,       /* nobody has seen a result, and nobody will before a machine change is committed */
 };
 
-/* The verdict of this turn. With DOUBT, *ret_why names the members that may have answered. */
+/* Whether a skip is safe now. With SKIP_IN_DOUBT, *ret_why names the members that may have answered. */
 enum skip_safety node_skip_safety(const struct requests *requests, const char **ret_why);
 /* A message of this peer has arrived. */
 void node_member_heard(struct requests *requests, unsigned peer);
