@@ -17,13 +17,13 @@ groups:
         Start the missing nodes. If they run, check the network between the nodes. See `lockstep status`.
 
   # Only the leader is asked, because a node that is isolated misses all others.
-  - alert: LockstepMemberSilent
+  - alert: LockstepMemberUnreachable
     expr: min by (job, peer) (lockstep_peer_heard and on (job, instance) lockstep_is_leader == 1) == 0
     for: 1m
     labels: {severity: warning}
     annotations:
       summary: '{{ $labels.peer }} does not answer.'
-      description: Look at the node on its computer. See `lockstep explain member_silent`.
+      description: Look at the node on its computer. See `lockstep explain member_unreachable`.
 
   # A cluster of one or two voters never has a spare node.
   - alert: LockstepNoSpareNode
@@ -45,10 +45,10 @@ groups:
   # Left out: the codes that have a rule of their own, and the codes of level info.
   - alert: LockstepProblem
     expr: |
-      lockstep_problem{code!~"no_leader|member_silent|jobs_stuck|jobs_failed",
-                       code!~"quota_near|quota_reached|quota_doubled|messages_stuck|timers_late|dead_letters|entities_stopped",
+      lockstep_problem{code!~"no_leader|member_unreachable|jobs_stuck|jobs_failed",
+                       code!~"quota_near|quota_reached|quota_far_exceeded|messages_stuck|timers_late|dead_letters|entities_stopped",
                        code!~"settings_changing|settings_differ",
-                       code!~"not_bootstrapped|needs_snapshot|file_differs|tls_optional|versions_differ|upgrade_waits"}
+                       code!~"not_bootstrapped|needs_snapshot|config_drift|tls_optional|version_skew|upgrade_not_finalized"}
         * on (job, instance) group_left (node) lockstep_node_info == 1
     for: 1m
     labels: {severity: warning}
@@ -64,31 +64,31 @@ groups:
         {{- else if eq $code "disk_low" -}} Free some space, or move its directory.
         {{- else if eq $code "disk_slow" -}} See what else uses that disk.
         {{- else if eq $code "disk_corrupt" -}} Check that disk, then restart {{ $node }}.
-        {{- else if eq $code "behind" -}} If the lag does not end, lower the load, or look at processor, disk and network.
-        {{- else if eq $code "snapshot_refused" -}} See the log lines of {{ $node }} for the reason.
-        {{- else if eq $code "machine_slow" -}} {{ $node }} starts the machine again after runner.call_timeout.
+        {{- else if eq $code "apply_lag_high" -}} If the lag does not end, lower the load, or look at processor, disk and network.
+        {{- else if eq $code "snapshot_install_failed" -}} See the log lines of {{ $node }} for the reason.
+        {{- else if eq $code "machine_stalled" -}} {{ $node }} starts the machine again after runner.call_timeout.
         {{- else if eq $code "machine_halted" -}} Mend the cause that `lockstep status` names, or upgrade to a repaired machine.
-        {{- else if eq $code "machine_delayed" -}} Give {{ $node }} more memory, or set runner.memory.
-        {{- else if eq $code "machine_impaired" -}} Upgrade to a repaired machine.
+        {{- else if eq $code "machine_crash_loop" -}} Give {{ $node }} more memory, or set runner.memory.
+        {{- else if eq $code "machine_degraded" -}} Upgrade to a repaired machine.
         {{- else if eq $code "memory_low" -}} Raise runner.memory, or make the state smaller.
         {{- else if eq $code "out_of_memory" -}} Give {{ $node }} more memory, or raise runner.memory.
         {{- else if eq $code "quota_too_high" -}} Give {{ $node }} more memory, or lower the quota with `lockstep state quota SIZE`.
         {{- else if eq $code "bad_release" -}} Roll back to the previous version of the machine.
         {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.
-        {{- else if eq $code "state_differs" -}}
+        {{- else if eq $code "state_diverged" -}}
             {{ $node }} refuses requests and takes over a state. Check that the machine is deterministic.
         {{- else if eq $code "states_disagree" -}} Check that the machine and its hash() are deterministic.
         {{- else if eq $code "address_differs" -}} Tell the cluster the new address.
         {{- else if eq $code "replay_differs" -}} Make the machine and its hash() deterministic, then restart {{ $node }}.
-        {{- else if eq $code "clock_wrong" -}} Set the clock of that host, and run NTP on all hosts.
+        {{- else if eq $code "clock_skew" -}} Set the clock of that host, and run NTP on all hosts.
         {{- else if eq $code "log_time_ahead" -}} Check the clocks of all hosts. If they are right, wait, or rewind log time.
-        {{- else if eq $code "certificate_ends" -}} Renew the certificate.
+        {{- else if eq $code "certificate_expiring" -}} Renew the certificate.
         {{- else if eq $code "crl_outdated" -}} Get the current revocation list from the CA.
         {{- else if eq $code "peer_unknown" -}}
             If the peer is a member, name it for {{ $node }} and restart {{ $node }}. Otherwise revoke its certificate.
-        {{- else if eq $code "clients_full" -}} See which clients hold the most, or raise the limit.
+        {{- else if eq $code "client_limit_near" -}} See which clients hold the most, or raise the limit.
         {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.
-        {{- else if eq $code "reload_refused" -}} Mend the file that `lockstep status` names.
+        {{- else if eq $code "reload_failed" -}} Mend the file that `lockstep status` names.
         {{- else if eq $code "backup_stalled" -}} Look at the log of `lockstep backup follow` on its computer.
         {{- else if eq $code "unknown" -}} Ask {{ $node }} itself for its status.
         {{- end }} See `lockstep explain {{ $code }}`.
@@ -120,7 +120,7 @@ groups:
       description: Mend the cause, then run `lockstep jobs --retry QUEUE`. See `lockstep jobs {{ $labels.queue }} --failed`.
 
   - alert: LockstepQuotaReached
-    expr: max by (job) (lockstep_problem{code=~"quota_reached|quota_doubled"}) == 1
+    expr: max by (job) (lockstep_problem{code=~"quota_reached|quota_far_exceeded"}) == 1
     for: 1m
     labels: {severity: critical}
     annotations:

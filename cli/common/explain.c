@@ -129,7 +129,7 @@ static const struct exit_text {
                       CHECK_THE_STATE},
     [EXIT_DIVERGED] = {"diverged", "corrupt data, or nodes with different states",
                        "A checksum does not match, or two replicas have different hashes at the same log entry.",
-                       "See 'lockstep explain ECORRUPT' and 'lockstep explain state_differs'."},
+                       "See 'lockstep explain ECORRUPT' and 'lockstep explain state_diverged'."},
 };
 
 #define PLUS_ONE(...) +1
@@ -218,7 +218,7 @@ static void explain_list(void)
             snprintf(label, sizeof label, "  %d %s", e.exit_code, e.code);
         else
             snprintf(label, sizeof label, "  %s", e.code);
-        prose_print_beside(label, 20, e.summary);
+        prose_print_beside(label, 26, e.summary);
     }
     printf("\n'lockstep explain CODE' says more.\n");
 }

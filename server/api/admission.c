@@ -254,7 +254,7 @@ static bool admission_expiry_warning(const char *what, int64_t warn_s, int64_t e
 {
     int64_t left_s = expires_s - time(NULL);
     if (time(NULL) < warn_s) return false;
-    ret->code = PROBLEM_CERTIFICATE_ENDS;
+    ret->code = PROBLEM_CERTIFICATE_EXPIRING;
     snprintf(ret->line, sizeof ret->line, "%s %s on %s; %s", what, left_s > 0 ? "expires" : "expired",
              certificate_date(expires_s).text, advice);
     return true;

@@ -57,7 +57,7 @@ static void node_metrics(struct api *api, struct buffer *to)
     gauge(to, "applied_index", "Last log entry that the machine has applied.", s->runner.applied_index);
     gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
     gauge(to, "machine_stopped", "1 while no machine runs.", !s->runner.started);
-    gauge(to, "machine_slow", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
+    gauge(to, "machine_stalled", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
     counter(to, "state_differs_total",
             "Alarms because this node's hashes differ from another member's, or in a replay.",
             s->counters.state_differs);

@@ -10,10 +10,10 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
     switch (problem->code) {
     case PROBLEM_ADDRESS_DIFFERS: /* members.c moves members, and leaves their files as they are */
     case PROBLEM_DISK_CORRUPT:
-    case PROBLEM_MACHINE_IMPAIRED:
-    case PROBLEM_CLOCK_WRONG:
+    case PROBLEM_MACHINE_DEGRADED:
+    case PROBLEM_CLOCK_SKEW:
     case PROBLEM_LOG_TIME_AHEAD:
-    case PROBLEM_CLIENTS_FULL: return true;
+    case PROBLEM_CLIENT_LIMIT_NEAR: return true;
     case PROBLEM_REPLAY_DIFFERS:
     case PROBLEM_STATES_DISAGREE: return world->diverged != 0;
     default: return problem->level == LEVEL_INFO;

@@ -36,7 +36,7 @@ tests:
   - expr: *firing
     eval_time: 10m
     exp_samples:
-    - {labels: '{alertname="LockstepMemberSilent", peer="n3"}', value: 1}
+    - {labels: '{alertname="LockstepMemberUnreachable", peer="n3"}', value: 1}
     - {labels: '{alertname="LockstepNoSpareNode"}', value: 1}
   - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="LockstepUnavailable"}', value: 1}]}
 
@@ -83,7 +83,7 @@ tests:
   - {series: 'lockstep_problem{job="lockstep", instance="a", code="dead_letters"}', values: 0x10 1x10}
   - {series: 'lockstep_problem{job="lockstep", instance="b", code="dead_letters"}', values: 0x10 1x10}
   - {series: 'lockstep_problem{job="lockstep", instance="a", code="quota_reached"}', values: 0x10 1x4 0x5}
-  - {series: 'lockstep_problem{job="lockstep", instance="a", code="quota_doubled"}', values: 0x15 1x5}
+  - {series: 'lockstep_problem{job="lockstep", instance="a", code="quota_far_exceeded"}', values: 0x15 1x5}
   promql_expr_test:
   - {expr: *firing, eval_time: 4m}
   - expr: *firing

@@ -403,7 +403,7 @@ class OneReplica(SharedFaulty):
         with switched_on("wait", self.leader):
             self.lockstep("propose", "wait", "--timeout", "60s")
             self.wait(lambda: "does not return from apply() at command" in self.leader.readyz()[1])
-            self.assertEqual(metric(self.leader, 'problem{code="machine_slow"}'), 1)
+            self.assertEqual(metric(self.leader, 'problem{code="machine_stalled"}'), 1)
         self.wait_level()
         self.assertEqual(metric(self.leader, "machine_faults_total"), before)
 

@@ -99,7 +99,7 @@ class Rules(Case):
         series, alerts, shared = ['lockstep_node_info{node="n2"}'], [], []
         for code, level, advice in problem_rows():
             series.append(f'lockstep_problem{{code="{code}"}}')
-            if code in ("no_leader", "member_silent", "jobs_stuck", "jobs_failed", "quota_reached", "quota_doubled", "settings_differ"):
+            if code in ("no_leader", "member_unreachable", "jobs_stuck", "jobs_failed", "quota_reached", "quota_far_exceeded", "settings_differ"):
                 self.assertIn(advice, (DIST / "alerts.yml").read_text())
             elif code in ("quota_near", "messages_stuck", "timers_late", "dead_letters", "entities_stopped"):
                 texts = {"summary": f"The application has the problem {code}.", "description": f"{advice} See `lockstep explain {code}`."}
@@ -164,7 +164,7 @@ class Scraped(Case):
         leader.read(b"pump/repairs")
         self.prometheus.wait('ALERTS{alertname="LockstepJobsStuck", queue="repairs"}')
         promtool("check", "metrics", stdin=leader.get("/metrics")[1])
-        self.prometheus.wait('ALERTS{alertname="LockstepProblem", node="n2", code="certificate_ends", alertstate="pending"}')
+        self.prometheus.wait('ALERTS{alertname="LockstepProblem", node="n2", code="certificate_expiring", alertstate="pending"}')
         self.prometheus.wait('0 < lockstep_certificate_expiry_timestamp_seconds{role="node"} - time() < 3600')
         self.prometheus.wait('absent(ALERTS{alertname=~"Lockstep(Unavailable|MemberSilent|NoSpareNode)"})')
 
@@ -174,7 +174,7 @@ class Scraped(Case):
         self.check_dashboard()
 
         leader.terminate()
-        self.prometheus.wait(f'ALERTS{{alertname="LockstepMemberSilent", peer="{leader.name}"}}')
+        self.prometheus.wait(f'ALERTS{{alertname="LockstepMemberUnreachable", peer="{leader.name}"}}')
         self.prometheus.wait('ALERTS{alertname="LockstepNoSpareNode"}')
         self.prometheus.wait("lockstep_leader_changes_total > 0")
         cluster.leader().kill()

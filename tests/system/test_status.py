@@ -87,7 +87,7 @@ class RealNodes(Case):
         def is_warning(status):
             return ((status["health"]["level"], status["cluster"]["may_fail"]) == ("warn", 0) and
                     status["cluster"]["leader"] == cluster.leader(among=[n1, n2]).name and
-                    ("member_silent", "n3") in [(p["code"], p["node"]) for p in status["problems"]])
+                    ("member_unreachable", "n3") in [(p["code"], p["node"]) for p in status["problems"]])
 
         def both_warnings():
             served, printed = fetch(node), json.loads(run(node.client_endpoint, "status", "-o", "json")[1])

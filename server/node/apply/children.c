@@ -720,15 +720,15 @@ static void children_status(const struct apply *apply, struct node_status *ret)
     if (child == NULL) return;
     if (child_fails_hash(apply, child))
         node_warn(
-            ret, PROBLEM_MACHINE_IMPAIRED,
+            ret, PROBLEM_MACHINE_DEGRADED,
             "the machine has failed twice in hash(), so only its replies are compared; upgrade to a repaired machine");
     if (node_child_writes_slowly(apply, child))
-        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+        node_warn(ret, PROBLEM_MACHINE_DEGRADED,
                   "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "
                   "hangs, restart this node; if it hangs again, " NODE_SUBSTITUTE_ADVICE,
                   text_about_duration(child->writer_stuck_ns / NODE_MS).text, version_hex(&child->version.id).text);
     if (node_child_fails_snapshots(apply, child))
-        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+        node_warn(ret, PROBLEM_MACHINE_DEGRADED,
                   "the machine has failed twice in a snapshot call, so it takes no snapshots and the log "
                   "grows; " NODE_SUBSTITUTE_ADVICE,
                   version_hex(&child->version.id).text);

@@ -262,7 +262,7 @@ static void install_status(const struct apply *apply, struct node_status *ret)
     const struct node_install *in = apply->install;
     if (!ret->operational || !install_log_lags(apply) || in->snapshot.bytes == 0) return;
     if (in->why[0] != 0)
-        node_warn(ret, PROBLEM_SNAPSHOT_REFUSED, "this node cannot take the leader's snapshot: %s", in->why);
+        node_warn(ret, PROBLEM_SNAPSHOT_INSTALL_FAILED, "this node cannot take the leader's snapshot: %s", in->why);
     else if (node_disk_trouble(&apply->replication) == NULL) /* otherwise the disk is the problem to name */
         node_warn(ret, PROBLEM_NEEDS_SNAPSHOT, "this node stores no commands until it has the leader's snapshot of %s",
                   text_about_bytes(in->snapshot.bytes).text);

@@ -387,7 +387,7 @@ static void reports_status(const struct apply *apply, struct node_status *ret)
         snprintf(line, sizeof line,
                  "%s's state or replies differ at log entry %" PRIu64 ": a majority agrees with this node",
                  apply->options.members[peer].name, r->peers[peer].ours.index);
-        node_warn_about(ret, peer, PROBLEM_STATE_DIFFERS, line);
+        node_warn_about(ret, peer, PROBLEM_STATE_DIVERGED, line);
     }
     /* U9: an older build refuses the handshake of a raised cluster, but it may have connected just before the raise. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {

@@ -140,7 +140,7 @@ static void watchdog_status(const struct apply *apply, struct node_status *ret)
 {
     ret->machine_is_slow = apply->watchdog->why[0] != 0;
     if (!ret->machine_is_slow) return;
-    node_warn(ret, PROBLEM_MACHINE_SLOW, "%s", apply->watchdog->why);
+    node_warn(ret, PROBLEM_MACHINE_STALLED, "%s", apply->watchdog->why);
 }
 
 const struct apply_module node_watchdog_module = {NODE_STATE(watchdog), .status = watchdog_status};

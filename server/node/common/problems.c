@@ -26,9 +26,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Mend the other problems that `lockstep status` shows. Only if a majority is lost for good, read "
                      "`lockstep help recover`.",
         },
-    [PROBLEM_MEMBER_SILENT] =
+    [PROBLEM_MEMBER_UNREACHABLE] =
         {
-            .code = "member_silent",
+            .code = "member_unreachable",
             .level = LEVEL_WARN,
             .cell = "does not answer",
             .sentence = "NODE does not answer.",
@@ -163,9 +163,9 @@ const struct problem_kind problem_kinds[] = {
                          "The problem is shown until the node restarts, because the disk may fail again.",
             .to_do = "Check the disk, and replace it if it reports errors. Then restart the node.",
         },
-    [PROBLEM_BEHIND] =
+    [PROBLEM_APPLY_LAG_HIGH] =
         {
-            .code = "behind",
+            .code = "apply_lag_high",
             .level = LEVEL_WARN,
             .cell = "behind",
             .sentence = "NODE has an apply lag of 2 s or more.",
@@ -180,9 +180,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Wait if the node or its machine has just started. Otherwise lower the load, or give the node a "
                      "faster computer.",
         },
-    [PROBLEM_SNAPSHOT_REFUSED] =
+    [PROBLEM_SNAPSHOT_INSTALL_FAILED] =
         {
-            .code = "snapshot_refused",
+            .code = "snapshot_install_failed",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_LOG,
             .cell = "snapshot fails",
@@ -194,9 +194,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Give the node the memory or the machine's file that it lacks. If the machine cannot read its "
                      "own snapshots, upgrade to a repaired machine.",
         },
-    [PROBLEM_MACHINE_SLOW] =
+    [PROBLEM_MACHINE_STALLED] =
         {
-            .code = "machine_slow",
+            .code = "machine_stalled",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "machine hangs",
@@ -227,9 +227,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Run `lockstep machine upgrade` with a repaired machine, or `lockstep machine skip` with the "
                      "position that `lockstep status` shows.",
         },
-    [PROBLEM_MACHINE_DELAYED] =
+    [PROBLEM_MACHINE_CRASH_LOOP] =
         {
-            .code = "machine_delayed",
+            .code = "machine_crash_loop",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "machine waits",
@@ -240,9 +240,9 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The node only stores entries and votes for a minute. Then it starts the machine again.",
             .to_do = "Give the node more memory. Or set runner.memory, so that only the machine's process ends.",
         },
-    [PROBLEM_MACHINE_IMPAIRED] =
+    [PROBLEM_MACHINE_DEGRADED] =
         {
-            .code = "machine_impaired",
+            .code = "machine_degraded",
             .level = LEVEL_WARN,
             .cell = "machine impaired",
             .sentence = "The machine of NODE runs without its hash, its snapshots or its timers.",
@@ -287,9 +287,9 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The leader decides when the reports of the members remove the doubt.",
             .to_do = "Start the missing members. Otherwise run `lockstep machine skip`, which says what is at stake.",
         },
-    [PROBLEM_STATE_DIFFERS] =
+    [PROBLEM_STATE_DIVERGED] =
         {
-            .code = "state_differs",
+            .code = "state_diverged",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "state differs",
@@ -329,9 +329,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Run the `lockstep member move` that `lockstep status` shows, or correct the node's file and "
                      "restart the node.",
         },
-    [PROBLEM_FILE_DIFFERS] =
+    [PROBLEM_CONFIG_DRIFT] =
         {
-            .code = "file_differs",
+            .code = "config_drift",
             .level = LEVEL_INFO,
             .cell = "file differs",
             .sentence = "The configuration file of NODE differs from the cluster.",
@@ -342,9 +342,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Give all nodes the same file, with the members that `lockstep member list` shows. The problem "
                      "ends at the node's next start.",
         },
-    [PROBLEM_CLOCK_WRONG] =
+    [PROBLEM_CLOCK_SKEW] =
         {
-            .code = "clock_wrong",
+            .code = "clock_skew",
             .level = LEVEL_WARN,
             .cell = "clock wrong",
             .sentence = "The clock of NODE differs from the majority's clocks.",
@@ -371,9 +371,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Set the clocks of all hosts, and run NTP. If the problem stays and you cannot wait, `lockstep "
                      "time rewind` sets log time back.",
         },
-    [PROBLEM_CERTIFICATE_ENDS] =
+    [PROBLEM_CERTIFICATE_EXPIRING] =
         {
-            .code = "certificate_ends",
+            .code = "certificate_expiring",
             .level = LEVEL_WARN,
             .cell = "certificate ends",
             .sentence = "The certificate of NODE or its CA expires soon.",
@@ -426,9 +426,9 @@ const struct problem_kind problem_kinds[] = {
                 "give --raft.trusted_peers if the name was removed before, and restart the node. If the peer is no "
                 "member, run `lockstep cert revoke`.",
         },
-    [PROBLEM_CLIENTS_FULL] =
+    [PROBLEM_CLIENT_LIMIT_NEAR] =
         {
-            .code = "clients_full",
+            .code = "client_limit_near",
             .level = LEVEL_WARN,
             .cell = "many clients",
             .sentence = "NODE is near a limit for clients.",
@@ -439,9 +439,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise the "
                      "limit.",
         },
-    [PROBLEM_VERSIONS_DIFFER] =
+    [PROBLEM_VERSION_SKEW] =
         {
-            .code = "versions_differ",
+            .code = "version_skew",
             .level = LEVEL_INFO,
             .cell = "other build",
             .sentence = "The members have run different builds for an hour.",
@@ -463,9 +463,9 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The node applies nothing from that entry on, and does not lead.",
             .to_do = "Restart the node with the build that the other members run.",
         },
-    [PROBLEM_UPGRADE_WAITS] =
+    [PROBLEM_UPGRADE_NOT_FINALIZED] =
         {
-            .code = "upgrade_waits",
+            .code = "upgrade_not_finalized",
             .level = LEVEL_INFO,
             .cell = "upgrade waits",
             .sentence = "The cluster writes an older format level than NODE can.",
@@ -562,9 +562,9 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
                      "every member has the memory.",
         },
-    [PROBLEM_QUOTA_DOUBLED] =
+    [PROBLEM_QUOTA_FAR_EXCEEDED] =
         {
-            .code = "quota_doubled",
+            .code = "quota_far_exceeded",
             .level = LEVEL_BAD,
             .cell = "timers wait",
             .sentence = "The state is more than twice as large as its quota.",
@@ -684,11 +684,11 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "Each node follows its own files, so the answer to a client depends on the node that it asks.",
             .to_do =
                 "Compare `lockstep config show` on the named nodes, or their CA files and revocation lists. A node "
-                "whose files are right may show reload_refused, or need a restart for this setting.",
+                "whose files are right may show reload_failed, or need a restart for this setting.",
         },
-    [PROBLEM_RELOAD_REFUSED] =
+    [PROBLEM_RELOAD_FAILED] =
         {
-            .code = "reload_refused",
+            .code = "reload_failed",
             .level = LEVEL_WARN,
             .cell = "reload refused",
             .sentence = "NODE has refused a changed file.",

@@ -121,7 +121,7 @@ void node_stages_advance(struct common *common, struct stage_progress progress)
 static void telemetry_status(const struct common *common, struct node_status *ret)
 {
     for (unsigned i = 0; i < NODE_RELOADS; i++)
-        if (common->host.refused[i][0] != 0) node_warn(ret, PROBLEM_RELOAD_REFUSED, "%s", common->host.refused[i]);
+        if (common->host.refused[i][0] != 0) node_warn(ret, PROBLEM_RELOAD_FAILED, "%s", common->host.refused[i]);
 }
 
 const struct common_module node_telemetry_module = {NODE_STATE(telemetry), .status = telemetry_status};

@@ -134,7 +134,7 @@ static void alerts_show(struct health *health, unsigned peer, unsigned reporter,
     log_position halted_at = peer != OVERVIEW_NOBODY ? node_view_of(health, peer)->latest.report.halted_at.position : 0;
     if (p.code == PROBLEM_MACHINE_HALTED && halted_at != 0)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, halted_at);
-    if (p.code == PROBLEM_CLIENTS_FULL && p.command[0] != 0 &&
+    if (p.code == PROBLEM_CLIENT_LIMIT_NEAR && p.command[0] != 0 &&
         alerts_is_plain_command(health->options.members[peer].client))
         text_append(p.command, sizeof p.command, " --to %s", health->options.members[peer].client);
     alerts_insert(health->alerts->overview, &p);
@@ -203,11 +203,11 @@ static void alerts_silent(struct health *health, unsigned peer)
         node_peer_at(&health->replication, peer)->handshake_cluster_id == 0)
         alerts_raise(health, peer, PROBLEM_NOT_ADMITTED, 0, "%s has an empty directory and does not vote", name);
     else if (witness < RAFT_MEMBERS_MAX)
-        alerts_raise(health, peer, PROBLEM_MEMBER_SILENT, 0,
+        alerts_raise(health, peer, PROBLEM_MEMBER_UNREACHABLE, 0,
                      "%s reaches %s, but not this node: %s; check the network between %s and this node", name,
                      alerts_name(health, witness), why, name);
     else
-        alerts_raise(health, peer, PROBLEM_MEMBER_SILENT, 0, "%s does not answer: %s", name, why);
+        alerts_raise(health, peer, PROBLEM_MEMBER_UNREACHABLE, 0, "%s does not answer: %s", name, why);
 }
 
 /* Members notice at different times that another member has left or returned, so a partition must last. */
@@ -229,7 +229,7 @@ static void alerts_build(struct health *health, unsigned peer)
     const char *own = node_view_of(health, health->options.self)->latest.health.figures.version;
     const char *other = node_view_of(health, peer)->latest.health.figures.version;
     if (strcmp(own, other) != 0)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_VERSIONS_DIFFER, ALERTS_VERSIONS_NS,
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_VERSION_SKEW, ALERTS_VERSIONS_NS,
                      "this node runs %s, and %s runs %s", own, alerts_name(health, peer), other);
 }
 
@@ -386,8 +386,8 @@ static bool alerts_is_above(const struct health *health, enum problem_code code,
 static void alerts_quota(struct health *health, const struct application_totals *totals)
 {
     const struct text_bytes used = text_about_bytes(totals->bytes), quota = text_about_bytes(totals->quota_bytes);
-    if (alerts_is_above(health, PROBLEM_QUOTA_DOUBLED, totals->bytes / 2, totals->quota_bytes))
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_DOUBLED, 0,
+    if (alerts_is_above(health, PROBLEM_QUOTA_FAR_EXCEEDED, totals->bytes / 2, totals->quota_bytes))
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_FAR_EXCEEDED, 0,
                      "The state has %s, and its quota is %s. Above twice the quota, timers and messages wait, and "
                      "commands that add data are refused",
                      used.text, quota.text);
@@ -432,7 +432,7 @@ static void alerts_note_ends(struct health *health, unsigned peer)
     for (unsigned code = 0; ended >> code != 0; code++) {
         if ((ended >> code & 1) == 0 || problem_kinds[code].level == LEVEL_INFO) continue;
         const struct text_bytes age = text_about_duration(target->age_ms[code] + health->alerts->passed_ms);
-        if (code == PROBLEM_MEMBER_SILENT)
+        if (code == PROBLEM_MEMBER_UNREACHABLE)
             node_event_log_add(&health->common, LEVEL_OK, name, "%s answers again, after %s.", name, age.text);
         else
             node_event_log_add(&health->common, LEVEL_OK, name, "%s: \"%s\" has ended, after %s.", name,
@@ -480,7 +480,7 @@ void node_alerts_collect(struct health *health, const struct node_status *status
     alerts_application(health, &ret->application);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         alerts_note_ends(health, peer);
-        ret->own_problems |= targets[peer].now.shown & UINT64_C(1) << PROBLEM_MEMBER_SILENT;
+        ret->own_problems |= targets[peer].now.shown & UINT64_C(1) << PROBLEM_MEMBER_UNREACHABLE;
     }
     ret->own_problems |= targets[health->options.self].now.shown | targets[OVERVIEW_NOBODY].now.shown;
 }

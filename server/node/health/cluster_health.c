@@ -310,7 +310,7 @@ static void headline_working(const struct health *health, struct overview *o)
     headline_set(o, count > 0 ? LEVEL_WARN : LEVEL_OK, count > 0 ? "Working, with a problem" : "Working normally", "");
     if (count > 1) snprintf(o->headline, sizeof o->headline, "Working, with %u problems", count);
     if (o->nodes[o->leader].is_heard &&
-        (cluster_health_state(health, node_cluster_leader(health))->codes >> PROBLEM_BEHIND & 1))
+        (cluster_health_state(health, node_cluster_leader(health))->codes >> PROBLEM_APPLY_LAG_HIGH & 1))
         headline_set(o, LEVEL_WARN, "Commands wait", "");
     text_append(o->sentence, sizeof o->sentence, "%s has led for %s. ", o->nodes[o->leader].listed.name,
                 text_about_duration(o->leader_ms).text);

@@ -277,7 +277,7 @@ static void health_status(const struct health *health, struct node_status *ret)
     for (size_t i = 0; i < sizeof limits / sizeof limits[0]; i++) {
         const struct queue_use *use = &gauges.queues[limits[i]];
         if (use->ratio > 0.9)
-            node_warn(ret, PROBLEM_CLIENTS_FULL, "this node has %s of %s %s", text_write_count(use->used).text,
+            node_warn(ret, PROBLEM_CLIENT_LIMIT_NEAR, "this node has %s of %s %s", text_write_count(use->used).text,
                       text_write_count(use->limit).text, node_queue_names[limits[i]]);
     }
     if (health_stopped_by(ret) != NULL) return; /* the problems below would only repeat that problem */
@@ -290,8 +290,8 @@ static void health_status(const struct health *health, struct node_status *ret)
     if (h->slow_s >= HEALTH_SLOW_S)
         node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
     if (health->lag_ns >= HEALTH_BEHIND_NS)
-        node_warn(ret, PROBLEM_BEHIND, "this node is %s behind: %s", text_about_duration(health->lag_ns / NODE_MS).text,
-                  health_lag_cause(health, ret));
+        node_warn(ret, PROBLEM_APPLY_LAG_HIGH, "this node is %s behind: %s",
+                  text_about_duration(health->lag_ns / NODE_MS).text, health_lag_cause(health, ret));
 }
 
 /* --- this node's report --- */

@@ -195,7 +195,7 @@ static void overview_describe(const struct health *health, const struct node_sta
 /* Show a problem in its member's row. The worst problem comes first. */
 static void overview_mark(struct overview_node *row, const struct overview_problem *problem)
 {
-    if (problem->code == PROBLEM_STATE_DIFFERS || problem->code == PROBLEM_STATES_DISAGREE) row->is_same = false;
+    if (problem->code == PROBLEM_STATE_DIVERGED || problem->code == PROBLEM_STATES_DISAGREE) row->is_same = false;
     if (row->level > LEVEL_INFO || (problem->level == LEVEL_INFO && problem_kinds[problem->code].effects == 0)) return;
     row->state = problem_kinds[problem->code].cell;
     row->level = problem->level;

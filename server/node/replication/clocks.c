@@ -99,7 +99,7 @@ static void clocks_status(const struct replication *replication, struct node_sta
     uint64_t ahead_ns = own_ns - MIN(own_ns, time.reached_ns), behind_ns = time.limit_ns - MIN(own_ns, time.limit_ns);
     if (MAX(ahead_ns, behind_ns) <= CLOCKS_APART_NS) return;
     node_warn(
-        ret, PROBLEM_CLOCK_WRONG, "this node's clock is %s %s %s",
+        ret, PROBLEM_CLOCK_SKEW, "this node's clock is %s %s %s",
         text_about_duration(MAX(ahead_ns, behind_ns) / NODE_MS).text, ahead_ns > behind_ns ? "ahead of" : "behind",
         time.limit_ns - time.reached_ns > CLOCKS_APART_NS ? "another voter's clock, and no majority agrees on the time"
                                                           : "the majority's clocks");

@@ -81,7 +81,7 @@ static uint64_t ticks_deadline_ns(const struct requests *requests)
 static void ticks_status(const struct requests *requests, struct node_status *ret)
 {
     if (ticks_follow_skip(requests) && requests->now_ns < requests->ticks->resume_ns)
-        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+        node_warn(ret, PROBLEM_MACHINE_DEGRADED,
                   "a timer or a waiting message has broken the machine, so all of them wait for up to a minute; see "
                   "`lockstep machine "
                   "skipped`, and upgrade to a repaired machine");

@@ -344,7 +344,7 @@ static void upgrade_status(const struct requests *requests, struct node_status *
     if (!node_is_operational(&requests->common)) return;
     if (node_format_level(&requests->replication) < requests->options.format_level_max &&
         raft_is_leader(requests->raft))
-        node_warn(ret, PROBLEM_UPGRADE_WAITS,
+        node_warn(ret, PROBLEM_UPGRADE_NOT_FINALIZED,
                   "the cluster writes format level %u; when all members run this build for good, run `lockstep cluster "
                   "finalize-upgrade`",
                   node_format_level(&requests->replication));

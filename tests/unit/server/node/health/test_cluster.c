@@ -83,7 +83,7 @@ START_TEST(followers_that_do_not_hear_each_other_need_their_leader)
     sim_net_partition(cluster_net(cluster), follower, other, true);
     trickle(6);
     for (unsigned i = 0; i < node_count; i++) ck_assert_uint_eq(view(i)->may_fail, 0);
-    expect_words(shown(other, PROBLEM_MEMBER_SILENT)->advice, "Check the network between");
+    expect_words(shown(other, PROBLEM_MEMBER_UNREACHABLE)->advice, "Check the network between");
     cluster_crash(cluster, leader);
     ck_assert(!commands_go_on());
     expect_words(shown(other, PROBLEM_NO_LEADER)->text, "1 of 3 voters is here, 2 are needed.");
@@ -223,7 +223,7 @@ START_TEST(ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks)
     set_host(follower, (struct node_host){.connections = 1, .connections_max = 1});
     cluster_run(cluster, 18500 * CLUSTER_MS);
     restart_with(other, CLUSTER_V1, false);
-    ck_assert_uint_eq(shown(other, PROBLEM_CLIENTS_FULL)->age_ms / 1000, 20);
+    ck_assert_uint_eq(shown(other, PROBLEM_CLIENT_LIMIT_NEAR)->age_ms / 1000, 20);
     ck_assert_uint_gt(view(other)->leader_ms, 21000);
     ck_assert_uint_le(view(leader)->nodes[other].figures.running_ms, 2000);
 }

@@ -125,7 +125,7 @@ static void leader_far_ahead(bool on)
     sim_net_edit_reports(cluster_net(cluster), leader, on ? report_far_ahead : NULL);
     if (!on) return;
     cluster_run(cluster, 1900 * CLUSTER_MS);
-    ck_assert_ptr_null(shown(other, PROBLEM_BEHIND));
+    ck_assert_ptr_null(shown(other, PROBLEM_APPLY_LAG_HIGH));
 }
 
 static void cannot_restore(bool on)
@@ -259,7 +259,7 @@ static void clocks_set_back(bool on)
 
 static void certificate_old(bool on)
 {
-    static const struct node_owner_warning warning = {PROBLEM_CERTIFICATE_ENDS, "this node's certificate expires"};
+    static const struct node_owner_warning warning = {PROBLEM_CERTIFICATE_EXPIRING, "this node's certificate expires"};
     cluster_owner_warns(cluster, follower, on ? &warning : NULL);
 }
 
@@ -311,7 +311,7 @@ static void two_builds(bool on)
     set_host(follower, (struct node_host){.version = "0.1.0"});
     cluster_run(cluster, 2 * SECOND);
     sleep_through(59 * MINUTE);
-    ck_assert_ptr_null(shown(other, PROBLEM_VERSIONS_DIFFER));
+    ck_assert_ptr_null(shown(other, PROBLEM_VERSION_SKEW));
     sleep_through(MINUTE);
 }
 
@@ -500,7 +500,7 @@ static const struct {
     const char *words;
 } cases[PROBLEM_CODES] = {
     [PROBLEM_NO_LEADER] = {set_isolated, LEVEL_BAD, 0, "Commands are refused: "},
-    [PROBLEM_MEMBER_SILENT] = {stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
+    [PROBLEM_MEMBER_UNREACHABLE] = {stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
     [PROBLEM_NETWORK_PARTITION] = {partition_one_way, LEVEL_WARN, 0, "nF does not hear nO.|"},
     [PROBLEM_NOT_BOOTSTRAPPED] = {started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
     [PROBLEM_NOT_ADMITTED] = {emptied, LEVEL_WARN, 0, "|lockstep member replace nF"},
@@ -510,31 +510,31 @@ static const struct {
     [PROBLEM_DISK_LOW] = {little_space, LEVEL_WARN, 1, "nF has 1.2 GiB of disk left"},
     [PROBLEM_DISK_SLOW] = {flush_slow, LEVEL_WARN, 1, "nF needs 140 ms to flush.|See what else"},
     [PROBLEM_DISK_CORRUPT] = {corrupt_while_running, LEVEL_WARN, 1, "cannot be read from the disk of nF"},
-    [PROBLEM_BEHIND] = {leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
-    [PROBLEM_SNAPSHOT_REFUSED] = {cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
-    [PROBLEM_MACHINE_SLOW] = {machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
+    [PROBLEM_APPLY_LAG_HIGH] = {leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
+    [PROBLEM_SNAPSHOT_INSTALL_FAILED] = {cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
+    [PROBLEM_MACHINE_STALLED] = {machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
     [PROBLEM_MACHINE_HALTED] = {command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
-    [PROBLEM_MACHINE_DELAYED] = {killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
-    [PROBLEM_MACHINE_IMPAIRED] = {hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
+    [PROBLEM_MACHINE_CRASH_LOOP] = {killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
+    [PROBLEM_MACHINE_DEGRADED] = {hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
     [PROBLEM_MEMORY_LOW] = {little_memory, LEVEL_WARN, 1, "the machine uses 930 MiB, and runner.memory is 1"},
     [PROBLEM_BAD_RELEASE] = {release_crashes, LEVEL_WARN, 1, ".|lockstep machine upgrade "},
     [PROBLEM_SKIP_IN_DOUBT] = {command_crashes_unheard, LEVEL_BAD, 0, "does not decide by itself"},
-    [PROBLEM_STATE_DIFFERS] = {one_differs, LEVEL_WARN, 1, "nF"},
+    [PROBLEM_STATE_DIVERGED] = {one_differs, LEVEL_WARN, 1, "nF"},
     [PROBLEM_STATES_DISAGREE] = {all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
     [PROBLEM_ADDRESS_DIFFERS] = {moved, LEVEL_WARN, 0, "|lockstep member move nF --client nF:1 --peer "},
-    [PROBLEM_FILE_DIFFERS] = {moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
-    [PROBLEM_CLOCK_WRONG] = {clock_late, LEVEL_WARN, 1, " behind the majority's clocks.|Set the clock"},
+    [PROBLEM_CONFIG_DRIFT] = {moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
+    [PROBLEM_CLOCK_SKEW] = {clock_late, LEVEL_WARN, 1, " behind the majority's clocks.|Set the clock"},
     [PROBLEM_LOG_TIME_AHEAD] = {clocks_set_back, LEVEL_WARN, 1, "or rewind log time.|lockstep time rewind"},
-    [PROBLEM_CERTIFICATE_ENDS] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
+    [PROBLEM_CERTIFICATE_EXPIRING] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
     [PROBLEM_TLS_OPTIONAL] = {plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
     [PROBLEM_CRL_OUTDATED] = {crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
     [PROBLEM_PEER_UNKNOWN] = {peer_claims, LEVEL_BAD, 0, "refuses n9, which its log and file lack"},
-    [PROBLEM_CLIENTS_FULL] = {many_clients, LEVEL_WARN, 1,
-                              "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
-                              "limit.|lockstep top --clients --to nF:1"},
-    [PROBLEM_VERSIONS_DIFFER] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
+    [PROBLEM_CLIENT_LIMIT_NEAR] = {many_clients, LEVEL_WARN, 1,
+                                   "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
+                                   "limit.|lockstep top --clients --to nF:1"},
+    [PROBLEM_VERSION_SKEW] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
     [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
-    [PROBLEM_UPGRADE_WAITS] = {next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},
+    [PROBLEM_UPGRADE_NOT_FINALIZED] = {next_level, LEVEL_OK, 1, "run `lockstep cluster finalize-upgrade`"},
     [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
     [PROBLEM_REPLAY_DIFFERS] = {replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
     [PROBLEM_OUT_OF_MEMORY] = {memory_full, LEVEL_BAD, 0, "has run out of memory at command 2, and tries again.|"},
@@ -542,7 +542,7 @@ static const struct {
                                 "nF has 199 MiB of memory, and the state may grow to twice"},
     [PROBLEM_QUOTA_NEAR] = {state_large, LEVEL_WARN, 1, "The state has 80 MiB, and its quota is 100 MiB.|Remove data"},
     [PROBLEM_QUOTA_REACHED] = {state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state usage"},
-    [PROBLEM_QUOTA_DOUBLED] = {state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
+    [PROBLEM_QUOTA_FAR_EXCEEDED] = {state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
     [PROBLEM_JOBS_FAILED] = {jobs_given_up, LEVEL_WARN, 1,
                              "Queue payments has 5,000 failed jobs, and 2 in other queues.|Mend"},
     [PROBLEM_JOBS_STUCK] = {no_worker, LEVEL_WARN, 1,
@@ -553,8 +553,8 @@ static const struct {
     [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
     [PROBLEM_SETTINGS_CHANGING] = {rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
     [PROBLEM_SETTINGS_DIFFER] = {file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
-    [PROBLEM_RELOAD_REFUSED] = {file_mistyped, LEVEL_WARN, 1,
-                                "nF keeps its previous permissions: a.toml:3:1: no such key.|Leave"},
+    [PROBLEM_RELOAD_FAILED] = {file_mistyped, LEVEL_WARN, 1,
+                               "nF keeps its previous permissions: a.toml:3:1: no such key.|Leave"},
     [PROBLEM_BACKUP_STALLED] = {backup_silent, LEVEL_WARN, 1,
                                 "continuous backup has stored nothing for 5 min.|Look at"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
