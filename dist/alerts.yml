@@ -23,7 +23,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: '{{ $labels.peer }} does not answer.'
-      description: Look at the node on its computer. See `lockstep explain member_unreachable`.
+      description: Check the node on its host. See `lockstep explain member_unreachable`.
 
   # A cluster of one or two voters never has a spare node.
   - alert: LockstepNoSpareNode
@@ -32,7 +32,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: If one more node fails, commands are refused.
-      description: Stop no further node. `lockstep status` names the nodes that do not count.
+      description: Do not stop another node. `lockstep status` names the nodes that do not count.
 
   - alert: LockstepNotScraped
     expr: up == 0 and on (job) min by (job) (lockstep_peer_heard) == 1
@@ -59,24 +59,24 @@ groups:
         {{- if eq $code "network_partition" -}} Check routes and firewalls between the peer addresses, in both directions.
         {{- else if eq $code "not_admitted" -}} Admit the node to the cluster.
         {{- else if eq $code "repairing" -}} Keep the other members running, and check that disk.
-        {{- else if eq $code "disk_full" -}} Free some space. {{ $node }} then goes on by itself.
-        {{- else if eq $code "disk_stalled" -}} Look for errors of that disk in the kernel's log.
+        {{- else if eq $code "disk_full" -}} Free some space. {{ $node }} then resumes automatically.
+        {{- else if eq $code "disk_stalled" -}} Check the kernel log for errors of that disk.
         {{- else if eq $code "disk_low" -}} Free some space, or move its directory.
         {{- else if eq $code "disk_slow" -}} See what else uses that disk.
         {{- else if eq $code "disk_corrupt" -}} Check that disk, then restart {{ $node }}.
-        {{- else if eq $code "apply_lag_high" -}} If the lag does not end, lower the load, or look at processor, disk and network.
-        {{- else if eq $code "snapshot_install_failed" -}} See the log lines of {{ $node }} for the reason.
-        {{- else if eq $code "machine_stalled" -}} {{ $node }} starts the machine again after runner.call_timeout.
-        {{- else if eq $code "machine_halted" -}} Mend the cause that `lockstep status` names, or upgrade to a repaired machine.
+        {{- else if eq $code "apply_lag_high" -}} If the lag persists, lower the load, or check CPU, disk and network.
+        {{- else if eq $code "snapshot_install_failed" -}} See the log of {{ $node }} for the reason.
+        {{- else if eq $code "machine_stalled" -}} {{ $node }} restarts the machine after runner.call_timeout.
+        {{- else if eq $code "machine_halted" -}} Fix the cause that `lockstep status` names, or upgrade to a fixed machine.
         {{- else if eq $code "machine_crash_loop" -}} Give {{ $node }} more memory, or set runner.memory.
-        {{- else if eq $code "machine_degraded" -}} Upgrade to a repaired machine.
+        {{- else if eq $code "machine_degraded" -}} Upgrade to a fixed machine.
         {{- else if eq $code "memory_low" -}} Raise runner.memory, or make the state smaller.
         {{- else if eq $code "out_of_memory" -}} Give {{ $node }} more memory, or raise runner.memory.
         {{- else if eq $code "quota_too_high" -}} Give {{ $node }} more memory, or lower the quota with `lockstep state quota SIZE`.
         {{- else if eq $code "bad_release" -}} Roll back to the previous version of the machine.
         {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.
         {{- else if eq $code "state_diverged" -}}
-            {{ $node }} refuses requests and takes over a state. Check that the machine is deterministic.
+            {{ $node }} refuses requests until a state transfer has replaced its state. Check that the machine is deterministic.
         {{- else if eq $code "states_disagree" -}} Check that the machine and its hash() are deterministic.
         {{- else if eq $code "address_differs" -}} Tell the cluster the new address.
         {{- else if eq $code "replay_differs" -}} Make the machine and its hash() deterministic, then restart {{ $node }}.
@@ -85,11 +85,11 @@ groups:
         {{- else if eq $code "certificate_expiring" -}} Renew the certificate.
         {{- else if eq $code "crl_outdated" -}} Get the current revocation list from the CA.
         {{- else if eq $code "peer_unknown" -}}
-            If the peer is a member, name it for {{ $node }} and restart {{ $node }}. Otherwise revoke its certificate.
+            If the peer is a member, add it to the configuration file of {{ $node }} and restart {{ $node }}. Otherwise revoke its certificate.
         {{- else if eq $code "client_limit_near" -}} See which clients hold the most, or raise the limit.
         {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.
-        {{- else if eq $code "reload_failed" -}} Mend the file that `lockstep status` names.
-        {{- else if eq $code "backup_stalled" -}} Look at the log of `lockstep backup follow` on its computer.
+        {{- else if eq $code "reload_failed" -}} Fix the file that `lockstep status` names.
+        {{- else if eq $code "backup_stalled" -}} Check the log of `lockstep backup follow` on its host.
         {{- else if eq $code "unknown" -}} Ask {{ $node }} itself for its status.
         {{- end }} See `lockstep explain {{ $code }}`.
 
@@ -109,7 +109,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: 'A job of queue {{ $labels.queue }} has been open for {{ $value | humanizeDuration }}.'
-      description: Start a worker, or see why the jobs do not end. See `lockstep jobs {{ $labels.queue }}`.
+      description: Start a worker, or see why the jobs do not finish. See `lockstep jobs {{ $labels.queue }}`.
 
   - alert: LockstepJobsFailed
     expr: max by (job, queue) (lockstep_app_queue_failed_jobs) > 0
@@ -117,7 +117,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: 'Failed jobs in queue {{ $labels.queue }}: {{ $value }}.'
-      description: Mend the cause, then run `lockstep jobs --retry QUEUE`. See `lockstep jobs {{ $labels.queue }} --failed`.
+      description: Fix the cause, then run `lockstep jobs --retry QUEUE`. See `lockstep jobs {{ $labels.queue }} --failed`.
 
   - alert: LockstepQuotaReached
     expr: max by (job) (lockstep_problem{code=~"quota_reached|quota_far_exceeded"}) == 1
@@ -139,7 +139,7 @@ groups:
         {{- else if eq $code "messages_stuck" -}} Raise the quota if it is reached. Otherwise lower the load.
         {{- else if eq $code "timers_late" -}} Lower the load, or give the timers longer periods.
         {{- else if eq $code "dead_letters" -}} Read the reasons, then deliver each dead letter again, or drop it.
-        {{- else if eq $code "entities_stopped" -}} Repair the machine, then send each entity .resume, .restart or .end.
+        {{- else if eq $code "entities_stopped" -}} Fix the machine, then send each entity .resume, .restart or .end.
         {{- end }} See `lockstep explain {{ $code }}`.
 
   - alert: LockstepSlowCommit
@@ -148,7 +148,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: More than 1 of 100 commands takes longer than 250 ms.
+      summary: More than 1 % of the commands take longer than 250 ms.
       description: Compare the stages in the dashboard. They tell disk, network and machine apart.
 
   - alert: LockstepLeaderChanges
@@ -157,7 +157,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: 'The leader has changed {{ $value }} times in 15 minutes.'
-      description: Look for slow disks, busy processors, or an election_timeout near the network's delay.
+      description: Look for slow disks, busy CPUs, or an election_timeout near the network's delay.
 
   - alert: LockstepDiskFillsSoon
     expr: |

@@ -482,7 +482,7 @@ const struct command command_machine_skip = {
                "machine halts, and 'lockstep status' names the position. Skipping may then invalidate a reply that a "
                "client has seen, so this command says why and asks for the cluster's name. That covers all failing "
                "commands that are in the log by then.\n"
-               "Better, if possible: upgrade to a repaired version.\n" DETAILS_LEADER,
+               "Better, if possible: upgrade to a fixed version.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .flags = confirm_flags,

@@ -159,7 +159,7 @@ static void status_print_nodes(const Lockstep__V1__OverviewResponse *overview, b
 {
     enum { NAME = 1, ADDRESS = 2 };
     static struct table table;
-    table_begin(&table, " |NODE|ADDRESS|ROLE|LOG|COPY|DISK FREE|UP");
+    table_begin(&table, " |NODE|ADDRESS|ROLE|LOG|STATE|DISK FREE|UP");
     for (size_t i = 0; i < overview->n_nodes; i++) {
         const Lockstep__V1__NodeView *node = overview->nodes[i];
         status_row(&table, overview, node);

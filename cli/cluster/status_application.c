@@ -18,7 +18,7 @@ static void status_print_left_out(size_t count, const char *noun, const char *wh
 static void status_print_usage(const Lockstep__V1__Application *application)
 {
     char text[256] = "";
-    text_append(text, sizeof text, "The state has %s, %.0f%% of its quota of %s.",
+    text_append(text, sizeof text, "The state uses %s, %.0f%% of its quota of %s.",
                 text_about_bytes(application->bytes).text,
                 100 * (double)application->bytes / (double)MAX(application->quota_bytes, 1),
                 text_about_bytes(application->quota_bytes).text);

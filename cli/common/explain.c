@@ -95,7 +95,7 @@ static const struct error_text {
      "Stop sending this command until the machine is repaired. 'lockstep machine skipped' has the reason."},
     {LOCKSTEP_EMACHINE, "The machine crashed or hung in this query.",
      "The node starts its machine again, and refuses the same query for a minute.",
-     "Repair the machine. The node's log has the reason."},
+     "Fix the machine. The node's log has the reason."},
     {LOCKSTEP_EDENIED, "The client lacks the permission for this request, or it has sent code in plain text over TCP.",
      "",
      "Add the permission that the message names to the client's line under [access], in each node's configuration "

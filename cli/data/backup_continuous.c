@@ -84,7 +84,7 @@ static bool follower_step(void *context)
     int rc = backup_follow_log(f->follow, f->why, sizeof f->why);
     /* The pause leaves time for a base, however long the log takes. */
     f->due_ns = rc == 0 ? MAX(now_ns + f->every_ns, cli_now_ns() + f->every_ns / 4) : cli_now_ns() + RETRY_NS;
-    /* A wrong certificate or a missing permission is told at once. Later it may be a mistake that is soon mended. */
+    /* A wrong certificate or a missing permission is told at once. Later it may be a mistake that is soon fixed. */
     bool is_refused = !f->has_begun && (rc == LOCKSTEP_EDENIED || rc == LOCKSTEP_EHANDSHAKE);
     f->has_begun |= rc == 0;
     if (is_refused || f->stops || rc == LOCKSTEP_EEXIST || rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION)

@@ -161,7 +161,7 @@ static char *task_answer(struct task *task)
 {
     const struct work_program *program = &task->program;
     char why[WHY_BYTES], *answer = NULL;
-    if (task->refusals == 1 && task->is_readable) { /* the dead letter can be sent again to a repaired machine */
+    if (task->refusals == 1 && task->is_readable) { /* the dead letter can be sent again to a fixed machine */
         char *message = entity_text_from_line(program->output, why);
         if (message != NULL && asprintf(&answer, "(%s) %s", task->remark, message) < 0) answer = NULL;
         free(message);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* defects.c - decides which calls of the machine fail. witness.c asks before each call, and carries the failure out.
  * Most defects end with the faults. Two kinds last, because the cluster must get past them:
- *   - a command that no replica can apply, until it is skipped or a repaired version applies it;
+ *   - a command that no replica can apply, until it is skipped or a fixed version applies it;
  *   - a command that one replica cannot apply, as long as another member can give its state. */
 #include <stdio.h>
 

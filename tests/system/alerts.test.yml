@@ -100,7 +100,7 @@ tests:
     - exp_labels: {job: lockstep, queue: payments, severity: warning}
       exp_annotations:
         summary: A job of queue payments has been open for 16m 0s.
-        description: Start a worker, or see why the jobs do not end. See `lockstep jobs payments`.
+        description: Start a worker, or see why the jobs do not finish. See `lockstep jobs payments`.
 
 - name: a backup that one node knows of counts for 26 hours
   interval: 5m

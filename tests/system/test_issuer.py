@@ -103,7 +103,7 @@ class Nodes(IssuerCase):
             until(lambda: len(texts := said()) == len(expected) and all(map(str.__contains__, texts, expected)),
                   settings.timeout(60), lambda: f"{expected} in {said()}", pause=0.2)
         cluster.config.write_text(after)
-        difference = "The nodes differ in [access] (n1, n2 against n3)."
+        difference = "The nodes differ in [access] (n1, n2 vs. n3)."
         wait_problems(difference)
         late.write_text(after.replace("[access.app]", "[acess.app]"))
         wait_problems("n3 keeps its previous permissions", difference)

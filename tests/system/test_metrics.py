@@ -84,7 +84,7 @@ class Values(Case):
 
 def problem_rows():
     """Code, level and advice of each row of the table of problems."""
-    source = re.sub(r'"\s+"', "", (settings.SOURCE / "server" / "node" / "problems.c").read_text())
+    source = re.sub(r'"\s+"', "", (settings.SOURCE / "server" / "node" / "common" / "problems.c").read_text())
     rows = re.findall(r'\.code = "(\w+)",\s+\.level = LEVEL_(\w+),.*?\.advice =\s+("[^\n]*"),', source, re.DOTALL)
     assert len(rows) == source.count(".code =") > 0
     return [(code, level, json.loads(advice)) for code, level, advice in rows]

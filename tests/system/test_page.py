@@ -15,7 +15,7 @@ from test_entities import pumps
 from test_machine import start_faulty, switched_on
 
 SCREENSHOTS = settings.BUILD / "screenshots"
-SILENT = ["does not answer", "", "", "", "", ""]
+SILENT = ["unreachable", "", "", "", "", ""]
 HOSTILE = "javascript:alert(1)//\"'><img src=//evil.example/ onerror=alert(1)></script>"
 
 
@@ -151,7 +151,7 @@ class Views(PageCase):
         self.open(cluster.start().leader())
         self.see(lambda view: "runner.confinement is off on n1." in view.text)
         self.see(lambda view: view.seconds > 2 and view.captions[0] == "Commands per second 0")
-        self.assertEqual(self.see_health("one-idle-node").nodes["n1"][:3], ["leader", "up to date", "only copy"])
+        self.assertEqual(self.see_health("one-idle-node").nodes["n1"][:3], ["leader", "up to date", "only replica"])
 
     def test_queues_and_entities_are_shown_and_stuck_work_is_a_problem(self):  # O8, O9
         node = self.cluster(name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}).start().leader()

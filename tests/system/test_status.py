@@ -94,7 +94,7 @@ class RealNodes(Case):
             return is_warning(served) and is_warning(printed) and shape(served) == shape(printed) and (served, printed)
         for node in (n1, n2):
             self.wait_status(f"{stopped.client_endpoint},{node.client_endpoint}", 0, "If one more node fails, commands are refused.",
-                             r"(?m)^ +n3 +\S+ +does not answer$")
+                             r"(?m)^ +n3 +\S+ +unreachable$")
             for status in wait(both_warnings, lambda: fetch(node)):
                 self.assertEqual(list(status), [field.name for field in pb.OverviewResponse.DESCRIPTOR.fields])
                 self.assertEqual((status["node"], status["cluster"]["durability"]), (node.name, "fsync"))
@@ -178,12 +178,12 @@ class FakeNode(Case):
     def test_long_names_fit_into_80_columns(self):
         name, address = "n" * 62, "lockstep-0.lockstep.a-long-namespace.svc.cluster.local:7401"
         command = f"lockstep member move {name}1 --client {address} --peer {address}"
-        nodes = [{"name": f"{name}{i}", "client": address, "peer": address, "state": "machine impaired", "reachable": True, "same": True,
+        nodes = [{"name": f"{name}{i}", "client": address, "peer": address, "state": "machine degraded", "reachable": True, "same": True,
                   "started_ms": 1, "apply_lag_us": 119_000_000, "note": "a note " * 20} for i in (1, 2)]
         to = self.overview(name, nodes=nodes, problems=[{"text": f"{name}1 is at {address}.", "advice": "Move it. " * 20, "command": command}])
         status, members, top = (run(to, *words)[1] for words in (["status"], ["member", "list"], ["top"]))
         self.assertLessEqual(max(map(len, (status + members + top).splitlines())), 80, status + members + top)
-        self.assertRegex(status, r"\n +n+\.\.n+2 +machine impaired +119 s behind")
+        self.assertRegex(status, r"\n +n+\.\.n+2 +machine degraded +119 s behind")
         self.assertEqual(shlex.split(re.search(r"\$ (.*)", status.replace("\\\n", ""))[1]), command.split())
         for whole in (members, run(to, "status", "--wide")[1]):
             self.assertRegex(whole, rf"(?s){name}2\s.{{,40}}{address}")
@@ -210,7 +210,7 @@ class FakeNode(Case):
         for to in (self.serve(Overview=pb.OverviewResponse()), self.overview(nodes=[{}] * 100)):
             self.assertEqual([run(to, command)[0] for command in ("status", "top")], [1, 1])
 
-    def test_top_without_a_terminal_prints_one_picture(self):
+    def test_top_without_a_terminal_prints_one_screen(self):
         to = self.overview(history={"commands": [0, 1, 1000, 500], "commit_p99_us": [200, 0, 3000, 9000000]})
         code, out, _ = run(to, "top", LC_ALL="C.UTF-8")
         self.assertEqual((code, out.count("demo: working normally"), "\033" in out), (0, 1, False))

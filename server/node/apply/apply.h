@@ -249,7 +249,7 @@ bool node_member_lags(const struct apply *apply, raft_member id);
 /* --- replica.c: the condition of this node's replica of the machine, for all modules that need to know it. machine.c is
  * above most of those modules, and changes the condition. */
 /* U7: the advice when the active version cannot hand its state over. The argument is the version_hex(). */
-#define NODE_SUBSTITUTE_ADVICE "start the nodes with a repaired file and --substitute-for %.12s"
+#define NODE_SUBSTITUTE_ADVICE "start the nodes with a fixed build and --substitute-for %.12s"
 
 /* X4: the place that the machine could not pass twice. */
 struct machine_halt {

@@ -721,7 +721,7 @@ static void children_status(const struct apply *apply, struct node_status *ret)
     if (child_fails_hash(apply, child))
         node_warn(
             ret, PROBLEM_MACHINE_DEGRADED,
-            "the machine has failed twice in hash(), so only its replies are compared; upgrade to a repaired machine");
+            "the machine has failed twice in hash(), so only its replies are compared; upgrade to a fixed machine");
     if (node_child_writes_slowly(apply, child))
         node_warn(ret, PROBLEM_MACHINE_DEGRADED,
                   "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "

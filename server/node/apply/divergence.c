@@ -50,7 +50,7 @@ void node_divergence_check(struct apply *apply)
         apply->identity.name, found.names, found.index,
         d->stays
             ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"
-            : "; it refuses requests until it has another state, and keeps the evidence in",
+            : "; it refuses requests until a state transfer, and keeps the evidence in",
         d->evidence_index);
     node_log(&apply->common, NODE_LOG_ERROR, "%s", d->why);
     node_reports_soon(apply);

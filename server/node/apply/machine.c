@@ -110,7 +110,7 @@ static void machine_advise_memory(struct apply *apply)
         text_append(m->advice, sizeof m->advice, "raise runner.memory, which is %s, and restart the node",
                     text_about_bytes(apply->options.memory_bytes).text);
     else
-        text_append(m->advice, sizeof m->advice, "give the node's computer or container more memory");
+        text_append(m->advice, sizeof m->advice, "give the node's host or container more memory");
     text_append(m->advice, sizeof m->advice, ". No command is lost by waiting");
 }
 
@@ -131,8 +131,8 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
                  apply->identity.name, at.index, child->why);
     else
         snprintf(m->advice, sizeof m->advice,
-                 "%s is halted at command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
-                 "`, or upgrade to a repaired machine",
+                 "%s is halted at command %" PRIu64 ": %s; if that persists, run `lockstep machine skip %" PRIu64
+                 "`, or upgrade to a fixed machine",
                  apply->identity.name, at.position, fault_text(child->fault).text, at.position);
     if (is_new) node_log(&apply->common, NODE_LOG_ERROR, "%s", m->advice);
     node_reports_soon(apply);
@@ -306,7 +306,7 @@ static void machine_status(const struct apply *apply, struct node_status *ret)
                   "give it more memory, or set runner.memory");
     else if (ret->runner.parked)
         node_warn(ret, PROBLEM_BUILD_TOO_OLD,
-                  "the machine is parked at a log entry it does not know; upgrade this node");
+                  "the machine cannot apply a log entry that this build does not know; upgrade this node");
 }
 
 static int machine_open(struct apply *apply)

@@ -39,7 +39,7 @@ static void watchdog_alarm(struct apply *apply)
     char command[48] = "";
     if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
     snprintf(w->why, sizeof w->why,
-             "machine %s does not return from %s%s; this node still replicates and votes, and starts the machine again "
+             "machine %s does not return from %s%s; this node still replicates and votes, and restarts the machine "
              "after runner.call_timeout",
              apply->options.plugin->name, machine_call_text(call->kind), command);
     node_log(&apply->common, NODE_LOG_WARN, "%s", w->why);

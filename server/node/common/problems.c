@@ -16,30 +16,33 @@ const struct problem_kind problem_kinds[] = {
             .code = "no_leader",
             .level = LEVEL_BAD,
             .cell = "no leader",
-            .sentence = "NODE knows no leader.",
+            .sentence = "NODE has no leader.",
             .advice = "Start the missing nodes. If they run, check the network between the nodes.",
-            .meaning = "The node has known no leader for two election timeouts. A leader needs a majority of the "
-                       "voters that run, reach each other and can write to their disks. A node that is isolated "
-                       "reports the same, although the others may work: ask another node, too.",
+            .meaning =
+                "The node has known no leader for two election timeouts. A leader needs a majority of the "
+                "voters that are running, reach each other and can write to their disks. A node that is isolated "
+                "reports the same, although the others may work: ask another node, too.",
             .by_itself = "Commands and linearizable queries are refused. No acknowledged command is lost by waiting. "
                          "The voters elect a leader as soon as a majority is back.",
-            .to_do = "Mend the other problems that `lockstep status` shows. Only if a majority is lost for good, read "
-                     "`lockstep help recover`.",
+            .to_do =
+                "Fix the other problems that `lockstep status` shows. Only if a majority is permanently lost, read "
+                "`lockstep help recover`.",
         },
     [PROBLEM_MEMBER_UNREACHABLE] =
         {
             .code = "member_unreachable",
             .level = LEVEL_WARN,
-            .cell = "does not answer",
+            .cell = "unreachable",
             .sentence = "NODE does not answer.",
-            .advice = "Look at the node on its computer.",
+            .advice = "Check the node on its host.",
             .command = "systemctl status lockstep@NODE",
-            .meaning = "The member's connections have ended, or no report has come from the member for 2 s (an "
-                       "election timeout, if that is longer). Its process has ended or hangs, its computer is down, "
+            .meaning = "The member's connections have closed, or no report has come from the member for 2 s (an "
+                       "election timeout, if that is longer). Its process has exited or hangs, its host is down, "
                        "or the network is partitioned.",
-            .by_itself = "The other members go on while a majority of the voters is left. The member catches up when "
-                         "it returns.",
-            .to_do = "Start the node, or mend the network. If its data is lost for good, start it with an empty "
+            .by_itself =
+                "The other members continue while a majority of the voters is left. The member catches up when "
+                "it returns.",
+            .to_do = "Start the node, or fix the network. If its data is permanently lost, start it with an empty "
                      "directory and run `lockstep member replace`.",
         },
     [PROBLEM_NETWORK_PARTITION] =
@@ -47,12 +50,13 @@ const struct problem_kind problem_kinds[] = {
             .code = "network_partition",
             .level = LEVEL_WARN,
             .cell = "partitioned",
-            .sentence = "NODE does not hear a member that runs.",
+            .sentence = "NODE receives nothing from another running member.",
             .advice = "Check routes and firewalls between the peer addresses, in both directions.",
-            .meaning = "The asked node hears two members, but one of them does not hear the other. Two such voters "
-                       "cannot elect each other, so only one of them counts as present.",
+            .meaning = "The node that you asked receives reports from two members, but one of them receives nothing "
+                       "from the other. Two such voters "
+                       "cannot elect each other, so only one of them counts as available.",
             .by_itself = "The members dial each other at least once a second.",
-            .to_do = "Each member must reach the peer address of every other member. The log lines of the two members "
+            .to_do = "Each member must reach the peer address of every other member. The logs of the two members "
                      "say why a connection fails.",
         },
     [PROBLEM_NOT_BOOTSTRAPPED] =
@@ -60,10 +64,10 @@ const struct problem_kind problem_kinds[] = {
             .code = "not_bootstrapped",
             .level = LEVEL_INFO,
             .effects = PROBLEM_STOPS_LOG,
-            .cell = "waits",
+            .cell = "bootstrapping",
             .sentence = "NODE waits for the cluster to be bootstrapped.",
             .advice = "Start all nodes of the configuration file.",
-            .meaning = "The node's data directory is new, and the node has heard of no cluster.",
+            .meaning = "The node's data directory is new, and the node has found no existing cluster.",
             .by_itself = "The cluster is bootstrapped 2 s after all nodes of the configuration file run and reach each "
                          "other.",
             .to_do = "Start the other nodes. A node that is listed alone needs `lockstep serve --bootstrap`, once.",
@@ -80,7 +84,7 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "The cluster exists, but does not know the node's data directory. A node whose directory was "
                        "emptied has forgotten its votes and its log entries, so it must not count as the old member.",
             .by_itself = "The node waits. With durability \"memory\" the leader replaces the old member unasked.",
-            .to_do = "If the directory is only not mounted, mount it and restart the node. Otherwise run `lockstep "
+            .to_do = "If the directory is merely not mounted, mount it and restart the node. Otherwise run `lockstep "
                      "member replace`, or `lockstep member add` for a new name.",
         },
     [PROBLEM_REPAIRING] =
@@ -94,7 +98,7 @@ const struct problem_kind problem_kinds[] = {
             .meaning =
                 "A log entry or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
                 "leads without that data.",
-            .by_itself = "The node gets the data back from the other members, and then goes on. No leader is needed "
+            .by_itself = "The node gets the data back from the other members, and then resumes. No leader is needed "
                          "for that.",
             .to_do = "Check the disk. If no member has the data, start the node with an empty directory and run "
                      "`lockstep member replace`.",
@@ -106,11 +110,11 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_LOG,
             .cell = "disk full",
             .sentence = "NODE cannot write: its disk is full.",
-            .advice = "Free some space. NODE then goes on by itself.",
+            .advice = "Free some space. NODE then resumes automatically.",
             .meaning = "A write to the journal, the log or a snapshot found no space. The node stores new commands "
-                       "only while its ring and its journal have space.",
+                       "only while its in-memory log (the ring) and its journal have space.",
             .by_itself = "A leader offers leadership to the other voters. The node looks for space once a second, and "
-                         "goes on when there is some.",
+                         "resumes when there is some.",
             .to_do = "Free some space, or enlarge the file system. Never delete a file in the data directory.",
         },
     [PROBLEM_DISK_STALLED] =
@@ -120,10 +124,10 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_LOG,
             .cell = "disk hangs",
             .sentence = "The disk of NODE does not complete a write.",
-            .advice = "Look for errors of that disk in the kernel's log.",
+            .advice = "Check the kernel log for errors of that disk.",
             .meaning = "The journal or the log has completed no write for ten election timeouts.",
-            .by_itself = "A leader hands leadership over. The node goes on when the write returns.",
-            .to_do = "Look for errors of the disk in the kernel's log. If the disk is broken, start the node on a new "
+            .by_itself = "A leader hands leadership over. The node resumes when the write returns.",
+            .to_do = "Check the kernel log for errors of the disk. If the disk is broken, start the node on a new "
                      "disk and run `lockstep member replace`.",
         },
     [PROBLEM_DISK_LOW] =
@@ -146,7 +150,7 @@ const struct problem_kind problem_kinds[] = {
             .cell = "disk slow",
             .sentence = "NODE needs more than 100 ms to flush.",
             .advice = "See what else uses that disk.",
-            .meaning = "For a minute, the slowest flushes (p99) of every second have taken more than 100 ms.",
+            .meaning = "For a minute, the slowest flushes (p99 of fsync) of every second have taken more than 100 ms.",
             .by_itself = "A command waits only for the fastest majority. So clients may notice nothing until another "
                          "voter fails.",
             .to_do = "See what else uses the disk, or give the journal a disk of its own with journal_dir.",
@@ -167,18 +171,19 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "apply_lag_high",
             .level = LEVEL_WARN,
-            .cell = "behind",
+            .cell = "lagging",
             .sentence = "NODE has an apply lag of 2 s or more.",
-            .advice = "If the lag does not end, lower the load, or look at processor, disk and network.",
+            .advice = "If the lag persists, lower the load, or check CPU, disk and network.",
             .command = "lockstep top",
             .meaning =
                 "A log entry has waited 2 s for the node's machine. On the leader, commands wait that long. On a "
-                "follower, local queries see an old state. The machine may be replaying the log after a start, "
+                "follower, local queries see a stale state. The machine may be replaying the log after a start, "
                 "changing its version, or too slow for the load. Or entries are slow to arrive or to commit.",
-            .by_itself = "The node is not ready from a lag of 5 s on. Leadership goes to a voter with a much smaller "
-                         "lag, if there is such a voter.",
+            .by_itself =
+                "At a lag of 5 s or more, the node is not ready. Leadership goes to a voter with a much smaller "
+                "lag, if there is such a voter.",
             .to_do = "Wait if the node or its machine has just started. Otherwise lower the load, or give the node a "
-                     "faster computer.",
+                     "faster host.",
         },
     [PROBLEM_SNAPSHOT_INSTALL_FAILED] =
         {
@@ -186,13 +191,13 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_LOG,
             .cell = "snapshot fails",
-            .sentence = "NODE cannot take the leader's snapshot.",
-            .advice = "See the log lines of NODE for the reason.",
+            .sentence = "NODE cannot install the leader's snapshot.",
+            .advice = "See the log of NODE for the reason.",
             .meaning = "The node needs the leader's snapshot to catch up, but its machine does not start from that "
                        "snapshot.",
             .by_itself = "The node tries again.",
             .to_do = "Give the node the memory or the machine's file that it lacks. If the machine cannot read its "
-                     "own snapshots, upgrade to a repaired machine.",
+                     "own snapshots, upgrade to a fixed machine.",
         },
     [PROBLEM_MACHINE_STALLED] =
         {
@@ -201,12 +206,11 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "machine hangs",
             .sentence = "The machine of NODE does not return from a call.",
-            .advice = "NODE starts the machine again after runner.call_timeout.",
+            .advice = "NODE restarts the machine after runner.call_timeout.",
             .meaning = "A call into the machine has lasted 5 s. The node applies no commands meanwhile, but it still "
                        "stores log entries and votes.",
-            .by_itself =
-                "Leadership moves to a member that has come further. After runner.call_timeout (30 s), the node "
-                "ends the machine's process and starts it again.",
+            .by_itself = "Leadership moves to a member that has applied more. After runner.call_timeout (30 s), the "
+                         "node kills the machine's process and restarts it.",
             .to_do = "Look for an endless loop in the machine. If the call is meant to take so long, raise "
                      "runner.call_timeout.",
         },
@@ -217,14 +221,14 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "machine halted",
             .sentence = "The machine of NODE cannot apply a command.",
-            .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
+            .advice = "Fix the cause that `lockstep status` names, or upgrade to a fixed machine.",
             .meaning = "The machine has failed twice at the same place in the log. The node applies nothing after "
                        "that place, but it still stores log entries and votes.",
             .by_itself =
                 "The node tries again, and asks for a state transfer from a member that has passed the command. If "
                 "no member can apply the command, the leader skips it, unless the configuration forbids that "
                 "or a client may have seen a result.",
-            .to_do = "Run `lockstep machine upgrade` with a repaired machine, or `lockstep machine skip` with the "
+            .to_do = "Run `lockstep machine upgrade` with a fixed machine, or `lockstep machine skip` with the "
                      "position that `lockstep status` shows.",
         },
     [PROBLEM_MACHINE_CRASH_LOOP] =
@@ -232,37 +236,38 @@ const struct problem_kind problem_kinds[] = {
             .code = "machine_crash_loop",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
-            .cell = "machine waits",
+            .cell = "crash loop",
             .sentence = "NODE was killed three times while its machine started.",
             .advice = "Give NODE more memory, or set runner.memory.",
-            .meaning = "The node's process was killed three times before its machine had caught up. The usual cause "
-                       "is a lack of memory.",
-            .by_itself = "The node only stores entries and votes for a minute. Then it starts the machine again.",
-            .to_do = "Give the node more memory. Or set runner.memory, so that only the machine's process ends.",
+            .meaning = "The node's process was killed three times before its machine had caught up. The usual cause is "
+                       "the OOM killer.",
+            .by_itself = "The node backs off for a minute, in which it only stores entries and votes. Then it restarts "
+                         "the machine.",
+            .to_do = "Give the node more memory. Or set runner.memory, so that only the machine's process is killed.",
         },
     [PROBLEM_MACHINE_DEGRADED] =
         {
             .code = "machine_degraded",
             .level = LEVEL_WARN,
-            .cell = "machine impaired",
+            .cell = "machine degraded",
             .sentence = "The machine of NODE runs without its hash, its snapshots or its timers.",
-            .advice = "Upgrade to a repaired machine.",
+            .advice = "Upgrade to a fixed machine.",
             .meaning = "The machine has failed in hash(), in a snapshot call or at a timer, or its snapshot is late or "
                        "cannot be restored.",
             .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
                          "the log grows, and timers pause for up to a minute.",
-            .to_do = "Repair the machine. `lockstep status` names the failed call and the next step.",
+            .to_do = "Fix the machine. `lockstep status` names the failed call and the next step.",
         },
     [PROBLEM_MEMORY_LOW] =
         {
             .code = "memory_low",
             .level = LEVEL_WARN,
-            .cell = "little memory",
+            .cell = "memory low",
             .sentence = "The machine of NODE has used most of runner.memory.",
             .advice = "Raise runner.memory, or make the state smaller.",
-            .meaning = "The machine's process holds more than nine tenths of runner.memory.",
-            .by_itself = "At the limit the machine starts again with a quarter more. Beyond that, it is halted.",
-            .to_do = "Raise runner.memory, and restart one node after the other. Or look for a leak in the machine.",
+            .meaning = "The machine's process holds more than 90 % of runner.memory.",
+            .by_itself = "At the limit the machine restarts with 25 % more. Beyond that, it is halted.",
+            .to_do = "Raise runner.memory, and restart the nodes one at a time. Or look for a leak in the machine.",
         },
     [PROBLEM_BAD_RELEASE] =
         {
@@ -273,7 +278,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Roll back to the previous version of the machine.",
             .meaning = "The active version has failed at three or more commands, less than ten minutes apart.",
             .by_itself = "The leader skips each of these commands, and all clients wait meanwhile.",
-            .to_do = "Run the `lockstep machine upgrade` that `lockstep status` shows. Clients may go on sending.",
+            .to_do = "Run the `lockstep machine upgrade` that `lockstep status` shows. Clients may keep sending.",
         },
     [PROBLEM_SKIP_IN_DOUBT] =
         {
@@ -292,14 +297,17 @@ const struct problem_kind problem_kinds[] = {
             .code = "state_diverged",
             .level = LEVEL_BAD,
             .effects = PROBLEM_STOPS_MACHINE,
-            .cell = "state differs",
+            .cell = "state diverged",
             .sentence = "NODE's state differs from that of the majority.",
-            .advice = "NODE refuses requests and takes over a state. Check that the machine is deterministic.",
-            .meaning = "After the same commands, the node has other hashes than a majority of the voters. The machine "
-                       "is not deterministic, or the computer's memory is faulty.",
-            .by_itself = "The node stops its machine, keeps the evidence in its data directory, and takes over the "
-                         "state of another member. After a second difference within an hour, the machine stays "
-                         "stopped.",
+            .advice = "NODE refuses requests until a state transfer has replaced its state. Check that the machine is "
+                      "deterministic.",
+            .meaning =
+                "After the same commands, the node's hashes differ from those of a majority of the voters. The machine "
+                "is not deterministic, or the host's memory is faulty.",
+            .by_itself =
+                "The node stops its machine, keeps the evidence in its data directory, and gets the state of another "
+                "member by a state transfer. After a second difference within an hour, the machine stays "
+                "stopped.",
             .to_do = "Read the evidence in the folder divergence-N, make the machine deterministic, and restart the "
                      "node.",
         },
@@ -312,7 +320,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Check that the machine and its hash() are deterministic.",
             .meaning = "After the same commands, members have different hashes, and no majority of the voters shares "
                        "one hash. Clients may get different answers from different nodes.",
-            .by_itself = "All members go on, because none can tell which state is right.",
+            .by_itself = "All members continue, because none can tell which state is right.",
             .to_do = "Start the missing voters, so that a majority can form. Make the machine and its hash() "
                      "deterministic. If the states still differ, replace the members whose state is wrong.",
         },
@@ -321,11 +329,11 @@ const struct problem_kind problem_kinds[] = {
             .code = "address_differs",
             .level = LEVEL_WARN,
             .cell = "has moved",
-            .sentence = "NODE runs at another address than the cluster knows.",
+            .sentence = "NODE runs at an address that the cluster does not know.",
             .advice = "Tell the cluster the new address.",
             .meaning = "The addresses in the node's configuration file differ from those in the cluster's log. "
                        "Clients are sent to the addresses in the log.",
-            .by_itself = "A member whose own file has the new address dials both addresses in turns.",
+            .by_itself = "A member whose own file has the new address dials both addresses alternately.",
             .to_do = "Run the `lockstep member move` that `lockstep status` shows, or correct the node's file and "
                      "restart the node.",
         },
@@ -333,12 +341,13 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "config_drift",
             .level = LEVEL_INFO,
-            .cell = "file differs",
+            .cell = "config drift",
             .sentence = "The configuration file of NODE differs from the cluster.",
             .advice = "Bring the configuration files up to date before the next restart.",
-            .meaning = "The file lists other members or addresses than the cluster's log, or allows larger log entries "
-                       "than the ring of another member.",
-            .by_itself = "The log decides, so the cluster works normally.",
+            .meaning =
+                "The file's members or addresses differ from those in the cluster's log, or allows larger log entries "
+                "than the ring of another member.",
+            .by_itself = "The log takes precedence, so the cluster works normally.",
             .to_do = "Give all nodes the same file, with the members that `lockstep member list` shows. The problem "
                      "ends at the node's next start.",
         },
@@ -346,13 +355,14 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "clock_skew",
             .level = LEVEL_WARN,
-            .cell = "clock wrong",
+            .cell = "clock skew",
             .sentence = "The clock of NODE differs from the majority's clocks.",
             .advice = "Set the clock of that host, and run NTP on all hosts.",
             .meaning = "The host's clock is more than 10 s ahead of the clocks of a majority of the voters, or behind "
                        "them. If no majority agrees, as in a cluster of two, each side has this problem.",
-            .by_itself = "Log time follows the majority, also while this node leads, so no timer fires early. If no "
-                         "majority agrees, log time leaps only to the earlier clock, and timers may be late.",
+            .by_itself = "Log time (the clock that the machine sees) follows the majority, also while this node leads, "
+                         "so no timer fires early. If no "
+                         "majority agrees, log time jumps only to the earlier clock, and timers may be late.",
             .to_do = "Compare the hosts' clocks with a clock that you trust. Set the wrong ones, and run NTP on all "
                      "hosts. The node needs no restart.",
         },
@@ -364,10 +374,11 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Log time is ahead of the majority's clocks.",
             .advice = "Check the clocks of all hosts. If they are right, wait, or rewind log time.",
             .command = "lockstep time rewind",
-            .meaning = "Log time is more than 10 s ahead of the clocks of a majority of the voters. These clocks were "
+            .meaning = "Log time (the clock that the machine sees) is more than 10 s ahead of the clocks of a majority "
+                       "of the voters. These clocks were "
                        "ahead and have been corrected, or they are behind now. The leader reports this problem.",
-            .by_itself = "Log time runs a tenth slower until it is right, which takes ten times as long as it is "
-                         "ahead. Timers take a ninth longer meanwhile, and the machine sees a wrong time of day.",
+            .by_itself = "Log time runs 10 % slower until it is right, which takes ten times as long as it is "
+                         "ahead. Timers take 11 % longer meanwhile, and the machine sees a wrong time of day.",
             .to_do = "Set the clocks of all hosts, and run NTP. If the problem stays and you cannot wait, `lockstep "
                      "time rewind` sets log time back.",
         },
@@ -375,13 +386,13 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "certificate_expiring",
             .level = LEVEL_WARN,
-            .cell = "certificate ends",
+            .cell = "cert expiring",
             .sentence = "The certificate of NODE or its CA expires soon.",
             .advice = "Renew the certificate.",
             .command = "lockstep cert node NODE",
             .meaning = "The node's certificate or the CA expires soon, or has expired. Members and clients refuse an "
                        "expired certificate.",
-            .by_itself = "Lockstep renews no certificate. The node takes new files without a restart.",
+            .by_itself = "Lockstep does not renew certificates. The node loads new files without a restart.",
             .to_do = "Run `lockstep cert node` and copy the files to the node. For the CA, run `lockstep cert ca "
                      "--rotate`. If a program such as cert-manager renews the certificate, see why it has not.",
         },
@@ -407,7 +418,7 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "The date for the next update of a list in tls.crl has passed. The CA may have revoked more "
                        "certificates since.",
             .by_itself = "The node refuses the certificates in the old list, and accepts all other valid certificates.",
-            .to_do = "Replace the file, and check the job that fetches it. The node takes the file without a restart.",
+            .to_do = "Replace the file, and check the job that fetches it. The node loads the file without a restart.",
         },
     [PROBLEM_PEER_UNKNOWN] =
         {
@@ -415,15 +426,17 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "peer unknown",
             .sentence = "NODE has no leader, and refuses a peer that claims to be a newer member.",
-            .advice = "If the peer is a member, name it for NODE and restart NODE. Otherwise revoke its certificate.",
+            .advice = "If the peer is a member, add it to the configuration file of NODE and restart NODE. Otherwise "
+                      "revoke its certificate.",
             .command = "lockstep member list",
-            .meaning = "The node's log and file do not name the peer, or the log shows the peer's removal. Either the "
-                       "peer was added while the node was away, or somebody uses the key of a node that is no member.",
+            .meaning =
+                "The node's log and file do not name the peer, or the log shows the peer's removal. Either the "
+                "peer was added while the node was away, or somebody uses the key of a node that is not a member.",
             .by_itself =
                 "The node asks the members that it knows, and catches up as soon as one of them confirms the peer.",
             .to_do =
                 "Ask another node for `lockstep member list`. If the peer is a member, add it to the node's file, or "
-                "give --raft.trusted_peers if the name was removed before, and restart the node. If the peer is no "
+                "give --raft.trusted_peers if the name was removed before, and restart the node. If the peer is not a "
                 "member, run `lockstep cert revoke`.",
         },
     [PROBLEM_CLIENT_LIMIT_NEAR] =
@@ -443,9 +456,9 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "version_skew",
             .level = LEVEL_INFO,
-            .cell = "other build",
+            .cell = "version skew",
             .sentence = "The members have run different builds for an hour.",
-            .advice = "Restart the nodes with the same build, one after the other.",
+            .advice = "Restart the nodes with the same build, one at a time.",
             .meaning = "A rolling upgrade of lockstep was begun and not finished.",
             .by_itself = "The builds work together, so the cluster works normally.",
             .to_do = "Restart the remaining nodes with the new build. Wait for /readyz of each node before you stop "
@@ -467,7 +480,7 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "upgrade_not_finalized",
             .level = LEVEL_INFO,
-            .cell = "upgrade waits",
+            .cell = "not finalized",
             .sentence = "The cluster writes an older format level than NODE can.",
             .advice = "Run `lockstep cluster finalize-upgrade` when no member will return to an older build.",
             .meaning = "The leader's build has a newer format level than the cluster.",
@@ -486,7 +499,7 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "The node is new or was away, and the leader's log no longer has the entries that the node "
                        "lacks. The node does not count for the majority that a command needs.",
             .by_itself = "The leader sends its snapshot. The node's machine starts from that snapshot, and then the "
-                         "node takes log entries again.",
+                         "node accepts log entries again.",
             .to_do = "Wait. A large state takes as long as the network, the disk and the machine's restore() need.",
         },
     [PROBLEM_REPLAY_DIFFERS] =
@@ -494,16 +507,15 @@ const struct problem_kind problem_kinds[] = {
             .code = "replay_differs",
             .level = LEVEL_BAD,
             .cell = "replay differs",
-            .sentence = "The machine of NODE gave other results when it applied the log again.",
+            .sentence = "The machine of NODE gave different results when it applied the log again.",
             .advice = "Make the machine and its hash() deterministic, then restart NODE.",
-            .meaning = "The machine depends on something outside the log, such as a clock, or the computer's memory is "
-                       "faulty. Answers that clients have got may no longer hold.",
+            .meaning = "The machine depends on something outside the log, such as a clock, or the host's memory is "
+                       "faulty. Answers that clients have received may no longer hold.",
             .by_itself = "The node asks for a state transfer from a member that still has the first results. If no "
                          "member has them, "
-                         "the node goes on with the new results. The problem is shown until the node restarts.",
-            .to_do =
-                "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a repaired machine. Check "
-                "what clients were told since the last snapshot.",
+                         "the node continues with the new results. The problem is shown until the node restarts.",
+            .to_do = "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a fixed machine. Check "
+                     "what clients were told since the last snapshot.",
         },
     [PROBLEM_OUT_OF_MEMORY] =
         {
@@ -516,9 +528,9 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "Twice at the same place in the log, the machine could not allocate memory, or its process was "
                        "killed. The node applies nothing after that place, but it still stores log entries and votes.",
             .by_itself = "The node tries again, at least once a minute. No acknowledged command is lost by waiting.",
-            .to_do = "Raise runner.memory, or give the computer or container more memory, and restart the node. Then "
+            .to_do = "Raise runner.memory, or give the host or container more memory, and restart the node. Then "
                      "lower the quota, if the machine has one. If the machine leaks, or a command allocates without "
-                     "end, run `lockstep machine upgrade` with a repaired machine.",
+                     "limit, run `lockstep machine upgrade` with a fixed machine.",
         },
     [PROBLEM_QUOTA_TOO_HIGH] =
         {
@@ -528,7 +540,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The memory of NODE cannot hold the state that the quota allows.",
             .advice = "Give NODE more memory, or lower the quota with `lockstep state quota SIZE`.",
             .command = "lockstep state usage",
-            .meaning = "The quota is more than half of runner.memory, or of the memory of the node's computer or "
+            .meaning = "The quota is more than half of runner.memory, or of the memory of the node's host or "
                        "container. Timers and messages may make the state twice as large as the quota.",
             .by_itself = "Nothing happens while the state is small. If it grows, the machine runs out of memory and is "
                          "halted before the quota refuses a command.",
@@ -544,7 +556,7 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
             .command = "lockstep state usage",
             .meaning = "Entities, jobs, dead letters and waiting messages together take 80 % of the quota, or more.",
-            .by_itself = "All commands pass until the quota is reached.",
+            .by_itself = "All commands are accepted until the quota is reached.",
             .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
                      "every member has the memory.",
         },
@@ -558,7 +570,7 @@ const struct problem_kind problem_kinds[] = {
             .command = "lockstep state usage",
             .meaning = "Commands of clients that would make the state grow are refused with the code 1007.",
             .by_itself =
-                "Queries, commands that add no data, timers and the answers of workers go on. No data is removed.",
+                "Queries, commands that add no data, timers and the answers of workers continue. No data is removed.",
             .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
                      "every member has the memory.",
         },
@@ -572,8 +584,8 @@ const struct problem_kind problem_kinds[] = {
             .command = "lockstep state usage",
             .meaning = "The timers of entities and the waiting messages are held back, and commands that would make "
                        "the state grow are refused. Either the quota was lowered, or timers keep adding data.",
-            .by_itself = "No timer and no message is lost. They go on when the state is below twice the quota.",
-            .to_do = "Look for a timer that adds jobs or entities without end. Remove data, or raise the quota. If "
+            .by_itself = "No timer and no message is lost. They resume when the state is below twice the quota.",
+            .to_do = "Look for a timer that adds jobs or entities without limit. Remove data, or raise the quota. If "
                      "waiting messages fill the state and form a cycle, `lockstep state limits --messages 100` makes "
                      "them dead letters.",
         },
@@ -583,7 +595,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "jobs failed",
             .sentence = "Jobs have used up their attempts.",
-            .advice = "Mend the cause, then run `lockstep jobs --retry QUEUE`.",
+            .advice = "Fix the cause, then run `lockstep jobs --retry QUEUE`.",
             .command = "lockstep jobs",
             .meaning = "A job has failed at its last attempt, and no rule of its entity takes the job back. No worker "
                        "gets such a job.",
@@ -597,7 +609,7 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "jobs stuck",
             .sentence = "A job has been open for a long time.",
-            .advice = "Start a worker, or see why the jobs do not end.",
+            .advice = "Start a worker, or see why the jobs do not finish.",
             .command = "lockstep jobs",
             .meaning = "The oldest open job of a queue is older than runner.stuck_after (5 min). The queue has no "
                        "worker or too few, a worker has misspelt its name, or the job fails again and again.",
@@ -614,9 +626,9 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Raise the quota if it is reached. Otherwise lower the load.",
             .command = "lockstep state usage",
             .meaning = "The oldest waiting message is older than runner.stuck_after (5 min). The state is above twice "
-                       "its quota, or entities send messages faster than the ticks deliver them.",
-            .by_itself = "The messages are kept, and ticks deliver them in their order.",
-            .to_do = "Mend the other problems first. Then look for entities that send messages in a cycle, or lower "
+                       "its quota, or entities send messages faster than the cluster delivers them.",
+            .by_itself = "The messages are kept, and are delivered in order.",
+            .to_do = "Fix the other problems first. Then look for entities that send messages in a cycle, or lower "
                      "the load.",
         },
     [PROBLEM_TIMERS_LATE] =
@@ -627,9 +639,9 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "Timers of entities fire late.",
             .advice = "Lower the load, or give the timers longer periods.",
             .meaning = "A timer has been due for longer than runner.stuck_after (5 min). Timers become due faster than "
-                       "the ticks run them, or the cluster is catching up after an outage.",
-            .by_itself = "Ticks run the timers in the order of their times. Missed periods count once.",
-            .to_do = "Mend the other problems first. Then look for timers with short periods or slow handlers.",
+                       "the cluster runs them, or the cluster is catching up after an outage.",
+            .by_itself = "The timers run in the order in which they became due. Missed periods count once.",
+            .to_do = "Fix the other problems first. Then look for timers with short periods or slow handlers.",
         },
     [PROBLEM_DEAD_LETTERS] =
         {
@@ -642,7 +654,7 @@ const struct problem_kind problem_kinds[] = {
             .meaning =
                 "An entity could not take a message, a timer or the answer to a job, and no rule has handled that.",
             .by_itself = "A dead letter is kept until an operator delivers or drops it.",
-            .to_do = "Read the reasons in `lockstep dead-letters`, and mend the cause. Then run `lockstep dead-letters "
+            .to_do = "Read the reasons in `lockstep dead-letters`, and fix the cause. Then run `lockstep dead-letters "
                      "--again "
                      "ID` or `lockstep dead-letters --drop ID`.",
         },
@@ -652,12 +664,12 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "entities stopped",
             .sentence = "Entities were stopped after a fault.",
-            .advice = "Repair the machine, then send each entity .resume, .restart or .end.",
+            .advice = "Fix the machine, then send each entity .resume, .restart or .end.",
             .meaning = "A handler had a fault, and its behaviour stops the entity then. A stopped entity takes no "
                        "messages, and its timer does not fire.",
             .by_itself = "The entity keeps its record, and stays stopped.",
-            .to_do = "Find the entities with `lockstep list TYPE --stopped`, and the faults in the node's log. Repair "
-                     "the machine. Then run `lockstep ask ADDRESS .resume`, or send .restart or .end.",
+            .to_do = "Find the entities with `lockstep list TYPE --stopped`, and the faults in the node's log. Fix the "
+                     "machine. Then run `lockstep ask ADDRESS .resume`, or send .restart or .end.",
         },
     [PROBLEM_SETTINGS_CHANGING] =
         {
@@ -670,7 +682,7 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "Each node follows its own files. After three minutes the problem becomes settings_differ; "
                          "after an hour, if the setting needs a restart.",
             .to_do = "Copy the files to the remaining nodes. They read [access], certificate_name, the CA file and the "
-                     "revocation list by themselves. For other settings, restart one node after the other.",
+                     "revocation list by themselves. For other settings, restart the nodes one at a time.",
         },
     [PROBLEM_SETTINGS_DIFFER] =
         {
@@ -690,14 +702,14 @@ const struct problem_kind problem_kinds[] = {
         {
             .code = "reload_failed",
             .level = LEVEL_WARN,
-            .cell = "reload refused",
+            .cell = "reload failed",
             .sentence = "NODE has refused a changed file.",
-            .advice = "Mend the file that `lockstep status` names.",
-            .meaning = "The node's configuration file, certificate, key, CA file or revocation list has a fault. The "
-                       "change is not in force, and the node may not be able to start again with these files.",
+            .advice = "Fix the file that `lockstep status` names.",
+            .meaning = "The node's configuration file, certificate, key, CA file or revocation list is invalid. The "
+                       "change is not in effect, and the node may not be able to start again with these files.",
             .by_itself = "The node keeps the previous permissions and certificates. It reads the files again when they "
                          "change, and every 30 s.",
-            .to_do = "Mend the file. `lockstep config check` on that host tries all files.",
+            .to_do = "Fix the file. `lockstep config check` on that host checks all files.",
         },
     [PROBLEM_BACKUP_STALLED] =
         {
@@ -705,13 +717,13 @@ const struct problem_kind problem_kinds[] = {
             .level = LEVEL_WARN,
             .cell = "backup stalled",
             .sentence = "The continuous backup has stalled.",
-            .advice = "Look at the log of `lockstep backup follow` on its computer.",
+            .advice = "Check the log of `lockstep backup follow` on its host.",
             .meaning =
                 "`lockstep backup follow` has reported to this cluster before, but not for five minutes. Its "
-                "process has ended, its disk is full, or it cannot reach the cluster. The leader shows the problem.",
-            .by_itself = "The members keep more of the log for an hour, so that the backup can go on without a gap. "
+                "process has exited, its disk is full, or it cannot reach the cluster. The leader shows the problem.",
+            .by_itself = "The members keep more of the log for an hour, so that the backup can continue without a gap. "
                          "After a day the problem is no longer shown.",
-            .to_do = "Start the backup again, or mend the cause that its log names. `lockstep backup list` shows "
+            .to_do = "Start the backup again, or fix the cause that its log names. `lockstep backup list` shows "
                      "whether a gap was left.",
         },
     [PROBLEM_UNKNOWN] =
@@ -721,8 +733,8 @@ const struct problem_kind problem_kinds[] = {
             .cell = "has a problem",
             .sentence = "NODE reports a problem that this build does not know.",
             .advice = "Ask NODE itself for its status.",
-            .meaning = "The member runs a newer build, which knows more problems than the asked node.",
-            .by_itself = "The asked node shows the member's own words, and counts the member as the member says.",
+            .meaning = "The member runs a newer build, which knows more problems than the node that you asked.",
+            .by_itself = "The node shows the member's own text, and trusts the member to say whether it is available.",
             .to_do = "Run `lockstep status` and `lockstep explain` of the newer build against that member.",
         },
 };

@@ -220,7 +220,7 @@ static void alerts_links(struct health *health, unsigned peer)
         if (node_view_of(health, other)->is_heard && node_view_misses(view, node_view_of(health, other)->id))
             text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", alerts_name(health, other));
     if (names[0] != 0)
-        alerts_raise(health, peer, PROBLEM_NETWORK_PARTITION, node_silence_ns(health), "%s does not hear %s",
+        alerts_raise(health, peer, PROBLEM_NETWORK_PARTITION, node_silence_ns(health), "%s receives nothing from %s",
                      alerts_name(health, peer), names);
 }
 
@@ -246,8 +246,7 @@ static unsigned alerts_group_members(const struct health *health, enum equal_set
     ret[0] = 0;
     for (unsigned first = 0; first < RAFT_MEMBERS_MAX; first++) {
         if (digests[first] == 0) continue;
-        text_append(ret, NODE_WARNING_BYTES, "%s%s", groups++ > 0 ? " against " : "",
-                    health->options.members[first].name);
+        text_append(ret, NODE_WARNING_BYTES, "%s%s", groups++ > 0 ? " vs. " : "", health->options.members[first].name);
         for (unsigned peer = first + 1; peer < RAFT_MEMBERS_MAX; peer++) {
             if (digests[peer] != digests[first]) continue;
             text_append(ret, NODE_WARNING_BYTES, ", %s", health->options.members[peer].name);
@@ -292,12 +291,13 @@ static void alerts_no_leader(struct health *health, const struct presence *prese
     unsigned needed = presence->voters / 2 + 1;
     if (presence->here < needed)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
-                     "Commands are refused: %u of %u voters %s here, %u %s needed", presence->here, presence->voters,
-                     presence->here == 1 ? "is" : "are", needed, needed == 1 ? "is" : "are");
+                     "Commands are refused: %u of %u voters %s available, %u %s needed", presence->here,
+                     presence->voters, presence->here == 1 ? "is" : "are", needed, needed == 1 ? "is" : "are");
     else
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
-                     "Commands are refused: this node hears no leader; if that lasts, check the network between the "
-                     "nodes, and their disks");
+        alerts_raise(
+            health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
+            "Commands are refused: this node reaches no leader; if that persists, check the network between the "
+            "nodes, and their disks");
 }
 
 /* --- O9: work that is stuck. A problem names the worst queue or type. --- */
@@ -330,7 +330,7 @@ static void alerts_failed_jobs(struct health *health, const struct application *
         text_append(others, sizeof others, ", and %s in other queues",
                     text_write_count(figures->totals.failed_jobs - worst->failed).text);
     alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0,
-                 "Queue %s has %s%s; mend the cause, then run `lockstep jobs --retry %s`, or give the jobs up with "
+                 "Queue %s has %s%s; fix the cause, then run `lockstep jobs --retry %s`, or discard the jobs with "
                  "--drop: lockstep jobs %s --failed",
                  worst->name, alerts_amount(worst->failed, "failed job", "failed jobs").text, others, worst->name,
                  worst->name);
@@ -353,7 +353,7 @@ static void alerts_old_jobs(struct health *health, const struct overview_applica
                     alerts_amount(stuck - 1, "other queue has", "other queues have").text);
     alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_JOBS_STUCK, 0,
                  "Queue %s has %s, the oldest for %s%s; start a worker, such as `lockstep work %s --exec PROGRAM`, "
-                 "or see why the jobs do not end: lockstep jobs %s",
+                 "or see why the jobs do not finish: lockstep jobs %s",
                  queue->name, alerts_amount(queue->jobs, "open job", "open jobs").text,
                  text_about_duration(application->queues[oldest].age_ms).text, others, queue->name, queue->name);
 }
@@ -388,17 +388,17 @@ static void alerts_quota(struct health *health, const struct application_totals 
     const struct text_bytes used = text_about_bytes(totals->bytes), quota = text_about_bytes(totals->quota_bytes);
     if (alerts_is_above(health, PROBLEM_QUOTA_FAR_EXCEEDED, totals->bytes / 2, totals->quota_bytes))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_FAR_EXCEEDED, 0,
-                     "The state has %s, and its quota is %s. Above twice the quota, timers and messages wait, and "
+                     "The state uses %s, and its quota is %s. Above twice the quota, timers and messages wait, and "
                      "commands that add data are refused",
                      used.text, quota.text);
     else if (alerts_is_above(health, PROBLEM_QUOTA_REACHED, totals->bytes, totals->quota_bytes))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0,
-                     "The state has %s, and its quota is %s. Above the quota, commands that add data are refused",
+                     "The state uses %s, and its quota is %s. Above the quota, commands that add data are refused",
                      used.text, quota.text);
     else if (alerts_is_above(health, PROBLEM_QUOTA_NEAR, totals->bytes,
                              totals->quota_bytes - totals->quota_bytes / 5 - 1))
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_NEAR, 0, "The state has %s, and its quota is %s", used.text,
-                     quota.text);
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_NEAR, 0, "The state uses %s, and its quota is %s",
+                     used.text, quota.text);
 }
 
 static void alerts_application(struct health *health, const struct overview_application *application)

@@ -101,7 +101,7 @@ static void cluster_health_take(struct health *health, const struct transport_me
     struct member_view *view = cluster_health_view(health, message->peer, message->member_id);
     const char *name = health->options.members[message->peer].name;
     if (view->has_reported && body->report.boot != view->latest.report.boot && body->report.boot != 0)
-        node_event_log_add(&health->common, LEVEL_INFO, name, "%s has started again.", name);
+        node_event_log_add(&health->common, LEVEL_INFO, name, "%s has restarted.", name);
     if (!view->is_heard || memcmp(&view->latest.health.state, &body->health.state, sizeof body->health.state) != 0)
         health->changed = true;
     node_backups_hear(&health->requests, body->health.figures.backups);
@@ -284,7 +284,7 @@ static void headline_leaderless(struct overview *o)
     headline_set(o, LEVEL_BAD, "No leader", "A leader needs a majority of the voters.");
     if (o->node_count > 2 && headline_count_unheard(o) == o->node_count - 1)
         snprintf(o->sentence, sizeof o->sentence,
-                 "%s hears no other node. If they run, it is isolated, and they may still work.",
+                 "%s reaches no other node. If they are running, it is isolated, and they may still work.",
                  o->nodes[o->self].listed.name);
 }
 
@@ -311,11 +311,11 @@ static void headline_working(const struct health *health, struct overview *o)
     if (count > 1) snprintf(o->headline, sizeof o->headline, "Working, with %u problems", count);
     if (o->nodes[o->leader].is_heard &&
         (cluster_health_state(health, node_cluster_leader(health))->codes >> PROBLEM_APPLY_LAG_HIGH & 1))
-        headline_set(o, LEVEL_WARN, "Commands wait", "");
+        headline_set(o, LEVEL_WARN, "Commands are delayed", "");
     text_append(o->sentence, sizeof o->sentence, "%s has led for %s. ", o->nodes[o->leader].listed.name,
                 text_about_duration(o->leader_ms).text);
     if (o->may_fail > 0)
-        text_append(o->sentence, sizeof o->sentence, "Any %u of the %u %s may fail, and commands go on.", o->may_fail,
+        text_append(o->sentence, sizeof o->sentence, "Any %u of the %u %s may fail without an outage.", o->may_fail,
                     o->voters, o->voters == o->node_count ? "nodes" : "voters");
     else if (o->voters == 1)
         text_append(o->sentence, sizeof o->sentence, "It is the only voter: if it fails, commands are refused.");
@@ -341,11 +341,12 @@ void node_cluster_health_describe(const struct health *health, const struct pres
     if (o->own_problems >> PROBLEM_NOT_BOOTSTRAPPED & 1)
         headline_not_bootstrapped(o);
     else if (health->identity.state != IDENTITY_COMPLETE)
-        headline_set(o, LEVEL_BAD, "Not a member", "This node refuses commands. Ask a member how the cluster is.");
+        headline_set(o, LEVEL_BAD, "Not a member",
+                     "This node refuses commands. Ask a member for the cluster's status.");
     else if (o->own_problems >> PROBLEM_NO_LEADER & 1)
         headline_leaderless(o);
     else if (o->leader == OVERVIEW_NOBODY)
-        headline_set(o, LEVEL_WARN, "Electing a leader", "Commands go on when a leader is known.");
+        headline_set(o, LEVEL_WARN, "Electing a leader", "Commands resume when a leader is elected.");
     else if (o->nodes[o->leader].is_heard && cluster_health_state(health, node_cluster_leader(health))->refuses)
         headline_refusing(presence, o);
     else

@@ -231,7 +231,7 @@ const char *node_health_not_ready(struct health *health, const struct node_statu
     const struct report_body *leader = health_leader_report(health);
     if (health->failed != 0) return health->failed_why;
     if (problem != NULL) return memcpy(health->member_health->not_ready, problem, NODE_WARNING_BYTES);
-    if (node_removal_is_known(&health->replication)) return "no member of the cluster any more: it was removed";
+    if (node_removal_is_known(&health->replication)) return "no longer a member of the cluster: it was removed";
     if (health->stopping) return "draining";
     if (health->leader == 0)
         return node_peers_move_advice(&health->replication) != NULL ? node_peers_move_advice(&health->replication)
@@ -240,10 +240,10 @@ const char *node_health_not_ready(struct health *health, const struct node_statu
     if (health_catches_up(health, status)) return "catching up";
     /* Only once after a start: a link that breaks later must not take two working nodes from their clients. */
     if (!health->member_health->was_linked)
-        return "this node and another running voter do not hear each other yet; see `lockstep status`";
+        return "this node and another running voter have not reached each other yet; see `lockstep status`";
     if (leader == NULL) return NULL;
     if (node_view_misses(node_view_of(health, replication_leader(&health->replication)), health->identity.member_id))
-        return "the leader does not hear this node; check the network to the leader's peer address";
+        return "the leader receives nothing from this node; check the network to the leader's peer address";
     return leader->health.state.refuses ? "the leader cannot serve commands; see `lockstep status`" : NULL;
 }
 
@@ -258,8 +258,8 @@ static void health_check_space(struct node_status *ret, struct disk_space space,
 
 static const char *health_lag_cause(const struct health *health, const struct node_status *status)
 {
-    if (status->runner.at_end) return "its machine changes to another version";
-    if (node_machine_is_starting(&health->apply)) return "its machine has started again and replays the log";
+    if (status->runner.at_end) return "its machine is being upgraded";
+    if (node_machine_is_starting(&health->apply)) return "its machine has restarted and is replaying the log";
     if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
         return "its machine has not finished the committed commands";
     if (status->raft.role != RAFT_LEADER) return "it lacks log entries that the leader has applied";

@@ -166,7 +166,7 @@ static void overview_describe(const struct health *health, const struct node_sta
         .priority = status->members[peer].priority,
         .is_heard = view->is_heard,
         .heard_ms = view->has_reported ? (health->now_ns - view->heard_ns) / NODE_MS : UINT64_MAX,
-        .state = view->is_heard ? phases[reported->state.phase] : "not heard yet",
+        .state = view->is_heard ? phases[reported->state.phase] : "no report yet",
         .role = roles[reported->state.role],
         .path = paths[reported->state.path],
         .applied = view->latest.report.applied_index,

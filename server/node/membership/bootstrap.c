@@ -119,7 +119,7 @@ static void bootstrap_exists(struct membership *membership, enum node_log_level 
     bootstrap_waits(
         membership, level,
         "not admitted: %s has shown that cluster \"%s\" exists, and no other one is bootstrapped: lockstep member "
-        "replace %s --client %s --peer %s, or member add, if it is new. If that cluster is gone for good, empty "
+        "replace %s --client %s --peer %s, or member add, if it is new. If that cluster is permanently lost, empty "
         "the data directory",
         who, o->cluster, self->name, self->client, self->peer);
 }
@@ -407,7 +407,7 @@ static void bootstrap_refused(struct membership *membership, bool wiped)
             o->cluster);
     else if (membership->bootstrap->old_cluster_id != 0)
         bootstrap_waits(membership, NODE_LOG_WARN,
-                        "%s is no member of cluster \"%s\" any more: it was removed, or the cluster was restored or "
+                        "%s is no longer a member of cluster \"%s\": it was removed, or the cluster was restored or "
                         "recovered without it; "
                         "give it an empty data directory, then: lockstep member add %s --client %s --peer %s",
                         self->name, o->cluster, self->name, self->client, self->peer);

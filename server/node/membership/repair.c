@@ -67,7 +67,7 @@ static int entries_begin(struct membership *membership, const struct storage_rec
     repair->missing_count = recovered->missing_count;
     snprintf(repair->why, sizeof repair->why,
              "entry %" PRIu64
-             " in %.512s is corrupt: this node neither votes nor leads until another one has given it back",
+             " in %.512s is corrupt: this node neither votes nor leads until another member has sent a good copy",
              repair->missing[0].index, membership->options.data_directory);
     return 0;
 }

@@ -145,20 +145,20 @@ static void disk_trouble_say(struct replication *replication, enum trouble troub
     case TROUBLE_LOG_FULL:
         snprintf(why, sizeof why,
                  "the disk is full: the log in %.512s cannot grow, so this node stores commands only while its ring "
-                 "and journal have space; free some space, and this node goes on by itself",
+                 "and journal have space; free some space, and this node resumes automatically",
                  o->data_directory);
         break;
     case TROUBLE_JOURNAL_FULL:
         snprintf(
             why, sizeof why,
             "the disk is full: the journal in %.512s cannot be written, so this node refuses commands and casts no "
-            "vote; free some space, and this node goes on by itself",
+            "vote; free some space, and this node resumes automatically",
             journal);
         break;
     case TROUBLE_SNAPSHOT_FULL:
         snprintf(why, sizeof why,
-                 "the disk is full: the snapshot of %llu bytes that the leader sends finds no space in %.512s; free so "
-                 "much, and this node goes on by itself",
+                 "the disk is full: the snapshot of %llu bytes that the leader sends finds no space in %.512s; free "
+                 "that much, and this node resumes automatically",
                  (unsigned long long)d->install.bytes, o->data_directory);
         break;
     case TROUBLE_JOURNAL_STALLED:

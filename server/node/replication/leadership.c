@@ -34,11 +34,12 @@ static const char *leader_end(const struct replication *replication, const struc
         if (effects->transfer_done > 0) return "handed leadership over";
         if (replication->failed != 0 || node_disk_abstains(replication)) return "cannot write to its disk";
         if (replication->declines_leadership) return "cannot apply what is committed";
-        return higher_term ? "gave way to a higher term" : "heard no majority of the voters for an election timeout";
+        return higher_term ? "stepped down for a higher term"
+                           : "lost contact with a majority of the voters for an election timeout";
     }
     if (effects->role == RAFT_CANDIDATE) return "handed leadership over";
     if (replication->leadership->leader_hung_up) return "ended its connection";
-    return higher_term ? "gave way to a higher term" : "was silent for an election timeout";
+    return higher_term ? "stepped down for a higher term" : "was silent for an election timeout";
 }
 
 uint64_t node_leader_age_ns(const struct replication *replication)

@@ -838,7 +838,8 @@ static void warn_of_differences(const struct replication *replication, struct no
         uint32_t i = 0;
         while (i < known->member_count && strcmp(known->members[i].name, replication->peers->listed[k].name) != 0) i++;
         if (i == known->member_count)
-            node_warn(ret, PROBLEM_CONFIG_DRIFT, "%.63s is in the configuration file, but no member of the cluster",
+            node_warn(ret, PROBLEM_CONFIG_DRIFT,
+                      "%.63s is in the configuration file, but is not a member of the cluster",
                       replication->peers->listed[k].name);
     }
 }

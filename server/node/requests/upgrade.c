@@ -345,7 +345,7 @@ static void upgrade_status(const struct requests *requests, struct node_status *
     if (node_format_level(&requests->replication) < requests->options.format_level_max &&
         raft_is_leader(requests->raft))
         node_warn(ret, PROBLEM_UPGRADE_NOT_FINALIZED,
-                  "the cluster writes format level %u; when all members run this build for good, run `lockstep cluster "
+                  "the cluster writes format level %u; when all members will stay on this build, run `lockstep cluster "
                   "finalize-upgrade`",
                   node_format_level(&requests->replication));
     ret->may_upgrade = !upgrade_configured_is_active(requests) && upgrade_member_without_file(requests) == NULL;

@@ -21,7 +21,7 @@ static void slow_down(unsigned i)
 
 static void expect_commands_wait(const char *cause)
 {
-    for (unsigned i = 0; i < node_count; i++) ck_assert_str_eq(view(i)->headline, "Commands wait");
+    for (unsigned i = 0; i < node_count; i++) ck_assert_str_eq(view(i)->headline, "Commands are delayed");
     expect_words(warnings_of(leader), cause);
 }
 
@@ -131,7 +131,7 @@ START_TEST(status_says_that_commands_wait_for_a_replay)
         cluster_machine_kill(cluster, i);
     }
     cluster_run(cluster, 3 * SECOND);
-    expect_commands_wait("replays the log");
+    expect_commands_wait("is replaying the log");
     cluster_run(cluster, 3 * SECOND);
     ck_assert(!status_of(cluster, leader).ready);
     run_until(view(other)->level == LEVEL_OK, 10 * SECOND);
@@ -161,7 +161,7 @@ START_TEST(status_says_that_commands_wait_for_another_version)
         node_machine_request(cluster_node(cluster, leader), &request, &result);
         cluster_run(cluster, 100 * CLUSTER_MS);
     }
-    expect_commands_wait("changes to another version");
+    expect_commands_wait("is being upgraded");
 }
 END_TEST
 

@@ -197,7 +197,7 @@ START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 *
     if (_i == 1) {
         propose_many(cluster, leader, 200, 1);
         cluster_run(cluster, SECOND);
-        expect_words(warnings_of(leader), "lose state, so the log grows; start the nodes with a repaired file");
+        expect_words(warnings_of(leader), "lose state, so the log grows; start the nodes with a fixed build");
         fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
         propose_to(CLUSTER_FAULTY);
         run_until(is_halted(leader), 5 * SECOND);

@@ -86,7 +86,7 @@ START_TEST(followers_that_do_not_hear_each_other_need_their_leader)
     expect_words(shown(other, PROBLEM_MEMBER_UNREACHABLE)->advice, "Check the network between");
     cluster_crash(cluster, leader);
     ck_assert(!commands_go_on());
-    expect_words(shown(other, PROBLEM_NO_LEADER)->text, "1 of 3 voters is here, 2 are needed.");
+    expect_words(shown(other, PROBLEM_NO_LEADER)->text, "1 of 3 voters is available, 2 are needed.");
     expect_words(view(other)->sentence, "it is isolated");
 }
 END_TEST

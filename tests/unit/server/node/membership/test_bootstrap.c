@@ -210,7 +210,7 @@ START_TEST(node_that_has_heard_of_an_existing_cluster_never_bootstraps_one)
     ck_assert(cluster_start(cluster, 0));
     ck_assert_int_eq(cluster_run_until_writable(cluster, 10 * SECOND), -1);
     check_not_admitted(cluster, 0);
-    check_says(cluster, 0, "If that cluster is gone for good, empty the data directory");
+    check_says(cluster, 0, "If that cluster is permanently lost, empty the data directory");
     cluster_close(cluster);
 }
 END_TEST
