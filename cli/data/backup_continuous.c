@@ -280,9 +280,8 @@ const struct command command_backup_list = {
     .words_min = 1,
     .words_max = 1,
     .text = "list the restore points of a continuous backup",
-    .details =
-        "A restore can go to every point of each range. After `recover` or a restore, the cluster's positions are\n"
-        "reused, so each incarnation has a folder of its own, the newest last. Name such a folder to restore\n"
-        "from an earlier incarnation.\n",
+    .details = "You can restore to any point within each range. After `recover` or a restore, the cluster's "
+               "positions are reused, so each incarnation has a folder of its own, the newest last. Name such a "
+               "folder to restore from an earlier incarnation.\n",
     .run = backup_list_run,
 };

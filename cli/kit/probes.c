@@ -57,7 +57,7 @@ void recording_close(struct recording *recording)
     buffer_close(&recording->origins);
 }
 
-/* --- findings --- */
+/* --- violations --- */
 
 static bool rerun_report(struct rerun *r, size_t at, const char *text)
 {

@@ -31,7 +31,7 @@ static const struct cli_flag flags[] = {
               "200 higher"},
     [DURABILITY] = {"durability", "LEVEL",
                     "fsync (default), os or memory; the last two can lose commands when a host crashes"},
-    [TLS] = {"tls", NULL, "require mTLS; makes a CA, the nodes' certificates, and the client admin"},
+    [TLS] = {"tls", NULL, "require mTLS; creates a CA, and certificates for the nodes and for a client named admin"},
     [NO_RESTART] = {"no-restart", NULL, "do not restart a node that has died"},
     {NULL, NULL, NULL},
 };

@@ -31,7 +31,7 @@ struct checker {
     struct server_options options; /* with node.plugin, if the machine is good */
     struct plugin_file plugin;
     char journal_place[4096]; /* an existing folder on the journal's disk; "" = the directories are not good */
-    char text[2048];          /* of the current check: a finding, or "problem; advice" */
+    char text[2048];          /* of the current check: a result, or "problem; advice" */
 };
 
 __attribute__((format(printf, 3, 4))) static enum check_result checker_say(struct checker *c, enum check_result result,
