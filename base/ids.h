@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ids.h - number types that all parts of lockstep use.
+/* ids.h - number types that all modules of lockstep use.
  * An index counts log entries, a position counts commands, and a ring position counts bytes. */
 #ifndef LOCKSTEP_BASE_IDS_H
 #define LOCKSTEP_BASE_IDS_H

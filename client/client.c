@@ -151,19 +151,19 @@ void lockstep_client_close(struct lockstep_client *client)
     free(client);
 }
 
-static void client_take_turn(struct lockstep_client *client)
+static void client_iterate(struct lockstep_client *client)
 {
     uint64_t now_ns = client_now_ns();
-    for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_turn(&client->endpoints[i], now_ns);
-    /* A callback of stream_turn() may close any stream except s. */
-    for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next) stream_turn(s, now_ns);
-    watches_turn(client, now_ns);
-    operation_turn(client, now_ns);
+    for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_step(&client->endpoints[i], now_ns);
+    /* A callback of stream_step() may close any stream except s. */
+    for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next) stream_step(s, now_ns);
+    watches_step(client, now_ns);
+    operation_step(client, now_ns);
     operation_place(client, now_ns);
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_write(&client->endpoints[i]);
 }
 
-/* When the next turn is due if no socket event arrives. */
+/* When the next iteration is due if no socket event arrives. */
 static uint64_t deadline_ns(const struct lockstep_client *client)
 {
     if (client->fresh) return 0;
@@ -200,7 +200,7 @@ int lockstep_client_poll(struct lockstep_client *client, int timeout_ms)
     lk_assert(!client->polling);
     client->polling = true;
     client->told = false;
-    client_take_turn(client);
+    client_iterate(client);
     int wait_ms = lockstep_client_timeout_ms(client);
     if (client->told)
         wait_ms = 0; /* do not wait: this event may be all that the application was waiting for */
@@ -213,7 +213,7 @@ int lockstep_client_poll(struct lockstep_client *client, int timeout_ms)
         return LOCKSTEP_EIO;
     }
     for (int i = 0; i < count; i++) endpoint_ready(events[i].data.ptr, events[i].events);
-    client_take_turn(client);
+    client_iterate(client);
     client->polling = false;
     return 0;
 }

@@ -148,7 +148,7 @@ static void call_end(void *owner, struct grpc_client_call *call, const struct gr
 void endpoint_drain(struct endpoint *endpoint)
 {
     endpoint->draining = true;
-    endpoint->client->fresh = true; /* streams and watches leave in the next turn */
+    endpoint->client->fresh = true; /* streams and watches leave in the next iteration */
     snprintf(endpoint->cause, sizeof endpoint->cause, "connection: the node is going away");
 }
 
@@ -534,7 +534,7 @@ static uint64_t endpoint_dial_end_ns(const struct endpoint *endpoint)
     return endpoint->dialled_ns + (dial_ms < CLIENT_DIAL_MS_MAX ? dial_ms : CLIENT_DIAL_MS_MAX) * CLIENT_MS_NS;
 }
 
-void endpoint_turn(struct endpoint *endpoint, uint64_t now_ns)
+void endpoint_step(struct endpoint *endpoint, uint64_t now_ns)
 {
     if (is_dialling(endpoint) && now_ns >= endpoint_dial_end_ns(endpoint)) {
         endpoint->late_greetings += endpoint->state == ENDPOINT_GREETING;
@@ -552,7 +552,7 @@ uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
 {
     if (is_dialling(endpoint)) return endpoint_dial_end_ns(endpoint);
     if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) return 0;
-    /* Bytes were queued since the last turn. */
+    /* Bytes were queued since the last iteration. */
     if (endpoint->codec != NULL && !endpoint->watched_for_writing && grpc_client_wants_write(endpoint->codec)) return 0;
     return UINT64_MAX;
 }

@@ -97,7 +97,7 @@ enum operation_state {
     OPERATION_FREE,
     OPERATION_UNNUMBERED, /* in client->unnumbered, until the session has space -> WAITING [operation_number] */
     OPERATION_WAITING,    /* in client->waiting, until a connection is ready -> SENT [operation_place] */
-    OPERATION_SLEEPING,   /* pauses until due_ns -> WAITING [operation_turn] */
+    OPERATION_SLEEPING,   /* pauses until due_ns -> WAITING [operation_step] */
     OPERATION_SENT, /* a call is running -> SLEEPING, WAITING, UNNUMBERED [attempt_failed] · FREE [operation_end] */
 };
 
@@ -110,7 +110,7 @@ struct operation {
     bool internal; /* the library needs it for work that it has accepted, so the limits for new work do not apply */
     enum operation_state state;
     uint64_t started_ns, deadline_ns;
-    uint64_t due_ns; /* the key in client->heap: when operation_turn() must look at this operation next */
+    uint64_t due_ns; /* the key in client->heap: when operation_step() must look at this operation next */
     uint32_t heap_at;
     uint32_t deadline_ms;
     uint32_t attempts, redirects, pause_ms;
@@ -165,7 +165,7 @@ struct client_session {
 /* --- streams --- */
 
 enum stream_state {
-    STREAM_SEEKING, /* looks for the leader -> ASKING [stream_turn] */
+    STREAM_SEEKING, /* looks for the leader -> ASKING [stream_step] */
     STREAM_ASKING,  /* a status operation is running -> OPEN, SEEKING [found] */
     STREAM_OPEN,    /* a ProposeStream call is running -> SEEKING [stream_call_end] */
     STREAM_DENIED,  /* the client lacks the permission; final [lose] */
@@ -210,7 +210,7 @@ struct lockstep_client {
     int epoll_fd;
     bool polling; /* lk_asserts that no callback calls lockstep_client_poll() */
     bool closing; /* accepts no new operations */
-    bool fresh;   /* an operation was queued, or a connection began to drain, since the last turn */
+    bool fresh;   /* an operation was queued, or a connection began to drain, since the last iteration */
     bool told;    /* a callback ran during this poll: return soon, because the application may have its answer now */
     uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow computers use longer times */
     struct pool pool;
@@ -278,8 +278,8 @@ uint64_t endpoint_all_failed_ns(const struct lockstep_client *client);
 /* The error if no endpoint works: EHANDSHAKE if TLS is a cause, otherwise EUNREACHABLE. */
 int endpoint_all_failed_error(const struct lockstep_client *client);
 /* Give up a dial that takes too long, and close a connection that has finished. */
-void endpoint_turn(struct endpoint *endpoint, uint64_t now_ns);
-/* When endpoint_turn() or endpoint_write() must run next even if no socket event arrives; UINT64_MAX = never. */
+void endpoint_step(struct endpoint *endpoint, uint64_t now_ns);
+/* When endpoint_step() or endpoint_write() must run next even if no socket event arrives; UINT64_MAX = never. */
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint);
 void endpoint_close(struct endpoint *endpoint);
 
@@ -311,7 +311,7 @@ void operation_drop(struct operation *operation);
 /* Send the waiting operations on the chosen endpoint. */
 void operation_place(struct lockstep_client *client, uint64_t now_ns);
 /* Handle the ends of pauses and deadlines. */
-void operation_turn(struct lockstep_client *client, uint64_t now_ns);
+void operation_step(struct lockstep_client *client, uint64_t now_ns);
 void operation_answer(struct operation *operation, const uint8_t *bytes, size_t n);
 void operation_call_end(struct operation *operation, const struct grpc_client_result *result);
 /* Number the waiting proposals, as far as the session's window allows. */
@@ -325,7 +325,7 @@ void operation_free_all(struct lockstep_client *client);
 
 void session_init(struct client_session *session, struct lockstep_client *client, struct lockstep_stream *stream);
 /* Open the session if it is wanted; keep an open session alive. */
-void session_turn(struct client_session *session, bool wanted, uint64_t now_ns);
+void session_step(struct client_session *session, bool wanted, uint64_t now_ns);
 uint64_t session_deadline_ns(const struct client_session *session, bool wanted);
 /* Call session_touched() when the cluster has answered something in session `id`, and session_ended() when the cluster
  * says that this session does not exist. */
@@ -337,14 +337,14 @@ void session_close(struct client_session *session);
 bool session_next_seq(struct client_session *session, uint64_t *ret);
 void session_seq_ended(struct client_session *session, uint64_t id, uint64_t seq);
 
-void stream_turn(struct lockstep_stream *stream, uint64_t now_ns);
+void stream_step(struct lockstep_stream *stream, uint64_t now_ns);
 uint64_t stream_deadline_ns(const struct lockstep_stream *stream);
 void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t n);
 void stream_call_end(struct lockstep_stream *stream, const struct grpc_client_result *result);
 /* The cluster refused to open a session for this stream. */
 void stream_refused(struct lockstep_stream *stream, int error, const char *text);
 
-void watches_turn(struct lockstep_client *client, uint64_t now_ns);
+void watches_step(struct lockstep_client *client, uint64_t now_ns);
 uint64_t watches_deadline_ns(const struct lockstep_client *client);
 void watch_answer(struct lockstep_watch *watch, const uint8_t *bytes, size_t n);
 void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_result *result);

@@ -3,9 +3,9 @@
  * Thread: the owner's. Owns: the operations, the heap of their due times, the lists of waiting operations.
  *
  *   UNNUMBERED -> WAITING [operation_number] -> SENT [operation_place] -> free [operation_end]
- *                                                -> SLEEPING [attempt_failed] -> WAITING [operation_turn]
+ *                                                -> SLEEPING [attempt_failed] -> WAITING [operation_step]
  *                                                -> UNNUMBERED [number_again]
- *   any state -> free at its deadline [operation_turn]
+ *   any state -> free at its deadline [operation_step]
  *
  * attempt_judge() alone decides whether a request is sent again (C1 and C2 in client.h). */
 #include <inttypes.h>
@@ -368,7 +368,7 @@ void operation_place(struct lockstep_client *client, uint64_t now_ns)
         if (endpoint == NULL || operation == NULL) break;
         int rc = attempt(operation, endpoint, now_ns);
         if (rc == LOCKSTEP_ECLOSED) {
-            endpoint_drain(endpoint); /* endpoint_turn() closes the connection when its calls have ended */
+            endpoint_drain(endpoint); /* endpoint_step() closes the connection when its calls have ended */
             continue;
         }
         if (rc != 0) {
@@ -429,9 +429,9 @@ static void operation_deadline_passed(struct operation *operation)
     end_failed(operation, error, false, trouble);
 }
 
-void operation_turn(struct lockstep_client *client, uint64_t now_ns)
+void operation_step(struct lockstep_client *client, uint64_t now_ns)
 {
-    session_turn(&client->session, client->unnumbered.first != NULL, now_ns);
+    session_step(&client->session, client->unnumbered.first != NULL, now_ns);
     while (client->heap_count > 0 && client->heap[0]->due_ns <= now_ns) {
         struct operation *operation = client->heap[0];
         if (now_ns >= operation->deadline_ns) {

@@ -2,7 +2,7 @@
 /* session.c - opens sessions, keeps them alive, closes them, and numbers the proposals that are not in a stream.
  * Thread: the owner's. Owns: nothing; sessions are members of the client and of streams.
  *
- *   NONE -> OPENING [session_turn] -> OPEN [opened] -> NONE [session_ended: the cluster no longer knows the session]
+ *   NONE -> OPENING [session_step] -> OPEN [opened] -> NONE [session_ended: the cluster no longer knows the session]
  *
  * 1  A session is opened when a proposal or a stream needs it. A KeepAlive is sent when the cluster has
  *    answered nothing in the session for a third of its lifetime. If OpenSession is sent twice, the unused
@@ -92,7 +92,7 @@ uint64_t session_deadline_ns(const struct client_session *session, bool wanted)
     return wanted ? session->retry_ns : UINT64_MAX;
 }
 
-void session_turn(struct client_session *session, bool wanted, uint64_t now_ns)
+void session_step(struct client_session *session, bool wanted, uint64_t now_ns)
 {
     if (now_ns < session_deadline_ns(session, wanted)) return;
     bool keeps = session->state == SESSION_OPEN;

@@ -2,7 +2,7 @@
 /* stream.c - streams: many commands in a message, on a long call, answered in order.
  * Thread: the owner's. Owns: the ring of unanswered messages, and space for the results of a message.
  *
- *   SEEKING -> ASKING [stream_turn] -> OPEN [found] -> SEEKING [stream_call_end, stream_give_up, stream_leave_draining]
+ *   SEEKING -> ASKING [stream_step] -> OPEN [found] -> SEEKING [stream_call_end, stream_give_up, stream_leave_draining]
  *                                   -> SEEKING [found: this node does not lead]
  *
  * 1  Before a stream opens its call, it looks for the leader with a status request, because other nodes would refuse
@@ -239,10 +239,10 @@ static void stream_leave_draining(struct lockstep_stream *stream)
     stream->state = STREAM_SEEKING;
 }
 
-void stream_turn(struct lockstep_stream *stream, uint64_t now_ns)
+void stream_step(struct lockstep_stream *stream, uint64_t now_ns)
 {
     if (stream->state == STREAM_DENIED) return;
-    if (stream->in_session) session_turn(&stream->session, true, now_ns);
+    if (stream->in_session) session_step(&stream->session, true, now_ns);
     if (stream_give_up(stream, now_ns)) return;
     stream_leave_draining(stream);
     send_again(stream, now_ns);

@@ -251,7 +251,7 @@ static void watch_seek(struct lockstep_watch *watch)
     if (rc != 0) watch_pause(watch, rc, lockstep_error_text(rc));
 }
 
-void watches_turn(struct lockstep_client *client, uint64_t now_ns)
+void watches_step(struct lockstep_client *client, uint64_t now_ns)
 {
     for (struct lockstep_watch *watch = client->watches; watch != NULL; watch = watch->next) {
         if (watch->call != NULL && watch->at->draining) /* K3: let the connection end */

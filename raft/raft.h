@@ -5,7 +5,7 @@
  * Thread: the thread that owns the struct (the loop). Every event carries the time in nanoseconds, from a clock that
  * also counts while the computer sleeps (CLOCK_BOOTTIME).
  *
- * Use, in each turn of the loop:
+ * Use, in each iteration of the loop:
  *     for each event:  raft_step(r, &event, &result); do at once what the result asks for
  *                      if raft_must_take(r): raft_take() and perform the effects before the next step
  *     at the end:      raft_take(r, now, &effects); perform the effects
@@ -353,7 +353,7 @@ void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret);
 
 /* How many more disk writes may start now. */
 uint32_t raft_persist_capacity(const struct raft *r);
-/* Cheap reads, for use in every turn. */
+/* Cheap reads, for use in every iteration. */
 bool raft_is_leader(const struct raft *r);
 bool raft_is_transferring(const struct raft *r);             /* this leader is handing over and accepts no proposals */
 bool raft_may_propose(const struct raft *r, uint32_t bytes); /* leads, no transfer, and R10 allows it */

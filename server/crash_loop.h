@@ -17,7 +17,7 @@ struct crash_loop {
 
 /* Returns how long the node should wait before it starts its machine. */
 uint64_t crash_loop_open(struct crash_loop *crash_loop, const char *directory);
-/* Call this in every turn. Returns the time of the next look; UINT64_MAX = the start is over. */
+/* Call this in every iteration. Returns the time of the next look; UINT64_MAX = the start is over. */
 uint64_t crash_loop_look(struct crash_loop *crash_loop, struct node *node, uint64_t now_ns);
 /* The start has ended well. */
 void crash_loop_clear(struct crash_loop *crash_loop);

@@ -26,7 +26,7 @@ uint64_t credentials_generation(const struct credentials *credentials);
 /* For each kind of reload that is refused now, a line for node_warn(); else "". */
 void credentials_refusals(const struct credentials *credentials, char ret[NODE_RELOADS][NODE_WARNING_BYTES]);
 
-/* Call once a turn. Reads changed files, and logs the outcome. Returns the time of the next look.
+/* Call once per iteration. Reads changed files, and logs the outcome. Returns the time of the next look.
  * forced  read the files now, changed or not */
 uint64_t credentials_look(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns);
 

@@ -101,7 +101,7 @@ static bool log_is_journal(int fd)
     return strcmp(stream, own) == 0;
 }
 
-static void line_make(const struct diagnostics *log, struct line *line, enum node_log_level level, const char *part,
+static void line_make(const struct diagnostics *log, struct line *line, enum node_log_level level, const char *module,
                       const char *text)
 {
     static const char *const levels[] = {"error", "warn", "info", "debug"};
@@ -114,8 +114,8 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
         (size_t)snprintf(line->text + at, sizeof line->text - at, ".%03ldZ %s ", now.tv_nsec / 1000000, levels[level]);
     line->node_at = (uint16_t)at;
     line->level = level;
-    line->is_of_machine = strcmp(part, NODE_PART_MACHINE) == 0 || strcmp(part, NODE_PART_DRY_RUN) == 0;
-    int more = snprintf(line->text + at, sizeof line->text - at, "%s %s: %s", log->node, part, text);
+    line->is_of_machine = strcmp(module, NODE_MODULE_MACHINE) == 0 || strcmp(module, NODE_MODULE_DRY_RUN) == 0;
+    int more = snprintf(line->text + at, sizeof line->text - at, "%s %s: %s", log->node, module, text);
     size_t bytes = at + (size_t)more;
     if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = DIAGNOSTICS_LINE_BYTES_MAX;
     for (size_t i = 0; i < bytes; i++) {
@@ -198,21 +198,21 @@ void diagnostics_close(struct diagnostics *log)
     if (atomic_fetch_add(&log->left, 1) == 1) log_free(log);
 }
 
-void diagnostics_line(struct diagnostics *log, enum node_log_level level, const char *part, const char *text)
+void diagnostics_line(struct diagnostics *log, enum node_log_level level, const char *module, const char *text)
 {
     struct line line;
     if (level == NODE_LOG_DEBUG && !log->debug) return;
-    line_make(log, &line, level, part, text);
+    line_make(log, &line, level, module, text);
     if (!mpsc_try_push(&log->lines, &line)) atomic_fetch_add_explicit(&log->dropped, 1, memory_order_relaxed);
     park_wake(&log->park);
 }
 
-void diagnostics_format(struct diagnostics *log, enum node_log_level level, const char *part, const char *format, ...)
+void diagnostics_format(struct diagnostics *log, enum node_log_level level, const char *module, const char *format, ...)
 {
     char text[DIAGNOSTICS_LINE_BYTES_MAX];
     va_list arguments;
     va_start(arguments, format);
     (void)vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
-    diagnostics_line(log, level, part, text);
+    diagnostics_line(log, level, module, text);
 }

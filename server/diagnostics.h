@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* diagnostics.h - log lines for people on stderr: `time level node part: text key=value`.
+/* diagnostics.h - log lines for people on stderr: `time level node module: text key=value`.
  * Thread: any thread writes a line, and never waits. A separate thread takes the lines from a bounded queue and
  * writes them, because a write to stderr may block. Owns: the queue and that thread.
  * If the queue is full, a line is dropped and counted. The count gets its own line as soon as there is space.
@@ -30,8 +30,8 @@ void diagnostics_close(struct diagnostics *log);
 uint64_t diagnostics_dropped(const struct diagnostics *log);
 
 /* Write a line. text  without newline, truncated at DIAGNOSTICS_LINE_BYTES_MAX. Thread: any. */
-void diagnostics_line(struct diagnostics *log, enum node_log_level level, const char *part, const char *text);
-void diagnostics_format(struct diagnostics *log, enum node_log_level level, const char *part, const char *format, ...)
+void diagnostics_line(struct diagnostics *log, enum node_log_level level, const char *module, const char *text);
+void diagnostics_format(struct diagnostics *log, enum node_log_level level, const char *module, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
 
 /* Copy the last DIAGNOSTICS_LINES_KEPT lines, the oldest first. Lines of the machine and dropped lines are not kept.

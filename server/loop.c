@@ -2,7 +2,7 @@
 /* loop.c - see loop.h.
  * Waking the loop costs a system call only while the loop sleeps. The loop sets `asleep`, then reads `woken`, then
  * sleeps. A waking thread sets `woken`, then reads `asleep`, then rings. All four accesses are seq_cst, so at least
- * one side sees the other. On the loop's own thread no ring is needed: the next turn comes before the next sleep.
+ * one side sees the other. On the loop's own thread no ring is needed: the next iteration comes before the next sleep.
  * Source: Redis's beforeSleep; rule S7 of the doorbell, between threads instead of processes. */
 #include "server/loop.h"
 
@@ -62,11 +62,11 @@ static uint64_t env_random(void *context)
     return value;
 }
 
-static void env_wake(void *context, enum node_thread part)
+static void env_wake(void *context, enum node_thread thread)
 {
     struct loop *loop = context;
-    if (part != NODE_LOOP) {
-        if (loop->threads != NULL) threads_wake(loop->threads, part);
+    if (thread != NODE_LOOP) {
+        if (loop->threads != NULL) threads_wake(loop->threads, thread);
         return;
     }
     bool was_woken = atomic_exchange(&loop->woken, true);
@@ -80,10 +80,10 @@ static bool env_pause(void *context, uint64_t ns)
     return !threads_end(loop->threads);
 }
 
-static void env_log(void *context, enum node_log_level level, const char *part, const char *text)
+static void env_log(void *context, enum node_log_level level, const char *module, const char *text)
 {
     struct loop *loop = context;
-    diagnostics_line(loop->log, level, part, text);
+    diagnostics_line(loop->log, level, module, text);
 }
 
 static int env_process_start(void *context, const char *directory, const struct runner_setup *setup,
@@ -103,15 +103,15 @@ static void nothing(uv_timer_t *timer)
 static void before_sleep(uv_prepare_t *prepare)
 {
     struct loop *loop = prepare->data;
-    (void)atomic_exchange(&loop->woken, false); /* this turn sees all that was queued before the wake-up */
+    (void)atomic_exchange(&loop->woken, false); /* this iteration sees all that was queued before the wake-up */
     processes_awake(loop->processes);
-    uint64_t deadline = loop->owner.turn(loop->owner.context);
+    uint64_t deadline = loop->owner.iterate(loop->owner.context);
     uint64_t now = env_now_ns(loop), ms = 0;
     if (deadline > now) ms = (deadline - now + 999999) / 1000000;
     if (ms > SLEEP_MS_MAX) ms = SLEEP_MS_MAX;
     atomic_store(&loop->asleep, true);
     if (atomic_load(&loop->woken) || !processes_let_sleep(loop->processes)) ms = 0;
-    uv_update_time(&loop->uv); /* without this, libuv would subtract the turn's duration from the sleep */
+    uv_update_time(&loop->uv); /* without this, libuv would subtract the iteration's duration from the sleep */
     (void)uv_timer_start(&loop->timer, nothing, ms, 0);
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* loop.h - the real node_env, and the libuv loop that gives a node its turns.
- * Each round of the loop runs the sockets' callbacks, which queue their input, then a turn of the node. Then the
- * loop sleeps until the turn's deadline, an event or a wake-up.
+/* loop.h - the real node_env, and the libuv loop that drives a node.
+ * Each round of the loop runs the sockets' callbacks, which queue their input, then an iteration of the node. Then the
+ * loop sleeps until the iteration's deadline, an event or a wake-up.
  * Thread: the thread that calls loop_run() is the loop's. wake and log of the env may be called from any thread. */
 #ifndef LOCKSTEP_SERVER_LOOP_H
 #define LOCKSTEP_SERVER_LOOP_H
@@ -17,9 +17,9 @@ struct loop;
 
 struct loop_owner {
     void *context;
-    /* Run a turn. Returns the latest time for the next turn, on the env's clock (now_ns). */
-    uint64_t (*turn)(void *context);
-    /* SIGTERM or SIGINT came, for the count-th time since the start. A turn follows. */
+    /* Run an iteration. Returns the latest time for the next iteration, on the env's clock (now_ns). */
+    uint64_t (*iterate)(void *context);
+    /* SIGTERM or SIGINT came, for the count-th time since the start. An iteration follows. */
     void (*stop)(void *context, unsigned count);
 };
 
@@ -27,18 +27,18 @@ struct loop_owner {
 int loop_open(struct diagnostics *log, struct loop **ret);
 uv_loop_t *loop_uv(struct loop *loop);
 struct processes *loop_processes(struct loop *loop);
-/* Valid until loop_close. Wake-ups for parts are dropped until their threads run: each thread begins by looking for
+/* Valid until loop_close. Wake-ups for other threads are dropped until the threads run: each thread begins by looking for
  * work. */
 const struct node_env *loop_env(struct loop *loop);
-/* Where the env finds the threads to wake. Pass this to threads_open() as ret, so that parts can wake each other
+/* Where the env finds the threads to wake. Pass this to threads_open() as ret, so that the threads can wake each other
  * from the start. */
 struct threads **loop_threads(struct loop *loop);
 
-/* Run turns until loop_end(). */
+/* Run iterations until loop_end(). */
 void loop_run(struct loop *loop, const struct loop_owner *owner);
-/* End loop_run() after this round. Call from a turn or a callback. */
+/* End loop_run() after this round. Call from an iteration or a callback. */
 void loop_end(struct loop *loop);
-/* Run the loop, without turns, until all its handles are closed, including those of transports and API servers that are
+/* Run the loop, without iterations, until all its handles are closed, including those of transports and API servers that are
  * closing. Takes NULL. */
 void loop_close(struct loop *loop);
 

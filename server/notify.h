@@ -24,7 +24,7 @@ struct notify {
 void notify_open(struct notify *notify, struct diagnostics *log);
 void notify_close(struct notify *notify);
 
-/* Call this in every turn, so that the watchdog ends a node whose loop hangs.
+/* Call this in every iteration, so that the watchdog ends a node whose loop hangs.
  * Returns the time of the next message, on the clock of now_ns; UINT64_MAX = never. */
 uint64_t notify_look(struct notify *notify, struct node *node, uint64_t now_ns);
 /* Turn the watchdog off until the next notify_look(), because the loop will be stalled for an unknown time.

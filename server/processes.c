@@ -58,7 +58,7 @@ static void process_handle_closed(uv_handle_t *handle)
     process_release(handle->data);
 }
 
-/* A turn follows every callback of the loop. */
+/* An iteration follows every callback of the loop. */
 static void process_exited(uv_process_t *handle, int64_t status, int signal)
 {
     struct process *process = handle->data;

@@ -17,7 +17,7 @@ void processes_close(struct processes *all);
 /* `process_start` of struct node_env. */
 int processes_start(struct processes *all, const char *directory, const struct runner_setup *setup,
                     struct node_process **ret);
-/* Call this before each turn. */
+/* Call this before each iteration. */
 void processes_awake(struct processes *all);
 /* Call this before the loop sleeps. false = a process has news since processes_awake(), so do not sleep. */
 bool processes_let_sleep(struct processes *all);

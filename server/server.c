@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* server.c - a node as a process: opens all that a node needs, gives it turns, and closes everything again.
+/* server.c - a node as a process: opens all that a node needs, runs its loop, and closes everything again.
  * Thread: the loop's, which is the process's first.
  *
- *   machine's file -> log -> loop -> client port -> node -> peer port (-> shared memory) -> threads -> turns
+ *   machine's file -> log -> loop -> client port -> node -> peer port (-> shared memory) -> threads -> iterations
  *
  * Start: an error goes to stderr, with the advice on a second line, and everything opened is closed again.
  * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the API server answers
@@ -80,7 +80,7 @@ static void on_bus_error(int number)
     _exit(SERVER_EXIT_CORRUPT);
 }
 
-/* SIGHUP asks the next turn to read the credentials again. The handler is not libuv's, because a node has no loop while
+/* SIGHUP asks the next iteration to read the credentials again. The handler is not libuv's, because a node has no loop while
  * starting or recovering, and the signal must never end the process. */
 static atomic_bool reload_asked;
 
@@ -116,7 +116,7 @@ static uint32_t process_prepare(const struct server_options *options)
     return MIN(connections, sockets - MIN(API_SPARE(sockets), sockets / 2));
 }
 
-/* --- turns --- */
+/* --- iterations --- */
 
 static int server_exit_code(int error)
 {
@@ -168,7 +168,7 @@ static void server_host_tell(struct server *server)
     server->host_due_ns = env->now_ns(env->context) + HOST_LOOK_NS;
 }
 
-static uint64_t server_turn(void *context)
+static uint64_t server_iterate(void *context)
 {
     struct server *server = context;
     const char *why = NULL;
@@ -222,9 +222,9 @@ static uint64_t begin_recover(void *context)
     return server->recover_id;
 }
 
-static uint64_t server_thread_work(void *context, enum node_thread part)
+static uint64_t server_thread_work(void *context, enum node_thread thread)
 {
-    return node_work(context, part);
+    return node_work(context, thread);
 }
 
 static void report_transport(void *context, const char *text)
@@ -244,9 +244,9 @@ static void peer_port_audit(void *context, const char *host, const char *why)
     api_audit_peer(server->api, host, why);
 }
 
-static void api_log(void *context, enum node_log_level level, const char *part, const char *text)
+static void api_log(void *context, enum node_log_level level, const char *module, const char *text)
 {
-    diagnostics_line(context, level, part, text);
+    diagnostics_line(context, level, module, text);
 }
 
 static bool server_file_write(void *context, enum api_file file, struct buffer *to)
@@ -258,7 +258,7 @@ static bool server_file_write(void *context, enum api_file file, struct buffer *
     return true;
 }
 
-/* --- opening the parts; each fills `why` with a message for the user --- */
+/* --- opening the modules; each fills `why` with a message for the user --- */
 
 static int folder_make(const char *what, const char *path, char *why, size_t why_capacity)
 {
@@ -407,7 +407,7 @@ static int parts_open(struct server *server, char *why, size_t why_capacity)
     return rc;
 }
 
-/* Close everything but the log. Takes parts that were not opened. */
+/* Close everything but the log. Takes modules that were not opened. */
 static void parts_close(struct server *server)
 {
     if (server->loop != NULL) {
@@ -521,7 +521,7 @@ int server_run(const struct server_options *options)
         options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version, o->data_directory);
 
     notify_open(&server->notify, server->log);
-    const struct loop_owner owner = {.context = server, .turn = server_turn, .stop = server_stop_signal};
+    const struct loop_owner owner = {.context = server, .iterate = server_iterate, .stop = server_stop_signal};
     for (;;) {
         loop_run(server->loop, &owner);
         if (server->recover_id == 0 || server->signalled) break;

@@ -13,7 +13,7 @@
 
 struct thread {
     struct threads *threads;
-    enum node_thread part;
+    enum node_thread which;
     struct park park;
     pthread_t id;
 };
@@ -22,7 +22,7 @@ struct threads {
     threads_work *work;
     void *context;
     _Atomic bool ending;
-    unsigned started; /* the threads of all parts below this number run, except NODE_LOOP */
+    unsigned started; /* all threads below this number run, except NODE_LOOP */
     struct thread thread[NODE_THREADS];
 };
 
@@ -38,10 +38,10 @@ static void *threads_run(void *context)
 {
     struct thread *thread = context;
     struct threads *threads = thread->threads;
-    if (thread->part == NODE_SNAPSHOTS) /* on Linux, this sets the priority of a single thread */
+    if (thread->which == NODE_SNAPSHOTS) /* on Linux, this sets the priority of a single thread */
         setpriority(PRIO_PROCESS, (id_t)gettid(), SNAPSHOTS_NICE);
     while (!threads_end(threads)) {
-        uint64_t ns = threads->work(threads->context, thread->part);
+        uint64_t ns = threads->work(threads->context, thread->which);
         if (ns > 0) park_sleep(&thread->park, ns);
     }
     return NULL;
@@ -58,14 +58,14 @@ int threads_open(threads_work *work, void *context, struct threads **ret)
     if (threads == NULL) return LOCKSTEP_ENOMEM;
     threads->work = work;
     threads->context = context;
-    for (enum node_thread part = NODE_LOOP; part < NODE_THREADS; part++) park_open(&threads->thread[part].park);
+    for (enum node_thread which = NODE_LOOP; which < NODE_THREADS; which++) park_open(&threads->thread[which].park);
     *ret = threads; /* set before the threads run, because they may wake each other */
     threads->started = NODE_LOOP + 1;
-    for (enum node_thread part = NODE_LOOP + 1; part < NODE_THREADS; part++) {
-        struct thread *thread = &threads->thread[part];
+    for (enum node_thread which = NODE_LOOP + 1; which < NODE_THREADS; which++) {
+        struct thread *thread = &threads->thread[which];
         thread->threads = threads;
-        thread->part = part;
-        if (park_thread_start(&thread->id, names[part], threads_run, thread) != 0) {
+        thread->which = which;
+        if (park_thread_start(&thread->id, names[which], threads_run, thread) != 0) {
             threads_close(threads);
             *ret = NULL;
             return LOCKSTEP_ENOMEM;
@@ -80,17 +80,17 @@ void threads_close(struct threads *threads)
     if (threads == NULL) return;
     /* release: pairs with the acquire load in threads_end(). */
     atomic_store_explicit(&threads->ending, true, memory_order_release);
-    for (unsigned part = NODE_LOOP + 1; part < threads->started; part++) park_wake(&threads->thread[part].park);
-    for (unsigned part = NODE_LOOP + 1; part < threads->started; part++) {
-        int rc = pthread_join(threads->thread[part].id, NULL);
+    for (unsigned which = NODE_LOOP + 1; which < threads->started; which++) park_wake(&threads->thread[which].park);
+    for (unsigned which = NODE_LOOP + 1; which < threads->started; which++) {
+        int rc = pthread_join(threads->thread[which].id, NULL);
         lk_assert(rc == 0);
     }
     free(threads);
 }
 
-void threads_wake(struct threads *threads, enum node_thread part)
+void threads_wake(struct threads *threads, enum node_thread which)
 {
-    lk_assert(part > NODE_LOOP);
-    lk_assert(part < NODE_THREADS);
-    park_wake(&threads->thread[part].park);
+    lk_assert(which > NODE_LOOP);
+    lk_assert(which < NODE_THREADS);
+    park_wake(&threads->thread[which].park);
 }

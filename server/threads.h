@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* threads.h - runs each part of the node except the loop in its own thread.
- * The thread calls work(part), which never waits, then sleeps until it is woken or until the time that the call
+/* threads.h - runs the threads of the node, except the loop.
+ * Each thread calls work(which), which never waits, then sleeps until it is woken or until the time that the call
  * returned.
  * Thread: the loop opens and closes; any thread wakes. Owns: the threads. */
 #ifndef LOCKSTEP_SERVER_THREADS_H
@@ -12,18 +12,18 @@
 
 struct threads;
 
-/* The work of a part; contract as node_work(). */
-typedef uint64_t threads_work(void *context, enum node_thread part);
+/* The work of a thread; contract as node_work(). */
+typedef uint64_t threads_work(void *context, enum node_thread which);
 
 /* Start all threads. Each calls work once before its first sleep. Allocates. ENOMEM. */
 int threads_open(threads_work *work, void *context, struct threads **ret);
 /* Let each thread finish its current call, and join the threads. Takes NULL. */
 void threads_close(struct threads *threads);
 
-/* Whether threads_close() has begun and waits for the current calls. Thread: the part's threads. */
+/* Whether threads_close() has begun and waits for the current calls. Thread: these threads. */
 bool threads_end(const struct threads *threads);
 
-/* Wake a part's thread. part  any but NODE_LOOP. Thread: any. */
-void threads_wake(struct threads *threads, enum node_thread part);
+/* Wake a thread. which  any but NODE_LOOP. Thread: any. */
+void threads_wake(struct threads *threads, enum node_thread which);
 
 #endif

@@ -21,7 +21,7 @@ bool runner_events_have_space(struct runner *runner)
     return !runner->setup.keeps_events || events_claim(runner, EVENTS_TYPICAL_BYTES_MAX) != NULL;
 }
 
-/* The node empties the mailbox in every turn, whatever its watchers do (W5). */
+/* The node empties the mailbox in every iteration, whatever its watchers do (W5). */
 static inline void events_put(struct runner *runner, enum record_type type, const void *head, size_t head_bytes,
                               struct lockstep_payload name, struct lockstep_payload content)
 {

@@ -30,10 +30,10 @@ struct builder {
     char why[512];
 };
 
-static void no_wake(void *context, enum storage_part part)
+static void no_wake(void *context, enum storage_thread thread)
 {
     (void)context;
-    (void)part; /* builder_work() does all pending work anyway */
+    (void)thread; /* builder_work() does all pending work anyway */
 }
 
 __attribute__((format(printf, 3, 4))) static int builder_refuse(struct builder *b, int rc, const char *format, ...)

@@ -106,7 +106,7 @@ struct storage {
     _Atomic uint64_t keep_bytes; /* of entries to keep before a snapshot */
     _Atomic uint64_t keep_more_bytes;
     uint64_t keep_ns; /* but none that is older than the snapshot by more log time; 0 = no limit */
-    void (*wake)(void *context, enum storage_part part);
+    void (*wake)(void *context, enum storage_thread thread);
     void *wake_context;
     struct histogram *flush_times;
     uint64_t (*clock_ns)(void *wake_context);

@@ -54,7 +54,7 @@ bool storage_persist_fits(struct storage *s, uint64_t entry_bytes)
     uint64_t used = end - atomic_load_explicit(&s->reclaimed, memory_order_relaxed) + s->submitted_space_bytes - taken;
     struct ring_status ring;
     ring_status_read(s->ring, &ring);
-    uint64_t unsubmitted = ring.tail - s->submitted_pos; /* published in this turn */
+    uint64_t unsubmitted = ring.tail - s->submitted_pos; /* published in this iteration */
     used += journal_space_bytes(s, unsubmitted) + journal_space_bytes(s, entry_bytes);
     uint64_t needed = relocation_capacity_bytes(s, ring.live_bytes + entry_bytes);
     if (used + 2 * needed + storage_hard_state_space_bytes(s) <= span) return true;
@@ -215,7 +215,7 @@ static void storage_relocate(struct storage *s)
                               .relocation = true};
     struct entry_base last = ring_last(s->ring);
     if (last.index != s->submitted_last || last.crc != s->submitted_crc)
-        return;                 /* the turn has entries that are not submitted yet: try in the next turn */
+        return;                 /* the iteration has entries that are not submitted yet: try in the next iteration */
     if (stored >= last.index) { /* no live entries: the checkpoint can move without a relocation */
         atomic_store_explicit(&s->relocation_wanted, false, memory_order_relaxed);
         return;

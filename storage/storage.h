@@ -24,7 +24,7 @@
 #include "storage/ring.h"
 #include "storage/snapshot.h"
 
-enum storage_part { STORAGE_LOOP, STORAGE_JOURNAL, STORAGE_LOG };
+enum storage_thread { STORAGE_LOOP, STORAGE_JOURNAL, STORAGE_LOG };
 
 /* J7: an entry that is corrupt or missing here, to be fetched from any node that has it. header_crc identifies the
  * entry. All entries from `first` on may be supplied together, because each entry names its predecessor. */
@@ -63,7 +63,7 @@ struct storage_options {
     const struct disk *disk;
     const struct kv *kv;
     /* Wakes a thread: JOURNAL or LOG have a new request, or LOOP has a completion. Called from any thread. */
-    void (*wake)(void *context, enum storage_part part);
+    void (*wake)(void *context, enum storage_thread thread);
     void *wake_context;
     /* The journal's thread adds how long each frame took to write and flush, by this clock. NULL = not measured. */
     struct histogram *flush_times;
@@ -161,7 +161,7 @@ uint64_t storage_persisted(const struct storage *storage);
 
 /* Entries up to `commit` are committed: they may go to data.mdb. Also tells the ring. */
 void storage_commit(struct storage *storage, raft_index commit);
-/* Call once in each turn of the loop: lets the ring reuse the bytes of stored and flushed entries. */
+/* Call once in each iteration of the loop: lets the ring reuse the bytes of stored and flushed entries. */
 void storage_reclaim(struct storage *storage);
 
 /* 0, or the final error; why (may be NULL) is set to a static sentence. Any thread. */

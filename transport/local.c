@@ -38,7 +38,7 @@
 
 enum {
     NO_CONNECTION = LOCAL_CONNECTIONS_MAX,
-    PULLS_A_TURN_MAX = 8, /* messages from all rings, so that the inner transport gets its turn */
+    PULLS_PER_ITERATION_MAX = 8, /* messages from all rings, so that the inner transport gets its turn */
     ACK_LOOKS_MAX = 4,
     READERS_MAX = RAFT_MEMBERS_MAX + LOCAL_OBSERVERS_MAX,
 };
@@ -50,7 +50,7 @@ struct reader {
     const struct ring_reader_page *page;
     int page_fd;
     struct ring_ack acked; /* newest ack that was handed to the node */
-    bool served;           /* an ack was handed to the node in this turn */
+    bool served;           /* an ack was handed to the node in this iteration */
     uint64_t rung;
     struct transport_question question; /* of an observer; ticket 0 = none is open */
     bool taken;                         /* the question was handed to the node */
@@ -83,7 +83,7 @@ struct local {
     void (*report)(void *context, const char *text);
 
     struct ring_reader *own; /* our own ring, mapped like a reader's */
-    struct ring_view seen;   /* our ring at the end of the previous turn */
+    struct ring_view seen;   /* our ring at the end of the previous iteration */
     struct source sources[RAFT_MEMBERS_MAX];
     struct reader readers[READERS_MAX];
     struct counters counters[RAFT_MEMBERS_MAX], of_observers;
@@ -94,9 +94,9 @@ struct local {
     uint64_t look_ns, listen_ns; /* next time to look for peers, and to try to listen */
     bool listening, listen_told, unfit;
 
-    bool in_turn, asleep;
-    bool exhausted;       /* next() has returned false in this turn */
-    unsigned pulls;       /* messages from other rings in this turn */
+    bool in_iteration, asleep;
+    bool exhausted;       /* next() has returned false in this iteration */
+    unsigned pulls;       /* messages from other rings in this iteration */
     unsigned source_next; /* ring that is read first, so that the peers take turns */
     enum given given;
     uint64_t led_epoch; /* our ring's epoch when our node last sent a leader's message */
@@ -176,7 +176,7 @@ static void report_of(struct local *local, struct source *source, const char *wh
     local->report(local->report_context, text);
 }
 
-/* --- callbacks of the link: run between turns and must not call the link --- */
+/* --- callbacks of the link: run between iterations and must not call the link --- */
 
 static void link_wake(void *context)
 {
@@ -304,7 +304,7 @@ static void link_ended(void *context, unsigned connection, const char *why)
     source_drop(local, source);
 }
 
-/* --- connecting: part of flush, so that it runs inside a turn --- */
+/* --- connecting: part of flush, so that it runs inside an iteration --- */
 
 static void source_dial(struct local *local, unsigned index, const struct transport_peer_status *status)
 {
@@ -468,7 +468,7 @@ static bool source_next_message(struct local *local, unsigned index, struct tran
 
 static bool next_pull(struct local *local, struct transport_message *ret)
 {
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX && local->pulls < PULLS_A_TURN_MAX; i++) {
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX && local->pulls < PULLS_PER_ITERATION_MAX; i++) {
         unsigned index = (local->source_next + i) % RAFT_MEMBERS_MAX;
         if (local->sources[index].epoch == 0 || !source_next_message(local, index, ret)) continue;
         local->source_next = index + 1;
@@ -478,7 +478,7 @@ static bool next_pull(struct local *local, struct transport_message *ret)
     return false;
 }
 
-/* --- the turn --- */
+/* --- the iteration --- */
 
 static void sleep_end(struct local *local)
 {
@@ -619,8 +619,8 @@ static bool local_entries_idle(struct transport *t, unsigned peer)
 static bool local_next(struct transport *t, struct transport_message *ret)
 {
     struct local *local = local_of(t);
-    if (!local->in_turn) {
-        local->in_turn = true;
+    if (!local->in_iteration) {
+        local->in_iteration = true;
         sleep_end(local);
     }
     local->given = GIVEN_OURS;
@@ -655,9 +655,9 @@ static void local_flush(struct transport *t)
     local->beat_due = false;
     doorbells_ring_all(local);
     connections_end_marked(local);
-    /* If the node has left messages unread, it starts another turn by itself and sleeps after that. */
+    /* If the node has left messages unread, it starts another iteration by itself and sleeps after that. */
     if (local->exhausted) sleep_begin(local, ring);
-    local->in_turn = local->exhausted = false;
+    local->in_iteration = local->exhausted = false;
     local->pulls = 0;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) local->readers[i].served = false;
 }

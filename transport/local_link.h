@@ -9,7 +9,7 @@
  *
  *   dial --> granted | ended            listen --> judge --> (0) ... packets of observers ... --> ended
  *
- * The loop runs the callbacks between the node's turns, never inside a call of the link. A callback must not call
+ * The loop runs the callbacks between the node's iterations, never inside a call of the link. A callback must not call
  * the link, except for the time. A connection that its owner has ended has no more callbacks, and its number is free
  * at once.
  * Descriptors that are sent still belong to the sender. Received descriptors belong to the callback. */
@@ -35,7 +35,7 @@ struct local_grant {
 
 struct local_link_owner {
     void *context;
-    /* A doorbell was rung or a connection has changed: the node must run a turn. */
+    /* A doorbell was rung or a connection has changed: the node must run an iteration. */
     void (*wake)(void *context);
     /* Judge the handshake of a process of the same user. The function always fills *ret_reply, except `error`, which is
      * the return value. 0: accepted, and the dialler gets *ret_grant. Otherwise the dialler gets the reason in

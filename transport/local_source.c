@@ -51,7 +51,7 @@ bool source_speak(struct source *source, const struct raft_message *m)
 {
     const struct raft_append_entries_response *ack = &m->as.ack;
     if (source->reader == NULL || source->member != m->to) return false;
-    /* An entry that was handed out in an earlier turn and is not validated now was refused or corrupt. Raft repeats
+    /* An entry that was handed out in an earlier iteration and is not validated now was refused or corrupt. Raft repeats
      * it. */
     bool bad = ack->rejected || ack->full || m->term != source->term || ack->validated_index < source->settled;
     if (source->epoch != 0 && bad) {
@@ -76,7 +76,7 @@ bool source_has_news(const struct source *source)
     int rc = ring_reader_look(source->reader, &view);
     /* EUNAVAILABLE: the ring is being changed. Its node rings our doorbell after the change. */
     if (rc != 0) return rc != LOCKSTEP_EUNAVAILABLE;
-    /* A new commit index alone needs no turn. It is read in the next turn. */
+    /* A new commit index alone needs no iteration. It is read in the next iteration. */
     return view.epoch != source->epoch || view.last_index > source->last || view.beat != source->beat;
 }
 

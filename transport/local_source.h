@@ -31,7 +31,7 @@ struct source {
     raft_index last; /* last entry that was handed to our node or that our node had before */
     raft_term last_term;
     ring_pos position;   /* end of entry `last` in the ring */
-    raft_index settled;  /* `last` at the end of the previous turn; our node has validated it by now */
+    raft_index settled;  /* `last` at the end of the previous iteration; our node has validated it by now */
     raft_index commit;   /* newest commit index handed to our node */
     uint64_t beat;       /* newest heartbeat handed to our node */
     struct ring_ack ack; /* copy of the acknowledgement in our page */

@@ -14,8 +14,8 @@
  * could clear O_NONBLOCK and fill or empty the counter, and then our write or read would block for ever.
  * MSG_DONTWAIT belongs to our call alone, so no process can make us wait (S6). A process that does not read its
  * doorbells gets no more of them: a single unread doorbell is enough.
- * Bounded: LOCAL_UNIDENTIFIED_MAX unidentified connections for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a single other packet in a
- * turn.
+ * Bounded: LOCAL_UNIDENTIFIED_MAX unidentified connections for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a single other packet in an
+ * iteration.
  * Source: unix(7): abstract names, SO_PEERCRED, SCM_RIGHTS. */
 #include "transport/local_unix.h"
 
@@ -36,11 +36,11 @@ enum {
     HANDSHAKE_MS = 2000,   /* for the handshake on an accepted connection, and for the answer to ours */
     LATE_MS = 100,         /* a timer that is later than this means that this process was stopped */
     LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
-    ACCEPTS_A_TURN_MAX = 16,
+    ACCEPTS_PER_ITERATION_MAX = 16,
     DOORBELLS_MAX = 64,   /* most unread doorbells; an honest process needs only one */
     DOORBELLS_QUICK = 16, /* doorbells in a millisecond, after which all unread doorbells are counted */
     BACKLOG = 4096,       /* any user can connect, and is refused only after accept() */
-    PLACES_MAX = 2 * LOCAL_CONNECTIONS_MAX, /* as many again for connections that close in this turn */
+    PLACES_MAX = 2 * LOCAL_CONNECTIONS_MAX, /* as many again for connections that close in this iteration */
 };
 
 enum place_state { PLACE_FREE, PLACE_GREETING, PLACE_UNIDENTIFIED, PLACE_OPEN, PLACE_CLOSING };
@@ -206,7 +206,7 @@ static void place_greeted(struct place *place)
 static void place_handshake(struct place *place);
 
 /* The oldest unidentified connection makes space. A handshake that has come meanwhile is served, because a crowd that is accepted in
- * the same turn must not cost an honest process its place. */
+ * the same iteration must not cost an honest process its place. */
 static void unix_unidentified_crowd_out(struct unix_link *link)
 {
     struct place *oldest = NULL;
@@ -222,7 +222,7 @@ static void unix_unidentified_crowd_out(struct unix_link *link)
 
 static void unix_accept_all(struct unix_link *link)
 {
-    for (unsigned i = 0; i < ACCEPTS_A_TURN_MAX; i++) {
+    for (unsigned i = 0; i < ACCEPTS_PER_ITERATION_MAX; i++) {
         int fd = accept4(link->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd < 0) {
             if (errno == ECONNABORTED || errno == EINTR) continue;

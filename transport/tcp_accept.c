@@ -15,7 +15,7 @@
 #include "lockstep/errors.h"
 #include "transport/tcp_internal.h"
 
-enum { READ_BYTES_MAX = 1 << 20 }; /* from a peer in a turn, so that all peers get their turn */
+enum { READ_BYTES_MAX = 1 << 20 }; /* from a peer in an iteration, so that all peers get their turn */
 
 /* --- receiving --- */
 

@@ -23,7 +23,7 @@
 enum {
     BACKOFF_MS_MIN = 50,
     UNIDENTIFIED_MAX = 32,
-    /* Four for each peer during renewals, the unidentified connections, and as many again for connections that close in this turn. */
+    /* Four for each peer during renewals, the unidentified connections, and as many again for connections that close in this iteration. */
     CONNECTIONS_MAX = 2 * (4 * RAFT_MEMBERS_MAX + UNIDENTIFIED_MAX),
     HANDSHAKE_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES,
     REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES,

@@ -11,7 +11,7 @@
 enum {
     HANDSHAKE_MS = 2000,   /* for the TLS handshake and the peer handshake */
     LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
-    ACCEPTS_A_TURN_MAX =
+    ACCEPTS_PER_ITERATION_MAX =
         8, /* well below UNIDENTIFIED_MAX, so that an unidentified connection is heard before being displaced */
     WORK_NS = 2000000, /* this much work for unidentified connections is followed by a rest */
     REST_MS = 8,
@@ -98,7 +98,7 @@ void tcp_listener_event(uv_poll_t *poll, int status, int events)
 {
     (void)status, (void)events;
     struct tcp *tcp = poll->data;
-    for (unsigned i = 0; i < ACCEPTS_A_TURN_MAX; i++) {
+    for (unsigned i = 0; i < ACCEPTS_PER_ITERATION_MAX; i++) {
         struct sockaddr_storage from;
         socklen_t bytes = sizeof from;
         int fd = accept4(tcp->listen_fd, (struct sockaddr *)&from, &bytes, SOCK_NONBLOCK | SOCK_CLOEXEC);

@@ -8,7 +8,7 @@
  * that it dialled and receives on those that it accepted. If the network fails in one direction, only that direction
  * stops.
  *
- * I/O callbacks only fill buffers. The node asks for received messages in its own turn (`next`); their magic,
+ * I/O callbacks only fill buffers. The node asks for received messages in its own iteration (`next`); their magic,
  * version, header checksum and lengths are checked by then. While a peer's buffer is full, its socket is not read.
  * A message to send refers to ring positions, which stay pinned for the peer until they are written. A message
  * without space in the queue is dropped and counted, and Raft repeats the important messages. A message whose first
@@ -157,7 +157,7 @@ struct transport_ops {
      * message is kept and comes again when it is complete. */
     bool (*next)(struct transport *t, struct transport_message *ret);
     void (*consume)(struct transport *t);
-    /* Write the messages that were queued. Called once, at the end of each turn. */
+    /* Write the messages that were queued. Called once, at the end of each iteration. */
     void (*flush)(struct transport *t);
     /* Assign a number to a peer, or free it with an empty name. Connections and queued messages of the previous peer
      * are dropped. Nothing happens if name and address are unchanged. A peer with an empty address is not dialled.
@@ -190,7 +190,7 @@ struct transport {
 /* Functions that the owner of a transport (the node) provides. */
 struct transport_owner {
     void *context;
-    /* Messages have arrived or a connection has changed: the node must run a turn. Never calls the transport. */
+    /* Messages have arrived or a connection has changed: the node must run an iteration. Never calls the transport. */
     void (*wake)(void *context);
     /* The ring to which messages refer; NULL before the cluster is bootstrapped. */
     struct ring *(*ring)(void *context);

@@ -271,7 +271,7 @@ static void send_idle(struct connection *connection)
 }
 
 /* Handle all connections once; wait up to wait_ms for any of them. */
-static int load_turn(struct load *load, int epoll_fd, int wait_ms)
+static int load_step(struct load *load, int epoll_fd, int wait_ms)
 {
     uint32_t count = load->options->connections;
     if (count == 1) { /* the client's own poll is enough */
@@ -318,7 +318,7 @@ static int load_run(struct load *load, int epoll_fd)
         o->window(o->window_context, true);
     }
     for (;;) {
-        int rc = load_turn(load, epoll_fd, 20);
+        int rc = load_step(load, epoll_fd, 20);
         if (rc != 0) return rc;
         uint64_t now_ns = cli_now_ns();
         if (load->phase == PHASE_WARMING && now_ns >= phase_ns + o->warmup_ns) {

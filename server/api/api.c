@@ -3,16 +3,16 @@
  * limit.
  * Thread: loop. Owns: the sockets, and the pool for all memory that clients use.
  *
- *   accept -> NEW -> WAITING -+---------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
+ *   accept -> NEW -> WAITING -+---------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every iteration -> closed
  *           (unidentified.h)  +-> HANDSHAKE -+->         -> HTTP1 (http_answer) ->
  *                              (admission.h) +-> REFUSED
  *
  *   - F11: a connection is unidentified until connection_admit() counts the connection for a client.
  *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
  *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open entry;
- *     consensus starts later, in the node's turn. All output is written by api_flush(), once a turn.
- *   - Consensus runs on the same thread. So reading and writing for clients end after turn_ns_max each, and continue
- *     in the next turn. Input that was read and not handled waits in `in`; unread input waits in the socket, new
+ *     consensus starts later, in the node's iteration. All output is written by api_flush(), once per iteration.
+ *   - Consensus runs on the same thread. So reading and writing for clients end after iteration_ns_max each, and continue
+ *     in the next iteration. Input that was read and not handled waits in `in`; unread input waits in the socket, new
  *     connections in the listener. Clients take turns, and so do the connections of a client (quotas.h); a connection
  *     gets a slice of input and a buffer of output.
  *   - An HTTP/1.1 request is answered after its client has taken the previous answer.
@@ -120,12 +120,12 @@ void connection_touch(struct connection *connection)
     if (!connection->closing) quota_enqueue(connection, QUEUE_DIRTY);
 }
 
-/* Whether this turn's time for reading, or for writing, is used up. The first call of a turn starts the time. */
-static bool turn_is_over(struct api *api)
+/* Whether this iteration's time for reading, or for writing, is used up. The first call of an iteration starts the time. */
+static bool iteration_is_over(struct api *api)
 {
     uint64_t now_ns = uv_hrtime();
     if (api->begun_ns == 0) api->begun_ns = now_ns;
-    return now_ns - api->begun_ns >= api->options.turn_ns_max;
+    return now_ns - api->begun_ns >= api->options.iteration_ns_max;
 }
 
 /* ---- reading ---- */
@@ -211,7 +211,7 @@ static bool reading_adjust(struct connection *connection)
     return true;
 }
 
-/* Give the input to the codec until the turn's time is used up. ret  false: close the connection */
+/* Give the input to the codec until the iteration's time is used up. ret  false: close the connection */
 static bool grpc_take(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     size_t at = 0;
@@ -223,11 +223,11 @@ static bool grpc_take(struct connection *connection, const uint8_t *bytes, size_
             return true;
         }
         at += slice;
-    } while (at < n && !turn_is_over(connection->api));
+    } while (at < n && !iteration_is_over(connection->api));
     return at == n || (in_keep(connection, bytes + at, n - at) && reading_adjust(connection));
 }
 
-/* Give the codec a slice of the input that an earlier turn left. ret  false: close the connection */
+/* Give the codec a slice of the input that an earlier iteration left. ret  false: close the connection */
 static bool grpc_take_kept(struct connection *connection)
 {
     size_t slice = in_count(connection) < API_SLICE_BYTES ? in_count(connection) : API_SLICE_BYTES;
@@ -335,7 +335,7 @@ static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret)
     struct api *api = connection->api;
     if (connection->kind == CONNECTION_NEW) first_bytes_peek(connection);
     /* F2: a handshake is slow, so it runs in its address's turn. */
-    bool later = connection->kind <= CONNECTION_HANDSHAKE || turn_is_over(api);
+    bool later = connection->kind <= CONNECTION_HANDSHAKE || iteration_is_over(api);
     /* The buffer is free again before the next read. An empty buffer makes libuv read nothing and report UV_ENOBUFS. */
     *ret = uv_buf_init((char *)api->in, later ? 0 : API_IN_BYTES);
 }
@@ -451,7 +451,7 @@ static void on_written(uv_write_t *write, int status)
     if (status != 0)
         api_connection_close(connection);
     else
-        connection_touch(connection); /* the turn's flush continues the output */
+        connection_touch(connection); /* the iteration's flush continues the output */
 }
 
 /* Let libuv write the bytes that the socket did not take. ret  false: no memory, or the socket is broken */
@@ -470,7 +470,7 @@ static bool write_later(struct connection *connection, const uint8_t *bytes, siz
     return true;
 }
 
-/* A connection's share of a turn: handle a slice of kept input and write up to a buffer of output. ret  false: close
+/* A connection's share of an iteration: handle a slice of kept input and write up to a buffer of output. ret  false: close
  * the connection */
 static bool connection_flush(struct connection *connection)
 {
@@ -491,7 +491,7 @@ static bool connection_flush(struct connection *connection)
         if (connection->kind == CONNECTION_HTTP1) break;
     }
     bool kept = connection->kind == CONNECTION_GRPC && in_count(connection) > 0 && !connection->last_answer;
-    /* There may be more output: continue in the connection's next turn. */
+    /* There may be more output: continue in the connection's next iteration. */
     if (kept || (n > 0 && !connection->writing)) connection_touch(connection);
     if (connection->kind == CONNECTION_HTTP1 && !reading_adjust(connection)) return false;
     if (connection->writing || n > 0) return true;
@@ -505,13 +505,13 @@ static bool connection_is_idle(const struct connection *connection)
     return connection->grpc == NULL || grpc_conn_call_count(connection->grpc) == 0;
 }
 
-/* Flush dirty connections until the turn's time is used up. Each client pays for the time of its connections. */
+/* Flush dirty connections until the iteration's time is used up. Each client pays for the time of its connections. */
 static void connections_serve(struct api *api)
 {
     if (!quotas_are_due(&api->quotas)) return;
     struct connection *connection;
     uint64_t now_ns = api->begun_ns = uv_hrtime();
-    while (now_ns - api->begun_ns < api->options.turn_ns_max && (connection = quotas_next(&api->quotas)) != NULL) {
+    while (now_ns - api->begun_ns < api->options.iteration_ns_max && (connection = quotas_next(&api->quotas)) != NULL) {
         bool good = reading_catch_up(connection);
         quota_enqueue(connection, QUEUE_NONE); /* connection_flush() may queue the connection again */
         if (!good || !connection_flush(connection))
@@ -648,7 +648,7 @@ static void on_connection(uv_stream_t *listener, int status)
     if (status != 0 || api->stopping) return;
     /* libuv offers a connection once and waits for uv_accept(). Without time or memory for the connection now,
      * api_flush() accepts it later. */
-    bool may_take = api->node != NULL && !turn_is_over(api);
+    bool may_take = api->node != NULL && !iteration_is_over(api);
     struct connection *connection = may_take ? calloc(1, sizeof *connection) : NULL;
     api->ports[port].offered = connection == NULL;
     if (connection == NULL) return;
@@ -837,7 +837,7 @@ struct node_owner api_node_owner(struct api *api)
                                .warnings = admission_warnings};
 }
 
-/* ---- open, turn, stop, close ---- */
+/* ---- open, iteration, stop, close ---- */
 
 static void on_api_handle_closed(uv_handle_t *handle)
 {
@@ -905,7 +905,7 @@ static void defaults(struct api_options *options)
     if (options->stall_ns_max == 0) options->stall_ns_max = 30 * second_ns;
     if (options->http_body_bytes_max == 0) options->http_body_bytes_max = 4 << 20;
     if (options->quota_percent == 0) options->quota_percent = 100;
-    if (options->turn_ns_max == 0) options->turn_ns_max = 2 * API_MS;
+    if (options->iteration_ns_max == 0) options->iteration_ns_max = 2 * API_MS;
 }
 
 int api_open(const struct api_options *options, struct api **ret, char *why, size_t why_capacity)

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* api.h - the API server on the client port: connections, gRPC and HTTP/1.1, and the calls that wait for the node. Thread: loop.
  * Lifecycle: api_open (listens, accepts no connection yet) -> node_open with api_node_owner ->
- * api_attach (accepts) -> turns -> api_stop -> api_close -> the loop runs until the API server's handles are
+ * api_attach (accepts) -> iterations -> api_stop -> api_close -> the loop runs until the API server's handles are
  * closed.
  *
- * In a turn the loop calls node_drain(), then api_flush(). The node's callbacks record outcomes; api_flush()
+ * In an iteration the loop calls node_drain(), then api_flush(). The node's callbacks record outcomes; api_flush()
  * turns them into answers and writes them. api_flush() also proposes commands that had to wait for space; the node
- * handles these in its next turn. */
+ * handles these in its next iteration. */
 #ifndef LOCKSTEP_SERVER_API_H
 #define LOCKSTEP_SERVER_API_H
 
@@ -43,16 +43,17 @@ struct api_options {
     /* How long a connection may stay open before its first request, or an HTTP/1.1 connection between two requests.
      * 0: 10 s. */
     uint64_t silence_ns_max;
-    uint64_t idle_ns_max;      /* a gRPC connection without calls gets GOAWAY after this time; 0: 15 min */
-    uint64_t stall_ns_max;     /* a client that does not read its answers is closed after this time; 0: 30 s */
-    uint64_t turn_ns_max;      /* limit per turn for reading from clients, and again for writing to them; 0: 2 ms */
+    uint64_t idle_ns_max;  /* a gRPC connection without calls gets GOAWAY after this time; 0: 15 min */
+    uint64_t stall_ns_max; /* a client that does not read its answers is closed after this time; 0: 30 s */
+    uint64_t
+        iteration_ns_max; /* limit per iteration for reading from clients, and again for writing to them; 0: 2 ms */
     uint64_t handshake_ns_max; /* 0: 3 s */
     /* Both NULL without [tls]. They outlive the API server, and a reload changes their content. */
     const struct tls_policy *tls;
     const struct access *access;
     const char *audit_folder; /* NULL: no audit log */
     /* Begin the recovery that node_recover_check() allowed. Returns the new cluster id; the recovery itself runs
-     * after this turn. */
+     * after this iteration. */
     void *recover_context;
     uint64_t (*recover)(void *context);
     /* Write such a file, without waiting. Returns false if the client should ask again. NULL: the files stay empty. */
@@ -60,7 +61,7 @@ struct api_options {
     bool (*file_write)(void *context, enum api_file file, struct buffer *to);
     /* Write a log line; contract as node_env.log. */
     void *log_context;
-    void (*log)(void *context, enum node_log_level level, const char *part, const char *text);
+    void (*log)(void *context, enum node_log_level level, const char *module, const char *text);
 };
 
 /* Bind and listen. Blocks while the address is resolved. Allocates.
@@ -71,7 +72,7 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
 struct node_owner api_node_owner(struct api *api);
 /* Begin to accept connections and to propose to this node. */
 void api_attach(struct api *api, struct node *node);
-/* Write the answers. Call once a turn, after node_drain(). */
+/* Write the answers. Call once per iteration, after node_drain(). */
 void api_flush(struct api *api);
 /* How many connections count towards connections_max. */
 uint32_t api_connection_count(const struct api *api);

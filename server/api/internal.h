@@ -38,7 +38,7 @@ enum {
     API_CONN_SHARE = 4,           /* a connection may use 1/4 of the node's capacity for commands and queries */
     API_POOL_BYTES_MAX = 1 << 30, /* hard limit of all memory that clients can make this process use */
     API_IN_BYTES = 65536,         /* bytes per read */
-    API_SLICE_BYTES = 8192,       /* bytes handled before checking whether the turn's time is over */
+    API_SLICE_BYTES = 8192,       /* bytes handled before checking whether the iteration's time is over */
     API_OUT_BYTES = 262144,       /* bytes written to a connection at a time */
     API_HTTP_IN_BYTES_MAX = HTTP1_HEAD_BYTES_MAX + HTTP1_BODY_BYTES_MAX, /* any valid request fits */
     /* memory for decoding a message of a rarely used method */
@@ -214,7 +214,7 @@ struct watchers {
     uint32_t count;
     uint64_t tick_ns; /* the time of the last tick; so the bookmarks of a connection leave in one write */
     uint64_t epoch;   /* rises when every watcher needs a visit */
-    bool is_current;  /* the node's view in the previous turn */
+    bool is_current;  /* the node's view in the previous iteration */
 };
 
 LIST_HEAD(call_list, call);
@@ -226,8 +226,8 @@ struct api {
     /* Open libuv handles of the API server and its connections; closing the last handle frees the API server. */
     unsigned handles;
     bool stopping, closing;
-    uv_idle_t busy;    /* active while work is left for the next turn, so that the loop does not sleep */
-    uint64_t begun_ns; /* when this turn's reading or writing began; 0: not yet */
+    uv_idle_t busy;    /* active while work is left for the next iteration, so that the loop does not sleep */
+    uint64_t begun_ns; /* when this iteration's reading or writing began; 0: not yet */
     struct node *node; /* NULL before api_attach() */
     struct pool pool;
     struct quotas quotas;
@@ -266,7 +266,7 @@ struct api {
 /* api.c */
 uint64_t api_now_ns(const struct api *api);
 void api_handle_closed(struct api *api);              /* may free a closing API server */
-void connection_touch(struct connection *connection); /* flush the connection in the next turn */
+void connection_touch(struct connection *connection); /* flush the connection in the next iteration */
 /* Turn an unidentified connection into a connection of the client with this name; NULL = of the client that has only its address. Call
  * this before any call opens. May close an idle connection. Returns false if the connection must be closed. */
 bool connection_admit(struct connection *connection, const char *name);
@@ -373,7 +373,7 @@ int http_status_json(struct api *api, const struct http1_request *request, struc
 void overview_write_whole(struct api *api, struct buffer *to);
 
 /* service_watch.c */
-bool watchers_serve(struct api *api); /* Make the visits of one turn. Returns whether work is left. */
+bool watchers_serve(struct api *api); /* Make the visits of one iteration. Returns whether work is left. */
 
 /* service_health.c */
 void health_tell(struct api *api);

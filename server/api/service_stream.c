@@ -5,7 +5,7 @@
  *
  *   message -> propose as many commands as the node has space for -> all outcomes known -> answer, oldest message first
  *                 |  no space (EFULL), or leadership is being handed over: the other commands wait, their credit is
- *                 |  withheld, and every turn tries again
+ *                 |  withheld, and every iteration tries again
  *                 |  any other error: the other commands are NOT_APPENDED; the call ends when the node has answered
  *
  *   - The commands of a stream are proposed in order. After a command that was not appended, no later command is

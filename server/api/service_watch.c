@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_watch.c - Watch. Thread: loop. Owns: the watchers.
  * A watcher is a subscriber of the node's topics. It is visited when its topic has news, and when its bookmark is due.
- * A visit sends at most one response, and a turn has a budget for all visits.
+ * A visit sends at most one response, and an iteration has a budget for all visits.
  * Rules, worded in statemachine/README.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -15,7 +15,7 @@ enum {
     WATCH_EVENTS_MAX = 256,                         /* in a response */
     WATCH_DATA_BYTES_MAX = (4 << 20) - (256 << 10), /* of a command with its reply; a response must stay below 4 MiB */
     /* Work is counted in bytes, as by history_next(). */
-    WATCH_TURN_BYTES = 1 << 20,
+    WATCH_ITERATION_BYTES = 1 << 20,
     WATCH_VISIT_BYTES = 64 << 10,
     WATCH_VISIT_BYTES_MIN = 256,
     WATCH_RESPONSE_BYTES = 2048,
@@ -234,12 +234,12 @@ bool watchers_serve(struct api *api)
     const struct node_watch_view view = node_watch_view(api->node);
     if (view.is_current && !all->is_current) all->epoch++;
     all->is_current = view.is_current;
-    topics_work(view.topics, view.last, &(int64_t){WATCH_TURN_BYTES});
+    topics_work(view.topics, view.last, &(int64_t){WATCH_ITERATION_BYTES});
     struct subscriber *ready;
-    for (int64_t budget = WATCH_TURN_BYTES; budget > 0 && (ready = topics_take_ready(view.topics)) != NULL;)
+    for (int64_t budget = WATCH_ITERATION_BYTES; budget > 0 && (ready = topics_take_ready(view.topics)) != NULL;)
         watcher_serve(api, (struct watcher *)(void *)ready, &view, false, &budget);
     struct watcher *due;
-    for (int64_t budget = WATCH_TURN_BYTES / 2; budget > 0 && (due = watchers_first_due(all)) != NULL;)
+    for (int64_t budget = WATCH_ITERATION_BYTES / 2; budget > 0 && (due = watchers_first_due(all)) != NULL;)
         watcher_serve(api, due, &view, true, &budget);
     return topics_are_busy(view.topics) || watchers_first_due(all) != NULL;
 }

@@ -5,7 +5,7 @@
 
 #include "server/api/internal.h"
 
-enum { UNIDENTIFIED_SLOTS_PER_TURN = 64 };
+enum { UNIDENTIFIED_SLOTS_PER_ITERATION = 64 };
 
 void unidentified_open(struct unidentified_set *set)
 {
@@ -97,7 +97,7 @@ static bool unidentified_free_slot(struct api *api)
 void unidentified_assign_slots(struct api *api)
 {
     struct unidentified_set *set = &api->unidentified;
-    for (unsigned i = 0; i < UNIDENTIFIED_SLOTS_PER_TURN && !TAILQ_EMPTY(&set->waiting); i++) {
+    for (unsigned i = 0; i < UNIDENTIFIED_SLOTS_PER_ITERATION && !TAILQ_EMPTY(&set->waiting); i++) {
         if (set->slots_used >= set->slots && !unidentified_free_slot(api)) return;
         struct quota *address = TAILQ_FIRST(&set->waiting);
         struct connection *connection = TAILQ_FIRST(&address->waiting);

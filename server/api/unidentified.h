@@ -48,7 +48,7 @@ void unidentified_open(struct unidentified_set *set);
 void unidentified_add(struct connection *connection);
 /* The connection has sent its first request or TLS record: give it a slot, now or in unidentified_assign_slots(). */
 void unidentified_enqueue(struct connection *connection);
-/* Hand out slots, and close stale unidentified connections for that. Call once a turn. */
+/* Hand out slots, and close stale unidentified connections for that. Call once per iteration. */
 void unidentified_assign_slots(struct api *api);
 /* The handshake has input. The first input starts the grace again, because it has waited for this node. Later input does
  * not, even if it completes the ClientHello: the other end chooses when that input comes. */

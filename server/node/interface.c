@@ -5,9 +5,9 @@
 
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
 {
-    lk_assert(!node->in_turn);
+    lk_assert(!node->in_iteration);
     int rc = node_propose_from(&node->requests, command, NODE_ORIGIN_HERE, tag);
-    /* A stream repeats a refused command after every turn. A full disk may last for hours, so the loop must sleep. */
+    /* A stream repeats a refused command after every iteration. A full disk may last for hours, so the loop must sleep. */
     if (rc != LOCKSTEP_EFULL || node_disk_trouble(&node->replication) == NULL) node_wake(&node->common, NODE_LOOP);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
@@ -16,7 +16,7 @@ int node_propose(struct node *node, const struct node_command *command, bool may
 
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)
 {
-    lk_assert(!node->in_turn);
+    lk_assert(!node->in_iteration);
     node_wake(&node->common, NODE_LOOP);
     int rc = node_query_from(&node->requests, query, NODE_ORIGIN_HERE, tag);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
@@ -25,7 +25,7 @@ int node_query(struct node *node, const struct node_query *query, bool may_forwa
 
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 {
-    lk_assert(!node->in_turn);
+    lk_assert(!node->in_iteration);
     node_wake(&node->common, NODE_LOOP);
     if (place >= node->options.queries_max)
         return node_forward_cancel(&node->requests, place - node->options.queries_max);

@@ -10,7 +10,7 @@ struct node {
     unsigned modules_open;
 };
 
-/* receive.c: handle the messages that have arrived. If there are more than a turn's budget, another turn is requested. */
+/* receive.c: handle the messages that have arrived. If there are more than an iteration's budget, another iteration is requested. */
 void node_messages_receive(struct node *node);
 
 /* modules.c: call the function of that name in every module. node_modules_open() returns 0 or ENOMEM. */

@@ -4,7 +4,6 @@
  * Thread: loop, except node_work(). */
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 #include <sys/param.h>
 
 #include "server/node/node.h"
@@ -306,10 +305,10 @@ static void node_wait_for_start(struct node *node)
 void node_drain(struct node *node)
 {
     node->now_ns = node_clock_ns(&node->common);
-    node->passed_ns = MIN(node->now_ns - node->turn_ns, 500 * NODE_MS);
-    node->turn_ns = node->now_ns;
-    lk_assert(!node->in_turn);
-    node->in_turn = true;
+    node->passed_ns = MIN(node->now_ns - node->iteration_ns, 500 * NODE_MS);
+    node->iteration_ns = node->now_ns;
+    lk_assert(!node->in_iteration);
+    node->in_iteration = true;
     if (node_is_operational(&node->common)) {
         step_tell_core(node);
         step_ask_core(node);
@@ -324,7 +323,7 @@ void node_drain(struct node *node)
         node->owner.changed(node->owner.context);
     }
     node->transport->ops->flush(node->transport);
-    node->in_turn = false;
+    node->in_iteration = false;
 }
 
 uint64_t node_work(struct node *node, enum node_thread thread)

@@ -6,7 +6,7 @@
  * Thread: the loop calls every function except node_work(). Callbacks are called from node_drain(), never from the
  * function that made the request.
  *
- * One turn is one call of node_drain(). It gives all received events to the core and performs the effects. Then, if
+ * One iteration is one call of node_drain(). It gives all received events to the core and performs the effects. Then, if
  * this node still leads, it seals and publishes the open entry. Then it sends. No I/O callback does any of this
  * work. */
 #ifndef LOCKSTEP_SERVER_NODE_H
@@ -154,7 +154,7 @@ struct node_owner_warning {
 
 /* The callbacks of the API server. All are called from node_drain(). A callback only notes what happened. It may
  * call functions that read, like node_leader() and node_status_read(), but it proposes and queries nothing before
- * the turn has ended. */
+ * the iteration has ended. */
 struct node_owner {
     void *context;
     /* The outcome of a proposal. As in `queried`, the body is valid only during the call. The errors:
@@ -208,7 +208,7 @@ void node_attach(struct node *node, struct transport *transport);
 /* Close a node after its threads have ended. The transport stays open. Takes NULL. */
 void node_close(struct node *node);
 
-/* Run one turn. */
+/* Run one iteration. */
 void node_drain(struct node *node);
 /* The time by which node_drain() must be called again. */
 uint64_t node_deadline_ns(const struct node *node);
@@ -228,7 +228,7 @@ struct node_command {
 };
 
 /* Propose one command. Its bytes are copied before the function returns. Like the other functions that request
- * something, it wakes NODE_LOOP, because a turn is due.
+ * something, it wakes NODE_LOOP, because an iteration is due.
  * may_forward  a follower may send the command to the leader, once
  * Returns 0: `proposed` will be called exactly once with this tag. After an error the command is surely not
  * appended:
@@ -277,7 +277,7 @@ struct node_watch_view {
     log_position last; /* for topics_next() */
     bool is_current;   /* W6: the machine has applied all that was committed two seconds ago */
 };
-/* The events and commands that watchers may read, valid until the next turn. A watcher is a struct subscriber. Call this
+/* The events and commands that watchers may read, valid until the next iteration. A watcher is a struct subscriber. Call this
  * at least once a second while there are watchers: without such calls the view does not advance. */
 struct node_watch_view node_watch_view(struct node *node);
 
@@ -455,7 +455,7 @@ struct node_status {
     bool joint;
     /* What the running change of members does; "" = no change runs here. */
     char change[TRANSPORT_REASON_BYTES_MAX];
-    /* O3: the problems that this node's parts have found. node_overview() has those of the whole cluster. */
+    /* O3: the problems that this node's modules have found. node_overview() has those of the whole cluster. */
     char warnings[NODE_WARNINGS_MAX][NODE_WARNING_BYTES];
     struct node_warned {
         enum problem_code code;

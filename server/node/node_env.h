@@ -16,10 +16,10 @@ enum node_thread { NODE_LOOP, NODE_JOURNAL, NODE_LOG, NODE_MACHINE, NODE_CONTROL
 enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEBUG };
 
 /* A machine's own words may quote commands or state. So problems and events leave them out, and a support bundle must
- * recognise them in the log. They are whole log lines of these two parts, or all that follows NODE_MACHINE_SAYS. */
-#define NODE_PART_MACHINE "machine"
-#define NODE_PART_DRY_RUN "dry-run"
-#define NODE_MACHINE_SAYS ", saying: "
+ * recognise them in the log. They are whole log lines of these two modules, or all that follows NODE_MACHINE_SAYS. */
+#define NODE_MODULE_MACHINE "machine"
+#define NODE_MODULE_DRY_RUN "dry-run"
+#define NODE_MACHINE_SAYS   ", saying: "
 
 /* X1: a child process with a runner in it. Thread: loop. The env wakes the loop for the runner, and when the process
  * has ended. */
@@ -43,7 +43,7 @@ struct node_env {
     /* Let others work for so long. Not the loop. False: the process ends, so the rest of the work is not worth doing. */
     bool (*pause)(void *context, uint64_t ns);
     /* One line `key=value ...` for people. Any thread; never blocks. */
-    void (*log)(void *context, enum node_log_level level, const char *part, const char *text);
+    void (*log)(void *context, enum node_log_level level, const char *module, const char *text);
     /* Start a process that loads setup->file from the data directory and runs a runner. Loop. Returns 0 or ENOMEM. */
     int (*process_start)(void *context, const char *directory, const struct runner_setup *setup,
                          struct node_process **ret);

@@ -3,7 +3,7 @@
  * layer. Thread: loop. */
 #include "server/node/layers.h"
 
-enum { NODE_MESSAGES_A_TURN_MAX = 256 };
+enum { NODE_MESSAGES_PER_ITERATION_MAX = 256 };
 
 static int receive_chunk(void *listener, const struct fetch_chunk *chunk)
 {
@@ -82,17 +82,17 @@ void node_messages_receive(struct node *node)
 {
     struct transport_message message;
     const struct transport_ops *ops = node->transport->ops;
-    for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
+    for (int i = 0; i < NODE_MESSAGES_PER_ITERATION_MAX; i++) {
         /* A step may need a persist. Without space for one, messages wait in the transport. */
         if (node_is_operational(&node->common) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ)
             return;
         if (!ops->next(node->transport, &message)) return;
         /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
-         * turn began. */
+         * iteration began. */
         node->now_ns = node_clock_ns(&node->common);
         receive_dispatch(node, &message);
         ops->consume(node->transport);
         if (node->failed != 0) return;
     }
-    node_wake(&node->common, NODE_LOOP); /* more messages are waiting for the next turn */
+    node_wake(&node->common, NODE_LOOP); /* more messages are waiting for the next iteration */
 }

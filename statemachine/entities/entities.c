@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entities.c - the machine's table: reads commands and queries, and hands them to the parts.
+/* entities.c - the machine's table: reads commands and queries, and hands them to the modules.
  * Thread: the machine's. Owns: struct entities. */
 #include <stdlib.h>
 #include <xxhash.h>

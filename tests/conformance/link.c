@@ -125,16 +125,16 @@ static void tear_down(void)
     }
 }
 
-static bool turn_until(const unsigned *count, unsigned enough)
+static bool iteration_until(const unsigned *count, unsigned enough)
 {
-    while (*count < enough && conformance_link_turn()) {
+    while (*count < enough && conformance_link_step()) {
     }
     return *count >= enough;
 }
 
-static void turns(unsigned count)
+static void iterate(unsigned count)
 {
-    while (count-- > 0) (void)conformance_link_turn();
+    while (count-- > 0) (void)conformance_link_step();
 }
 
 static int listen_as(struct side *side, raft_member member)
@@ -173,7 +173,7 @@ static void connect_sides(void)
     unsigned connection;
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     ck_assert_int_eq(dial(&connection), 0);
-    ck_assert(turn_until(&sides[0].granted, 1));
+    ck_assert(iteration_until(&sides[0].granted, 1));
     ck_assert_uint_eq(sides[0].connection, connection);
     ck_assert_uint_eq(sides[1].judged, 1);
 }
@@ -204,7 +204,7 @@ END_TEST
 START_TEST(doorbells_go_both_ways_and_wake)
 {
     connect_sides();
-    turns(3);
+    iterate(3);
     for (unsigned i = 0; i < 2; i++) {
         struct side *from = &sides[i], *to = &sides[1 - i];
         for (unsigned again = 0; again < 3; again++) {
@@ -212,7 +212,7 @@ START_TEST(doorbells_go_both_ways_and_wake)
             from->in_call = true;
             from->link->ops->doorbell(from->link, from->connection);
             from->in_call = false;
-            ck_assert(turn_until(&to->wakes, before + 1));
+            ck_assert(iteration_until(&to->wakes, before + 1));
         }
         ck_assert_uint_eq(to->packets, 0);
     }
@@ -222,11 +222,11 @@ END_TEST
 START_TEST(many_doorbells_at_once_are_as_good_as_one)
 {
     connect_sides();
-    turns(3);
+    iterate(3);
     unsigned before = sides[1].wakes;
     for (unsigned i = 0; i < 50; i++) sides[0].link->ops->doorbell(sides[0].link, sides[0].connection);
-    ck_assert(turn_until(&sides[1].wakes, before + 1));
-    turns(3);
+    ck_assert(iteration_until(&sides[1].wakes, before + 1));
+    iterate(3);
     ck_assert_uint_eq(sides[1].ended, 0);
 }
 END_TEST
@@ -237,14 +237,14 @@ START_TEST(a_refusal_is_told_with_its_reason_and_is_no_connection)
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     sides[1].refuse = LOCKSTEP_EFOREIGN;
     ck_assert_int_eq(dial(&connection), 0);
-    ck_assert(turn_until(&sides[0].ended, 1));
+    ck_assert(iteration_until(&sides[0].ended, 1));
     ck_assert_str_eq(sides[0].why, "not today");
     ck_assert_uint_eq(sides[0].granted, 0);
     ck_assert_uint_eq(sides[1].ended, 0);
     sides[1].refuse = 0;
     ck_assert_int_eq(dial(&again), 0);
     ck_assert_uint_eq(again, connection); /* the refused connection's number is reused */
-    ck_assert(turn_until(&sides[0].granted, 1));
+    ck_assert(iteration_until(&sides[0].granted, 1));
 }
 END_TEST
 
@@ -266,7 +266,7 @@ START_TEST(a_name_that_somebody_has_is_an_answer_and_free_when_he_is_gone)
     ck_assert_int_eq(listen_as(&sides[1], 2), LOCKSTEP_EEXIST);
     sides[0].link->ops->close(sides[0].link);
     sides[0].link = NULL;
-    turns(3);
+    iterate(3);
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
 }
 END_TEST
@@ -277,7 +277,7 @@ START_TEST(who_stops_listening_before_it_has_read_a_handshake_is_gone_for_the_di
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     ck_assert_int_eq(dial(&connection), 0);
     ck_assert_int_eq(sides[1].link->ops->listen(sides[1].link, 0, 0), 0);
-    ck_assert(turn_until(&sides[0].ended, 1));
+    ck_assert(iteration_until(&sides[0].ended, 1));
     ck_assert_uint_eq(sides[1].judged, 0);
 }
 END_TEST
@@ -288,7 +288,7 @@ START_TEST(who_is_granted_what_it_does_not_want_ends_it_and_the_other_side_hears
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     sides[0].disown = LOCKSTEP_EFOREIGN;
     ck_assert_int_eq(dial(&connection), 0);
-    ck_assert(turn_until(&sides[1].ended, 1));
+    ck_assert(iteration_until(&sides[1].ended, 1));
     ck_assert_uint_eq(sides[0].ended, 0);
     ck_assert_uint_eq(sides[0].link->ops->refused(sides[0].link), 1);
 }
@@ -299,8 +299,8 @@ START_TEST(hang_up_is_told_to_the_side_that_stays_and_to_nobody_else)
     struct side *goes = &sides[_i], *stays = &sides[1 - _i];
     connect_sides();
     end(goes, goes->connection);
-    ck_assert(turn_until(&stays->ended, 1));
-    turns(3);
+    ck_assert(iteration_until(&stays->ended, 1));
+    iterate(3);
     ck_assert_uint_eq(goes->ended, 0);
     ck_assert_str_eq(stays->why, "it closed the connection");
 }
@@ -312,8 +312,8 @@ START_TEST(a_dialler_that_gives_up_is_no_connection_for_the_other_side)
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     ck_assert_int_eq(dial(&connection), 0);
     end(&sides[0], connection);
-    turns(20); /* if the handshake is still judged, the connection ends afterwards */
-    while (sides[1].ended < sides[1].judged && conformance_link_turn()) {
+    iterate(20); /* if the handshake is still judged, the connection ends afterwards */
+    while (sides[1].ended < sides[1].judged && conformance_link_step()) {
     }
     ck_assert_uint_eq(sides[1].ended, sides[1].judged);
     ck_assert_uint_eq(sides[0].granted + sides[0].ended, 0);
@@ -325,7 +325,7 @@ START_TEST(a_link_that_closes_hangs_up)
     connect_sides();
     sides[1].link->ops->close(sides[1].link);
     sides[1].link = NULL;
-    ck_assert(turn_until(&sides[0].ended, 1));
+    ck_assert(iteration_until(&sides[0].ended, 1));
 }
 END_TEST
 
@@ -333,13 +333,13 @@ START_TEST(packets_of_observers_are_handed_on_and_answered)
 {
     connect_sides();
     ck_assert_int_eq(sides[0].link->ops->send(sides[0].link, sides[0].connection, "blocks please", 13), 0);
-    ck_assert(turn_until(&sides[1].packets, 1));
+    ck_assert(iteration_until(&sides[1].packets, 1));
     ck_assert_uint_eq(sides[1].packet_bytes, 13);
     ck_assert_mem_eq(sides[1].packet, "blocks please", 13);
     static uint8_t large[LOCAL_ANSWER_BYTES_MAX];
     memset(large, 7, sizeof large);
     ck_assert_int_eq(sides[1].link->ops->send(sides[1].link, sides[1].connection, large, sizeof large), 0);
-    ck_assert(turn_until(&sides[0].packets, 1));
+    ck_assert(iteration_until(&sides[0].packets, 1));
     ck_assert_uint_eq(sides[0].packet_bytes, sizeof large);
     /* Sending to a peer that does not read eventually fails. */
     int rc = 0;
@@ -353,8 +353,8 @@ START_TEST(a_packet_that_its_owner_refuses_ends_the_connection)
 {
     connect_sides();
     ck_assert_int_eq(sides[0].link->ops->send(sides[0].link, sides[0].connection, "??", 2), 0);
-    ck_assert(turn_until(&sides[1].ended, 1));
-    ck_assert(turn_until(&sides[0].ended, 1));
+    ck_assert(iteration_until(&sides[1].ended, 1));
+    ck_assert(iteration_until(&sides[0].ended, 1));
     ck_assert_uint_eq(sides[1].link->ops->refused(sides[1].link), 1);
 }
 END_TEST
@@ -367,10 +367,10 @@ START_TEST(connections_that_come_and_go_leave_nothing_behind)
     for (unsigned i = 0; i < rounds; i++) {
         unsigned connection;
         ck_assert_int_eq(dial(&connection), 0);
-        ck_assert(turn_until(&sides[0].granted, i + 1));
+        ck_assert(iteration_until(&sides[0].granted, i + 1));
         ck_assert_uint_eq(connection, 0);
         end(&sides[0], connection);
-        ck_assert(turn_until(&sides[1].ended, i + 1));
+        ck_assert(iteration_until(&sides[1].ended, i + 1));
     }
 }
 END_TEST
@@ -382,7 +382,7 @@ START_TEST(dialling_has_a_limit)
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     while ((rc = dial(&connection)) == 0) {
         count++;
-        ck_assert(turn_until(&sides[0].granted, count));
+        ck_assert(iteration_until(&sides[0].granted, count));
     }
     ck_assert_int_eq(rc, LOCKSTEP_EFULL);
     ck_assert_uint_eq(count, LOCAL_CONNECTIONS_MAX);

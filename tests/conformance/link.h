@@ -14,7 +14,7 @@ void conformance_link_end(struct local_link *links[2]);
 /* A cluster id that nobody on this host uses. */
 uint64_t conformance_link_cluster(void);
 /* Runs both links for a moment. Returns false once the test's time limit is reached. */
-bool conformance_link_turn(void);
+bool conformance_link_step(void);
 
 void conformance_link_add(TCase *tests);
 

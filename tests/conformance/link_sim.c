@@ -9,7 +9,7 @@
 #include "tests/support/sim_link.h"
 #include "tests/support/unit.h"
 
-enum { TURN_NS = 1000000, TURNS_MAX = 100000 };
+enum { ITERATION_NS = 1000000, ITERATIONS_MAX = 100000 };
 
 static struct random randomness;
 static struct sim_links *links_now;
@@ -32,7 +32,7 @@ static void world_begin(uint64_t seed, struct local_link *ret_links[2])
 void conformance_link_begin(struct local_link *ret_links[2])
 {
     world_begin(1, ret_links);
-    sim_links_faults_set(links_now, &(struct sim_link_faults){.delay_ns_min = 1000, .delay_ns_max = 3 * TURN_NS});
+    sim_links_faults_set(links_now, &(struct sim_link_faults){.delay_ns_min = 1000, .delay_ns_max = 3 * ITERATION_NS});
 }
 
 void conformance_link_end(struct local_link *links[2])
@@ -47,11 +47,11 @@ uint64_t conformance_link_cluster(void)
     return 5;
 }
 
-bool conformance_link_turn(void)
+bool conformance_link_step(void)
 {
-    now_ns += TURN_NS;
+    now_ns += ITERATION_NS;
     for (unsigned i = 0; i < 2; i++) sim_link_work(links_now, i);
-    return now_ns < begin_ns + (uint64_t)TURNS_MAX * TURN_NS;
+    return now_ns < begin_ns + (uint64_t)ITERATIONS_MAX * ITERATION_NS;
 }
 
 /* --- faults ------------------------------------------------------------------------------------------------------- */
@@ -134,15 +134,15 @@ static void faults_end(void)
     close(memory);
 }
 
-static void turns(unsigned count)
+static void iterate(unsigned count)
 {
-    while (count-- > 0) (void)conformance_link_turn();
+    while (count-- > 0) (void)conformance_link_step();
 }
 
 START_TEST(however_a_handshake_breaks_no_side_is_left_with_half_of_it)
 {
     const struct sim_link_faults faults = {
-        .delay_ns_max = 50 * TURN_NS, .refused_per_1000 = 200, .late_per_1000 = 300, .hang_up_per_1000 = 300};
+        .delay_ns_max = 50 * ITERATION_NS, .refused_per_1000 = 200, .late_per_1000 = 300, .hang_up_per_1000 = 300};
     unsigned whole = 0, broken = 0, refused = 0, late = 0;
     for (uint64_t seed = 0; seed < unit_rounds(500); seed++) {
         unsigned connection;
@@ -151,15 +151,15 @@ START_TEST(however_a_handshake_breaks_no_side_is_left_with_half_of_it)
         if (two[0]->ops->dial(two[0], &handshake, &connection) != 0) {
             refused++;
         } else {
-            turns((unsigned)random_below(&randomness, 200));
+            iterate((unsigned)random_below(&randomness, 200));
             if (random_chance(&randomness, 1, 4)) sim_link_hang_up(links_now, 1, 0);
-            turns(8000);
+            iterate(8000);
             bool here = seen[0].granted > seen[0].ended, there = seen[1].judged > seen[1].ended;
             ck_assert_uint_eq(here, there);
             ck_assert(here || seen[0].ended == 1);
             whole += here;
             broken += !here;
-            late += here && seen[0].granted_ns > dialled_ns + 1000 * TURN_NS;
+            late += here && seen[0].granted_ns > dialled_ns + 1000 * ITERATION_NS;
         }
         faults_end();
     }
@@ -173,13 +173,13 @@ END_TEST
 START_TEST(a_doorbell_waits_for_a_paused_process)
 {
     unsigned connection;
-    faults_begin(1, &(struct sim_link_faults){.delay_ns_max = TURN_NS});
+    faults_begin(1, &(struct sim_link_faults){.delay_ns_max = ITERATION_NS});
     ck_assert_int_eq(two[0]->ops->dial(two[0], &handshake, &connection), 0);
-    turns(10);
+    iterate(10);
     ck_assert_uint_eq(seen[0].granted, 1);
     unsigned before = seen[1].wakes;
     for (unsigned i = 0; i < 5; i++) two[0]->ops->doorbell(two[0], connection);
-    now_ns += 1000 * (uint64_t)TURN_NS;
+    now_ns += 1000 * (uint64_t)ITERATION_NS;
     sim_link_work(links_now, 0);
     ck_assert_uint_eq(seen[1].wakes, before);
     ck_assert_uint_le(sim_link_first_ns(links_now, 1), now_ns);
@@ -193,18 +193,18 @@ END_TEST
 START_TEST(memory_that_is_taken_away_ends_connections_and_can_be_given_back)
 {
     unsigned connection;
-    faults_begin(1, &(struct sim_link_faults){.delay_ns_max = TURN_NS});
+    faults_begin(1, &(struct sim_link_faults){.delay_ns_max = ITERATION_NS});
     ck_assert_int_eq(two[0]->ops->dial(two[0], &handshake, &connection), 0);
-    turns(10);
+    iterate(10);
     for (unsigned i = 0; i < 2; i++) {
         sim_link_away(links_now, i, true);
-        turns(10);
+        iterate(10);
         ck_assert_uint_eq(seen[0].ended, i + 1);
         ck_assert_uint_eq(seen[1].ended, i + 1);
         ck_assert_int_eq(two[0]->ops->dial(two[0], &handshake, &connection), LOCKSTEP_EUNREACHABLE);
         sim_link_away(links_now, i, false);
         ck_assert_int_eq(two[0]->ops->dial(two[0], &handshake, &connection), 0);
-        turns(10);
+        iterate(10);
         ck_assert_uint_eq(seen[0].granted, i + 2);
     }
     faults_end();

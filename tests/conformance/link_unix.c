@@ -28,7 +28,7 @@ uint64_t conformance_link_cluster(void)
     return unit_cluster_id();
 }
 
-bool conformance_link_turn(void)
+bool conformance_link_step(void)
 {
     uv_run(&loop, UV_RUN_NOWAIT);
     clock_tick();

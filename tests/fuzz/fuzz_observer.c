@@ -10,7 +10,7 @@
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "proto/ring_reader.h"
-#include "server/node/requests/observers.c" /* the part's private state and functions */
+#include "server/node/requests/observers.c" /* the module's private state and functions */
 #include "server/node/layers.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/cluster.h"
@@ -368,7 +368,7 @@ static void write_slot(struct input *input)
     }
 }
 
-static void turn(void)
+static void iterate(void)
 {
     struct transport_message message;
     while (node->transport->ops->next(node->transport, &message)) node->transport->ops->consume(node->transport);
@@ -405,16 +405,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         case 6:
         case 7:
         case 8:
-        case 9: turn(); break;
+        case 9: iterate(); break;
         default: ask(&input);
         }
     }
-    for (unsigned i = 0; i < SEARCH_STEPS_MAX * LOCAL_OBSERVERS_MAX && anybody_owed(); i++) turn();
+    for (unsigned i = 0; i < SEARCH_STEPS_MAX * LOCAL_OBSERVERS_MAX && anybody_owed(); i++) iterate();
     lk_assert(!anybody_owed());
     for (unsigned i = 0; i < LOCAL_CONNECTIONS_MAX; i++)
         if (visitors[i].there) hang_up(i);
-    turn(); /* finishes the questions of observers that have left */
-    for (unsigned i = 0; i < SEARCH_STEPS_MAX && node->observers->state != NODE_LOAD_IDLE; i++) turn();
+    iterate(); /* finishes the questions of observers that have left */
+    for (unsigned i = 0; i < SEARCH_STEPS_MAX && node->observers->state != NODE_LOAD_IDLE; i++) iterate();
     lk_assert(node->observers->state == NODE_LOAD_IDLE);
     return 0;
 }

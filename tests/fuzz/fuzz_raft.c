@@ -336,8 +336,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         raft_check(r);
         if (result.truncated_from != 0)
             lk_assert(result.truncated_from > raft_commit_index(r) || result.truncated_from == result.accept_first);
-        bool turn_ends = draw(2) == 0;
-        if (turn_ends || raft_must_take(r)) take(r, now_ns);
+        bool iteration_ends = draw(2) == 0;
+        if (iteration_ends || raft_must_take(r)) take(r, now_ns);
     }
     return 0;
 }

@@ -20,7 +20,7 @@
  *   run MS                          time passes, and everything settles at once
  *   partition A>B | heal            loses all messages from A to B; repairs all links
  *   elect ID                        without output: the core times out and wins, and everything settles
- *   propose ID [N] [BYTES]          N entries in one turn
+ *   propose ID [N] [BYTES]          N entries in one iteration
  *   read ID | transfer ID TARGET | crash ID [PERSISTS DONE] | space ID BYTES | ring ID FIRST | fail-disk ID
  *   contact ID LEADER TERM          the header of a large AppendEntries arrives
  *   hangup ID FROM                  the connection from FROM ends

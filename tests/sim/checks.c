@@ -94,7 +94,7 @@ struct truth {
     struct map attempts; /* payload hash -> allowed copies in the log, minus actual copies */
     struct map queries;  /* (position, query) -> reply hash */
     uint64_t cluster_id; /* from the first complete bootstrap record; 0 = none yet */
-    uint64_t turns;
+    uint64_t iterations;
 };
 
 static void *item(struct array *array, uint64_t i, size_t bytes)
@@ -627,7 +627,7 @@ void checks_turned(struct member *m)
     machine_changes_check_replay(m);
     m->world->counts[COUNT_STATE_TRANSFERS] += m->host.node->counters.state_transfers - m->seen.state_transfers;
     m->seen.state_transfers = m->host.node->counters.state_transfers;
-    if (truth->turns++ % CORE_CHECK_EVERY == 0) raft_check(m->host.node->raft);
+    if (truth->iterations++ % CORE_CHECK_EVERY == 0) raft_check(m->host.node->raft);
 }
 
 void checks_started(struct member *m)
@@ -824,7 +824,7 @@ void checks_shared(struct member *m, const struct transport_message *received)
         (message->type == RAFT_APPEND_ENTRIES_RESPONSE ? message->to : message->from))
         world_violated(world, "A10: n%u follows a ring, or counts acks, in term %llu, which another one leads",
                        m->i + 1, (unsigned long long)message->term);
-    /* A client's request can seal a full entry before the leader's turn, so record the leader's log now. */
+    /* A client's request can seal a full entry before the leader's iteration, so record the leader's log now. */
     if (is_up) note_log(&world->members[i]);
     switch (message->type) {
     case RAFT_APPEND_ENTRIES:

@@ -379,7 +379,7 @@ static void surely_not(struct world *world, struct operation *operation)
 
 static bool leaves(const struct member *m)
 {
-    return sim_disk_powered(m->host.disk); /* after a power cut in this turn, no answer leaves the node */
+    return sim_disk_powered(m->host.disk); /* after a power cut in this iteration, no answer leaves the node */
 }
 
 /* L2: a session works only in the incarnation of the cluster in which it was opened. */

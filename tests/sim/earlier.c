@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* earlier.c - puts back an older copy of a member's data directory, or of one file (I1, I3).
  * The copy is made while the member runs. Later the process dies, and a node starts on the copy. That node gets no
- * turn, and the usual checks do not see it. The copy must be refused:
+ * iteration, and the usual checks do not see it. The copy must be refused:
  *   one file    by the start, if another start has completed since the copy. A journal with a corrupt frame is
  *               exempt: that frame may be the newest, so an older journal looks the same as a corrupt journal.
  *   all files   by a peer's answer to the handshake, if the peer has seen a newer start or an ack of an entry that

@@ -105,11 +105,11 @@ static void pause_node(struct world *world, unsigned i, uint64_t ns)
 }
 
 /* A busy host stops one process, or all but one: a leader may go on while its voters are stopped. */
-static void stop_turns(struct world *world, unsigned i, uint64_t ns)
+static void stop_iterations(struct world *world, unsigned i, uint64_t ns)
 {
     bool all_others = random_chance(&world->random, 1, 2);
     for (unsigned k = 0; k < world->plan.nodes; k++)
-        if ((k == i) != all_others) world->members[k].turn_stops_ns = ns;
+        if ((k == i) != all_others) world->members[k].iteration_stops_ns = ns;
 }
 
 static bool anybody_is_paused(const struct world *world)
@@ -119,14 +119,14 @@ static bool anybody_is_paused(const struct world *world)
     return false;
 }
 
-static void slow(struct world *world, unsigned i, enum node_thread part)
+static void slow(struct world *world, unsigned i, enum node_thread thread)
 {
     uint64_t ns = length(world);
-    trace_event(&world->trace, world->now_ns, i, TRACE_SLOW, part, ns / SIM_MS);
-    if (part == NODE_MACHINE && world->plan.troubles_machine && random_chance(&world->random, 1, 2))
+    trace_event(&world->trace, world->now_ns, i, TRACE_SLOW, thread, ns / SIM_MS);
+    if (thread == NODE_MACHINE && world->plan.troubles_machine && random_chance(&world->random, 1, 2))
         world->members[i].slow_until_ns = world->now_ns + 4 * ns;
     else
-        sim_host_block(&world->members[i].host, part, ns);
+        sim_host_block(&world->members[i].host, thread, ns);
 }
 
 static void power_cut_soon(struct world *world, struct member *m)
@@ -277,9 +277,9 @@ static void happen(struct world *world, enum plan_fault kind)
         else if (!anybody_is_paused(world)) /* a second pause could stop progress, and so prevent a lap */
             pause_node(world, other, length(world));
         break;
-    case FAULT_TURN: stop_turns(world, i, length(world)); break;
+    case FAULT_ITERATION: stop_iterations(world, i, length(world)); break;
     case FAULT_SLOW_DISK: slow(world, i, NODE_JOURNAL); break;
-    case FAULT_SLOW_PART: slow(world, i, NODE_LOG + (enum node_thread)random_below(&world->random, 3)); break;
+    case FAULT_SLOW_THREAD: slow(world, i, NODE_LOG + (enum node_thread)random_below(&world->random, 3)); break;
     case FAULT_WALL_CLOCK: {
         int64_t jump = (int64_t)random_below(&world->random, 20 * SIM_S) - (int64_t)(10 * SIM_S);
         if (random_chance(&world->random, 1, 16)) jump = INT64_C(10000) * 3600 * (int64_t)SIM_S; /* more than a year */
@@ -362,8 +362,8 @@ static void mend(struct world *world, struct member *m)
     if (m->away_until_ns != 0) memory_back(world, m);
     sim_disk_power_cut_after(m->host.disk, UINT64_MAX - sim_disk_operations(m->host.disk));
     if (m->flush_failed_ns == 0) sim_disk_fail_flush_after(m->host.disk, UINT64_MAX);
-    m->turn_stops_ns = 0;
-    for (unsigned part = 0; part < NODE_THREADS; part++) m->host.blocked_ns[part] = world->now_ns;
+    m->iteration_stops_ns = 0;
+    for (unsigned thread = 0; thread < NODE_THREADS; thread++) m->host.blocked_ns[thread] = world->now_ns;
     if (m->host.node == NULL && m->restart_ns > world->now_ns + SIM_S)
         m->restart_ns = world->now_ns + random_below(&world->random, SIM_S);
 }

@@ -21,7 +21,7 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
 }
 
 /* Whether the member runs and has not been taken away. Unlike world_serves(), this is also true during the few
- * microseconds that a turn lasts. */
+ * microseconds that an iteration lasts. */
 static bool member_is_left(const struct member *m)
 {
     return m->host.node != NULL && m->seen.operational && !m->given_up && checks_role(m->world, m->i) != 0;

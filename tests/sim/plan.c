@@ -21,7 +21,7 @@ static const struct {
     [FAULT_HANG_UP] = {"hang-up", 30, 200, 5000},
     [FAULT_PAUSE] = {"pause", 40, 1000, 10000},
     [FAULT_SLOW_DISK] = {"disk", 40, 300, 5000},
-    [FAULT_SLOW_PART] = {"part", 40, 300, 5000},
+    [FAULT_SLOW_THREAD] = {"thread", 40, 300, 5000},
     [FAULT_WALL_CLOCK] = {"clock", 30, 1000, 10000},
     [FAULT_TRANSFER] = {"transfer", 40, 500, 8000},
     [FAULT_MEMBERS] = {"members", 40, 300, 6000},
@@ -29,7 +29,7 @@ static const struct {
     [FAULT_LOCAL] = {"local", 50, 200, 5000},
     [FAULT_AWAY] = {"away", 40, 1000, 10000},
     [FAULT_MAJORITY] = {"majority", 25, 3000, 20000},
-    [FAULT_TURN] = {"turn", 40, 300, 5000},
+    [FAULT_ITERATION] = {"iteration", 40, 300, 5000},
     [FAULT_ASLEEP] = {"asleep", 15, 4000, 20000},
     [FAULT_EARLIER] = {"earlier", 40, 300, 3000},
     [FAULT_ALL_FULL] = {"all-full", 15, 4000, 20000},
@@ -73,9 +73,9 @@ static void plan_delays(struct sim_plan *plan, struct random *r)
     plan->delay_ns_max = plan->delay_ns_min + spread(r, 10 * SIM_US, plan->election_timeout_ns / 8);
     if (random_chance(r, 1, 2)) plan->loss_per_1000 = (uint32_t)spread(r, 1, 100);
     if (random_chance(r, 1, 2)) plan->duplicate_per_1000 = (uint32_t)spread(r, 1, 100);
-    for (unsigned part = 0; part < NODE_THREADS; part++) {
-        plan->work_ns_min[part] = spread(r, SIM_US, 50 * SIM_US);
-        plan->work_ns_max[part] = plan->work_ns_min[part] + spread(r, SIM_US, 500 * SIM_US);
+    for (unsigned thread = 0; thread < NODE_THREADS; thread++) {
+        plan->work_ns_min[thread] = spread(r, SIM_US, 50 * SIM_US);
+        plan->work_ns_max[thread] = plan->work_ns_min[thread] + spread(r, SIM_US, 500 * SIM_US);
     }
     plan->work_ns_max[NODE_LOOP] = plan->work_ns_min[NODE_LOOP] + 20 * SIM_US;
     plan->work_ns_max[NODE_JOURNAL] += spread(r, 50 * SIM_US, 20 * SIM_MS);
@@ -147,7 +147,7 @@ static void plan_laps(struct sim_plan *plan, struct random *r)
     plan->query_per_1000 /= 4;
     plan->safety_ns /= 3;
     for (unsigned kind = 0; kind < FAULTS; kind++)
-        if (kind != FAULT_SLOW_DISK && kind != FAULT_SLOW_PART && kind != FAULT_WALL_CLOCK) plan->fault_ns[kind] = 0;
+        if (kind != FAULT_SLOW_DISK && kind != FAULT_SLOW_THREAD && kind != FAULT_WALL_CLOCK) plan->fault_ns[kind] = 0;
     plan->fault_ns[FAULT_PAUSE] = random_between(r, 200, 2000) * SIM_MS;
     if (plan->fault_length_ns_max < 4 * SIM_S) plan->fault_length_ns_max = 4 * SIM_S;
 }
@@ -207,7 +207,7 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
 {
     plan->has_keeper = random_chance(r, 1, 2);
     if (plan->laps) return;
-    plan_fault(plan, r, FAULT_TURN);
+    plan_fault(plan, r, FAULT_ITERATION);
     plan_fault(plan, r, FAULT_ASLEEP);
     plan_fault(plan, r, FAULT_ALL_FULL);
     if (plan->fault_ns[FAULT_ASLEEP] == 0 && plan->fault_ns[FAULT_ALL_FULL] == 0) return;

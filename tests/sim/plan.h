@@ -33,7 +33,7 @@ enum plan_fault {
     FAULT_HANG_UP,      /* a connection ends */
     FAULT_PAUSE,        /* a whole process is paused */
     FAULT_SLOW_DISK,    /* the journal's flush takes long */
-    FAULT_SLOW_PART,    /* machine, log or control thread stalls */
+    FAULT_SLOW_THREAD,  /* machine, log or control thread stalls */
     FAULT_WALL_CLOCK,   /* a wall clock jumps */
     FAULT_TRANSFER,     /* an operator transfers leadership */
     FAULT_MEMBERS,      /* an operator changes the members, or replaces a member whose disk is taken away */
@@ -41,7 +41,7 @@ enum plan_fault {
     FAULT_LOCAL,        /* the connections between two processes of a host end */
     FAULT_AWAY,         /* a node is isolated from its host's shared memory for a while */
     FAULT_MAJORITY,     /* only one node keeps its directory, and goes on alone by `recover` */
-    FAULT_TURN,         /* a process pauses between reading the clock and using that time */
+    FAULT_ITERATION,    /* a process pauses between reading the clock and using that time */
     FAULT_ASLEEP,       /* all processes are paused, for longer than a session lives */
     FAULT_EARLIER,      /* a member's directory, or a file of it, is put back as it was earlier */
     FAULT_ALL_FULL,     /* the disks of all nodes are full, for longer than a session lives */

@@ -364,10 +364,10 @@ static void ended(struct member *m, int error, const char *why)
     if (rotten) rot_undo(world);
 }
 
-static void loop_turn(struct member *m)
+static void loop_iterate(struct member *m)
 {
     struct world *world = m->world;
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_TURN, 0);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_ITERATION, 0);
     sim_host_work(&m->host, NODE_LOOP);
     if (!sim_disk_powered(m->host.disk)) {
         world_crash(world, m->i, true, restart_soon(world));
@@ -390,26 +390,26 @@ static void loop_turn(struct member *m)
         world_violated(world, "n%u goes on after a failed flush", m->i + 1);
 }
 
-/* Pause the process after its first look at the clock. Events that arrive during the pause belong to the same turn. */
-static void turn_stop(struct member *m)
+/* Pause the process after its first look at the clock. Events that arrive during the pause belong to the same iteration. */
+static void iteration_stop(struct member *m)
 {
     struct world *world = m->world;
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_TURN_STOPPED, m->turn_stops_ns / SIM_MS);
-    m->host.turn_began_ns = m->host.due_ns[NODE_LOOP] = world->now_ns;
-    world_pause(world, m->i, m->turn_stops_ns);
-    m->turn_stops_ns = 0;
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_ITERATION_STOPPED, m->iteration_stops_ns / SIM_MS);
+    m->host.iteration_began_ns = m->host.due_ns[NODE_LOOP] = world->now_ns;
+    world_pause(world, m->i, m->iteration_stops_ns);
+    m->iteration_stops_ns = 0;
 }
 
 static void thread_work(struct member *m, enum node_thread thread)
 {
     struct world *world = m->world;
-    if (thread == NODE_LOOP && m->turn_stops_ns != 0) {
-        turn_stop(m);
+    if (thread == NODE_LOOP && m->iteration_stops_ns != 0) {
+        iteration_stop(m);
         return;
     }
     if (thread == NODE_LOOP && world->plan.shares_memory) sim_link_work(world->links, m->i);
     if (thread == NODE_LOOP) {
-        loop_turn(m);
+        loop_iterate(m);
         return;
     }
     trace_event(&world->trace, world->now_ns, m->i, TRACE_WORK, thread);

@@ -73,7 +73,7 @@ struct member {
     uint64_t restart_ns; /* when the node starts again, while it is down */
     int64_t log_late_ns; /* how far the node's newest entry as leader was behind the majority's clocks */
     int64_t wall_offset_ns_max;
-    uint64_t turn_stops_ns; /* the next turn pauses this long after its first look at the clock */
+    uint64_t iteration_stops_ns; /* the next iteration pauses this long after its first look at the clock */
 
     /* Faults that are under way. */
     bool flush_fails;         /* a flush failure is armed, so the node may exit */
@@ -522,7 +522,7 @@ bool machine_changes_outdate(const struct member *m, log_position position);
 void machine_changes_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
 void machine_changes_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
 void machine_changes_check_alarm(struct member *m);  /* the node has reported that replicas differ */
-void machine_changes_check_replay(struct member *m); /* A24, after each turn */
+void machine_changes_check_replay(struct member *m); /* A24, after each iteration */
 
 /* checks.c */
 struct truth *truth_open(void);

@@ -52,10 +52,10 @@ void cluster_clock_drift(struct cluster *cluster, unsigned i, int64_t ppm)
     sim_host_wake(host, NODE_LOOP); /* the node's deadline has moved */
 }
 
-void cluster_turns_late(struct cluster *cluster, unsigned i, uint64_t ns)
+void cluster_iterations_late(struct cluster *cluster, unsigned i, uint64_t ns)
 {
     lk_assert(ns < cluster->now_ns);
-    cluster->members[i].turn_late_ns = ns;
+    cluster->members[i].iteration_late_ns = ns;
 }
 
 /* --- the node's callbacks ------------------------------------------------------------------------------------- */
@@ -146,7 +146,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     q->done = true;
     q->error = answer->error;
     q->index = answer->index;
-    q->turn = m->turns;
+    q->iteration = m->iterations;
     if (answer->error == 0 && q->of_command)
         q->applied_count = answer->position;
     else if (answer->error == 0)
@@ -639,13 +639,13 @@ void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs)
 
 /* --- time ----------------------------------------------------------------------------------------------------- */
 
-static void member_turn(struct member *m)
+static void member_iterate(struct member *m)
 {
     struct cluster *cluster = m->cluster;
-    uint64_t began_ns = cluster->now_ns - m->turn_late_ns;
+    uint64_t began_ns = cluster->now_ns - m->iteration_late_ns;
     const char *why;
-    m->host.turn_began_ns = began_ns > m->clock_read_at_ns ? began_ns : m->clock_read_at_ns;
-    m->turns++;
+    m->host.iteration_began_ns = began_ns > m->clock_read_at_ns ? began_ns : m->clock_read_at_ns;
+    m->iterations++;
     sim_host_work(&m->host, NODE_LOOP);
     if (node_failed(m->host.node, &why) != 0) {
         snprintf(cluster->why, sizeof cluster->why, "%s", why);
@@ -660,7 +660,7 @@ static void member_work(struct member *m, enum node_thread thread)
 {
     m->writes = thread == NODE_SNAPSHOTS;
     if (thread == NODE_LOOP)
-        member_turn(m);
+        member_iterate(m);
     else if (thread == NODE_MACHINE && m->hang_wanted)
         machine_work_or_hang(m);
     else

@@ -131,9 +131,9 @@ uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uin
 void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count);
 /* From now on the clock of node i gains `ppm` millionths of the time that passes; negative = loses. */
 void cluster_clock_drift(struct cluster *cluster, unsigned i, int64_t ppm);
-/* From now on, stop node i for `ns` in each turn, right after its first look at the clock. The turn may then find
+/* From now on, stop node i for `ns` in each iteration, right after its first look at the clock. The iteration may then find
  * events that are newer than the time it read. */
-void cluster_turns_late(struct cluster *cluster, unsigned i, uint64_t ns);
+void cluster_iterations_late(struct cluster *cluster, unsigned i, uint64_t ns);
 /* Read the true wall clock; set how far the wall clock of node i is ahead of the true time. */
 uint64_t cluster_wall_ns(const struct cluster *cluster);
 void cluster_wall_clock(struct cluster *cluster, unsigned i, int64_t offset_ns);
@@ -264,8 +264,8 @@ struct cluster_query {
     bool of_command; /* cluster_query_outcome() */
     int error;
     uint64_t applied_count;
-    raft_index index; /* the applied index when the query ran */
-    uint32_t turn;    /* the node's turn in which the query was answered */
+    raft_index index;   /* the applied index when the query ran */
+    uint32_t iteration; /* the node's iteration in which the query was answered */
 };
 /* Ask for the outcome of the command of proposal `number`. The query's error is the answer, and applied_count is the
  * command's position. */

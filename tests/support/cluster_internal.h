@@ -39,9 +39,9 @@ struct member {
     uint64_t machine_delay_ns;
     uint64_t batch_ns;            /* cluster_machine_slow() */
     uint64_t election_timeout_ns; /* from the next start on; 0 = as the options say */
-    uint64_t turn_late_ns;
-    uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */
-    uint32_t turns;
+    uint64_t iteration_late_ns;
+    uint64_t clock_read_at_ns; /* a late iteration begins no earlier, because a clock never goes back */
+    uint32_t iterations;
     enum cluster_version configured;
     bool substitutes;
     uint32_t format_level_max;

@@ -117,7 +117,7 @@ void exerciser_turn(struct exerciser *exerciser);
 void exerciser_persist(struct exerciser *exerciser, raft_index first, bool with_hard_state);
 /* Note the steps that have become durable. */
 void exerciser_note_acked(struct exerciser *exerciser);
-/* Whether there is space for another turn. */
+/* Whether there is space for another iteration. */
 bool exerciser_goes_on(const struct exerciser *exerciser);
 /* Add the cases that this run reached to `counts`. Call before closing the storage. */
 void exerciser_end(struct exerciser *exerciser);

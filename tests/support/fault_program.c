@@ -12,7 +12,7 @@ int __real_tcp_open(const struct tcp_options *tcp, struct transport **ret, char 
 int __wrap_tcp_open(const struct tcp_options *tcp, struct transport **ret, char *why, size_t why_capacity);
 
 /* Messages in shared memory would bypass the filter. */
-__attribute__((constructor)) static void shared_memory_turn_off(void)
+__attribute__((constructor)) static void shared_memory_iteration_off(void)
 {
     setenv("LOCKSTEP_TRANSPORT_SHARED_MEMORY", "off", 1);
 }

@@ -33,7 +33,7 @@ dep_direct = declare_dependency(include_directories: inc, dependencies: dep_base
 dep_store = declare_dependency(include_directories: inc, dependencies: [dep_storage, dep_entries, dep_unit],
   link_with: static_library('store', 'store.c', 'archive.c', dependencies: [dep_storage, dep_entries, dep_check],
     include_directories: inc))
-# Real threads for a storage's parts.
+# The real threads of a storage.
 dep_workers = declare_dependency(include_directories: inc, dependencies: dep_storage,
   link_with: static_library('workers', 'workers.c', dependencies: dep_storage, include_directories: inc))
 dep_exerciser = declare_dependency(include_directories: inc, dependencies: dep_store,

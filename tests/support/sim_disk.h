@@ -32,7 +32,7 @@ bool sim_disk_powered(const struct sim_disk *sim);
 uint64_t sim_disk_operations(const struct sim_disk *sim);
 /* Changing operations other than flushes of a file or a directory. */
 uint64_t sim_disk_writes(const struct sim_disk *sim);
-/* Count a changing operation of a part that shares this disk's power. Returns false if the power is off or failed at
+/* Count a changing operation of a module that shares this disk's power. Returns false if the power is off or failed at
  * this operation. Then *ret_happened says whether the operation still reached the medium. */
 bool sim_disk_operation(struct sim_disk *sim, bool *ret_happened);
 

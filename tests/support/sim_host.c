@@ -32,16 +32,16 @@ static uint64_t clock_when(const struct sim_host *host, uint64_t ns)
     if (wait > 1000000 * SECOND) return SIM_NEVER;
     uint64_t ticks = (uint64_t)(1000000 + host->drift_ppm);
     uint64_t since = wait / ticks * 1000000 + wait % ticks * 1000000 / ticks;
-    /* Round up: a late turn is harmless, but an early turn would repeat again and again. */
+    /* Round up: a late iteration is harmless, but an early iteration would repeat again and again. */
     return host->clock_at_ns + since + US;
 }
 
-/* The first look at the clock in a paused turn sees the time before the pause. */
+/* The first look at the clock in a paused iteration sees the time before the pause. */
 static uint64_t host_env_now(void *context)
 {
     struct sim_host *host = context;
-    uint64_t at_ns = host->turn_began_ns != 0 ? host->turn_began_ns : *host->site->now_ns;
-    host->turn_began_ns = 0;
+    uint64_t at_ns = host->iteration_began_ns != 0 ? host->iteration_began_ns : *host->site->now_ns;
+    host->iteration_began_ns = 0;
     return clock_at(host, at_ns);
 }
 
@@ -83,17 +83,17 @@ static bool host_env_pause(void *context, uint64_t ns)
     return true;
 }
 
-void sim_host_log(const struct sim_host *host, const char *part, const char *text)
+void sim_host_log(const struct sim_host *host, const char *module, const char *text)
 {
     if (host->site->print)
         printf("%4llu.%06llu n%u %s: %s\n", (unsigned long long)(*host->site->now_ns / SECOND),
-               (unsigned long long)(*host->site->now_ns / US % 1000000), host->end + 1, part, text);
+               (unsigned long long)(*host->site->now_ns / US % 1000000), host->end + 1, module, text);
 }
 
-static void host_env_log(void *context, enum node_log_level level, const char *part, const char *text)
+static void host_env_log(void *context, enum node_log_level level, const char *module, const char *text)
 {
     (void)level;
-    sim_host_log(context, part, text);
+    sim_host_log(context, module, text);
 }
 
 struct node_env sim_host_env(struct sim_host *host)
@@ -153,7 +153,7 @@ int sim_host_start(struct sim_host *host, const struct node_options *options, co
         host->due_ns[thread] = SIM_NEVER;
         host->blocked_ns[thread] = 0;
     }
-    host->turn_began_ns = 0;
+    host->iteration_began_ns = 0;
     host->deadline_ns = *host->site->now_ns;
     sim_host_working = host;
     int rc = node_open(options, env, owner, &host->node, why, NODE_WHY_BYTES_MAX);

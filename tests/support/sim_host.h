@@ -46,7 +46,7 @@ struct sim_host {
     int64_t drift_ppm, wall_offset_ns;
     /* The node's next look at the clock sees this earlier time, as if the process had been stopped right after the
      * look. 0 = the node sees the present time. */
-    uint64_t turn_began_ns;
+    uint64_t iteration_began_ns;
 };
 
 /* The host whose node is working. A machine's open() has no other way to know its node. */
@@ -83,6 +83,6 @@ void sim_host_block(struct sim_host *host, enum node_thread thread, uint64_t ns)
 /* The host's monotonic clock, and its time of day. */
 uint64_t sim_host_clock_ns(const struct sim_host *host);
 uint64_t sim_host_wall_ns(const struct sim_host *host);
-void sim_host_log(const struct sim_host *host, const char *part, const char *text);
+void sim_host_log(const struct sim_host *host, const char *module, const char *text);
 
 #endif

@@ -34,7 +34,7 @@ void sim_links_faults_set(struct sim_links *links, const struct sim_link_faults 
 struct local_link *sim_link_open(struct sim_links *links, unsigned end, unsigned host,
                                  uint64_t (*clock)(const void *context), const void *context);
 
-/* Run the callbacks of the events that are due. Call in the process's turn, before its work. */
+/* Run the callbacks of the events that are due. Call in the process's iteration, before its work. */
 void sim_link_work(struct sim_links *links, unsigned end);
 /* When the process's next event is due; UINT64_MAX = none is on its way. */
 uint64_t sim_link_first_ns(const struct sim_links *links, unsigned end);
@@ -44,7 +44,7 @@ void sim_link_hang_up(struct sim_links *links, unsigned a, unsigned b);
 /* Set whether the process is isolated from the others of its host. If so, its connections end and dials fail in both
  * directions. The process need not be running. */
 void sim_link_away(struct sim_links *links, unsigned end, bool away);
-/* Drop all that the process sends until its link is opened again, as if it had died in the middle of a turn. */
+/* Drop all that the process sends until its link is opened again, as if it had died in the middle of an iteration. */
 void sim_link_mute(struct sim_links *links, unsigned end);
 
 #endif

@@ -40,7 +40,7 @@ void sim_net_forge(struct sim_net *net, unsigned from, unsigned to, const struct
 struct transport *sim_net_attach(struct sim_net *net, unsigned end, const struct transport_owner *owner,
                                  const struct transport_handshake *handshake);
 void sim_net_detach(struct sim_net *net, unsigned end);
-/* Drop all that the node sends until it is attached again, as if its power had failed in the middle of a turn. */
+/* Drop all that the node sends until it is attached again, as if its power had failed in the middle of an iteration. */
 void sim_net_mute(struct sim_net *net, unsigned end);
 
 /* A callback for every message that a node sends to an end. It runs before the network applies any fault. */

@@ -5,10 +5,10 @@
 
 #include "tests/support/entries.h"
 
-static void no_wake(void *context, enum storage_part part)
+static void no_wake(void *context, enum storage_thread thread)
 {
     (void)context;
-    (void)part;
+    (void)thread;
 }
 
 void store_options(struct store *store, const char *directory, const struct disk *disk, const struct kv *kv)

@@ -16,7 +16,7 @@ struct worker {
     uint64_t (*work)(struct storage *storage, uint64_t now_ns);
 };
 
-static struct worker workers[3]; /* by enum storage_part */
+static struct worker workers[3]; /* by enum storage_thread */
 static struct storage *storage;
 static _Atomic bool done;
 
@@ -27,10 +27,10 @@ uint64_t workers_now_ns(void)
     return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
-void workers_wake(void *context, enum storage_part part)
+void workers_wake(void *context, enum storage_thread thread)
 {
     (void)context;
-    struct worker *worker = &workers[part];
+    struct worker *worker = &workers[thread];
     pthread_mutex_lock(&worker->lock);
     worker->woken = true;
     pthread_cond_signal(&worker->doorbell);
@@ -89,7 +89,7 @@ void workers_stop(void)
 {
     atomic_store(&done, true);
     for (int i = STORAGE_JOURNAL; i <= STORAGE_LOG; i++) {
-        workers_wake(NULL, (enum storage_part)i);
+        workers_wake(NULL, (enum storage_thread)i);
         pthread_join(workers[i].thread, NULL);
     }
 }

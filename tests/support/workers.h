@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* workers.h - real threads for a storage's parts, and a wake-up for the test thread that acts as the loop. Each thread
+/* workers.h - the real threads of a storage, and a wake-up for the test thread that acts as the loop. Each thread
  * sleeps until it is woken, or until the time that its work asked for. One storage at a time. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_WORKERS_H
 #define LOCKSTEP_TESTS_SUPPORT_WORKERS_H
@@ -11,7 +11,7 @@
 /* Call before opening the storage. */
 void workers_prepare(void);
 /* The `wake` callback for the storage's options. Thread: any. */
-void workers_wake(void *context, enum storage_part part);
+void workers_wake(void *context, enum storage_thread thread);
 /* Start the journal thread and the log thread. They run until workers_stop(). */
 void workers_start(struct storage *storage);
 void workers_stop(void);

@@ -13,10 +13,10 @@
 #include "lockstep/errors.h"
 #include "storage/storage.h"
 
-static void wake(void *context, enum storage_part part)
+static void wake(void *context, enum storage_thread thread)
 {
     (void)context;
-    (void)part;
+    (void)thread;
 }
 
 static int fail(const char *what, const char *why)

@@ -293,7 +293,7 @@ class NoEffect(TailCase):
             try:
                 s.send(question)
             except BlockingIOError:
-                pass  # the node takes one question per turn
+                pass  # the node takes one question per iteration
             except ConnectionError:
                 return True
             return False

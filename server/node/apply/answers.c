@@ -8,7 +8,7 @@
 #include "server/node/apply/apply.h"
 
 enum {
-    /* Answers of the machine handled in one turn; one answer is always handled. */
+    /* Answers of the machine handled in one iteration; one answer is always handled. */
     ANSWERS_BYTES_MAX = 1 << 20,
     ANSWER_BYTES_MIN = 64, /* a shorter answer counts as this many bytes */
     QUARANTINE_MAX = 64,
@@ -176,7 +176,7 @@ static void answer_hand_out(struct apply *apply, struct runner_answer *answer)
 }
 
 /* The machine can produce long replies faster than clients receive them. Replies beyond the limit wait for the next
- * turn, so that peers and timers are served in time. */
+ * iteration, so that peers and timers are served in time. */
 void node_answers_step(struct apply *apply)
 {
     struct child *child = apply->machine->child;

@@ -82,7 +82,7 @@ int node_queries_add(struct apply *apply, uint32_t tag, const struct query_recor
 void node_queries_rewind(struct apply *apply);
 /* X8: the machine failed in query(), so the oldest open query fails. false = the machine had no query. */
 bool node_queries_blame(struct apply *apply, struct machine_fault fault);
-/* Whether the machine has published answers that the next turn will hand out. */
+/* Whether the machine has published answers that the next iteration will hand out. */
 bool node_answers_wait(struct apply *apply);
 
 /* X7: refuse other commands with the bytes of this skipped command, for a minute. */
@@ -92,7 +92,7 @@ void node_quarantine_lift(struct apply *apply);
 bool node_command_is_quarantined(const struct apply *apply, const struct node_command *command);
 
 /* --- children.c: the node's child processes, each with one machine in it (X1). A child starts from a snapshot and then
- * gets the committed entries (X2). The part that opened a child reads the child's answers, and closes the child.
+ * gets the committed entries (X2). The module that opened a child reads the child's answers, and closes the child.
  * Thread: loop, except node_children_work(). */
 enum child_source {
     CHILD_FROM_NEWEST,   /* the newest snapshot on the disk, or an empty state if there is none */
@@ -136,7 +136,7 @@ struct child {
     raft_index granted;                        /* the child has got no later entry */
     struct node_process *process;              /* NULL: the snapshot or the version's file is not here yet */
     struct channel channel;                    /* valid with `process` */
-    struct runner_status status;               /* as of this turn */
+    struct runner_status status;               /* as of this iteration */
     uint64_t stuck_ns;                         /* X9: for how long the runner has had work and made no progress */
     uint64_t start_ns;                         /* how long the child needed to start */
     uint64_t saved_ns, marked_ns; /* N1: status.apply_ns at the last snapshot for the disk, and at the last marker */
@@ -167,7 +167,7 @@ static inline bool child_found_state_wrong(const struct child *child)
     return child->fault.cause == CAUSE_STATE && child->fault.detail == LOCKSTEP_ECORRUPT;
 }
 
-/* Begin to start a child. NULL: closed children still occupy all places; try again in a later turn. */
+/* Begin to start a child. NULL: closed children still occupy all places; try again in a later iteration. */
 struct child *node_child_open(struct apply *apply, const struct child_plan *plan);
 /* Kill the child, and set *child to NULL. Does nothing if *child is NULL. */
 void node_child_close(struct apply *apply, struct child **child);
@@ -272,7 +272,7 @@ struct node_machine {
     struct log_point reached;       /* the furthest that any machine of this process has applied */
     uint64_t skipped;               /* see node_machine_skipped() */
     raft_index replay_index;        /* the commit index at the node's start */
-    raft_index change_index;        /* the newest machine change that this part has seen */
+    raft_index change_index;        /* the newest machine change that this module has seen */
     bool snapshot_owed;             /* a snapshot would spare the next start a fault or an old version */
 
     /* The faults since the machine last made progress. */
@@ -285,7 +285,7 @@ struct node_machine {
     char advice[NODE_WHY_BYTES_MAX];
 };
 
-/* The child's status as of this turn, and as of this moment. Both are zero unless the child runs. */
+/* The child's status as of this iteration, and as of this moment. Both are zero unless the child runs. */
 const struct runner_status *node_machine_status(const struct apply *apply);
 void node_machine_status_read(const struct apply *apply, struct runner_status *ret);
 /* X11: whether the machine is halted for a lack of memory for which no command is to blame. */
@@ -307,7 +307,7 @@ raft_index node_snapshot_index(const struct apply *apply);
 /* The node is about to be operational, with entries up to `commit` to apply. */
 void node_machine_start(struct apply *apply, raft_index commit);
 
-/* End the machine's process. Unless the machine is halted or differs, the next turn starts the machine again. */
+/* End the machine's process. Unless the machine is halted or differs, the next iteration starts the machine again. */
 void node_machine_end(struct apply *apply);
 /* The snapshot from which this child has started is the newest snapshot now: the child replaces the machine. */
 void node_machine_adopt(struct apply *apply, struct child **child);
@@ -431,7 +431,7 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
 /* Compare the members' hashes with those of this node's newest report. Returns true, and fills *ret, if this has
  * shown that the node is in the minority. */
 bool node_reports_judge(struct apply *apply, struct difference *ret);
-/* Send a report in this turn or the next, because other members wait for the news. */
+/* Send a report in this iteration or the next, because other members wait for the news. */
 void node_reports_soon(struct apply *apply);
 bool node_report_is_due(const struct apply *apply);
 /* The machine's process has ended. A report holds the hashes of one process only, because a majority that agrees with a
@@ -472,7 +472,7 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held)
 /* Whether a snapshot is being written, or is not in force yet. */
 bool node_snapshots_busy(const struct apply *apply);
 /* The machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes
- * NODE_SNAPSHOTS; NULL = the snapshot is not wanted. false = ask again in a later turn. */
+ * NODE_SNAPSHOTS; NULL = the snapshot is not wanted. false = ask again in a later iteration. */
 bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, struct mailbox **ret_sink);
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct apply *apply);
@@ -502,7 +502,7 @@ bool node_version_is_stored(const struct apply *apply, const struct version_id *
 /* The file that runs for this version. U7: the configured file substitutes for the version that the operator has named,
  * if both have the same text. restore() learns the format of a snapshot from that text. */
 const struct version_id *node_version_file(const struct apply *apply, const struct machine_version *version);
-/* U5: get a file from the other members. Call this in every turn from since_ns on, while the result is EUNAVAILABLE.
+/* U5: get a file from the other members. Call this in every iteration from since_ns on, while the result is EUNAVAILABLE.
  * Returns 0: the file is stored; or an error, with the next step in `why`. */
 int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns,
                       char why[NODE_WHY_BYTES_MAX]);

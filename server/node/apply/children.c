@@ -18,9 +18,10 @@
 #include "server/node/apply/apply.h"
 
 enum {
-    CHILDREN_MAX = 8,         /* the machine, its successor, two readers of snapshots, three for a dry run, a spare */
-    TURN_BYTES_MAX = 1 << 20, /* copied for a child in one turn, and in one job; a single entry is always allowed */
-    TURN_LINES_MAX = 64,
+    CHILDREN_MAX = 8, /* the machine, its successor, two readers of snapshots, three for a dry run, a spare */
+    ITERATION_BYTES_MAX =
+        1 << 20, /* copied for a child in one iteration, and in one job; a single entry is always allowed */
+    ITERATION_LINES_MAX = 64,
     LAST_LINES_MAX = 8192, /* of a child that has failed: all that its mailbox can hold */
     FAULTS_TO_GIVE_UP = 2, /* X8 */
 };
@@ -91,7 +92,7 @@ static int job_head(struct apply *apply, struct child_private *c)
 static int job_state(struct child_private *c)
 {
     struct mailbox *inbox = &c->child.channel.inbox;
-    for (size_t sent = 0, count = 0; sent < TURN_BYTES_MAX && c->content != NULL; sent += count) {
+    for (size_t sent = 0, count = 0; sent < ITERATION_BYTES_MAX && c->content != NULL; sent += count) {
         uint8_t *place = mailbox_claim(inbox, CHANNEL_STATE_BYTES_MAX);
         if (place == NULL) break;
         int rc = storage_content_read(c->content, place, CHANNEL_STATE_BYTES_MAX, &count);
@@ -109,7 +110,7 @@ static int job_entries(struct apply *apply, struct child_private *c)
     const uint8_t *entry;
     struct entry_header header;
     int rc = 0;
-    for (size_t sent = 0; sent < TURN_BYTES_MAX && c->given < c->child.granted; sent += header.bytes, c->given++) {
+    for (size_t sent = 0; sent < ITERATION_BYTES_MAX && c->given < c->child.granted; sent += header.bytes, c->given++) {
         rc = storage_read(apply->machine_reader, c->given + 1, &entry, &header);
         if (rc != 0 || !channel_put_entry(&c->child.channel, entry, &header, c->skips, c->skip_count)) break;
     }
@@ -302,14 +303,14 @@ static void child_log_lines(struct apply *apply, struct child *child)
 {
     struct mailbox_record record;
     bool is_last_look = child->status.failed || child->process->ended != CAUSE_NONE;
-    for (unsigned count = 0; count < (is_last_look ? LAST_LINES_MAX : TURN_LINES_MAX); count++) {
+    for (unsigned count = 0; count < (is_last_look ? LAST_LINES_MAX : ITERATION_LINES_MAX); count++) {
         char line[CHANNEL_TEXT_BYTES_MAX];
         if (!mailbox_peek(&child->channel.lines, &record)) return;
         size_t bytes = record.count < sizeof line ? record.count : sizeof line - 1;
         memcpy(line, record.bytes, bytes);
         line[bytes] = 0;
         apply->env.log(apply->env.context, child->plan.source == CHILD_FROM_WRITTEN ? NODE_LOG_DEBUG : NODE_LOG_INFO,
-                       child->plan.is_dry_run ? NODE_PART_DRY_RUN : NODE_PART_MACHINE, line);
+                       child->plan.is_dry_run ? NODE_MODULE_DRY_RUN : NODE_MODULE_MACHINE, line);
         mailbox_pass(&child->channel.lines);
         (void)mailbox_release(&child->channel.lines);
     }
@@ -411,14 +412,14 @@ static void child_stream(struct apply *apply, struct child_private *c)
     size_t bytes = 0;
     /* Commands wait for the successor, so a snapshot for the disk must give way. */
     if (c->wanted == STATE_FOR_SUCCESSOR && c->streaming == STATE_FOR_STORAGE) stream_drop(apply, c);
-    for (; bytes < TURN_BYTES_MAX && mailbox_peek(state, &record);
+    for (; bytes < ITERATION_BYTES_MAX && mailbox_peek(state, &record);
          bytes += MAILBOX_RECORD_HEADER_BYTES + record.count) {
         if (c->streaming == STATE_UNWANTED ? !stream_begin(apply, c, &record) : !stream_forward(apply, c, &record))
             break;
         mailbox_pass(state);
     }
     if (bytes > 0 && mailbox_release(state)) c->child.process->wake(c->child.process, RUNNER_WRITER);
-    if (bytes >= TURN_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
+    if (bytes >= ITERATION_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
 }
 
 /* --- starting and feeding ------------------------------------------------------------------------------------- */
@@ -559,7 +560,7 @@ static enum child_job child_send_entries(struct apply *apply, struct child_priva
     }
     size_t bytes = 0;
     struct ring_slot slot;
-    while (bytes < TURN_BYTES_MAX && c->given < limit && ring_find(apply->ring, c->given + 1, &slot) == 0) {
+    while (bytes < ITERATION_BYTES_MAX && c->given < limit && ring_find(apply->ring, c->given + 1, &slot) == 0) {
         const uint8_t *entry = ring_at(apply->ring, slot.pos);
         struct entry_header header;
         memcpy(&header, entry, sizeof header);
@@ -568,7 +569,7 @@ static enum child_job child_send_entries(struct apply *apply, struct child_priva
         child->granted = ++c->given;
     }
     c->wake_due |= bytes > 0;
-    if (bytes >= TURN_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
+    if (bytes >= ITERATION_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
     return JOB_NONE;
 }
 
@@ -610,7 +611,7 @@ static void child_follow_machine_changes(struct apply *apply, struct child_priva
     c->change_index = node_machine_change_index(apply);
 }
 
-/* --- the part ------------------------------------------------------------------------------------------------- */
+/* --- the module ------------------------------------------------------------------------------------------------- */
 
 static void child_free(struct child_private **place)
 {
@@ -658,7 +659,7 @@ void node_children_step(struct apply *apply)
             bool had_started = c->child.status.started;
             child_look(apply, c);
             if (c->child.status.started && !had_started)
-                node_wake(&apply->common, NODE_LOOP); /* the owner may have had its turn */
+                node_wake(&apply->common, NODE_LOOP); /* the owner may have had its step */
             child_log_lines(apply, &c->child);
             child_stream(apply, c);
             child_judge(apply, c, had_started);
@@ -698,7 +699,7 @@ void node_child_close(struct apply *apply, struct child **child)
         child_give_up(apply, &other->child, CAUSE_OUTDATED, 0, "");
     }
     c->child.plan.parent = NULL;
-    c->closed = true; /* the next turn without a job frees the child */
+    c->closed = true; /* the next iteration without a job frees the child */
     *child = NULL;
     node_wake(&apply->common, NODE_LOOP);
 }

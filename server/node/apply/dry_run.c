@@ -12,7 +12,7 @@
 #include "server/node/apply/apply.h"
 
 enum {
-    DRY_RUN_TURN_BYTES_MAX = 256 << 10,
+    DRY_RUN_ITERATION_BYTES_MAX = 256 << 10,
     DRY_RUN_ANSWER_BYTES_MIN = 64,
     DRY_RUN_LINE_BYTES = 512,
     DRY_RUN_LINES_BYTES = 4000,
@@ -205,7 +205,7 @@ static void dry_run_compare(struct apply *apply)
     struct child *a = t->active, *b = t->candidate;
     struct runner_answer old, newer;
     size_t bytes = 0;
-    while (bytes < DRY_RUN_TURN_BYTES_MAX && channel_peek_answer(&a->channel, &old) &&
+    while (bytes < DRY_RUN_ITERATION_BYTES_MAX && channel_peek_answer(&a->channel, &old) &&
            channel_peek_answer(&b->channel, &newer)) {
         bytes += DRY_RUN_ANSWER_BYTES_MIN + old.reply.body_bytes;
         t->commands++;
@@ -219,8 +219,8 @@ static void dry_run_compare(struct apply *apply)
     raft_index applied =
         a->status.applied_index < b->status.applied_index ? a->status.applied_index : b->status.applied_index;
     if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;
-    if (bytes >= DRY_RUN_TURN_BYTES_MAX || applied != t->compared) node_wake(&apply->common, NODE_LOOP);
-    if (bytes < DRY_RUN_TURN_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken)
+    if (bytes >= DRY_RUN_ITERATION_BYTES_MAX || applied != t->compared) node_wake(&apply->common, NODE_LOOP);
+    if (bytes < DRY_RUN_ITERATION_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken)
         t->compared = applied;
 
     if (t->differences > 0 && !t->is_try) {
@@ -233,7 +233,7 @@ static void dry_run_compare(struct apply *apply)
     }
 }
 
-/* --- the turn ----------------------------------------------------------------------------------------------------- */
+/* --- the step ----------------------------------------------------------------------------------------------------- */
 
 static void dry_run_child_ended(struct apply *apply, const struct child *child)
 {

@@ -39,7 +39,7 @@ void node_machine_end(struct apply *apply)
     struct node_machine *m = apply->machine;
     struct runner_status status;
     if (m->child != NULL && m->child->process != NULL && m->child->fault.cause != CAUSE_GARBAGE) {
-        /* X5: clients may have got answers since this turn's look at the board. */
+        /* X5: clients may have got answers since this iteration's look at the board. */
         channel_status_read(&m->child->channel, &status);
         if (status.applied_index <= m->child->granted) machine_note_progress(m, &status);
     }
@@ -189,7 +189,7 @@ static bool machine_has_passed(const struct apply *apply, struct log_point point
                                log_point_is_passed(point, status->applied_index, status->applied_position));
 }
 
-/* --- the turn --------------------------------------------------------------------------------------------------- */
+/* --- the step --------------------------------------------------------------------------------------------------- */
 
 static struct child *machine_open_child(struct apply *apply, struct child *parent)
 {

@@ -368,7 +368,7 @@ bool node_report_make(struct apply *apply, const struct snapshot_report *snapsho
         memmove(&hashes[2], &hashes[1], (REPORT_HASHES - 2) * sizeof *hashes);
         hashes[1] = checkpoint;
     }
-    if (!node_report_is_due(apply)) return false; /* peers.c asks for several turns a second */
+    if (!node_report_is_due(apply)) return false; /* peers.c asks for several iterations a second */
     report_fill(apply, &r->own);
     r->own.snapshot = *snapshot;
     r->own.dry_run = *dry_run;

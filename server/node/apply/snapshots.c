@@ -313,7 +313,7 @@ static void snapshots_take(struct apply *apply)
     }
 }
 
-/* --- the turn ------------------------------------------------------------------------------------------------------ */
+/* --- the step ------------------------------------------------------------------------------------------------------ */
 
 static void snapshots_tell_base(struct apply *apply, const struct storage_status *status)
 {
@@ -356,7 +356,7 @@ static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
 }
 
 /* J7: if the disk cannot return an entry or the newest snapshot, take a new snapshot: the machine still has the state. */
-static void heal_turn(struct apply *apply, const struct storage_status *status)
+static void heal_step(struct apply *apply, const struct storage_status *status)
 {
     struct node_heal *heal = &apply->snapshots->heal;
     bool is_snapshot = status->corrupt_snapshot != 0;
@@ -380,7 +380,7 @@ static void heal_turn(struct apply *apply, const struct storage_status *status)
 }
 
 /* J8: if the log finds no space, take a snapshot early, provided that the log is large enough to free space that way. */
-static void space_turn(struct apply *apply, const struct storage_status *status)
+static void space_step(struct apply *apply, const struct storage_status *status)
 {
     if (!status->log_stalled || status->log_bytes <= apply->options.snapshot_after_bytes / 4) return;
     if (node_snapshots_busy(apply) || node_install_runs(apply)) return;
@@ -412,8 +412,8 @@ void node_snapshots_step(struct apply *apply)
 {
     struct storage_status status;
     storage_status_read(apply->storage, &status);
-    heal_turn(apply, &status);
-    space_turn(apply, &status);
+    heal_step(apply, &status);
+    space_step(apply, &status);
     snapshots_tell_base(apply, &status);
     snapshots_log(apply, &status);
     if (apply->snapshots->abort_due) node_snapshots_abort(apply);
@@ -443,7 +443,7 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held)
 /* --- checking the newest snapshot: thread snapshots ----------------------------------------------------------------- */
 
 /* Read the next chunk of the newest snapshot from the disk, not from the page cache. The storage notes corruption, and
- * heal_turn() acts on it. A snapshot that replaces this one meanwhile is checked after the next interval. Returns the
+ * heal_step() acts on it. A snapshot that replaces this one meanwhile is checked after the next interval. Returns the
  * ns until the next chunk is due. */
 static uint64_t snapshots_scrub(struct apply *apply)
 {
@@ -475,7 +475,7 @@ uint64_t node_snapshots_work(struct apply *apply)
     return snapshots_scrub(apply);
 }
 
-/* --- the part ------------------------------------------------------------------------------------------------------ */
+/* --- the module ------------------------------------------------------------------------------------------------------ */
 
 void node_snapshots_start(struct apply *apply, const struct storage_recovered *recovered)
 {

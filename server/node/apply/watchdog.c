@@ -111,7 +111,7 @@ static void watchdog_decline_leadership(struct apply *apply, bool in_trouble)
     node_step(&apply->replication,
               (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP,
                                   .as.decline_leadership.declines_leadership = declines_leadership});
-    node_wake(&apply->common, NODE_LOOP); /* the next turn hands leadership over */
+    node_wake(&apply->common, NODE_LOOP); /* the next iteration hands leadership over */
     apply->changed = true;
 }
 

@@ -50,10 +50,10 @@ struct common {
     struct node_owner owner;
     void *listener;  /* the first argument of every event */
     uint64_t now_ns; /* read at the beginning of an iteration, and by receive.c after each message */
-    /* When this turn began, and the time since the turn before. peers.c asks for a turn every 250 ms. passed_ns is at
+    /* When this iteration began, and the time since the iteration before. peers.c asks for an iteration every 250 ms. passed_ns is at
      * most twice that, so that a host that was paused does not blame its machine. */
-    uint64_t turn_ns, passed_ns;
-    bool in_turn; /* node_drain() runs: its callbacks may not propose or query */
+    uint64_t iteration_ns, passed_ns;
+    bool in_iteration; /* node_drain() runs: its callbacks may not propose or query */
 
     _Atomic bool operational; /* start.c; storage and core are open */
     bool stopping;            /* stop.c */
@@ -66,7 +66,7 @@ struct common {
     unsigned allocation_count;
 
     /* Any module */
-    bool changed; /* call the owner's `changed` at the end of this turn */
+    bool changed; /* call the owner's `changed` at the end of this iteration */
     struct node_counters counters;
     struct node_durations durations;
 
@@ -93,12 +93,12 @@ static inline void node_wake(const struct common *common, enum node_thread threa
     common->env.wake(common->env.context, thread);
 }
 
-/* Zeroed memory for a part's `open`; node_close() frees it. NULL: not enough memory. */
+/* Zeroed memory for a module's `open`; node_close() frees it. NULL: not enough memory. */
 void *node_alloc(struct common *common, size_t bytes);
 /* Write a log line. Thread: any. */
 void node_log(struct common *common, enum node_log_level level, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-/* Let the process end after this turn, with this error and sentence. Only the first failure is kept. */
+/* Let the process end after this iteration, with this error and sentence. Only the first failure is kept. */
 void node_fail(struct common *common, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
 /* Truncate a text before the machine's own words, because people without the permission to read see problems and events.
  * Returns whether the text had such words. */

@@ -109,7 +109,7 @@ static bool stage_is_reached(const struct common *common, enum node_stage stage,
     return entry->last < progress.unanswered;
 }
 
-/* Answering is the work of this turn. The other stages were reached by the time that the turn read its input. */
+/* Answering is the work of this iteration. The other stages were reached by the time that the iteration read its input. */
 void node_stages_advance(struct common *common, struct stage_progress progress)
 {
     for (enum node_stage stage = NODE_STAGE_DURABLE; stage < NODE_STAGES; stage++)

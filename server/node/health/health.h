@@ -114,7 +114,7 @@ void node_cluster_health_describe(const struct health *health, const struct pres
 
 /* Write this node's health into its report, and ask for the report to be sent if the node's state has changed. */
 void node_health_describe(struct health *health, const struct node_status *status, struct report_body *own);
-/* Why /readyz fails, by a status that all parts have filled; NULL = the node is ready. The node owns the text. */
+/* Why /readyz fails, by a status that all modules have filled; NULL = the node is ready. The node owns the text. */
 const char *node_health_not_ready(struct health *health, const struct node_status *status);
 
 /* --- alerts.c --- */

@@ -9,7 +9,7 @@
 #include "base/text.h"
 #include "server/node/health/health.h"
 
-#define OVERVIEW_UPDATE_NS       (240 * NODE_MS) /* peers.c asks for a turn every 250 ms */
+#define OVERVIEW_UPDATE_NS       (240 * NODE_MS) /* peers.c asks for an iteration every 250 ms */
 #define APPLICATION_PAUSE_NS_MIN (100 * NODE_MS)
 #define APPLICATION_PAUSE_NS_MAX (10000 * NODE_MS)
 enum { APPLICATION_PAUSE_PER_SPENT = 100 }; /* so a machine with very many queues spends 1 % of its time on figures */

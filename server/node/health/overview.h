@@ -103,7 +103,7 @@ struct overview {
     uint64_t rows_first, rows_next;
 };
 
-/* Judge the cluster now. The node owns the result, which is valid until the next call or turn. Never allocates. */
+/* Judge the cluster now. The node owns the result, which is valid until the next call or iteration. Never allocates. */
 const struct overview *node_overview(struct node *node);
 
 /* All that can become full. */

@@ -318,7 +318,7 @@ void node_bootstrap_step(struct membership *membership)
 {
     if (membership->failed != 0 || membership->now_ns < membership->bootstrap->retry_ns) return;
     membership->bootstrap->retry_ns = membership->now_ns + NODE_BOOTSTRAP_RETRY_NS;
-    /* Turns are counted, not time: while the process is stopped, it hears no other node. */
+    /* Iterations are counted, not time: while the process is stopped, it hears no other node. */
     if (membership->bootstrap->listen_rounds > 0) membership->bootstrap->listen_rounds--;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (i != membership->options.self && membership->options.members[i].name[0] != 0)

@@ -19,7 +19,6 @@
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -33,7 +32,7 @@ enum change_step { CHANGE_NONE, CHANGE_DIAL, CHANGE_LEARN, CHANGE_CATCH_UP, CHAN
 
 /* The change of members that this leader carries out. */
 struct node_change {
-    bool begins; /* the change was requested after the last turn, and begins in the next one */
+    bool begins; /* the change was requested after the last iteration, and begins in the next one */
     bool is_own; /* restarts.c requested the change, so no caller waits for the result */
     enum change_step step;
     struct node_change_request request;
@@ -80,7 +79,7 @@ void node_joint_step(struct membership *membership)
     node_configuration_core(&newest->configuration, &joint);
     raft_configuration_leave(&joint, &plan);
     change_configuration_make(&plan, &newest->configuration, &newest->configuration, &next);
-    /* no space: the next turn tries again */
+    /* no space: the next iteration tries again */
     if (node_proposals_clear(&membership->requests) == 0)
         (void)node_propose_configuration(&membership->requests, &next);
 }
@@ -168,7 +167,7 @@ static bool change_propose(struct membership *membership, const struct configura
         change_end(membership, LOCKSTEP_EINVAL,
                    "no such configuration is possible: at least one voter, at most %d members", RAFT_MEMBERS_MAX);
         return false;
-    case RAFT_CHANGE_LAGS: return false; /* catch_up_turn() reports the progress */
+    case RAFT_CHANGE_LAGS: return false; /* catch_up_step() reports the progress */
     case RAFT_CHANGE_LOSES_QUORUM:
         change_progress(membership, "%s is not heard", name_of(membership, about));
         if (membership->now_ns < c->hear_deadline_ns) return false; /* a new leader needs time to hear the members */
@@ -238,7 +237,7 @@ static void begin_dial(struct membership *membership)
 
 /* Wait until the new node is connected in both directions. Both sides have then accepted the handshake: cluster, versions,
  * machine and durability level agree. */
-static void dial_turn(struct membership *membership)
+static void dial_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     const struct configuration *now = &node_configuration(&membership->replication)->configuration;
@@ -296,7 +295,7 @@ static void dial_turn(struct membership *membership)
     change_step_to(membership, CHANGE_LEARN);
 }
 
-static void learn_turn(struct membership *membership)
+static void learn_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     if (c->waits_index == 0) {
@@ -342,7 +341,7 @@ static bool change_peer_of(const struct membership *membership, raft_member id, 
     return false;
 }
 
-static void catch_up_turn(struct membership *membership)
+static void catch_up_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     struct raft_status status;
@@ -392,7 +391,7 @@ static bool voter_is_silent(const struct membership *membership, raft_member id)
            !status.peers[at].recently_active;
 }
 
-static void vote_turn(struct membership *membership)
+static void vote_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     if (c->waits_index == 0) {
@@ -433,7 +432,7 @@ static bool move_disconnects(const struct membership *membership, const struct c
            (change_peer_of(membership, m->id, &status, &at) && status.peers[at].recently_active);
 }
 
-static void move_turn(struct membership *membership)
+static void move_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
     const struct node_change_request *r = &c->request;
@@ -589,11 +588,11 @@ void node_change_step(struct membership *membership)
                        c->progress[0] != 0 ? c->progress : "not done in time");
         return;
     }
-    if (c->step == CHANGE_DIAL) dial_turn(membership);
-    if (c->step == CHANGE_LEARN) learn_turn(membership);
-    if (c->step == CHANGE_CATCH_UP) catch_up_turn(membership);
-    if (c->step == CHANGE_VOTE) vote_turn(membership);
-    if (c->step == CHANGE_MOVE) move_turn(membership);
+    if (c->step == CHANGE_DIAL) dial_step(membership);
+    if (c->step == CHANGE_LEARN) learn_step(membership);
+    if (c->step == CHANGE_CATCH_UP) catch_up_step(membership);
+    if (c->step == CHANGE_VOTE) vote_step(membership);
+    if (c->step == CHANGE_MOVE) move_step(membership);
 }
 
 void node_change_begin_step(struct membership *membership)
@@ -663,7 +662,7 @@ void node_change_own_end(struct membership *membership, const char *why)
 int membership_change_members(struct membership *membership, const struct node_change_request *request, uint64_t tag)
 {
     struct node_change *c = membership->change;
-    lk_assert(!membership->in_turn);
+    lk_assert(!membership->in_iteration);
     node_wake(&membership->common, NODE_LOOP);
     if (!node_is_operational(&membership->common) || membership->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(membership->raft)) return membership->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;

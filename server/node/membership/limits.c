@@ -15,7 +15,7 @@
 #include "server/node/membership/membership.h"
 
 struct node_limits {
-    bool due; /* check in the next turn whether the rings of all members have become larger */
+    bool due; /* check in the next iteration whether the rings of all members have become larger */
 };
 
 /* The size of this member's ring; 0 = the member is not connected, so nobody knows. */

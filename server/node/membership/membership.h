@@ -41,7 +41,7 @@ void node_bootstrap_again(struct membership *membership, const struct identity *
 bool node_bootstrap_is_again(const struct membership *membership);
 /* The CONFIGURATION_SECRET_BYTES of this node's cluster, also while the node waits to be admitted again; NULL = none. */
 const uint8_t *node_bootstrap_secret(const struct membership *membership);
-/* The turn of a node that is neither operational nor in repair. */
+/* The step of a node that is neither operational nor in repair. */
 void node_bootstrap_step(struct membership *membership);
 void node_bootstrap_message(struct membership *membership, const struct transport_message *message);
 /* Called for every handshake, accepted or refused: a handshake may show that the cluster exists already.
@@ -52,7 +52,7 @@ void node_bootstrap_handshake(struct membership *membership, const struct transp
 void node_bootstrap_look(struct membership *membership);
 
 /* --- change.c: the change of members that this leader carries out. */
-/* Whether a change runs, or begins in the next turn. */
+/* Whether a change runs, or begins in the next iteration. */
 bool node_change_runs(const struct membership *membership);
 /* The member that the newest change adds or changes; 0 = none. */
 raft_member node_change_member(const struct membership *membership);
@@ -62,7 +62,7 @@ bool node_change_own(struct membership *membership, const struct node_change_req
 void node_change_own_end(struct membership *membership, const char *why);
 
 /* --- limits.c: how much a leader may append (R10). */
-/* Let the next turn of a leader raise the limit, if all rings allow that. */
+/* Let the next iteration of a leader raise the limit, if all rings allow that. */
 void node_limits_look(struct membership *membership);
 
 /* --- repair.c: a node gets corrupt data back from other members before it is operational (J7). */

@@ -36,7 +36,7 @@ struct node_repair {
     struct storage_patch *patches; /* the entries that other members gave; each is allocated by itself */
     uint32_t patch_count;
     uint64_t repaired; /* entries and snapshots repaired since the start */
-    uint64_t due_ns;   /* of the next turn */
+    uint64_t due_ns;   /* of the next iteration */
     char why[NODE_WHY_BYTES_MAX];
 };
 
@@ -224,7 +224,7 @@ static void snapshot_place(struct membership *membership)
     open_again(membership);
 }
 
-static void snapshot_turn(struct membership *membership)
+static void snapshot_step(struct membership *membership)
 {
     struct storage_incoming held = repair_incoming(membership);
     if (held.complete && held.snapshot.base.index >= membership->repair->needed)
@@ -264,7 +264,7 @@ int node_repair_chunk(struct membership *membership, const struct fetch_chunk *c
     return 0;
 }
 
-/* --- the turn, and entries ------------------------------------------------------------------------------------- */
+/* --- the step, and entries ------------------------------------------------------------------------------------- */
 
 void node_repair_step(struct membership *membership)
 {
@@ -273,7 +273,7 @@ void node_repair_step(struct membership *membership)
     repair->due_ns = membership->now_ns + FETCH_RETRY_NS_MIN;
     if (membership->failed != 0) return; /* after a disk error the builder cannot go on */
     if (repair->builder != NULL)
-        snapshot_turn(membership);
+        snapshot_step(membership);
     else if (!next_name(repair, &name))
         open_again(membership);
     else

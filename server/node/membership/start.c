@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* start.c - takes a node from its data directory to being operational: checks the identity, then opens storage and
- * Raft core. The first turn starts the machine.
+ * Raft core. The first iteration starts the machine.
  * Thread: loop. These functions block on the disk.
  *
  *   no complete bootstrap record ──> bootstrap.c ────────────────────┐
@@ -13,11 +13,11 @@
 #include "server/node/membership/membership.h"
 #include "storage/forget.h"
 
-static void storage_wake(void *context, enum storage_part part)
+static void storage_wake(void *context, enum storage_thread thread)
 {
     static const enum node_thread threads[] = {
         [STORAGE_LOOP] = NODE_LOOP, [STORAGE_JOURNAL] = NODE_JOURNAL, [STORAGE_LOG] = NODE_LOG};
-    node_wake(context, threads[part]);
+    node_wake(context, threads[thread]);
 }
 
 static uint64_t storage_clock_ns(void *context)

@@ -46,7 +46,7 @@ void node_stop_step(struct membership *membership)
     if (node_proposals_waiting(&membership->requests) > 0 && membership->now_ns < membership->stop->deadline_ns) return;
     const struct raft_result result =
         node_step(&membership->replication, (struct raft_event){.type = RAFT_EVENT_TRANSFER});
-    /* Not possible now: no other member is heard, or the first entry of the term is not committed. The next turn
+    /* Not possible now: no other member is heard, or the first entry of the term is not committed. The next iteration
      * tries again. */
     bool later = result.error == LOCKSTEP_EUNAVAILABLE && membership->now_ns < membership->stop->deadline_ns;
     membership->stop->transfer_asked = !later;

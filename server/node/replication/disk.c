@@ -15,7 +15,7 @@
  *   slow log  The same for data.mdb. Commands are accepted while the ring has space, so the node reacts as to a full
  *             disk.
  *
- * Each of these states ends by itself. Only the time in which turns run is counted, so a disk does not count as
+ * Each of these states ends by itself. Only the time in which iterations run is counted, so a disk does not count as
  * stalled because the process was stopped. */
 #include <stdio.h>
 #include <string.h>
@@ -39,14 +39,14 @@ enum trouble {
 struct node_disk {
     uint64_t asked_seq;     /* number of the newest persist that was requested */
     uint64_t persisted_seq; /* number of the newest persist that the core knows to be durable */
-    uint64_t done_seq;      /* number of the newest persist that was durable at the last turn */
+    uint64_t done_seq;      /* number of the newest persist that was durable at the last iteration */
     /* How long the journal, or the log, has made no progress although it had work. */
     uint64_t journal_ns, log_ns;
-    raft_index stored; /* the last entry that the log had stored at the last turn */
-    uint64_t turn_ns;  /* when the last turn was */
-    uint64_t since_ns; /* when the present trouble began */
-    bool abstains;     /* the core was told neither to vote nor to lead */
-    bool handing_over; /* the journal is stalled, and this leader has offered leadership to another member */
+    raft_index stored;     /* the last entry that the log had stored at the last iteration */
+    uint64_t iteration_ns; /* when the last iteration was */
+    uint64_t since_ns;     /* when the present trouble began */
+    bool abstains;         /* the core was told neither to vote nor to lead */
+    bool handing_over;     /* the journal is stalled, and this leader has offered leadership to another member */
     enum trouble trouble;
     enum trouble full; /* the last lack of space, seen at full_ns; TROUBLE_NONE = there is space again */
     uint64_t full_ns;
@@ -94,10 +94,10 @@ static uint64_t disk_stall_ns(const struct replication *replication)
 static void disk_measure(struct replication *replication, const struct storage_status *status)
 {
     struct node_disk *d = replication->disk;
-    uint64_t passed = replication->now_ns - d->turn_ns, most = replication->options.election_timeout_ns;
-    if (d->turn_ns == 0) passed = 0;
-    if (passed > most) passed = most; /* turns are closer together than this, unless the process was stopped */
-    d->turn_ns = replication->now_ns;
+    uint64_t passed = replication->now_ns - d->iteration_ns, most = replication->options.election_timeout_ns;
+    if (d->iteration_ns == 0) passed = 0;
+    if (passed > most) passed = most; /* iterations are closer together than this, unless the process was stopped */
+    d->iteration_ns = replication->now_ns;
     bool journal_idle = replication->disk->persisted_seq >= d->asked_seq;
     d->journal_ns = journal_idle || replication->disk->persisted_seq != d->done_seq ? 0 : d->journal_ns + passed;
     d->done_seq = replication->disk->persisted_seq;

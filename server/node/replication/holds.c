@@ -10,7 +10,7 @@ struct node_holds {
     } of[NODE_HOLDERS];
 };
 
-/* Note for each reader of the ring since when its oldest byte has been the same. This is checked once a turn. */
+/* Note for each reader of the ring since when its oldest byte has been the same. This is checked once per iteration. */
 void node_holds_step(struct replication *replication)
 {
     storage_reclaim(replication->storage);

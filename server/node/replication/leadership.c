@@ -140,7 +140,7 @@ void node_transfer_follow(struct replication *replication, const struct raft_eff
 
 int replication_transfer(struct replication *replication, const char *target, uint64_t tag)
 {
-    lk_assert(!replication->in_turn);
+    lk_assert(!replication->in_iteration);
     node_wake(&replication->common, NODE_LOOP);
     if (!node_is_operational(&replication->common)) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(replication->raft))

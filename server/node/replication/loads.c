@@ -43,7 +43,7 @@ void node_loads_want(struct replication *replication, const struct raft_effects 
         load->wanted = effects->loads[i];
         atomic_store_explicit(&load->state, NODE_LOAD_WANTED, memory_order_relaxed);
     }
-    /* node_loads_step() begins to read in the next turn. Without this wake, that turn might only come with the next
+    /* node_loads_step() begins to read in the next iteration. Without this wake, that iteration might only come with the next
      * heartbeat. */
     if (effects->load_count > 0) node_wake(&replication->common, NODE_LOOP);
 }
@@ -63,7 +63,7 @@ static void load_begin(struct replication *replication, unsigned peer)
     if (load->on_its_way && !replication->transport->ops->entries_idle(replication->transport, peer)) return;
     load->on_its_way = false;
     if (load->buffer == NULL) load->buffer = malloc(ENTRY_BYTES_MAX);
-    if (load->buffer == NULL) return; /* every turn tries again */
+    if (load->buffer == NULL) return; /* every iteration tries again */
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
     node_wake(&replication->common, NODE_CONTROL);

@@ -217,7 +217,7 @@ void node_messages_send(struct replication *replication, const struct raft_effec
             struct ring_slot slot;
             raft_index last;
             int rc = ring_find(replication->ring, s->first, &slot);
-            lk_assert(rc == 0); /* the core batched it in this turn, so the ring has it */
+            lk_assert(rc == 0); /* the core batched it in this iteration, so the ring has it */
             send.ring_from = slot.pos;
             send.ring_bytes = ring_batch(replication->ring, s->first, s->last, UINT64_MAX, &last);
             lk_assert(last == s->last);

@@ -3,8 +3,8 @@
  * Thread: loop. Owns: the table of peers, and their names and addresses in replication->options.members.
  *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before bootstrap,
  *     and which may be provisional peers; `status` later warns where the file differs from the log.
- *   - A peer's number means something in this process alone. A number is given to another peer only between turns, when no
- *     message and no send of the turn refers to it.
+ *   - A peer's number means something in this process alone. A number is given to another peer only between iterations, when no
+ *     message and no send of the iteration refers to it.
  *
  *   FREE -> LISTED       in the file; before bootstrap        -> MEMBER  when a configuration names the peer
  *   FREE -> PROVISIONAL  I4: may lead a node with an old log  -> MEMBER, or FREE when we have one that does not name it
@@ -45,7 +45,7 @@ struct node_peers {
     struct storage_configuration vouched;
     raft_member voucher; /* the member that has sent it; 0 = none */
     bool update_due,
-        handshake_due; /* update the transport's peers, or this node's handshake, at the end of this turn */
+        handshake_due; /* update the transport's peers, or this node's handshake, at the end of this iteration */
     uint64_t look_ns;  /* when to look at the connections again */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
     char moved[NODE_WHY_BYTES_MAX];
@@ -287,7 +287,7 @@ static void peers_free(struct replication *replication, unsigned peer)
         vouched_forget(replication->peers);
     peers_assign(replication, peer, NODE_PEER_FREE, 0, "", "", "");
     replication->peers->table[peer] = (struct node_peer){.kind = NODE_PEER_FREE};
-    node_peers_update(replication); /* the transport is told at the end of the turn */
+    node_peers_update(replication); /* the transport is told at the end of the iteration */
 }
 
 /* Whether a node answers at the address that this provisional peer named. At an invented address, none does. */

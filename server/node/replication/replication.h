@@ -84,7 +84,7 @@ bool replication_removed(const struct replication *replication);
 
 /* --- core.c: the way to the Raft core. */
 
-/* Give an event to the core, and tell the parts if leadership began or ended or the log was truncated. An event without a
+/* Give an event to the core, and tell the modules if leadership began or ended or the log was truncated. An event without a
  * time happens at replication->now_ns. */
 struct raft_result node_step(struct replication *replication, struct raft_event event);
 /* Take the core's effects and perform them: send, persist, apply, answer. None of this can fail. */
@@ -178,7 +178,7 @@ void node_disk_persist(struct replication *replication, const struct raft_effect
 bool node_disk_refuses(const struct replication *replication);
 /* Whether this node neither leads nor votes because its journal is stalled. */
 bool node_disk_abstains(const struct replication *replication);
-/* The present trouble as a sentence, valid until the next turn; NULL = the disk works. */
+/* The present trouble as a sentence, valid until the next iteration; NULL = the disk works. */
 const char *node_disk_trouble(const struct replication *replication);
 
 /* --- fetch.c: the one way to get bytes from another member, the donor: by their checksum, in chunks. */
@@ -220,7 +220,7 @@ struct fetch_chunk {
  * or another error: the chunk is not taken now. */
 typedef int fetch_take(void *listener, const struct fetch_chunk *chunk);
 
-/* Ask for a chunk. Call this in every turn while the chunk is wanted: the request is sent when it is due, and the reply
+/* Ask for a chunk. Call this in every iteration while the chunk is wanted: the request is sent when it is due, and the reply
  * goes to a fetch_take. Also before the node is operational.
  * from  the member to ask; 0 = all members in turn */
 void node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from);
@@ -289,7 +289,7 @@ bool node_raft_message(struct replication *replication, const struct transport_m
 void node_messages_send(struct replication *replication, const struct raft_effects *effects);
 
 /* --- peers.c: the nodes that this node talks to.
- * Each peer has a number below RAFT_MEMBERS_MAX. Other parts may read a peer; only peers.c changes it. */
+ * Each peer has a number below RAFT_MEMBERS_MAX. Other modules may read a peer; only peers.c changes it. */
 enum node_peer_kind {
     NODE_PEER_FREE,
     NODE_PEER_LISTED,      /* from the configuration file, before bootstrap */
@@ -362,7 +362,7 @@ void node_peer_term_refused(struct replication *replication, const struct transp
 
 /* Give each member of node_configuration_known() a number now, and free the numbers of former members. */
 void node_peers_fill(struct replication *replication);
-/* The members, or this node's handshake, have changed. The transport is told at the end of the turn. */
+/* The members, or this node's handshake, have changed. The transport is told at the end of the iteration. */
 void node_peers_update(struct replication *replication);
 void node_peers_handshake_update(struct replication *replication);
 /* Update the transport's connections, also before the node is operational. Returns true four times a second: the regular

@@ -346,7 +346,7 @@ void node_backups_step(struct requests *requests)
         }
         backup_answer_send(requests, &job);
         if (job.answer.count == 0) continue;
-        has_buffer = false; /* a turn copies a single answer */
+        has_buffer = false; /* an iteration copies a single answer */
         node_wake(&requests->common, NODE_LOOP);
     }
     backups_read_mark(requests);

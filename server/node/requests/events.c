@@ -9,7 +9,7 @@
  * Rules, worded in statemachine/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6 progress. */
 #include "server/node/requests/requests.h"
 
-enum { EVENTS_TURN_BYTES_MAX = 4 << 20 };
+enum { EVENTS_ITERATION_BYTES_MAX = 4 << 20 };
 
 #define EVENTS_ASK_NS   (500 * NODE_MS)
 #define EVENTS_RETRY_NS (20 * NODE_MS)
@@ -56,17 +56,17 @@ static void events_collect(struct requests *requests, struct child *child)
     struct mailbox *box = &child->channel.events;
     struct mailbox_record record;
     size_t bytes = 0;
-    while (bytes < EVENTS_TURN_BYTES_MAX && mailbox_peek(box, &record)) {
+    while (bytes < EVENTS_ITERATION_BYTES_MAX && mailbox_peek(box, &record)) {
         box->broken = !topics_add(e->topics, &record, &bytes);
         bytes += MAILBOX_RECORD_HEADER_BYTES + record.count;
         mailbox_pass(box);
     }
     if (bytes > 0 && mailbox_release(box)) child->process->wake(child->process, RUNNER_MACHINE);
-    if (bytes >= EVENTS_TURN_BYTES_MAX || box->broken) node_wake(&requests->common, NODE_LOOP);
+    if (bytes >= EVENTS_ITERATION_BYTES_MAX || box->broken) node_wake(&requests->common, NODE_LOOP);
     if (box->broken) return;
     /* W2. The status was read first, so an empty mailbox has given all records up to applied_position. */
     log_position whole = history_newest(topics_history(e->topics)), applied = child->status.applied_position;
-    if (bytes >= EVENTS_TURN_BYTES_MAX && whole > 0) whole--;
+    if (bytes >= EVENTS_ITERATION_BYTES_MAX && whole > 0) whole--;
     e->finished = applied < whole ? applied : whole;
 }
 

@@ -95,7 +95,7 @@ static void request_finalize_upgrade(struct requests *requests, bool members_cha
 void requests_machine_request(struct requests *requests, const struct node_machine_request *request,
                               bool members_change, struct node_machine_result *ret)
 {
-    lk_assert(!requests->in_turn);
+    lk_assert(!requests->in_iteration);
     *ret = (struct node_machine_result){.error = 0};
     node_wake(&requests->common, NODE_LOOP);
     if (!node_is_operational(&requests->common) || requests->stopping)

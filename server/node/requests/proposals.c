@@ -2,7 +2,7 @@
 /* proposals.c - collect commands in the open entry, seal entries, and report the outcome of every proposal.
  * Thread: loop. Owns: the ring's open claim while this node leads, and the table of waiting proposals.
  *   - A proposed command is copied once, into the open entry. Consensus begins when the entry is sealed.
- *   - A full entry is sealed at once. Any other entry is sealed at the end of a turn if fewer than NODE_SEALED_MAX sealed entries
+ *   - A full entry is sealed at once. Any other entry is sealed at the end of an iteration if fewer than NODE_SEALED_MAX sealed entries
  *     are neither committed nor durable here; else it stays open and grows. So at low load a command does not wait, and under
  *     load the entries become larger.
  *   - Positions have no gaps, so the table of waiting proposals is a ring indexed by position.
@@ -200,8 +200,8 @@ static bool may_seal(const struct requests *requests)
 }
 
 /* Make space in the open entry for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
- * entry is sealed at once, perhaps in the middle of a turn's input. This is safe: the core has not changed since the
- * last turn, so the commands count as earlier than all input that still waits. */
+ * entry is sealed at once, perhaps in the middle of an iteration's input. This is safe: the core has not changed since the
+ * last iteration, so the commands count as earlier than all input that still waits. */
 static int command_capacity(struct requests *requests, uint32_t payload_bytes)
 {
     struct node_proposals *p = requests->proposals;
@@ -310,7 +310,7 @@ static void term_begin(struct requests *requests)
     p->log_was_stopped = true;
     if (p->log_ns == 0 && log_time_is_in_doubt(requests)) return; /* a new log has no time to continue from */
     uint8_t *entry = proposals_claim(requests, ENTRY_HEADER_BYTES);
-    if (entry == NULL) return; /* the next turn tries again */
+    if (entry == NULL) return; /* the next iteration tries again */
     p->term_entry_due = false;
     proposals_publish(requests, entry, ENTRY_TERM, ENTRY_HEADER_BYTES, 0, NULL);
     p->answered = p->next = ring_last(requests->ring).next_position;

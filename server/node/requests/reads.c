@@ -8,8 +8,8 @@
  *   BOUNDED_STALE ── an index known recently enough, else as FOLLOWER ────────┤    no:  PARKED until committed, or too late
  *   LOCAL ── min_index, or none ──────────────────────────────────────────────┘
  *
- * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of a turn share
- *     one ticket, requested after the turn's messages were stepped. A read runs once its index is applied.
+ * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of an iteration share
+ *     one ticket, requested after the iteration's messages were stepped. A read runs once its index is applied.
  * An index includes everything that was acknowledged before the index was asked for. So BOUNDED_STALE needs only this node's
  * clock: the age of an index counts from when it was asked for, never from when the answer arrived.
  * Queries whose index is not committed here yet wait in a queue of their own, because they may wait long and must not delay
@@ -312,7 +312,7 @@ int node_index_from(struct requests *requests, uint8_t origin, uint64_t tag)
     return query_take(requests, &query, true, origin, tag);
 }
 
-/* --- the turn --- */
+/* --- the step --- */
 
 void node_read_round_step(struct requests *requests)
 {
@@ -322,7 +322,7 @@ void node_read_round_step(struct requests *requests)
     /* Read the clock after the reads arrived: a lease that is valid now was valid when they arrived. */
     struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(&requests->common)};
     const struct raft_result result = node_step(&requests->replication, event);
-    if (result.error == LOCKSTEP_EFULL) return; /* the next turn asks again */
+    if (result.error == LOCKSTEP_EFULL) return; /* the next iteration asks again */
     for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
         /* Without leadership there is no ticket. Ticket 0 is released below as failed, with all reads before it. */
         read->ticket = result.error == 0 ? result.read_ticket : 0;
@@ -351,7 +351,7 @@ static void ask_index(struct requests *requests)
     uint64_t ticket = r->index_ticket + 1, now_ns = node_clock_ns(&requests->common);
     bool may_ask = !raft_is_leader(requests->raft) && !requests->stopping;
     int rc = may_ask ? node_forward_index(requests, ticket) : LOCKSTEP_EUNAVAILABLE;
-    if (rc == LOCKSTEP_EFULL) return; /* the next turn tries again */
+    if (rc == LOCKSTEP_EFULL) return; /* the next iteration tries again */
     r->index_ticket = ticket;
     if (rc == 0) r->index_due_ns = now_ns + INDEX_HEARTBEATS * requests->options.heartbeat_ns;
     for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
@@ -408,7 +408,7 @@ static void reads_unpark(struct requests *requests)
             continue;
         }
         if (!cancelled && error == 0) error = read_run(requests, read, (const uint8_t *)(read + 1));
-        if (error == LOCKSTEP_EFULL) { /* the mailbox is full: the machine's next answers start a turn */
+        if (error == LOCKSTEP_EFULL) { /* the mailbox is full: the machine's next answers start an iteration */
             r->parked_commit = 0;
             r->parked_due_ns = read->deadline_ns < r->parked_due_ns ? read->deadline_ns : r->parked_due_ns;
             break;
@@ -450,7 +450,7 @@ bool node_reads_cancel(struct requests *requests, uint32_t place, uint8_t origin
     struct node_reads *r = requests->reads;
     struct node_query_slot *slot = &r->table[place];
     if (slot->state != NODE_QUERY_WAITING || slot->origin != origin || slot->tag != tag) return false;
-    slot->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next turn */
+    slot->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next iteration */
     r->parked_due_ns = 0;
     return true;
 }

@@ -92,7 +92,7 @@ struct command_header node_command_header(const struct node_command *command);
 /* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */
 int node_propose_from(struct requests *requests, const struct node_command *command, uint8_t origin, uint64_t tag);
 /* Seal the open entry, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is
- * not possible in this turn. */
+ * not possible in this iteration. */
 int node_proposals_clear(struct requests *requests);
 /* As node_proposals_clear(), and copy the newest configuration for a change that keeps the members. */
 int node_configuration_prepare(struct requests *requests, struct configuration *ret);
@@ -101,7 +101,7 @@ int node_configuration_prepare(struct requests *requests, struct configuration *
 int node_propose_configuration(struct requests *requests, const struct configuration *configuration);
 /* N1: append a marker for a snapshot, as soon as there is space. */
 void node_propose_snapshot(struct requests *requests);
-/* X5: append the log entry that names a silent member. Returns false if that is not possible in this turn. */
+/* X5: append the log entry that names a silent member. Returns false if that is not possible in this iteration. */
 bool node_propose_silence(struct requests *requests, raft_member id);
 /* The log was opened, or replaced by a snapshot. The next command has this position. */
 void node_proposals_begin_at(struct requests *requests, log_position next);

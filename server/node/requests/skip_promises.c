@@ -244,7 +244,7 @@ static void skip_promises_lead(struct requests *requests)
     if (log_point_compare(wanted.at, requests->skip_promise.at) != 0) skip_promise_set(requests, wanted);
     if (p->safety != SKIP_SAFE || requests->options.stops_on_fault || node_upgrade_has_priority(requests)) return;
     if (halt->fault.call == CALL_APPLY)
-        (void)node_skip_halting_command(requests); /* if this fails, the next turn tries again */
+        (void)node_skip_halting_command(requests); /* if this fails, the next iteration tries again */
     else
         (void)node_append_version_change(requests, MACHINE_CHANGE_ROLLBACK, node_record(&requests->apply)->previous,
                                          halt->at, node_record(&requests->apply)->active_from);

@@ -70,7 +70,7 @@ void node_ticks_forget_skips(struct requests *requests)
     *requests->ticks = (struct node_ticks){.is_open = requests->ticks->is_open};
 }
 
-/* A tick that is due here was refused in this turn. The event that makes space for the tick causes the next turn. */
+/* A tick that is due here was refused in this iteration. The event that makes space for the tick causes the next iteration. */
 static uint64_t ticks_deadline_ns(const struct requests *requests)
 {
     uint64_t wait_ns = ticks_wait_ns(requests);

@@ -222,7 +222,7 @@ static void answer(const struct local_ask *ask)
     send_answer(a, bytes, count);
 }
 
-static void node_turn(void)
+static void node_iterate(void)
 {
     struct local_ask ask;
     if (node.listener < 0) return;
@@ -251,7 +251,7 @@ static int next(struct lockstep_tail_record *ret)
 {
     int rc = LOCKSTEP_EUNAVAILABLE;
     for (int i = 0; i < 400 && rc == LOCKSTEP_EUNAVAILABLE; i++) {
-        node_turn();
+        node_iterate();
         rc = lockstep_tail_next(tail, ret, i < 20 ? 0 : 1);
     }
     return rc;
@@ -261,7 +261,7 @@ static void settle(void)
 {
     struct lockstep_tail_record record;
     for (int i = 0; i < 20; i++) {
-        node_turn();
+        node_iterate();
         ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
     }
 }
@@ -731,7 +731,7 @@ START_TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_th
         tail_from(1);
         if (greeted) {
             ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
-            while (node.page == NULL) node_turn();
+            while (node.page == NULL) node_iterate();
         }
         struct rlimit before = descriptors_end();
         int rc = lockstep_tail_next(tail, &record, 0);
@@ -782,7 +782,7 @@ static struct local_ask next_question(void)
     node.answers = false;
     for (int i = 0; i < 400 && !asked; i++) {
         (void)lockstep_tail_next(tail, &record, i < 20 ? 0 : 1);
-        node_turn();
+        node_iterate();
         if (node.page != NULL) asked = ask_take(&question);
     }
     ck_assert(asked);
@@ -890,7 +890,7 @@ START_TEST(packets_that_nobody_asked_for_end_it_and_doorbells_without_end_the_co
     ck_assert(!status().attached || status().restarts > 0);
     hang_up();
     for (int i = 0; i < 400 && !status().attached; i++) {
-        node_turn();
+        node_iterate();
         (void)lockstep_tail_next(tail, &record, 1);
     }
     ck_assert(status().attached);
@@ -951,8 +951,8 @@ START_TEST(a_ring_of_garbage_leads_nowhere)
         size_t words;
         uint64_t *garbage = garbage_make(&words);
         tail_from(1);
-        for (int i = 0; i < 3; i++) { /* just enough turns to attach */
-            node_turn();
+        for (int i = 0; i < 3; i++) { /* just enough iterations to attach */
+            node_iterate();
             ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
         }
         for (int k = 0; k < 3; k++) {
@@ -963,7 +963,7 @@ START_TEST(a_ring_of_garbage_leads_nowhere)
         }
         log_position expected = 1;
         for (int i = 0; i < 100; i++) {
-            node_turn();
+            node_iterate();
             if (lockstep_tail_next(tail, &record, 0) != 0) continue;
             ck_assert_uint_eq(record.position, expected++);
             struct entry_cursor cursor = entry_cursor(node.entries[record.index], &node.headers[record.index]);

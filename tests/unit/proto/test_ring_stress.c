@@ -118,7 +118,7 @@ static bool follower_ack(struct follower *f, const struct ring_view *view, raft_
 }
 
 /* Looks at the ring once and copies new entries. Returns false if a rule is broken. */
-static bool follower_turn(struct follower *f, struct ring_view *view, bool *ret_idle)
+static bool follower_step(struct follower *f, struct ring_view *view, bool *ret_idle)
 {
     *ret_idle = true;
     int rc = ring_reader_look(f->reader, view);
@@ -161,7 +161,7 @@ static void *follower_run(void *argument)
     while (!atomic_load(&shared->stop)) {
         struct ring_view view;
         bool idle;
-        if (!follower_turn(f, &view, &idle)) break;
+        if (!follower_step(f, &view, &idle)) break;
         if (!idle) continue;
         if (!f->sleeps || view.epoch == 0) {
             sched_yield();

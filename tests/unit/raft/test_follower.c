@@ -94,7 +94,7 @@ START_TEST(an_ack_says_nothing_of_entries_that_this_leader_did_not_show) /* R2; 
 }
 END_TEST
 
-START_TEST(flushes_of_one_turn_are_acked_once)
+START_TEST(flushes_of_one_iteration_are_acked_once)
 {
     open_with(TERMS(1), 0, 1);
     append(1, 1, 1, TERMS(1), 0);
@@ -172,7 +172,7 @@ START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.
 }
 END_TEST
 
-START_TEST(a_refusal_holds_when_its_gap_is_filled_in_the_same_turn) /* the refused entry is still missing */
+START_TEST(a_refusal_holds_when_its_gap_is_filled_in_the_same_iteration) /* the refused entry is still missing */
 {
     open_with(TERMS(1), 0, 2);
     heartbeat(2, 0, 0, 0, 1);
@@ -351,13 +351,13 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, an_ack_is_held_until_the_term_and_the_entry_are_durable);
     tcase_add_test(tests, an_ack_says_nothing_of_entries_that_this_leader_did_not_show);
-    tcase_add_test(tests, flushes_of_one_turn_are_acked_once);
+    tcase_add_test(tests, flushes_of_one_iteration_are_acked_once);
     tcase_add_test(tests, a_new_term_starts_with_nothing_validated);
     tcase_add_test(tests, a_heartbeat_with_a_match_validates_and_commits_without_entries);
     tcase_add_test(tests, commit_never_passes_what_this_message_showed);
     tcase_add_test(tests, a_gap_is_refused_with_our_end_as_hint);
     tcase_add_test(tests, a_mismatch_is_refused_with_the_last_term_that_may_agree);
-    tcase_add_test(tests, a_refusal_holds_when_its_gap_is_filled_in_the_same_turn);
+    tcase_add_test(tests, a_refusal_holds_when_its_gap_is_filled_in_the_same_iteration);
     tcase_add_test(tests, a_late_write_of_truncated_entries_is_not_acked);
     tcase_add_test(tests, a_full_ring_still_hears_its_leader);
     tcase_add_test(tests, a_leader_that_contradicts_itself_is_reported);

@@ -256,7 +256,7 @@ static void act(struct world *w)
 }
 
 /* Takes the pending effects of merged steps. Returns false if there were none. */
-static bool end_turns(struct world *w)
+static bool end_iterations(struct world *w)
 {
     bool any = false;
     for (uint32_t i = 0; i < w->c->count; i++) {
@@ -296,7 +296,7 @@ static void run_one(struct world *w)
         CONSIDER(MESSAGE, c->messages[i]->deliver_at_ns, i);
     }
 #undef CONSIDER
-    if (c->now_ns < due && end_turns(w)) return; /* the effects may add an earlier event */
+    if (c->now_ns < due && end_iterations(w)) return; /* the effects may add an earlier event */
     if (c->now_ns < due) c->now_ns = due;
     struct cores_core *core = &c->cores[what == MESSAGE ? 0 : which]; /* for MESSAGE, `which` indexes messages */
     switch (what) {

@@ -321,7 +321,7 @@ START_TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, 
 }
 END_TEST
 
-START_TEST(replies_to_many_strangers_close_the_turn_before_they_overflow)
+START_TEST(replies_to_many_strangers_close_the_iteration_before_they_overflow)
 {
     open_led(3);
     struct raft_message m = {.type = RAFT_PRE_VOTE, .to = 1, .term = 5, .as.vote = {.campaign_term = 6}};
@@ -352,7 +352,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_load_that_outlives_the_leadership_is_dropped);
     tcase_add_test(tests, a_peer_that_needs_compacted_entries_is_told_to_fetch_a_snapshot);
     tcase_add_test(tests, acks_from_strangers_and_impossible_acks_commit_nothing);
-    tcase_add_test(tests, replies_to_many_strangers_close_the_turn_before_they_overflow);
+    tcase_add_test(tests, replies_to_many_strangers_close_the_iteration_before_they_overflow);
 }
 
 int main(void)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_threads.c - parking, the threads around the node's parts, the loop's turns, and the diagnostics.
+/* test_threads.c - parking, the node's threads, the loop's iterations, and the diagnostics.
  * No wake-up is lost, and no thread waits for a slow thread. */
 #include <fcntl.h>
 #include <pthread.h>
@@ -101,68 +101,68 @@ END_TEST
 
 /* --- threads --- */
 
-struct parts {
+struct workers {
     _Atomic uint64_t calls[NODE_THREADS];
     _Atomic uint64_t again_ns; /* the work function's return value */
 };
 
-static uint64_t count_calls(void *context, enum node_thread part)
+static uint64_t count_calls(void *context, enum node_thread thread)
 {
-    struct parts *parts = context;
-    atomic_fetch_add(&parts->calls[part], 1);
-    return atomic_load(&parts->again_ns);
+    struct workers *workers = context;
+    atomic_fetch_add(&workers->calls[thread], 1);
+    return atomic_load(&workers->again_ns);
 }
 
-START_TEST(each_part_runs_once_at_start_and_once_a_wake)
+START_TEST(each_thread_runs_once_at_start_and_once_a_wake)
 {
-    static struct parts parts;
+    static struct workers workers;
     struct threads *threads;
-    atomic_store(&parts.again_ns, UINT64_MAX);
-    ck_assert_int_eq(threads_open(count_calls, &parts, &threads), 0);
-    for (enum node_thread part = NODE_JOURNAL; part < NODE_THREADS; part++) {
-        while (atomic_load(&parts.calls[part]) == 0) sleep_ms(1);
+    atomic_store(&workers.again_ns, UINT64_MAX);
+    ck_assert_int_eq(threads_open(count_calls, &workers, &threads), 0);
+    for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++) {
+        while (atomic_load(&workers.calls[thread]) == 0) sleep_ms(1);
         sleep_ms(5);
-        ck_assert_uint_eq(atomic_load(&parts.calls[part]), 1);
-        threads_wake(threads, part);
-        while (atomic_load(&parts.calls[part]) == 1) sleep_ms(1);
+        ck_assert_uint_eq(atomic_load(&workers.calls[thread]), 1);
+        threads_wake(threads, thread);
+        while (atomic_load(&workers.calls[thread]) == 1) sleep_ms(1);
         sleep_ms(5);
-        ck_assert_uint_eq(atomic_load(&parts.calls[part]), 2);
+        ck_assert_uint_eq(atomic_load(&workers.calls[thread]), 2);
     }
-    ck_assert_uint_eq(atomic_load(&parts.calls[NODE_LOOP]), 0);
+    ck_assert_uint_eq(atomic_load(&workers.calls[NODE_LOOP]), 0);
     threads_close(threads);
 }
 END_TEST
 
-START_TEST(part_runs_again_after_the_time_it_asked_for)
+START_TEST(thread_runs_again_after_the_time_it_asked_for)
 {
-    static struct parts parts;
+    static struct workers workers;
     struct threads *threads;
-    atomic_store(&parts.again_ns, 1000000);
+    atomic_store(&workers.again_ns, 1000000);
     uint64_t from_ns = now_ns();
-    ck_assert_int_eq(threads_open(count_calls, &parts, &threads), 0);
-    while (atomic_load(&parts.calls[NODE_JOURNAL]) < 10) sleep_ms(1);
+    ck_assert_int_eq(threads_open(count_calls, &workers, &threads), 0);
+    while (atomic_load(&workers.calls[NODE_JOURNAL]) < 10) sleep_ms(1);
     threads_close(threads);
     uint64_t elapsed_ms = (now_ns() - from_ns) / 1000000;
     ck_assert_uint_ge(elapsed_ms, 9);
-    ck_assert_uint_le(atomic_load(&parts.calls[NODE_JOURNAL]), elapsed_ms + 2);
+    ck_assert_uint_le(atomic_load(&workers.calls[NODE_JOURNAL]), elapsed_ms + 2);
 }
 END_TEST
 
 /* --- loop --- */
 
-struct turns {
+struct iterations {
     struct loop *loop;
     const struct node_env *env;
-    uint64_t turns, end_at;
-    uint64_t deadline_ns; /* after the turn; 0 = none */
+    uint64_t iterations, end_at;
+    uint64_t deadline_ns; /* after the iteration; 0 = none */
     unsigned stops;
     uint64_t wakes_left;
 };
 
-static uint64_t take_turn(void *context)
+static uint64_t run_iteration(void *context)
 {
-    struct turns *t = context;
-    if (++t->turns >= t->end_at) loop_end(t->loop);
+    struct iterations *t = context;
+    if (++t->iterations >= t->end_at) loop_end(t->loop);
     if (t->wakes_left > 0) {
         t->wakes_left--;
         t->env->wake(t->env->context, NODE_LOOP);
@@ -172,7 +172,7 @@ static uint64_t take_turn(void *context)
 
 static void take_stop(void *context, unsigned count)
 {
-    struct turns *t = context;
+    struct iterations *t = context;
     t->stops = count;
     t->end_at = 0;
 }
@@ -184,48 +184,48 @@ static struct diagnostics *quiet_log(void)
     return log;
 }
 
-static struct turns turns_open(struct diagnostics *log)
+static struct iterations iterations_open(struct diagnostics *log)
 {
-    struct turns t = {.end_at = UINT64_MAX};
+    struct iterations t = {.end_at = UINT64_MAX};
     ck_assert_int_eq(loop_open(log, &t.loop), 0);
     t.env = loop_env(t.loop);
     return t;
 }
 
-static void turns_run(struct turns *t)
+static void iterations_run(struct iterations *t)
 {
-    loop_run(t->loop, &(struct loop_owner){.context = t, .turn = take_turn, .stop = take_stop});
+    loop_run(t->loop, &(struct loop_owner){.context = t, .iterate = run_iteration, .stop = take_stop});
 }
 
-START_TEST(turn_comes_at_its_deadline)
+START_TEST(iteration_comes_at_its_deadline)
 {
     struct diagnostics *log = quiet_log();
-    struct turns t = turns_open(log);
+    struct iterations t = iterations_open(log);
     t.deadline_ns = 5000000;
     t.end_at = 11;
     uint64_t from = now_ns();
-    turns_run(&t);
+    iterations_run(&t);
     ck_assert_uint_ge(now_ns() - from, 10 * UINT64_C(4000000));
     loop_close(t.loop);
     diagnostics_close(log);
 }
 END_TEST
 
-START_TEST(wake_within_a_turn_makes_another_turn)
+START_TEST(wake_within_an_iteration_makes_another_iteration)
 {
     struct diagnostics *log = quiet_log();
-    struct turns t = turns_open(log);
+    struct iterations t = iterations_open(log);
     t.wakes_left = 1000;
-    t.end_at = 1001; /* without deadline: only wakes make turns */
-    turns_run(&t);
-    ck_assert_uint_eq(t.turns, 1001);
+    t.end_at = 1001; /* without deadline: only wakes make iterations */
+    iterations_run(&t);
+    ck_assert_uint_eq(t.iterations, 1001);
     loop_close(t.loop);
     diagnostics_close(log);
 }
 END_TEST
 
 struct asker {
-    struct turns *turns;
+    struct iterations *iterations;
     uv_async_t reader; /* stands for a socket: called back in the middle of the loop's sleep */
     uint64_t asked;
 };
@@ -240,23 +240,23 @@ static void ask(uv_async_t *reader)
 {
     struct asker *a = reader->data;
     a->asked++;
-    a->turns->env->wake(a->turns->env->context, NODE_LOOP);
-    if (a->asked == 20) loop_end(a->turns->loop);
+    a->iterations->env->wake(a->iterations->env->context, NODE_LOOP);
+    if (a->asked == 20) loop_end(a->iterations->loop);
 }
 
-START_TEST(what_a_callback_asks_for_costs_one_turn)
+START_TEST(what_a_callback_asks_for_costs_one_iteration)
 {
     struct diagnostics *log = quiet_log();
-    struct turns t = turns_open(log);
-    struct asker a = {.turns = &t};
+    struct iterations t = iterations_open(log);
+    struct asker a = {.iterations = &t};
     uv_timer_t timer;
     ck_assert_int_eq(uv_async_init(loop_uv(t.loop), &a.reader, ask), 0);
     ck_assert_int_eq(uv_timer_init(loop_uv(t.loop), &timer), 0);
     a.reader.data = timer.data = &a;
     ck_assert_int_eq(uv_timer_start(&timer, send_request, 5, 5), 0);
-    turns_run(&t);
+    iterations_run(&t);
     ck_assert_uint_eq(a.asked, 20);
-    ck_assert_uint_le(t.turns, 2 * a.asked + 2); /* one turn before each request and one to serve it */
+    ck_assert_uint_le(t.iterations, 2 * a.asked + 2); /* one iteration before each request and one to serve it */
     uv_close((uv_handle_t *)&a.reader, NULL);
     uv_close((uv_handle_t *)&timer, NULL);
     loop_close(t.loop);
@@ -305,7 +305,7 @@ START_TEST(no_wake_up_of_the_loop_is_lost)
     ck_assert_int_eq(loop_open(log, &k.loop), 0);
     k.env = loop_env(k.loop);
     ck_assert_int_eq(park_thread_start(&thread, "test", knock, &k), 0);
-    loop_run(k.loop, &(struct loop_owner){.context = &k, .turn = hear, .stop = no_stop});
+    loop_run(k.loop, &(struct loop_owner){.context = &k, .iterate = hear, .stop = no_stop});
     ck_assert_uint_eq(k.seen, k.rounds);
     pthread_join(thread, NULL);
     loop_close(k.loop);
@@ -326,10 +326,10 @@ static void *send_sigterm(void *context)
 START_TEST(sigterm_is_told_and_ends_nothing_by_itself)
 {
     struct diagnostics *log = quiet_log();
-    struct turns t = turns_open(log);
+    struct iterations t = iterations_open(log);
     pthread_t thread;
     ck_assert_int_eq(park_thread_start(&thread, "test", send_sigterm, NULL), 0);
-    turns_run(&t);
+    iterations_run(&t);
     ck_assert_uint_eq(t.stops, 1);
     pthread_join(thread, NULL);
     loop_close(t.loop);
@@ -344,10 +344,10 @@ struct pauses {
     bool ended;
 };
 
-static uint64_t pause_until_the_end(void *context, enum node_thread part)
+static uint64_t pause_until_the_end(void *context, enum node_thread thread)
 {
     struct pauses *p = context;
-    if (part != NODE_SNAPSHOTS) return UINT64_MAX;
+    if (thread != NODE_SNAPSHOTS) return UINT64_MAX;
     while (!p->ended) {
         uint64_t from = now_ns();
         p->ended = !p->env->pause(p->env->context, 2000000);
@@ -360,7 +360,7 @@ static uint64_t pause_until_the_end(void *context, enum node_thread part)
 START_TEST(a_pause_takes_its_time_and_says_when_the_threads_end)
 {
     struct diagnostics *log = quiet_log();
-    struct turns t = turns_open(log);
+    struct iterations t = iterations_open(log);
     static struct pauses p = {.shortest_ns = UINT64_MAX};
     p.env = t.env;
     ck_assert_int_eq(threads_open(pause_until_the_end, &p, loop_threads(t.loop)), 0);
@@ -386,7 +386,7 @@ static void *open_when_told(void *context)
 START_TEST(another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed)
 {
     struct diagnostics *log = quiet_log();
-    struct turns t = turns_open(log);
+    struct iterations t = iterations_open(log);
     _Atomic int reused = 0;
     pthread_t thread;
     uv_pipe_t reader;
@@ -409,7 +409,7 @@ END_TEST
 START_TEST(clocks_and_randomness_are_real)
 {
     struct diagnostics *log = quiet_log();
-    struct turns t = turns_open(log);
+    struct iterations t = iterations_open(log);
     uint64_t before = t.env->now_ns(t.env->context);
     sleep_ms(2);
     ck_assert_uint_ge(t.env->now_ns(t.env->context), before + 1000000);
@@ -433,7 +433,7 @@ static void read_until(int fd, char *text, size_t capacity, const char *words)
     }
 }
 
-START_TEST(line_has_time_level_node_part_and_text)
+START_TEST(line_has_time_level_node_module_and_text)
 {
     int ends[2];
     char text[4096];
@@ -483,7 +483,7 @@ START_TEST(the_last_lines_are_kept_but_none_of_the_machine)
     ck_assert_int_eq(pipe(ends), 0);
     ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
     for (int i = 0; i < DIAGNOSTICS_LINES_KEPT + 6; i++) {
-        diagnostics_format(log, NODE_LOG_INFO, i == 77 ? NODE_PART_MACHINE : "node", "number %d", i);
+        diagnostics_format(log, NODE_LOG_INFO, i == 77 ? NODE_MODULE_MACHINE : "node", "number %d", i);
         ck_assert_int_gt(read(ends[0], text, sizeof text), 0);
     }
     buffer_open(&kept, 1 << 20);
@@ -554,17 +554,17 @@ static void add(TCase *tests)
     tcase_add_test(tests, wake_before_sleep_makes_it_return_at_once);
     tcase_add_test(tests, sleep_ends_when_its_time_has_come);
     tcase_add_test(tests, no_wake_up_is_lost_between_two_threads);
-    tcase_add_test(tests, each_part_runs_once_at_start_and_once_a_wake);
-    tcase_add_test(tests, part_runs_again_after_the_time_it_asked_for);
-    tcase_add_test(tests, turn_comes_at_its_deadline);
-    tcase_add_test(tests, wake_within_a_turn_makes_another_turn);
-    tcase_add_test(tests, what_a_callback_asks_for_costs_one_turn);
+    tcase_add_test(tests, each_thread_runs_once_at_start_and_once_a_wake);
+    tcase_add_test(tests, thread_runs_again_after_the_time_it_asked_for);
+    tcase_add_test(tests, iteration_comes_at_its_deadline);
+    tcase_add_test(tests, wake_within_an_iteration_makes_another_iteration);
+    tcase_add_test(tests, what_a_callback_asks_for_costs_one_iteration);
     tcase_add_test(tests, no_wake_up_of_the_loop_is_lost);
     tcase_add_test(tests, sigterm_is_told_and_ends_nothing_by_itself);
     tcase_add_test(tests, another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed);
     tcase_add_test(tests, clocks_and_randomness_are_real);
     tcase_add_test(tests, a_pause_takes_its_time_and_says_when_the_threads_end);
-    tcase_add_test(tests, line_has_time_level_node_part_and_text);
+    tcase_add_test(tests, line_has_time_level_node_module_and_text);
     tcase_add_test(tests, long_line_is_truncated_and_stays_one_line);
     tcase_add_test(tests, the_last_lines_are_kept_but_none_of_the_machine);
     tcase_add_test(tests, blocked_stderr_drops_lines_counts_them_and_stalls_nobody);

@@ -371,10 +371,10 @@ END_TEST
 
 static bool log_woken;
 
-static void note_wake(void *context, enum storage_part part)
+static void note_wake(void *context, enum storage_thread thread)
 {
     (void)context;
-    if (part == STORAGE_LOG) log_woken = true;
+    if (thread == STORAGE_LOG) log_woken = true;
 }
 
 /* Nothing is committed, nothing else is written: a new leader waits for space for its first entry. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* ends.h - several nodes' ends of the peer transport, for the tests of tcp and the fault filter. They use one loop,
- * loopback, a real ring each, and the test's clock, which each turn advances by 1 ms. Received messages are copied and
+ * loopback, a real ring each, and the test's clock, which each iteration advances by 1 ms. Received messages are copied and
  * kept in order. Thread: the test's main thread. */
 #ifndef LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
 #define LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
@@ -69,7 +69,7 @@ struct tcp_options end_options(struct end *end);
 
 /* Run the loop, taking and flushing messages, until the condition holds. Returns false after UNIT_WAIT_SECONDS. */
 bool ends_run(struct ends *ends, bool (*condition)(struct ends *ends, const void *context), const void *context);
-/* Run for `ms` of the test's clock, and for at least one turn. To wait for an event, use ends_run(). */
+/* Run for `ms` of the test's clock, and for at least one iteration. To wait for an event, use ends_run(). */
 void ends_run_ms(struct ends *ends, unsigned ms);
 bool ends_connected(struct ends *ends, const void *unused); /* all ends, in both directions */
 void ends_connect(struct ends *ends);                       /* open all, run until connected */

@@ -234,7 +234,7 @@ static const struct local_link_ops link_ops = {
     .close = link_close,
 };
 
-void rig_link_turn(void)
+void rig_link_step(void)
 {
     for (unsigned i = 0; i < RIG_NODES; i++)
         for (unsigned c = 0; c < LOCAL_CONNECTIONS_MAX; c++) {
@@ -366,7 +366,7 @@ void rig_forget(void)
     }
 }
 
-void rig_turn(unsigned number)
+void rig_step(unsigned number)
 {
     struct rig_node *node = &rig[number];
     struct transport_message message;
@@ -389,8 +389,8 @@ void rig_settle(void)
     for (unsigned round = 0; round < 6; round++) { /* longer than LOCAL_RETRY_MS: early dials find no listener */
         rig_now_ns += LOCAL_RETRY_MS / 4 * UINT64_C(1000000);
         for (unsigned i = 0; i < RIG_NODES; i++)
-            if (rig[i].transport != NULL) rig_turn(i);
-        rig_link_turn();
+            if (rig[i].transport != NULL) rig_step(i);
+        rig_link_step();
     }
 }
 
@@ -506,11 +506,11 @@ void rig_follow(unsigned entries)
     for (unsigned i = 1; i < RIG_NODES; i++) {
         ck_assert_uint_ne(rig_dialled(i, 0), LOCAL_CONNECTIONS_MAX);
         rig_ack(i, 0, 1, 1, 0, 0);
-        rig_turn(i);
+        rig_step(i);
         rig_ack(i, 0, 1, entries, 0, 0);
-        rig_turn(i);
+        rig_step(i);
     }
-    rig_turn(0);
+    rig_step(0);
     rig_settle();
     rig_forget();
 }

@@ -68,11 +68,11 @@ void rig_close(void);
 raft_member rig_member(unsigned node);
 void rig_node_close(unsigned node); /* hangs up */
 
-/* Take all waiting messages of this node, then end the turn. */
-void rig_turn(unsigned node);
+/* Take all waiting messages of this node, then end the iteration. */
+void rig_step(unsigned node);
 /* Grant or refuse the dialled connections. */
-void rig_link_turn(void);
-/* Run enough turns of all nodes and the link for the connections to settle. */
+void rig_link_step(void);
+/* Run enough iterations of all nodes and the link for the connections to settle. */
 void rig_settle(void);
 void rig_hang_up(unsigned node, unsigned connection);
 /* The connection that `node` dialled to `to`; LOCAL_CONNECTIONS_MAX: none. */

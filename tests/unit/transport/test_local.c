@@ -150,7 +150,7 @@ START_TEST(a_number_that_goes_to_another_member_loses_its_connections)
     ck_assert(!rig_status(0, 1).shared_memory);
     ck_assert_int_eq(rig_append(0, 1, 1, 3), 0);
     ck_assert_uint_eq(rig_count(SENT(0), RAFT_APPEND_ENTRIES), 1);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
     ck_assert(!rig_status(1, 0).shared_memory);
     ck_assert_uint_eq(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX);
@@ -163,7 +163,7 @@ START_TEST(a_member_that_says_another_id_beneath_is_dialled_anew)
     rig_follow(3);
     rig[0].status[1].member_id = rig_member(1) + 0x100;
     rig_now_ns += LOCAL_LOOK_MS * MS;
-    rig_turn(0);
+    rig_step(0);
     ck_assert(!rig_status(0, 1).shared_memory);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
 }
@@ -174,7 +174,7 @@ START_TEST(another_identity_of_this_node_ends_everything)
     rig_follow(3);
     const struct transport_handshake other = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(0), .boot = 11};
     rig[0].transport->ops->handshake_set(rig[0].transport, &other);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(rig[0].listens, 2);
     for (unsigned i = 1; i < RIG_NODES; i++) {
         ck_assert_uint_eq(rig_dialled(i, 0), LOCAL_CONNECTIONS_MAX);
@@ -188,12 +188,12 @@ START_TEST(a_peer_that_closes_and_one_that_is_closed_leave_the_others_alone)
     rig_follow(3);
     rig_node_close(2);
     rig_publish(0, 1, 8);
-    rig_turn(0);
-    rig_turn(1);
+    rig_step(0);
+    rig_step(1);
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert(!rig_status(0, 2).shared_memory);
     rig_node_close(0);
-    rig_turn(1);
+    rig_step(1);
     ck_assert(!rig_status(1, 0).shared_memory);
 }
 END_TEST
@@ -205,11 +205,11 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
     rig_settle();
     rig_role(0, 5, true);
     for (unsigned i = 0; i < 4; i++) rig_publish(0, 5, 100);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].got_count, 0); /* nothing is pulled before the ack */
     rig_ack(1, 0, 5, 2, 1, 3);
     ck_assert_uint_eq(rig[1].sent_count, 0); /* the ack is in shared memory */
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].got_count, 1);
     const struct rig_message *f = &rig[1].got[0];
     ck_assert_uint_eq(f->peer, 0);
@@ -224,10 +224,10 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after)
     ck_assert_int_eq(ring_find(rig[0].ring, 3, &third), 0);
     ck_assert_uint_eq(f->body_bytes, 2 * third.bytes);
     ck_assert_mem_eq(f->body, ring_at(rig[0].ring, third.pos), f->body_bytes);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].got_count, 1); /* the entries are delivered only once */
 
-    rig_turn(0);
+    rig_step(0);
     const struct rig_message *ack = rig_last(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE);
     ck_assert_ptr_nonnull(ack);
     ck_assert_uint_eq(ack->peer, 1);
@@ -260,8 +260,8 @@ START_TEST(acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath)
     rig_role(0, 5, false); /* node 0 steps down */
     rig_ack(1, 0, 5, 2, 1, 3);
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 8);
-    rig_turn(1);
-    rig_turn(0);
+    rig_step(1);
+    rig_step(0);
     ck_assert_uint_eq(rig[0].got_count + rig[1].got_count, 0);
 }
 END_TEST
@@ -286,24 +286,24 @@ START_TEST(the_leader_sends_nothing_that_its_reader_finds_in_memory)
 }
 END_TEST
 
-START_TEST(one_beat_a_turn_tells_all_readers_of_a_round)
+START_TEST(one_beat_an_iteration_tells_all_readers_of_a_round)
 {
     rig_follow(3);
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 9), 0);
     ck_assert_int_eq(rig_heartbeat(0, 2, 1, 9), 0);
-    rig_turn(0);
+    rig_step(0);
     for (unsigned i = 1; i < RIG_NODES; i++) {
-        rig_turn(i);
+        rig_step(i);
         ck_assert_uint_eq(rig[i].got_count, 1);
         ck_assert_uint_eq(rig[i].got[0].message.type, RAFT_HEARTBEAT);
         ck_assert_uint_eq(rig[i].got[0].message.as.heartbeat.round, 9);
         ck_assert_uint_eq(rig[i].got[0].message.as.heartbeat.match_index, 0);
         ck_assert_uint_eq(rig[i].got[0].message.as.heartbeat.match_term, 0);
         rig_ack(i, 0, 1, 3, 3, 9);
-        rig_turn(i);
+        rig_step(i);
     }
     rig_forget();
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 2);
     ck_assert_uint_eq(rig[0].got[0].message.as.ack.round, 9);
 }
@@ -315,8 +315,8 @@ START_TEST(a_heartbeat_that_comes_with_entries_is_a_message_of_its_own)
     rig_follow(3);
     rig_publish(0, 1, 8);
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 9), 0);
-    rig_turn(0);
-    rig_turn(1);
+    rig_step(0);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].got_count, 2);
     ck_assert_uint_eq(rig[1].got[0].message.type, RAFT_HEARTBEAT);
     ck_assert_uint_eq(rig[1].got[1].message.type, RAFT_APPEND_ENTRIES);
@@ -327,8 +327,8 @@ START_TEST(a_commit_reaches_its_readers_without_a_message)
 {
     rig_follow(3);
     ring_commit(rig[0].ring, 2);
-    rig_turn(0);
-    rig_turn(1);
+    rig_step(0);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].got_count, 1);
     ck_assert_uint_eq(rig[1].got[0].message.as.heartbeat.commit, 2);
     ck_assert_uint_eq(rig[0].sent_count, 0);
@@ -339,11 +339,11 @@ START_TEST(an_ack_that_says_nothing_new_is_not_said)
 {
     rig_follow(3);
     rig_ack(1, 0, 1, 3, 2, 1);
-    rig_turn(1);
-    rig_turn(0);
+    rig_step(1);
+    rig_step(0);
     rig_ack(1, 0, 1, 3, 2, 1);
-    rig_turn(1);
-    rig_turn(0);
+    rig_step(1);
+    rig_step(0);
     ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert_uint_eq(rig[1].sent_count, 0);
 }
@@ -356,7 +356,7 @@ START_TEST(entries_that_came_by_tcp_meanwhile_are_not_pulled_again)
     for (unsigned i = 0; i < 6; i++) rig_publish(0, 1, 8);
     rig_ack(1, 0, 1, 2, 0, 0);
     rig_ack(1, 0, 1, 5, 0, 0);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].got_count, 1);
     ck_assert_uint_eq(rig[1].got[0].message.as.append.prev_log_index, 5);
 }
@@ -366,7 +366,7 @@ START_TEST(large_entries_come_one_by_one_and_small_ones_together)
 {
     rig_follow(3);
     for (unsigned i = 0; i < 5; i++) rig_publish(0, 1, 100 << 10);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert_uint_eq(rig[1].got[0].message.as.append.last_index, 8);
     ck_assert_uint_gt(rig[1].got[0].body_bytes, 5 * (100 << 10));
@@ -389,7 +389,7 @@ START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an ol
     }
     t->ops->flush(t);
     ck_assert_uint_eq(of_the_new_leader, 1);
-    ck_assert_uint_lt(messages, 16); /* the node's turn still ends */
+    ck_assert_uint_lt(messages, 16); /* the node's iteration still ends */
 }
 END_TEST
 
@@ -404,8 +404,8 @@ START_TEST(entries_arrive_byte_for_byte_over_many_laps)
     for (uint64_t round = 0; round < rounds; round++) {
         uint64_t entries = random_between(&r, 1, 5);
         for (uint64_t i = 0; i < entries; i++) rig_publish(0, 1, (uint32_t)random_below(&r, 20000));
-        rig_turn(0);
-        rig_turn(1);
+        rig_step(0);
+        rig_step(1);
         for (unsigned i = 0; i < rig[1].got_count; i++) {
             const struct rig_message *f = &rig[1].got[i];
             struct ring_slot slot;
@@ -417,8 +417,8 @@ START_TEST(entries_arrive_byte_for_byte_over_many_laps)
         }
         ck_assert_uint_eq(last, rig[0].last_index);
         rig_ack(1, 0, 1, last, last, 0);
-        rig_turn(1);
-        rig_turn(0);
+        rig_step(1);
+        rig_step(0);
         ring_commit(rig[0].ring, last);
         ring_release(rig[0].ring, last);
         rig_forget();
@@ -438,7 +438,7 @@ START_TEST(lag_is_what_the_reader_has_not_read)
     ck_assert_uint_eq(rig_status(0, 1).lag_bytes, slot.bytes);
     ck_assert_uint_eq(rig_status(1, 0).lag_bytes, slot.bytes);
     ck_assert_uint_eq(rig_status(0, 1).read_to, slot.pos);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig_status(0, 1).read_to, slot.pos + slot.bytes);
     ck_assert_uint_eq(rig_status(0, 1).lag_bytes, 0);
     ck_assert_uint_eq(rig_status(1, 0).lag_bytes, 0);
@@ -469,12 +469,12 @@ START_TEST(an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_t
         ck_assert(goes_beneath(0, 1, 1));
         ck_assert(!goes_beneath(0, 2, 1));
         rig_publish(0, 1, 8);
-        rig_turn(1);
+        rig_step(1);
         ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 0);
         rig_ack(1, 0, 1, 3, 3, 0);
         ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
         ck_assert(!goes_beneath(0, 1, 1));
-        rig_turn(1);
+        rig_step(1);
         ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     }
 }
@@ -485,11 +485,11 @@ START_TEST(entries_that_the_node_did_not_take_are_the_transports_beneath_again)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
-    rig_turn(1); /* entry 4 is handed out */
+    rig_step(1); /* entry 4 is handed out */
     rig_ack(1, 0, 1, 3, 3, 7);
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert(goes_beneath(0, 1, 1));
-    /* But in the turn that delivers an entry, an ack may leave before the node has checked that entry. */
+    /* But in the iteration that delivers an entry, an ack may leave before the node has checked that entry. */
     rig_ack(1, 0, 1, 3, 3, 8); /* the pull starts over */
     struct transport_message message;
     ck_assert(rig[1].transport->ops->next(rig[1].transport, &message));
@@ -508,7 +508,7 @@ START_TEST(a_lapped_reader_goes_on_beneath_and_is_counted)
         ring_commit(rig[0].ring, rig[0].last_index);
         ring_release(rig[0].ring, rig[0].last_index);
     }
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 0);
     ck_assert(!rig_status(1, 0).shared_memory);
     ck_assert_uint_eq(rig_status(1, 0).lapped, 1);
@@ -516,7 +516,7 @@ START_TEST(a_lapped_reader_goes_on_beneath_and_is_counted)
     rig_ack(1, 0, 1, 3, 3, 9); /* still too old */
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     rig_ack(1, 0, 1, rig[0].last_index - 1, 3, 9); /* TCP has brought the rest */
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert(!goes_beneath(0, 1, 1));
     ck_assert_uint_eq(rig_status(0, 1).lapped, 1); /* as the follower reported */
@@ -529,22 +529,22 @@ START_TEST(a_leader_that_steps_down_and_leads_again_takes_no_old_ack)
     rig_follow(3);
     rig_ack(1, 0, 1, 3, 3, 4); /* in shared memory; the leader has not read the ack yet */
     rig_role(0, 2, false);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 0);
     rig_role(0, 3, true);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 0);
     ck_assert(goes_beneath(0, 1, 3));
-    rig_turn(1);
+    rig_step(1);
     ck_assert(!rig_status(1, 0).shared_memory);
     rig_ack(1, 0, 1, 3, 3, 4); /* an ack of the old term uses the inner transport */
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     rig_publish(0, 3, 8);
     rig_ack(1, 0, 3, 3, 3, 5);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(rig_count(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE), 1);
     ck_assert_uint_eq(rig_last(GOT(0), RAFT_APPEND_ENTRIES_RESPONSE)->message.term, 3);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.term, 3);
     ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.as.append.prev_log_term, 1);
 }
@@ -554,8 +554,8 @@ START_TEST(an_epoch_that_never_ends_makes_nobody_wait_or_spin)
 {
     rig_follow(3);
     ring_epoch_begin(rig[0].ring); /* and the process stops here (S4) */
-    rig_turn(1);
-    rig_turn(1);
+    rig_step(1);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].got_count, 0);
     ck_assert_uint_eq(rig[1].wakes, 0);
     ring_epoch_end(rig[0].ring, 1, true);
@@ -580,7 +580,7 @@ START_TEST(hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back)
     ck_assert(!goes_beneath(0, 2, 1));
     rig_ack(1, 0, 1, 3, 3, 0);
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_APPEND_ENTRIES_RESPONSE), 1);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX); /* not at once */
     rig_now_ns += LOCAL_RETRY_MS * MS;
     rig_settle();
@@ -602,7 +602,7 @@ START_TEST(nothing_is_pulled_after_a_hang_up_beneath)
     ck_assert_uint_eq(message.type, MESSAGE_HANGUP);
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 0);
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
 }
@@ -613,7 +613,7 @@ START_TEST(messages_of_the_transport_beneath_are_handed_on_and_consumed_there)
     rig_follow(3);
     rig[1].come[rig[1].come_count++] = (struct transport_message){.peer = 2, .type = MESSAGE_FORWARD};
     rig_publish(0, 1, 8);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].got_count, 2);
     ck_assert_uint_eq(rig[1].got[1].type, MESSAGE_FORWARD);
     ck_assert_uint_eq(rig[1].inner_consumed, 1);
@@ -641,19 +641,19 @@ START_TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
     rig_follow(3);
     for (unsigned i = 0; i < 3; i++) { /* node 1 is asleep */
         rig_publish(0, 1, 8);
-        rig_turn(0);
+        rig_step(0);
     }
     ck_assert_uint_eq(doorbells_at(1), 1);
     struct transport_message message;
-    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* awake, in the middle of a turn */
+    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* awake, in the middle of an iteration */
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1), 1);
     ck_assert_uint_gt(rig_status(0, 1).doorbells_spared, 0);
-    rig_turn(1);
+    rig_step(1);
     rig_publish(0, 1, 8);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1), 2); /* node 1 was asleep again */
     ck_assert_uint_eq(doorbells_at(0), 0);
 }
@@ -663,7 +663,7 @@ START_TEST(a_beat_wakes_who_sleeps) /* else the follower would assume that there
 {
     rig_follow(3);
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 5), 0);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1), 1);
 }
 END_TEST
@@ -673,11 +673,11 @@ START_TEST(a_doorbell_that_the_system_had_no_memory_for_is_rung_by_what_moves_ne
     rig_follow(3);
     rig[0].doorbells_refused = true;
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 5), 0);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1), 0);
     rig[0].doorbells_refused = false;
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 6), 0);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1), 1);
 }
 END_TEST
@@ -686,7 +686,7 @@ START_TEST(a_commit_alone_wakes_nobody)
 {
     rig_follow(3);
     ring_commit(rig[0].ring, 2);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1) + doorbells_at(2), 0);
 }
 END_TEST
@@ -694,18 +694,18 @@ END_TEST
 START_TEST(an_ack_rings_the_leader_if_it_sleeps)
 {
     rig_follow(3);
-    rig_turn(0);
+    rig_step(0);
     rig_ack(1, 0, 1, 3, 1, 0);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(doorbells_at(0), 1);
     rig_ack(1, 0, 1, 3, 2, 0);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(doorbells_at(0), 1); /* the first doorbell is still pending */
-    rig_turn(0);
-    rig_turn(1);
+    rig_step(0);
+    rig_step(1);
     ck_assert_uint_eq(doorbells_at(0), 1); /* there is nothing new */
     rig_ack(1, 0, 1, 3, 3, 0);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(doorbells_at(0), 2);
 }
 END_TEST
@@ -714,13 +714,13 @@ START_TEST(a_change_of_epoch_rings_those_who_followed_and_nobody_else)
 {
     rig_follow(3);
     rig_role(0, 2, false);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1) + doorbells_at(2), 2);
-    rig_turn(1);
-    rig_turn(2);
+    rig_step(1);
+    rig_step(2);
     rig_forget();
     rig_role(0, 3, false);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1) + doorbells_at(2), 0);
 }
 END_TEST
@@ -729,7 +729,7 @@ START_TEST(a_follower_rings_nobody_when_its_own_ring_moves)
 {
     rig_follow(3);
     rig_publish(2, 1, 8);
-    rig_turn(2);
+    rig_step(2);
     ck_assert_uint_eq(doorbells_at(0) + doorbells_at(1), 0);
 }
 END_TEST
@@ -741,17 +741,17 @@ START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
     rig_follow(3);
     ck_assert(!rig[1].transport->ops->next(rig[1].transport, &message)); /* node 1 has checked */
     rig_publish(0, 1, 8);
-    rig_turn(0);
+    rig_step(0);
     ck_assert_uint_eq(doorbells_at(1), 0); /* node 1 is awake and will check again */
     ck_assert_uint_eq(rig[1].wakes, 0);
     rig[1].transport->ops->flush(rig[1].transport);
     ck_assert_uint_eq(rig[1].wakes, 1);
 
-    rig_turn(1);
+    rig_step(1);
     rig_forget();
     ck_assert(!rig[0].transport->ops->next(rig[0].transport, &message)); /* the same holds for the leader */
     rig_ack(1, 0, 1, 4, 4, 0);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(doorbells_at(0), 0);
     rig[0].transport->ops->flush(rig[0].transport);
     ck_assert_uint_eq(rig[0].wakes, 1);
@@ -763,16 +763,16 @@ START_TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
-    rig[1].transport->ops->flush(rig[1].transport); /* a turn that asks for nothing */
+    rig[1].transport->ops->flush(rig[1].transport); /* an iteration that asks for nothing */
     ck_assert_uint_eq(rig[1].wakes, 0);
     struct transport_message message;
     rig_publish(0, 1, 8);
-    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* a turn that asks for one message */
+    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* an iteration that asks for one message */
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
     rig[1].transport->ops->flush(rig[1].transport);
     ck_assert_uint_eq(rig[1].wakes, 0);
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig_last(GOT(1), RAFT_APPEND_ENTRIES)->message.as.append.last_index, 6);
 }
 END_TEST
@@ -799,10 +799,10 @@ START_TEST(who_spins_sees_what_comes_without_a_doorbell_and_sleeps_when_nothing_
     rig_follow(3);
     looks = 0;
     uint64_t begin = rig_now_ns;
-    rig_turn(1);
+    rig_step(1);
     ck_assert_uint_eq(rig[1].wakes, 1);
     ck_assert_uint_eq(doorbells_at(1), 0);
-    rig_turn(1); /* takes the entry, then spins in vain */
+    rig_step(1); /* takes the entry, then spins in vain */
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND_ENTRIES), 1);
     ck_assert_uint_eq(rig[1].wakes, 1);
     ck_assert_uint_gt(looks, 20);
@@ -841,7 +841,7 @@ START_TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_
     for (unsigned i = 0; i < 3; i++) rig_publish(0, 1, 8);
     rig[1].listen_refused = rig[2].listen_refused = true;
     rig_now_ns += LOCAL_LOOK_MS * MS;
-    rig_turn(0);
+    rig_step(0);
     rig_forget();
     unsigned connection = unidentified(50, &page);
     rig[0].connections[connection].used = true; /* the fake follower is no rig node; nobody reads its doorbells */
@@ -854,7 +854,7 @@ START_TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_
             atomic_store(&words[w], random_chance(&r, 1, 3)   ? ring_epoch(rig[0].ring)
                                     : random_chance(&r, 1, 2) ? random_below(&r, 5)
                                                               : random_u64(&r));
-        rig_turn(0);
+        rig_step(0);
         (void)rig_status(0, 1);
         (void)goes_beneath(0, 1, 1);
         ck_assert_uint_le(rig[0].got_count, 1);
@@ -881,7 +881,7 @@ START_TEST(a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptor
         int page_fd;
         const struct ring_reader_page *page;
         rig_now_ns += LOCAL_RETRY_MS * MS;
-        rig_turn(1); /* dials node 2 anew */
+        rig_step(1); /* dials node 2 anew */
         unsigned connection = rig_dialled(1, 2);
         ck_assert_uint_ne(connection, LOCAL_CONNECTIONS_MAX);
         struct local_reply reply = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(2), .boot = 12};
@@ -1027,7 +1027,7 @@ START_TEST(observers_have_one_question_each_and_turns) /* S6 */
     ck_assert_uint_eq(rig[0].packets, 1);
     ck_assert_int_eq(observer_asks(30, 7), 0);
     ck_assert_int_eq(observer_asks(31, 8), 0);
-    ck_assert_uint_eq(asked(&second), 8); /* observer 31 has the next turn */
+    ck_assert_uint_eq(asked(&second), 8); /* observer 31 has the next iteration */
     ck_assert_uint_eq(asked(&third), 7);
     ck_assert(first != second && second != third && first != third);
     rig[0].link_owner.ended(rig[0].link_owner.context, 31, "");
@@ -1036,8 +1036,8 @@ START_TEST(observers_have_one_question_each_and_turns) /* S6 */
     ck_assert_uint_eq(rig[0].packets, 1); /* the answer to the closed connection is dropped */
     rig[0].send_refused = true;
     rig[0].transport->ops->answer(rig[0].transport, third, "answer", 6);
-    ck_assert(rig[0].connections[30].used); /* connections are closed only during a turn */
-    rig_turn(0);
+    ck_assert(rig[0].connections[30].used); /* connections are closed only during an iteration */
+    rig_step(0);
     ck_assert(!rig[0].connections[30].used); /* an observer that takes no answer is disconnected */
     observer_come(30);
     ck_assert_int_eq(observer_asks(30, 9), 0); /* the place is free again, without old state */
@@ -1092,7 +1092,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_after);
     tcase_add_test(tests, acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath);
     tcase_add_test(tests, the_leader_sends_nothing_that_its_reader_finds_in_memory);
-    tcase_add_test(tests, one_beat_a_turn_tells_all_readers_of_a_round);
+    tcase_add_test(tests, one_beat_an_iteration_tells_all_readers_of_a_round);
     tcase_add_test(tests, a_heartbeat_that_comes_with_entries_is_a_message_of_its_own);
     tcase_add_test(tests, a_commit_reaches_its_readers_without_a_message);
     tcase_add_test(tests, an_ack_that_says_nothing_new_is_not_said);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_local_unix.c - the link to processes on this host: a process that breaks the protocol does no harm.
- * tests/conformance/link.c tests processes that follow the protocol. Each turn advances the test's clock by 1 ms. */
+ * tests/conformance/link.c tests processes that follow the protocol. Each iteration advances the test's clock by 1 ms. */
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -115,23 +115,23 @@ static void tear_down(void)
     ck_assert_int_eq(uv_loop_close(&loop), 0);
 }
 
-static void run_turns(unsigned turns)
+static void run_iterations(unsigned iterations)
 {
-    for (; turns > 0; turns--, clock_tick()) uv_run(&loop, UV_RUN_NOWAIT);
+    for (; iterations > 0; iterations--, clock_tick()) uv_run(&loop, UV_RUN_NOWAIT);
 }
 
-enum { TURNS_MAX = 5000 }; /* more than any timer of the link needs; Unix sockets deliver at once */
+enum { ITERATIONS_MAX = 5000 }; /* more than any timer of the link needs; Unix sockets deliver at once */
 
 /* Run the loop until *count is at least `enough`. */
 static bool run_until(const unsigned *count, unsigned enough)
 {
-    for (unsigned i = 0; i < TURNS_MAX && *count < enough; i++) run_turns(1);
+    for (unsigned i = 0; i < ITERATIONS_MAX && *count < enough; i++) run_iterations(1);
     return *count >= enough;
 }
 
 static bool run_until_refused(const struct side *side, uint64_t enough)
 {
-    for (unsigned i = 0; i < TURNS_MAX && side->link->ops->refused(side->link) < enough; i++) run_turns(1);
+    for (unsigned i = 0; i < ITERATIONS_MAX && side->link->ops->refused(side->link) < enough; i++) run_iterations(1);
     return side->link->ops->refused(side->link) >= enough;
 }
 
@@ -260,7 +260,7 @@ START_TEST(a_process_that_was_paused_itself_waits_anew)
     unsigned connection;
     listen_as_2();
     int fd = dial_raw();
-    run_turns(3); /* side 1 accepts and waits for the handshake */
+    run_iterations(3); /* side 1 accepts and waits for the handshake */
     ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
     uint8_t packet[LOCAL_HANDSHAKE_BYTES];
     local_handshake_write(&h, packet);
@@ -314,7 +314,7 @@ START_TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
     ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &low), 0);
     /* The loop must be able to sleep although a connection waits in the listener. */
     struct pollfd waits = {.fd = uv_backend_fd(&loop), .events = POLLIN};
-    run_turns(3);
+    run_iterations(3);
     bool rests = poll(&waits, 1, 0) == 0;
     ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &before), 0);
     ck_assert(rests);
@@ -332,7 +332,7 @@ START_TEST(a_flood_of_doorbells_ends_the_connection_and_a_few_do_not)
     listen_as_2();
     int fd = dial_raw_granted(grant);
     for (unsigned i = 0; i < 20; i++) ck_assert_int_eq(fds_send(fd, &doorbell, 1, NULL, 0), 0);
-    run_turns(3);
+    run_iterations(3);
     ck_assert_uint_eq(sides[1].ended, 0);
     while (fds_send(fd, &doorbell, 1, NULL, 0) == 0) continue;
     for (unsigned i = 0; i < 100; i++) uv_run(&loop, UV_RUN_NOWAIT); /* no time passes */
@@ -353,7 +353,7 @@ START_TEST(a_peer_that_never_reads_its_doorbells_makes_nobody_wait)
     ck_assert_int_eq(setsockopt(fd, SOL_SOCKET, SO_RCVBUF, &small, sizeof small), 0);
     ck_assert_int_eq(fcntl(fd, F_SETFL, 0), 0);
     for (unsigned i = 0; i < 100000; i++) sides[1].link->ops->doorbell(sides[1].link, sides[1].connection);
-    run_turns(3);
+    run_iterations(3);
     ck_assert_uint_eq(sides[1].ended, 0);
     close(fd);
     ck_assert(run_until(&sides[1].ended, 1));

@@ -173,7 +173,7 @@ START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
         ends_run_ms(&ends, 0);
         uv_run(&ends.loop, UV_RUN_NOWAIT);
     }
-    /* Run no turn now: if the kernel was only slow to move bytes, the socket would take the queued bytes. */
+    /* Run no iteration now: if the kernel was only slow to move bytes, the socket would take the queued bytes. */
     ck_assert_int_eq(rc, LOCKSTEP_EFULL);
     ck_assert_uint_eq(end_status(from, 1).messages_dropped, 1);
     ck_assert(is_queued(&ends, NULL));

@@ -210,7 +210,7 @@ START_TEST(the_kernel_is_asked_to_keep_silent_connections) /* P3 */
 }
 END_TEST
 
-START_TEST(tls_handshakes_are_spread_over_turns_and_a_member_comes_first) /* P3 */
+START_TEST(tls_handshakes_are_spread_over_iterations_and_a_member_comes_first) /* P3 */
 {
     enum { MEMBER = UNIDENTIFIED_MAX - 1 };
     int fds[UNIDENTIFIED_MAX];
@@ -301,7 +301,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, flood_does_not_displace_the_tls_handshake_of_a_member, 0, 3);
     tcase_add_test(tests, flood_from_a_members_own_address_does_not_keep_the_member_out);
     tcase_add_test(tests, the_kernel_is_asked_to_keep_silent_connections);
-    tcase_add_test(tests, tls_handshakes_are_spread_over_turns_and_a_member_comes_first);
+    tcase_add_test(tests, tls_handshakes_are_spread_over_iterations_and_a_member_comes_first);
     tcase_add_test(tests, failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted);
     tcase_add_loop_test(tests, renewal_loses_no_message_and_the_node_notices_nothing, 0, 2);
     tcase_add_test(tests, input_that_waits_inside_tls_is_read_without_new_bytes);

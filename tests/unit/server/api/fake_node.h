@@ -47,7 +47,7 @@ struct node {
 void fake_node_init(struct node *node);
 /* Answer the `count` oldest open requests with their payloads, or fail them if `error` is not 0. */
 void fake_answer(struct node *node, uint32_t count, int error);
-/* Run one turn. With auto_answer, every request is answered. */
+/* Run one iteration. With auto_answer, every request is answered. */
 void fake_drain(struct node *node);
 
 #endif

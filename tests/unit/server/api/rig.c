@@ -24,11 +24,11 @@ static void before_sleep(uv_prepare_t *prepare)
     api_flush(rig->api);
 }
 
-static void log_nothing(void *context, enum node_log_level level, const char *part, const char *text)
+static void log_nothing(void *context, enum node_log_level level, const char *module, const char *text)
 {
     (void)context;
     (void)level;
-    (void)part;
+    (void)module;
     (void)text;
 }
 
@@ -107,7 +107,7 @@ bool client_pump(struct client *client)
     return moved;
 }
 
-void rig_turn(struct rig *rig)
+void rig_step(struct rig *rig)
 {
     unit_loopback_flush();
     uv_run(&rig->loop, UV_RUN_NOWAIT);
@@ -117,7 +117,7 @@ void rig_turn(struct rig *rig)
 void rig_settle(struct rig *rig)
 {
     for (int quiet = 0; quiet < 8; quiet++) {
-        rig_turn(rig);
+        rig_step(rig);
         for (int i = 0; i < 4; i++)
             if (client_pump(&rig->clients[i])) quiet = 0;
     }
@@ -255,7 +255,7 @@ const char *rig_http(struct rig *rig, const char *request, bool *ret_closed)
             used += (size_t)n;
         else
             closed = n == 0 || errno != EAGAIN;
-        rig_turn(rig);
+        rig_step(rig);
     }
     answer[used] = 0;
     if (ret_closed != NULL) *ret_closed = closed;

@@ -54,10 +54,10 @@ struct rig {
 void rig_init(struct rig *rig);
 void rig_open(struct rig *rig);
 void rig_close(struct rig *rig);
-void rig_turn(struct rig *rig);
-bool client_pump(struct client *client); /* Send and receive pending bytes without a turn of the server. */
+void rig_step(struct rig *rig);
+bool client_pump(struct client *client); /* Send and receive pending bytes without an iteration of the server. */
 void rig_settle(struct rig *rig);
-/* Let `ms` pass on the test's clock, with turns in between. */
+/* Let `ms` pass on the test's clock, with iterations in between. */
 void rig_wait(struct rig *rig, unsigned ms);
 /* Settle, after a moment of real time. */
 void rig_idle(struct rig *rig);

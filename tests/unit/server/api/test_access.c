@@ -26,10 +26,10 @@ static struct {
     unsigned count;
 } crowd;
 
-static void log_count(void *context, enum node_log_level level, const char *part, const char *text)
+static void log_count(void *context, enum node_log_level level, const char *module, const char *text)
 {
     (void)context, (void)level, (void)text;
-    lines_logged += strcmp(part, "audit") == 0;
+    lines_logged += strcmp(module, "audit") == 0;
 }
 
 static void set_up(void)
@@ -235,7 +235,7 @@ START_TEST(an_unidentified_connection_that_opens_calls_without_end_is_closed_at_
                (uint8_t[]){0, 0, 6, 1, 4, 0, 0, (uint8_t)(stream >> 8), (uint8_t)stream, 0x83, 0x86, 0x84, 1, 1, 'x'},
                15);
     int fd = crowd_add(STALL_PREFACE, 0);
-    rig.api->options.turn_ns_max = UINT64_MAX; /* no call is answered before all are read */
+    rig.api->options.iteration_ns_max = UINT64_MAX; /* no call is answered before all are read */
     ck_assert_int_eq(send(fd, frames, sizeof frames, 0), sizeof frames);
     RIG_RUN_UNTIL(&rig, was_closed(fd));
     ck_assert_uint_le(rig.api->pool.peak_bytes, 2 * UNIDENTIFIED_BYTES_MAX);

@@ -83,9 +83,9 @@ START_TEST(plain_text_from_loopback_may_operate_but_brings_no_code) /* U8 */
 }
 END_TEST
 
-static void tries_count(void *context, enum node_log_level level, const char *part, const char *text)
+static void tries_count(void *context, enum node_log_level level, const char *module, const char *text)
 {
-    (void)context, (void)level, (void)part;
+    (void)context, (void)level, (void)module;
     char start[96];
     snprintf(start, sizeof start, "user %u, process %d asks to try the file ab00", getuid(), getpid());
     tries_logged += strncmp(text, start, strlen(start)) == 0;

@@ -1012,7 +1012,7 @@ START_TEST(a_thousand_idle_connections_cost_little)
         ck_assert_int_eq(send(fds[i], preface, sizeof preface, MSG_NOSIGNAL), sizeof preface);
         if (i % 100 == 99) rig_settle(&rig);
     }
-    UNIT_WAIT_UNTIL(rig.api->connection_count > CONNECTIONS, rig_settle(&rig)); /* libuv may accept one a turn */
+    UNIT_WAIT_UNTIL(rig.api->connection_count > CONNECTIONS, rig_settle(&rig)); /* libuv may accept one per iteration */
     ck_assert_int_eq(rig_metric(&rig, "client_connections"), CONNECTIONS + 2);
     ck_assert_int_lt(rig_metric(&rig, "client_memory_bytes"), CONNECTIONS * 65536);
     propose(0, "x");
@@ -1030,7 +1030,7 @@ START_TEST(connections_take_turns_when_time_is_short)
     enum { MESSAGES = 30, BYTES = 4000 };
     static uint8_t command[BYTES], bytes[BYTES + 64];
     rig_init(&rig);
-    rig.options.turn_ns_max = 1; /* every turn is over after its first piece of work */
+    rig.options.iteration_ns_max = 1; /* every iteration is over after its first piece of work */
     rig_open(&rig);
     client = client_open(&rig, 0);
     struct client *other = client_open(&rig, 1);
@@ -1062,7 +1062,7 @@ START_TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
     propose_stream_request_item_put(bytes, &request);
     struct grpc_client_call *stream = client_call(client, 0, LOCKSTEP "ProposeStream", bytes, n, true);
     rig_settle(&rig);
-    rig.api->options.turn_ns_max = 1; /* each turn has time for one read */
+    rig.api->options.iteration_ns_max = 1; /* each iteration has time for one read */
     uint8_t one[64];
     size_t one_bytes = propose_bytes(one, "x");
     client_call(other, 0, LOCKSTEP "Propose", one, one_bytes, false);
@@ -1071,7 +1071,7 @@ START_TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
         ck_assert_int_eq(grpc_client_message(stream, bytes, n), 0); /* this client's socket is never empty */
         client_pump(client);
         client_pump(other);
-        rig_turn(&rig);
+        rig_step(&rig);
         for (unsigned i = 0; i < rig.node.asked_count; i++) is_read |= rig.node.asked[i].command.payload_bytes == 1;
     }
     ck_assert(is_read);
@@ -1079,21 +1079,21 @@ START_TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
 }
 END_TEST
 
-START_TEST(connections_that_come_or_go_at_once_take_several_turns)
+START_TEST(connections_that_come_or_go_at_once_take_several_iterations)
 {
     enum { CONNECTIONS = 50 };
     int fds[CONNECTIONS];
     rig_init(&rig);
-    rig.options.turn_ns_max = 1;
+    rig.options.iteration_ns_max = 1;
     rig_open(&rig);
     rig_settle(&rig);
     for (int i = 0; i < CONNECTIONS; i++) fds[i] = rig_connect(&rig);
-    rig_turn(&rig);
+    rig_step(&rig);
     ck_assert_uint_lt(rig.api->unidentified.count, CONNECTIONS / 2);
     for (int i = 0; i < 100; i++) rig_settle(&rig);
     ck_assert_uint_eq(rig.api->unidentified.count, CONNECTIONS);
     for (int i = 0; i < CONNECTIONS; i++) close(fds[i]);
-    rig_turn(&rig);
+    rig_step(&rig);
     ck_assert_uint_gt(rig.api->unidentified.count, CONNECTIONS / 2);
     for (int i = 0; i < 100; i++) rig_settle(&rig);
     ck_assert_uint_eq(rig.api->unidentified.count, 0);
@@ -1176,7 +1176,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_thousand_idle_connections_cost_little);
     tcase_add_test(tests, connections_take_turns_when_time_is_short);
     tcase_add_test(tests, a_client_that_never_stops_keeps_nobody_else_from_being_read);
-    tcase_add_test(tests, connections_that_come_or_go_at_once_take_several_turns);
+    tcase_add_test(tests, connections_that_come_or_go_at_once_take_several_iterations);
     tcase_add_test(tests, an_http_answer_is_made_when_the_one_before_was_taken);
     tcase_add_test(tests, a_taken_port_is_named);
 }

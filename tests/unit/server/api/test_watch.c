@@ -104,7 +104,7 @@ START_TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap)
 }
 END_TEST
 
-START_TEST(watchers_share_the_budget_of_a_turn) /* W5 */
+START_TEST(watchers_share_the_budget_of_an_iteration) /* W5 */
 {
     struct client *client = client_open(&rig, 0);
     for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) watch(client, i, 1, 0, 0);
@@ -152,7 +152,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, wrong_request_is_refused);
     tcase_add_test(tests, watcher_without_events_hears_of_progress_until_the_node_is_isolated);
     tcase_add_test(tests, client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap);
-    tcase_add_test(tests, watchers_share_the_budget_of_a_turn);
+    tcase_add_test(tests, watchers_share_the_budget_of_an_iteration);
     tcase_add_test(tests, watcher_that_does_not_read_for_a_while_is_not_disconnected_by_other_events);
     tcase_add_test(tests, old_bookmark_is_answered_only_if_no_event_was_lost);
 }

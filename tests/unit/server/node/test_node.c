@@ -245,7 +245,7 @@ START_TEST(
         cluster_run(cluster, CLUSTER_MS);
     } while (cluster_proposal(cluster, number)->state == PROPOSAL_WAITING);
     ck_assert_int_eq(cluster_proposal(cluster, number)->error, LOCKSTEP_EFULL);
-    /* A stream's command is retried each turn until there is space. The retries do not count as refusals. */
+    /* A stream's command is retried each iteration until there is space. The retries do not count as refusals. */
     static const uint8_t payload[1000];
     struct node_command command = {.payload = payload, .payload_bytes = sizeof payload, .waits = true};
     struct node_status status;
@@ -561,10 +561,11 @@ START_TEST(a_query_waits_for_its_min_index_until_its_deadline)
 }
 END_TEST
 
-START_TEST(long_answers_are_given_in_several_turns)
+START_TEST(long_answers_are_given_in_several_iterations)
 {
     struct cluster *cluster = start(3, 36);
-    const struct node_query longest = {.entity = 1, .consistency = NODE_LOCAL}; /* 1 MiB of reply, a turn's budget */
+    const struct node_query longest = {.entity = 1,
+                                       .consistency = NODE_LOCAL}; /* 1 MiB of reply, an iteration's budget */
     unsigned leader = leader_of(cluster);
     uint32_t first = cluster_query_with(cluster, leader, &longest, false);
     for (unsigned i = 1; i < 7; i++) cluster_query_with(cluster, leader, &longest, false);
@@ -572,7 +573,7 @@ START_TEST(long_answers_are_given_in_several_turns)
     for (unsigned i = 0; i < 7; i++) {
         const struct cluster_query *q = cluster_query_result(cluster, first + i);
         ck_assert(q->done && q->error == 0);
-        if (i > 0) ck_assert_uint_gt(q->turn, cluster_query_result(cluster, first + i - 1)->turn);
+        if (i > 0) ck_assert_uint_gt(q->iteration, cluster_query_result(cluster, first + i - 1)->iteration);
     }
     cluster_close(cluster);
 }
@@ -723,7 +724,7 @@ START_TEST(a_stop_waits_until_what_came_before_it_is_on_this_disk)
 }
 END_TEST
 
-START_TEST(a_stop_that_waits_for_its_disk_makes_no_turns_for_nothing)
+START_TEST(a_stop_that_waits_for_its_disk_makes_no_iterations_for_nothing)
 {
     struct cluster *cluster = start(3, 38);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
@@ -833,14 +834,14 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_bounded_stale_read_is_answered_by_what_is_known_until_that_is_too_old);
     tcase_add_test(tests, the_age_of_what_is_known_counts_from_when_it_was_asked_for);
     tcase_add_test(tests, a_query_waits_for_its_min_index_until_its_deadline);
-    tcase_add_test(tests, long_answers_are_given_in_several_turns);
+    tcase_add_test(tests, long_answers_are_given_in_several_iterations);
     tcase_add_test(tests, cancelled_queries_leave_their_space_to_others);
     tcase_add_test(tests, cancelled_queries_go_at_the_leader_that_has_them_too);
     tcase_add_test(tests, a_min_index_of_another_cluster_is_refused);
     tcase_add_test(tests, a_stopping_leader_finishes_its_work_and_hands_over);
     tcase_add_test(tests, a_stopping_leader_that_nobody_could_take_over_from_waits_for_nobody);
     tcase_add_test(tests, a_stop_waits_until_what_came_before_it_is_on_this_disk);
-    tcase_add_test(tests, a_stop_that_waits_for_its_disk_makes_no_turns_for_nothing);
+    tcase_add_test(tests, a_stop_that_waits_for_its_disk_makes_no_iterations_for_nothing);
     tcase_add_test(tests, a_leader_that_stops_before_its_term_is_established_hands_over_once_it_is);
     tcase_add_test(tests, a_transfer_succeeds_when_whom_it_names_leads);
     tcase_add_test(tests, a_transfer_fails_when_another_one_than_it_names_leads);

@@ -116,7 +116,7 @@ START_TEST(no_snapshot_lies_between_a_command_and_its_machine_change) /* X6 */
     cluster_files_full(cluster, 0, true); /* so that the log grows without a snapshot */
     propose_to(CLUSTER_FAULTY);
     fill_log();
-    fill_log(); /* a replay takes this log in several turns, and a snapshot is due between them */
+    fill_log(); /* a replay takes this log in several iterations, and a snapshot is due between them */
     ck_assert_uint_eq(outcome_of(propose_to(CLUSTER_FAULTY)).position, 3003);
     fault_everywhere(apply_crashes);
     cluster_machine_kill(cluster, 0);

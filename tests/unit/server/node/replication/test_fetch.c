@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "server/node/layers.h"
-#include "server/node/replication/loads.c" /* two tests look at the part's private state */
+#include "server/node/replication/loads.c" /* two tests look at the module's private state */
 #include "tests/unit/server/node/nodes.h"
 
 enum { ASKER = 2 }; /* the node that the test replaces on the network */
@@ -299,7 +299,7 @@ static struct node_load *load_for_lagging_node(uint64_t seed, struct cluster **r
     return &cluster_node(cluster, leader)->loads->of[lagging];
 }
 
-/* The leader is idle, so no other work gives it a turn before the next heartbeat. Found by tests/sim: seed 0x5f6018b */
+/* The leader is idle, so no other work gives it an iteration before the next heartbeat. Found by tests/sim: seed 0x5f6018b */
 START_TEST(load_begins_as_soon_as_the_core_asks_for_it)
 {
     struct cluster *cluster;

@@ -86,7 +86,7 @@ static uint64_t newest_acknowledged(const struct cluster *cluster, uint32_t *see
     return newest;
 }
 
-/* Let the clocks drift by the given percentages and delay the voters' turns. Isolate the leader; the voters see its
+/* Let the clocks drift by the given percentages and delay the voters' iterations. Isolate the leader; the voters see its
  * connections close and elect a new leader. Query the old leader all the time. Returns how many of these reads
  * missed a command that the new leader had already acknowledged. */
 static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_percent, uint64_t voters_late_ns)
@@ -96,7 +96,7 @@ static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_
     cluster_clock_drift(cluster, old, leader_percent * PERCENT);
     for (unsigned k = 0; k < 2; k++) {
         cluster_clock_drift(cluster, others[k], voters_percent * PERCENT);
-        cluster_turns_late(cluster, others[k], voters_late_ns);
+        cluster_iterations_late(cluster, others[k], voters_late_ns);
     }
     cluster_run(cluster, SECOND + random_below(cluster_random(cluster), 60) * CLUSTER_MS);
     int leader = cluster_run_until_writable(cluster, SECOND);
@@ -128,7 +128,7 @@ START_TEST(a_leader_that_was_isolated_reads_nothing_old_by_its_lease) /* T17 */
 END_TEST
 
 /* R5: a promise counts from a clock reading taken after the leader's message arrived. */
-START_TEST(no_read_is_old_though_voters_are_stopped_in_the_middle_of_a_turn)
+START_TEST(no_read_is_old_though_voters_are_stopped_in_the_middle_of_an_iteration)
 {
     uint64_t seed = unit_seed(200);
     for (uint64_t k = 0; k < unit_rounds(8); k++)
@@ -235,7 +235,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_follower_reads_what_was_just_acknowledged_without_a_heartbeat);
     tcase_add_test(tests, a_leader_without_a_lease_asks_a_majority_for_every_read);
     tcase_add_test(tests, a_leader_that_was_isolated_reads_nothing_old_by_its_lease);
-    tcase_add_test(tests, no_read_is_old_though_voters_are_stopped_in_the_middle_of_a_turn);
+    tcase_add_test(tests, no_read_is_old_though_voters_are_stopped_in_the_middle_of_an_iteration);
     tcase_add_test(tests, no_read_is_old_while_clocks_drift_within_the_bound);
     tcase_add_test(tests, old_reads_are_seen_here_when_clocks_drift_beyond_the_bound);
     tcase_add_test(tests, a_lease_holds_though_its_voters_start_with_a_shorter_timeout);

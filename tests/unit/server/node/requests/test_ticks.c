@@ -20,11 +20,11 @@ static unsigned ticks_after(uint64_t ns)
     return timer->ticks;
 }
 
-static uint32_t turns_of(unsigned i)
+static uint32_t iterations_of(unsigned i)
 {
     uint32_t query = cluster_query(cluster, i, NODE_LOCAL, false);
     ck_assert_int_eq(answer_of(query), 0);
-    return cluster_query_result(cluster, query)->turn;
+    return cluster_query_result(cluster, query)->iteration;
 }
 
 START_TEST(one_tick_comes_at_the_due_time_and_no_entry_before_or_after)
@@ -131,9 +131,9 @@ START_TEST(tick_waits_quietly_while_the_log_is_full)
     cluster_log_full(cluster, 0, true);
     fill_log();
     unsigned before = ticks_after(SECOND);
-    uint32_t turns = turns_of(0);
+    uint32_t iterations = iterations_of(0);
     ck_assert_uint_eq(ticks_after(5 * SECOND), before);
-    ck_assert_uint_lt(turns_of(0) - turns, 500);
+    ck_assert_uint_lt(iterations_of(0) - iterations, 500);
 
     cluster_log_full(cluster, 0, false);
     run_until(timer->ticks > before, 5 * SECOND);
