@@ -8,7 +8,7 @@ int node_propose(struct node *node, const struct node_command *command, bool may
     lk_assert(!node->in_iteration);
     int rc = node_propose_from(&node->requests, command, NODE_ORIGIN_HERE, tag);
     /* A stream repeats a refused command after every iteration. A full disk may last for hours, so the loop must sleep. */
-    if (rc != LOCKSTEP_EFULL || node_disk_trouble(&node->replication) == NULL) node_wake(&node->common, NODE_LOOP);
+    if (rc != LOCKSTEP_EFULL || node_disk_trouble(&node->replication) == NULL) node_wake(node, NODE_LOOP);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
     return node_forward_command(&node->requests, command, tag);
@@ -17,7 +17,7 @@ int node_propose(struct node *node, const struct node_command *command, bool may
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_iteration);
-    node_wake(&node->common, NODE_LOOP);
+    node_wake(node, NODE_LOOP);
     int rc = node_query_from(&node->requests, query, NODE_ORIGIN_HERE, tag);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     return node_forward_query(&node->requests, query, tag);
@@ -26,7 +26,7 @@ int node_query(struct node *node, const struct node_query *query, bool may_forwa
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 {
     lk_assert(!node->in_iteration);
-    node_wake(&node->common, NODE_LOOP);
+    node_wake(node, NODE_LOOP);
     if (place >= node->options.queries_max)
         return node_forward_cancel(&node->requests, place - node->options.queries_max);
     return node_reads_cancel(&node->requests, place, NODE_ORIGIN_HERE, tag);
@@ -34,7 +34,7 @@ bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 
 bool node_hands_over(const struct node *node)
 {
-    return node_is_operational(&node->common) && !node->stopping && raft_is_transferring(node->raft);
+    return node_is_operational(node) && !node->stopping && raft_is_transferring(node->raft);
 }
 
 void node_host_set(struct node *node, const struct node_host *host)
@@ -83,7 +83,7 @@ void node_machine_request(struct node *node, const struct node_machine_request *
 
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret)
 {
-    if (!node_is_operational(&node->common)) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(node)) return LOCKSTEP_EUNAVAILABLE;
     *ret = (struct node_machine_overview){.format_level = node_format_level(&node->replication),
                                           .record = *node_record(&node->apply),
                                           .stored = *node_versions_stored(&node->apply)};
@@ -103,8 +103,8 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 
 void node_finish(struct node *node)
 {
-    if (node != NULL && node_is_operational(&node->common) && !storage_installing(node->storage))
-        storage_finish(node->storage, node_clock_ns(&node->common));
+    if (node != NULL && node_is_operational(node) && !storage_installing(node->storage))
+        storage_finish(node->storage, node_clock_ns(node));
 }
 
 uint32_t node_retry_after_ms(const struct node *node)
@@ -131,87 +131,29 @@ const struct overview *node_overview(struct node *node)
     return node_overview_read(&node->health, &status);
 }
 
+/* These functions only pass the call on. */
+/* clang-format off */
 void node_transport_handshake(const struct node *node, struct transport_handshake *ret)
-{
-    replication_transport_handshake(&node->replication, ret);
-}
-
-struct node_watch_view node_watch_view(struct node *node)
-{
-    return requests_watch_view(&node->requests);
-}
-
+    { replication_transport_handshake(&node->replication, ret); }
 int node_transfer(struct node *node, const char *target, uint64_t tag)
-{
-    return replication_transfer(&node->replication, target, tag);
-}
-
-int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag)
-{
-    return membership_change_members(&node->membership, request, tag);
-}
-
+    { return replication_transfer(&node->replication, target, tag); }
+unsigned node_leader(const struct node *node) { return replication_leader(&node->replication); }
+uint64_t node_cluster_id(const struct node *node) { return replication_cluster_id(&node->replication); }
+uint32_t node_command_bytes_max(const struct node *node) { return replication_command_bytes_max(&node->replication); }
+bool node_removed(const struct node *node) { return replication_removed(&node->replication); }
+bool node_machine_refuses(const struct node *node) { return apply_machine_refuses(&node->apply); }
+const struct session_limits *node_sessions(const struct node *node) { return apply_sessions(&node->apply); }
+struct node_watch_view node_watch_view(struct node *node) { return requests_watch_view(&node->requests); }
 int node_backup(struct node *node, const struct backup_request *request, uint64_t tag)
-{
-    return requests_backup(&node->requests, request, tag);
-}
-
-bool node_machine_refuses(const struct node *node)
-{
-    return apply_machine_refuses(&node->apply);
-}
-
-bool node_machine_has_caught_up(const struct node *node)
-{
-    return health_machine_has_caught_up(&node->health);
-}
-
+    { return requests_backup(&node->requests, request, tag); }
+int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag)
+    { return membership_change_members(&node->membership, request, tag); }
 int node_recover_check(const struct node *node, char *why, size_t why_capacity)
-{
-    return membership_recover_check(&node->membership, why, why_capacity);
-}
-
-unsigned node_leader(const struct node *node)
-{
-    return replication_leader(&node->replication);
-}
-
-uint64_t node_cluster_id(const struct node *node)
-{
-    return replication_cluster_id(&node->replication);
-}
-
-uint32_t node_command_bytes_max(const struct node *node)
-{
-    return replication_command_bytes_max(&node->replication);
-}
-
+    { return membership_recover_check(&node->membership, why, why_capacity); }
 bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX])
-{
-    return membership_limits_why(&node->membership, ret);
-}
-
-void node_stop(struct node *node)
-{
-    membership_stop(&node->membership);
-}
-
-bool node_drained(const struct node *node)
-{
-    return membership_drained(&node->membership);
-}
-
-bool node_removed(const struct node *node)
-{
-    return replication_removed(&node->replication);
-}
-
-const struct session_limits *node_sessions(const struct node *node)
-{
-    return apply_sessions(&node->apply);
-}
-
-struct node_gauges node_gauges_read(const struct node *node)
-{
-    return health_gauges_read(&node->health);
-}
+    { return membership_limits_why(&node->membership, ret); }
+void node_stop(struct node *node) { membership_stop(&node->membership); }
+bool node_drained(const struct node *node) { return membership_drained(&node->membership); }
+bool node_machine_has_caught_up(const struct node *node) { return health_machine_has_caught_up(&node->health); }
+struct node_gauges node_gauges_read(const struct node *node) { return health_gauges_read(&node->health); }
+/* clang-format on */

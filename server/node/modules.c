@@ -50,7 +50,7 @@ void node_modules_control_work(struct node *node)
 
 uint64_t node_deadline_ns(const struct node *node)
 {
-    uint64_t first_ns = node_is_operational(&node->common) ? node->effects.deadline_ns : UINT64_MAX, due_ns;
+    uint64_t first_ns = node_is_operational(node) ? node->effects.deadline_ns : UINT64_MAX, due_ns;
 #define DEADLINE(layer, name)                                                                                          \
     due_ns = node_##name##_module.deadline_ns != NULL ? node_##name##_module.deadline_ns(&node->layer) : UINT64_MAX;   \
     first_ns = MIN(first_ns, due_ns);
@@ -61,7 +61,7 @@ uint64_t node_deadline_ns(const struct node *node)
 void node_status_read(struct node *node, struct node_status *ret)
 {
     memset(ret, 0, sizeof *ret);
-    ret->operational = node_is_operational(&node->common);
+    ret->operational = node_is_operational(node);
     ret->identity = node->identity;
     ret->counters = node->counters;
     ret->counters.frames_refused += node->transport->ops->frames_refused(node->transport);

@@ -140,7 +140,7 @@ void node_close(struct node *node)
 static void owner_wake(void *context)
 {
     struct node *node = context;
-    node_wake(&node->common, NODE_LOOP);
+    node_wake(node, NODE_LOOP);
 }
 
 static struct ring *owner_ring(void *context)
@@ -246,7 +246,7 @@ static void step_run_machine(struct node *node)
     node_divergence_step(&node->apply);
     node_verification_step(&node->apply);
     node_dry_run_step(&node->apply);
-    node_versions_step(&node->apply);
+    node_versions_step(&node->apply, node_dry_run_report(&node->apply)->number != 0);
 }
 
 static void node_update_overview(struct node *node)
@@ -292,24 +292,23 @@ static void node_wait_for_start(struct node *node)
     node_messages_receive(node);
     if (node_repair_runs(&node->membership))
         node_repair_step(&node->membership);
-    else if (!node_is_operational(&node->common))
+    else if (!node_is_operational(node))
         node_bootstrap_step(&node->membership);
-    if (node_is_operational(&node->common))
-        node->effects.deadline_ns = node->now_ns; /* the core's first iteration is due */
+    if (node_is_operational(node)) node->effects.deadline_ns = node->now_ns; /* the core's first iteration is due */
     node_update_peers(node);
-    if (node_is_operational(&node->common)) node_lag_step(&node->apply);
+    if (node_is_operational(node)) node_lag_step(&node->apply);
     node_health_step(&node->health);
     node_update_overview(node);
 }
 
 void node_drain(struct node *node)
 {
-    node->now_ns = node_clock_ns(&node->common);
+    node->now_ns = node_clock_ns(node);
     node->passed_ns = MIN(node->now_ns - node->iteration_ns, 500 * NODE_MS);
     node->iteration_ns = node->now_ns;
     lk_assert(!node->in_iteration);
     node->in_iteration = true;
-    if (node_is_operational(&node->common)) {
+    if (node_is_operational(node)) {
         step_tell_core(node);
         step_ask_core(node);
         node_take_and_perform(&node->replication); /* 3. Perform the core's effects: send, persist, commit. */
@@ -331,8 +330,8 @@ uint64_t node_work(struct node *node, enum node_thread thread)
     /* acquire: pairs with the release store in node_become_operational() */
     if (!atomic_load_explicit(&node->operational, memory_order_acquire)) return UINT64_MAX;
     switch (thread) {
-    case NODE_JOURNAL: return storage_journal_work(node->storage, node_clock_ns(&node->common));
-    case NODE_LOG: return storage_log_work(node->storage, node_clock_ns(&node->common));
+    case NODE_JOURNAL: return storage_journal_work(node->storage, node_clock_ns(node));
+    case NODE_LOG: return storage_log_work(node->storage, node_clock_ns(node));
     case NODE_MACHINE: node_children_work(&node->apply); return UINT64_MAX;
     case NODE_CONTROL: node_modules_control_work(node); return UINT64_MAX;
     case NODE_SNAPSHOTS: return node_snapshots_work(&node->apply);

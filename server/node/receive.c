@@ -10,8 +10,8 @@ static int receive_chunk(void *listener, const struct fetch_chunk *chunk)
     struct node *node = listener;
     if (chunk->head.request.kind == FETCH_ENTRY) return node_repair_entry(&node->membership, chunk);
     if (chunk->head.request.kind == FETCH_FILE) return node_version_chunk(&node->apply, chunk);
-    return node_is_operational(&node->common) ? node_install_chunk(&node->apply, chunk)
-                                              : node_repair_chunk(&node->membership, chunk);
+    return node_is_operational(node) ? node_install_chunk(&node->apply, chunk)
+                                     : node_repair_chunk(&node->membership, chunk);
 }
 
 static void receive_from_peer(struct node *node, const struct transport_message *message)
@@ -59,7 +59,7 @@ static_assert(sizeof rules / sizeof rules[0] == MESSAGE_TYPES, "every type of me
 static void receive_dispatch(struct node *node, const struct transport_message *message)
 {
     if (message->type == MESSAGE_HANGUP) {
-        if (node_is_operational(&node->common)) receive_hangup(node, message);
+        if (node_is_operational(node)) receive_hangup(node, message);
         return;
     }
     node_member_heard(&node->requests, message->peer);
@@ -71,7 +71,7 @@ static void receive_dispatch(struct node *node, const struct transport_message *
         node->counters.frames_refused++;
     } else if (is_member || rule->from_outsider ||
                (rule->from_provisional && node_peer_may_lead(&node->replication, message->peer))) {
-        if (rule->while_starting || node_is_operational(&node->common)) receive_from_peer(node, message);
+        if (rule->while_starting || node_is_operational(node)) receive_from_peer(node, message);
     } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {
         node_peer_request_refused(&node->replication,
                                   message->peer); /* a newer member sends the other types in good faith */
@@ -84,15 +84,14 @@ void node_messages_receive(struct node *node)
     const struct transport_ops *ops = node->transport->ops;
     for (int i = 0; i < NODE_MESSAGES_PER_ITERATION_MAX; i++) {
         /* A step may need a persist. Without space for one, messages wait in the transport. */
-        if (node_is_operational(&node->common) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ)
-            return;
+        if (node_is_operational(node) && raft_persist_capacity(node->raft) < NODE_PERSIST_CAPACITY_TO_READ) return;
         if (!ops->next(node->transport, &message)) return;
         /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
          * iteration began. */
-        node->now_ns = node_clock_ns(&node->common);
+        node->now_ns = node_clock_ns(node);
         receive_dispatch(node, &message);
         ops->consume(node->transport);
         if (node->failed != 0) return;
     }
-    node_wake(&node->common, NODE_LOOP); /* more messages are waiting for the next iteration */
+    node_wake(node, NODE_LOOP); /* more messages are waiting for the next iteration */
 }

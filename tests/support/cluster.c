@@ -706,7 +706,7 @@ void cluster_run(struct cluster *cluster, uint64_t ns)
 /* Whether a running node leads. Called after each step, for which node_status_read() would be too costly. */
 static bool member_leads(const struct member *m, struct raft_status *ret)
 {
-    if (m->host.node == NULL || !node_is_operational(&m->host.node->common)) return false;
+    if (m->host.node == NULL || !node_is_operational(m->host.node)) return false;
     raft_status_read(m->host.node->raft, ret);
     return ret->role == RAFT_LEADER;
 }

@@ -188,7 +188,7 @@ void node_answers_step(struct apply *apply)
         mailbox_pass(&child->channel.answers);
     }
     if (bytes > 0) child_answers_release(child);
-    if (bytes >= ANSWERS_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
+    if (bytes >= ANSWERS_BYTES_MAX) node_wake(apply, NODE_LOOP);
     if (apply_machine_refuses(apply)) { /* the process that has these queries never answers again */
         while (queries_answer(apply, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE})) continue;
         node_queries_rewind(apply);

@@ -54,9 +54,9 @@ extern const struct apply_module node_answers_module, node_children_module, node
 /* The work of these modules in each loop iteration; node.c has the order. */
 typedef void apply_step(struct apply *apply);
 apply_step node_install_step, node_snapshots_step, node_children_step, node_answers_step, node_replays_step,
-    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_versions_step,
-    node_lag_step;
+    node_machine_step, node_divergence_step, node_verification_step, node_dry_run_step, node_lag_step;
 void node_watchdog_step(struct apply *apply, bool commands_wait);
+void node_versions_step(struct apply *apply, bool upgrade_runs);
 
 /* interface.c calls these for the public functions, which have node_ in place of the layer in their names. */
 bool apply_machine_refuses(const struct apply *apply);
@@ -513,7 +513,5 @@ void node_version_store_request(struct apply *apply, const struct node_machine_r
                                 struct node_machine_result *ret);
 /* See fetch_take. */
 int node_version_chunk(struct apply *apply, const struct fetch_chunk *chunk);
-/* U2: an upgrade is under way, so no file counts as unused. */
-void node_versions_keep(struct apply *apply);
 
 #endif

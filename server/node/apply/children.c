@@ -128,7 +128,7 @@ void node_children_work(struct apply *apply)
         c->error = job == JOB_HEAD ? job_head(apply, c) : job == JOB_STATE ? job_state(c) : job_entries(apply, c);
         c->job_ran = true;
         atomic_store_explicit(&apply->children->jobs[i], JOB_NONE, memory_order_release);
-        node_wake(&apply->common, NODE_LOOP);
+        node_wake(apply, NODE_LOOP);
     }
 }
 
@@ -144,7 +144,7 @@ static void child_end(struct apply *apply, struct child *child, struct machine_f
         text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
     /* An error is split at a semicolon, and the machine's words must not pass for our advice. */
     for (char *at = child->why; is_quote && (at = strchr(at, ';')) != NULL;) *at = ',';
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
 }
 
 /* End a child for a reason outside the machine. */
@@ -314,7 +314,7 @@ static void child_log_lines(struct apply *apply, struct child *child)
         mailbox_pass(&child->channel.lines);
         (void)mailbox_release(&child->channel.lines);
     }
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
 }
 
 /* --- snapshots that a child writes ------------------------------------------------------------------------------- */
@@ -384,7 +384,7 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
         record->count > CHANNEL_STATE_BYTES_MAX || record->type < RECORD_STATE || record->type > RECORD_STATE_ABORT;
     if (c->child.channel.state.broken) return false;
     bool fits = c->sink == NULL || mailbox_put(c->sink, record->type, record->bytes, record->count);
-    if (successor == NULL && c->sink != NULL) node_wake(&apply->common, NODE_SNAPSHOTS);
+    if (successor == NULL && c->sink != NULL) node_wake(apply, NODE_SNAPSHOTS);
     if (successor != NULL && (!fits || record->type == RECORD_STATE_END || successor->channel.board->state_ready))
         child_state_ready(successor);
     if (successor != NULL && fits) successor->state_bytes += record->count;
@@ -401,7 +401,7 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
     c->streaming = STATE_UNWANTED;
     c->sink = NULL;
     c->successor = NULL;
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
     return true;
 }
 
@@ -419,7 +419,7 @@ static void child_stream(struct apply *apply, struct child_private *c)
         mailbox_pass(state);
     }
     if (bytes > 0 && mailbox_release(state)) c->child.process->wake(c->child.process, RUNNER_WRITER);
-    if (bytes >= ITERATION_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
+    if (bytes >= ITERATION_BYTES_MAX) node_wake(apply, NODE_LOOP);
 }
 
 /* --- starting and feeding ------------------------------------------------------------------------------------- */
@@ -569,7 +569,7 @@ static enum child_job child_send_entries(struct apply *apply, struct child_priva
         child->granted = ++c->given;
     }
     c->wake_due |= bytes > 0;
-    if (bytes >= ITERATION_BYTES_MAX) node_wake(&apply->common, NODE_LOOP);
+    if (bytes >= ITERATION_BYTES_MAX) node_wake(apply, NODE_LOOP);
     return JOB_NONE;
 }
 
@@ -659,7 +659,7 @@ void node_children_step(struct apply *apply)
             bool had_started = c->child.status.started;
             child_look(apply, c);
             if (c->child.status.started && !had_started)
-                node_wake(&apply->common, NODE_LOOP); /* the owner may have had its step */
+                node_wake(apply, NODE_LOOP); /* the owner may have had its step */
             child_log_lines(apply, &c->child);
             child_stream(apply, c);
             child_judge(apply, c, had_started);
@@ -668,7 +668,7 @@ void node_children_step(struct apply *apply)
         child_wake_for_entries(apply, c);
         if (job == JOB_NONE) continue;
         atomic_store_explicit(&all->jobs[i], job, memory_order_release);
-        node_wake(&apply->common, NODE_MACHINE);
+        node_wake(apply, NODE_MACHINE);
     }
 }
 
@@ -682,7 +682,7 @@ struct child *node_child_open(struct apply *apply, const struct child_plan *plan
     c->child.start.index = node_snapshot_index(apply) + 1; /* until the snapshot's head is read */
     c->opened_ns = apply->now_ns;
     apply->children->of[i] = c;
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
     return &c->child;
 }
 
@@ -701,7 +701,7 @@ void node_child_close(struct apply *apply, struct child **child)
     c->child.plan.parent = NULL;
     c->closed = true; /* the next iteration without a job frees the child */
     *child = NULL;
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
 }
 
 void child_answer_from(struct child *child, log_position first)

@@ -52,7 +52,7 @@ void node_divergence_check(struct apply *apply)
             ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"
             : "; it refuses requests until a state transfer, and keeps the evidence in",
         d->evidence_index);
-    node_log(&apply->common, NODE_LOG_ERROR, "%s", d->why);
+    node_log(apply, NODE_LOG_ERROR, "%s", d->why);
     node_reports_soon(apply);
 }
 

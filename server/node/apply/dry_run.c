@@ -219,7 +219,7 @@ static void dry_run_compare(struct apply *apply)
     raft_index applied =
         a->status.applied_index < b->status.applied_index ? a->status.applied_index : b->status.applied_index;
     if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;
-    if (bytes >= DRY_RUN_ITERATION_BYTES_MAX || applied != t->compared) node_wake(&apply->common, NODE_LOOP);
+    if (bytes >= DRY_RUN_ITERATION_BYTES_MAX || applied != t->compared) node_wake(apply, NODE_LOOP);
     if (bytes < DRY_RUN_ITERATION_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken)
         t->compared = applied;
 
@@ -272,7 +272,7 @@ static void dry_run_follow_leader(struct apply *apply)
         node_dry_run_end(apply);
 }
 
-static void dry_run_advance(struct apply *apply)
+void node_dry_run_step(struct apply *apply)
 {
     struct node_dry_run *t = apply->dry_run;
     if (!t->is_own) dry_run_follow_leader(apply);
@@ -291,12 +291,6 @@ static void dry_run_advance(struct apply *apply)
     }
     if (t->is.state == DRY_RUN_RUNS && dry_run_reads_own_snapshot(apply)) dry_run_pass(apply);
     if (t->compares) dry_run_compare(apply);
-}
-
-void node_dry_run_step(struct apply *apply)
-{
-    dry_run_advance(apply);
-    if (node_dry_run_report(apply)->number != 0) node_versions_keep(apply);
 }
 
 void node_dry_run_request(struct apply *apply, const struct node_machine_request *request,

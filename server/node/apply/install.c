@@ -72,7 +72,7 @@ static void install_fail(struct apply *apply, const char *why)
     /* If the snapshot is not to blame, its chunks stay. */
     bool is_blamed = in->child->fault.cause != CAUSE_FILE && in->child->fault.cause != CAUSE_PROCESS;
     if (is_blamed || !in->for_log)
-        node_log(&apply->common, NODE_LOG_WARN, "install given up: index=%" PRIu64 ": %s; it is asked for again",
+        node_log(apply, NODE_LOG_WARN, "install given up: index=%" PRIu64 ": %s; it is asked for again",
                  in->snapshot.base.index, why);
     in->failed_ns = apply->now_ns;
     in->pause_ns = in->pause_ns == 0 || in->for_log ? INSTALL_PAUSE_NS : 2 * in->pause_ns;
@@ -88,8 +88,8 @@ int node_install_chunk(struct apply *apply, const struct fetch_chunk *chunk)
     if (in->step != INSTALL_FETCH || is.base.index < in->needed || !storage_incoming(apply->storage, &held))
         return LOCKSTEP_EFULL;
     if (!snapshot_same(&in->snapshot, &is))
-        node_log(&apply->common, NODE_LOG_INFO, "install: index=%" PRIu64 " bytes=%" PRIu64 " held=%" PRIu64,
-                 is.base.index, is.bytes, chunk->head.offset);
+        node_log(apply, NODE_LOG_INFO, "install: index=%" PRIu64 " bytes=%" PRIu64 " held=%" PRIu64, is.base.index,
+                 is.bytes, chunk->head.offset);
     in->snapshot = is;
     in->chunk_ns = apply->now_ns;
     if (chunk->count == 0) {
@@ -112,7 +112,7 @@ static void install_replace_log(struct apply *apply, const struct entry_base *ba
                                      .as.install = {.index = base->index, .term = base->term}};
     const struct raft_result result = node_step(&apply->replication, event);
     if (result.error == LOCKSTEP_EPROTO)
-        node_fail(&apply->common, LOCKSTEP_ECORRUPT,
+        node_fail(apply, LOCKSTEP_ECORRUPT,
                   "a snapshot of entry %" PRIu64
                   " contradicts what is committed here: the group's safety is lost; keep "
                   "all data directories as they are and find the corrupt one",
@@ -166,7 +166,7 @@ static bool install_log_replaced(struct apply *apply)
                                      .as.install = {base.index, base.term, &core, configuration_index}};
     raft_step(apply->raft, &event, &result);
     node_snapshots_installed(apply, base.index);
-    node_log(&apply->common, NODE_LOG_INFO, "installed: index=%" PRIu64 " term=%" PRIu64 " bytes=%" PRIu64, base.index,
+    node_log(apply, NODE_LOG_INFO, "installed: index=%" PRIu64 " term=%" PRIu64 " bytes=%" PRIu64, base.index,
              base.term, in->snapshot.bytes);
     return true;
 }
@@ -180,7 +180,7 @@ static void install_placed(struct apply *apply, const struct storage_status *sta
         install_fail(apply, "the disk is full");
         return;
     } else {
-        node_log(&apply->common, NODE_LOG_INFO,
+        node_log(apply, NODE_LOG_INFO,
                  "the state of another member is taken over: member=%016" PRIx64 " index=%" PRIu64, in->donor,
                  in->snapshot.base.index);
         apply->counters.state_transfers++;

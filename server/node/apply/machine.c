@@ -58,13 +58,13 @@ static void machine_replace(struct apply *apply, struct child **by)
     apply->machine->child = child;
     child->plan.applies = true;
     node_machine_answer_from(apply, apply->machine->unanswered);
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
 }
 
 static void machine_forget_faults(struct apply *apply)
 {
     struct node_machine *m = apply->machine;
-    if (m->halt.at.index != 0) node_log(&apply->common, NODE_LOG_INFO, "the machine is no longer halted");
+    if (m->halt.at.index != 0) node_log(apply, NODE_LOG_INFO, "the machine is no longer halted");
     if (m->faults > 0) m->retry_ns = 0;
     m->halt.at = m->fault_at = (struct log_point){0, 0};
     m->faults = 0;
@@ -134,7 +134,7 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
                  "%s is halted at command %" PRIu64 ": %s; if that persists, run `lockstep machine skip %" PRIu64
                  "`, or upgrade to a fixed machine",
                  apply->identity.name, at.position, fault_text(child->fault).text, at.position);
-    if (is_new) node_log(&apply->common, NODE_LOG_ERROR, "%s", m->advice);
+    if (is_new) node_log(apply, NODE_LOG_ERROR, "%s", m->advice);
     node_reports_soon(apply);
 }
 
@@ -164,7 +164,7 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     if (child->fault.cause == CAUSE_OUTDATED) return;
     if (child->fault.cause == CAUSE_LOG &&
         (child->fault.detail == LOCKSTEP_ECORRUPT || child->fault.detail == LOCKSTEP_EIO)) {
-        node_fail(&apply->common, child->fault.detail,
+        node_fail(apply, child->fault.detail,
                   "%s: %s; start the node again: it gets the entry back from the others; and look at its disk",
                   apply->options.data_directory, child->why);
         return;
@@ -172,8 +172,8 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     char command[48] = "";
     if (child->fault.call == CALL_APPLY)
         snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
-    node_log(&apply->common, NODE_LOG_WARN, "machine %s %s failed%s: %s", apply->options.plugin->name,
-             child->version.text, command, child->why);
+    node_log(apply, NODE_LOG_WARN, "machine %s %s failed%s: %s", apply->options.plugin->name, child->version.text,
+             command, child->why);
     node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name, "The machine of %s failed%s: %s.",
                        apply->identity.name, command, child->why);
     apply->counters.machine_faults++;
@@ -226,9 +226,9 @@ static void machine_succeed(struct apply *apply)
     } else if (m->successor == NULL) {
         m->successor = machine_open_child(apply, m->child);
     } else if (child_runs(m->successor) && !node_answers_wait(apply) && !machine_has_events(apply)) {
-        node_log(&apply->common, NODE_LOG_INFO,
-                 "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64, apply->options.plugin->name,
-                 m->successor->version.text, m->successor->state_bytes, apply->lag_ns / NODE_MS);
+        node_log(apply, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
+                 apply->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
+                 apply->lag_ns / NODE_MS);
         machine_replace(apply, &m->successor);
         m->snapshot_owed = true;
     }

@@ -152,9 +152,9 @@ int node_machine_changes_recover(struct apply *apply, raft_index snapshot)
 bool node_machine_changes_commit(struct apply *apply, const struct storage_configuration *configuration)
 {
     const struct machine_record *record = &configuration->configuration.machine;
-    if (!node_is_operational(&apply->common) || record->newest.index != configuration->index) return false;
+    if (!node_is_operational(apply) || record->newest.index != configuration->index) return false;
     if (machine_changes_insert(apply->machine_changes, apply->machine_changes->count, record) != 0)
-        node_fail(&apply->common, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
+        node_fail(apply, LOCKSTEP_ENOMEM, "not enough memory for the machine change of entry %" PRIu64,
                   configuration->index);
     if (record->newest.kind != MACHINE_CHANGE_SKIP ||
         apply->now_ns - apply->machine_changes->skipped_ns > BAD_RELEASE_GAP_NS)
@@ -163,10 +163,10 @@ bool node_machine_changes_commit(struct apply *apply, const struct storage_confi
         apply->machine_changes->skips_in_a_row += record->newest.at.position >= record->active_from;
         apply->machine_changes->skipped_ns = apply->now_ns;
         struct skipped_text skipped = skipped_text(&record->skipped[0]);
-        node_log(&apply->common, NODE_LOG_WARN, "%s", skipped.text);
+        node_log(apply, NODE_LOG_WARN, "%s", skipped.text);
         node_event_log_add(&apply->common, LEVEL_WARN, "", "C%s.", skipped.text + 1);
     } else {
-        node_log(&apply->common, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
+        node_log(apply, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
                  apply->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
                  record->active_from);
         node_event_log_add(&apply->common, LEVEL_INFO, "", "Machine %s %s is active from command %" PRIu64 " on.",
@@ -187,7 +187,7 @@ void node_machine_changes_forget(struct apply *apply, raft_index index)
 static void machine_changes_status(const struct apply *apply, struct node_status *ret)
 {
     ret->format_level = node_format_level(&apply->replication);
-    if (!node_is_operational(&apply->common)) return;
+    if (!node_is_operational(apply)) return;
     const struct machine_record *record = node_record(apply);
     const struct node_machine_changes *d = apply->machine_changes;
     ret->commands_skipped = node_machine_skipped(apply);

@@ -53,7 +53,7 @@ static void replays_follow(struct apply *apply, const struct runner_status *stat
         r->alarm = r->is.differs = r->is.abstains = index;
         r->is.newest = status->replayed;
         apply->counters.state_differs++;
-        node_log(&apply->common, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
+        node_log(apply, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);
         node_reports_forget(apply);
     }
     if (status->hash_index >= node_machine_change_index(apply))
@@ -75,7 +75,7 @@ void node_replays_step(struct apply *apply)
     r->stored = r->is;
     r->store_ns = apply->now_ns + REPLAYS_STORE_NS;
     r->stores = true;
-    node_wake(&apply->common, NODE_CONTROL);
+    node_wake(apply, NODE_CONTROL);
 }
 
 /* NULL: the file cannot be opened. */

@@ -54,7 +54,7 @@ raft_index node_machine_limit(const struct apply *apply)
 
 const struct session_limits *apply_sessions(const struct apply *apply)
 {
-    return node_is_operational(&apply->common) ? &apply->machine->sessions : &apply->options.sessions;
+    return node_is_operational(apply) ? &apply->machine->sessions : &apply->options.sessions;
 }
 
 void node_machine_retry(struct apply *apply)

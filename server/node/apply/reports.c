@@ -84,13 +84,13 @@ bool node_report_take(struct apply *apply, const struct transport_message *messa
 
 bool node_report_is_due(const struct apply *apply)
 {
-    return node_is_operational(&apply->common) && apply->now_ns >= apply->reports->due_ns;
+    return node_is_operational(apply) && apply->now_ns >= apply->reports->due_ns;
 }
 
 void node_reports_soon(struct apply *apply)
 {
     apply->reports->due_ns = 0;
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
 }
 
 void node_reports_drop_hashes(struct apply *apply)
@@ -269,7 +269,7 @@ static void report_log(struct apply *apply, const char *name, const struct runne
     snprintf(line, sizeof line,
              "member=%s index=%" PRIu64 " state=%016" PRIx64 "%016" PRIx64 " replies=%016" PRIx64 "%016" PRIx64, name,
              h->index, h->state.high, h->state.low, h->replies.high, h->replies.low);
-    node_log(&apply->common, NODE_LOG_WARN, "hashes: %s", line);
+    node_log(apply, NODE_LOG_WARN, "hashes: %s", line);
     text_append(evidence, DIVERGENCE_TEXT_BYTES, "%s\n", line);
 }
 
@@ -298,7 +298,7 @@ static void reports_alarm(struct apply *apply, struct difference *ret)
     snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at log entry %" PRIu64 ": %s",
              ret->names, ret->index,
              node_replay_differs(apply) != 0 ? "this node's replay differs from its first run" : advice[r->majority]);
-    node_log(&apply->common, NODE_LOG_ERROR, "%s", r->why);
+    node_log(apply, NODE_LOG_ERROR, "%s", r->why);
 }
 
 bool node_reports_judge(struct apply *apply, struct difference *ret)
@@ -327,7 +327,7 @@ bool node_reports_judge(struct apply *apply, struct difference *ret)
     if (differing != 0)
         reports_alarm(apply, ret);
     else
-        node_log(&apply->common, NODE_LOG_INFO, "no member's report differs from this node's any more");
+        node_log(apply, NODE_LOG_INFO, "no member's report differs from this node's any more");
     return majority == MAJORITY_ELSEWHERE;
 }
 

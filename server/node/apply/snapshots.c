@@ -171,7 +171,7 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
 void node_snapshots_abort(struct apply *apply)
 {
     apply->snapshots->abort_due = !mailbox_put(&apply->snapshots->sink, RECORD_STATE_ABORT, NULL, 0);
-    node_wake(&apply->common, NODE_SNAPSHOTS);
+    node_wake(apply, NODE_SNAPSHOTS);
 }
 
 const struct storage_snapshot *node_snapshot_written(const struct apply *apply, uint32_t *ret_content_crc)
@@ -194,7 +194,7 @@ void node_snapshot_conclude(struct apply *apply, bool keep)
     s->step = TAKING_WRITING;
     bool fits = mailbox_put(&s->sink, keep ? RECORD_STATE_END : RECORD_STATE_ABORT, NULL, 0);
     lk_assert(fits);
-    node_wake(&apply->common, NODE_SNAPSHOTS);
+    node_wake(apply, NODE_SNAPSHOTS);
 }
 
 uint64_t node_snapshot_cost_ns(const struct apply *apply)
@@ -233,10 +233,10 @@ static int taking_write(struct apply *apply, struct node_taking *t, const struct
         int rc = t->is_open ? storage_snapshot_write(apply->storage, part.iov_base, step)
                             : apply->options.disk->pwritev(t->evidence, &part, 1, t->offset);
         if (rc != 0) return rc;
-        uint64_t rest_ns = pace_rest_ns(node_clock_ns(&apply->common) - t->since_ns);
+        uint64_t rest_ns = pace_rest_ns(node_clock_ns(apply) - t->since_ns);
         if (rest_ns == 0) continue;
         if (!apply->env.pause(apply->env.context, rest_ns)) return LOCKSTEP_ECLOSED;
-        t->since_ns = node_clock_ns(&apply->common);
+        t->since_ns = node_clock_ns(apply);
     }
     return 0;
 }
@@ -279,7 +279,7 @@ static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole
 {
     int rc = t->is_open ? storage_snapshot_end(apply->storage, is_whole && t->error == 0) : 0;
     if (t->is_open && is_whole && t->error == 0 && rc == 0)
-        histogram_add(&apply->durations.snapshot, node_clock_ns(&apply->common) - t->began_ns, 1);
+        histogram_add(&apply->durations.snapshot, node_clock_ns(apply) - t->began_ns, 1);
     apply->options.disk->close(t->evidence);
     t->evidence = NULL;
     t->is_open = t->is_finished = false;
@@ -287,8 +287,7 @@ static void taking_end(struct apply *apply, struct node_taking *t, bool is_whole
     t->error = LOCKSTEP_ECLOSED;
     if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(apply);
     if (rc != 0 && rc != LOCKSTEP_ECLOSED)
-        node_log(&apply->common, NODE_LOG_WARN,
-                 "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
+        node_log(apply, NODE_LOG_WARN, "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
                  (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
 }
 
@@ -296,7 +295,7 @@ static void snapshots_take(struct apply *apply)
 {
     struct node_taking *t = &apply->snapshots->taking;
     struct mailbox_record record;
-    t->since_ns = node_clock_ns(&apply->common);
+    t->since_ns = node_clock_ns(apply);
     while (mailbox_peek(&t->records, &record)) {
         bool is_last = record.type == RECORD_STATE_END || record.type == RECORD_STATE_ABORT;
         if (record.type == RECORD_STATE_BEGIN) taking_begin(apply, t, &record);
@@ -309,7 +308,7 @@ static void snapshots_take(struct apply *apply)
         mailbox_pass(&t->records);
         bool loop_waits = mailbox_release(&t->records);
         if (is_last) apply->snapshots->step = t->is_finished ? TAKING_WRITTEN : TAKING_NONE;
-        if (is_last || loop_waits) node_wake(&apply->common, NODE_LOOP);
+        if (is_last || loop_waits) node_wake(apply, NODE_LOOP);
     }
 }
 
@@ -328,7 +327,7 @@ static void snapshots_log(struct apply *apply, const struct storage_status *stat
 {
     if (status->snapshot > apply->snapshots->snapshot_told && !node_install_replaces_log(apply)) {
         apply->snapshots->snapshot_told = status->snapshot;
-        node_log(&apply->common, NODE_LOG_INFO, "snapshot: index=%llu log_bytes=%llu cost_ms=%llu",
+        node_log(apply, NODE_LOG_INFO, "snapshot: index=%llu log_bytes=%llu cost_ms=%llu",
                  (unsigned long long)status->snapshot, (unsigned long long)status->log_bytes,
                  (unsigned long long)(apply->snapshots->cost_ns / NODE_MS));
     }
@@ -349,7 +348,7 @@ static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
              is_snapshot ? "the snapshot of entry" : "entry", (unsigned long long)index,
              is_snapshot ? "" : " of the log", apply->options.data_directory,
              healed ? "a snapshot has taken its place" : "a snapshot of the machine's state will take its place");
-    node_log(&apply->common, NODE_LOG_WARN, "%s", heal->why);
+    node_log(apply, NODE_LOG_WARN, "%s", heal->why);
     heal->is_snapshot = is_snapshot;
     heal->index = healed ? 0 : index;
     apply->changed = true;
@@ -373,7 +372,7 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
         (void)node_snapshot_want(apply);
     else
         node_fail(
-            &apply->common, LOCKSTEP_ECORRUPT,
+            apply, LOCKSTEP_ECORRUPT,
             "%s: entry %llu of the log cannot be read, and machine %s takes no snapshot that could stand for it; start "
             "the node again: it gets the entry back from the others; and look at its disk",
             apply->options.data_directory, (unsigned long long)index, apply->options.plugin->name);
@@ -449,7 +448,7 @@ static uint64_t snapshots_scrub(struct apply *apply)
 {
     struct node_look *look = &apply->snapshots->look;
     uint64_t interval_ns = apply->options.snapshot_look_ns != 0 ? apply->options.snapshot_look_ns : LOOK_NS;
-    uint64_t began_ns = node_clock_ns(&apply->common);
+    uint64_t began_ns = node_clock_ns(apply);
     if (look->due_ns == 0) look->due_ns = began_ns + interval_ns; /* the machine read the snapshot at the start */
     if (began_ns < look->due_ns) return look->due_ns - began_ns;
     if (look->chunk == NULL) look->chunk = malloc(SNAPSHOT_CHUNK_BYTES_MAX);
@@ -460,7 +459,7 @@ static uint64_t snapshots_scrub(struct apply *apply)
                                  : storage_chunk_read(apply->snapshot_reader, STORAGE_SNAPSHOT_NEWEST, look->offset,
                                                       &is, look->chunk, &count);
     look->offset += count;
-    uint64_t now_ns = node_clock_ns(&apply->common);
+    uint64_t now_ns = node_clock_ns(apply);
     if (rc == 0 && look->offset < is.bytes) return pace_rest_ns(now_ns - began_ns);
     storage_snapshot_uncache(apply->snapshot_reader); /* free the page cache for others */
     free(look->chunk);

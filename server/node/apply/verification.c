@@ -97,7 +97,7 @@ static void verification_fail(struct apply *apply, const struct child *child)
 {
     struct node_verification *v = apply->verification;
     if (strcmp(v->why, child->why) != 0)
-        node_log(&apply->common, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
+        node_log(apply, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
     memcpy(v->why, child->why, sizeof v->why);
     v->pauses = v->is_owed = child_is_blamed(child) && !v->was_paused && !v->pauses;
     if (v->was_paused && child_found_state_wrong(child)) v->flaw = FLAW_LOSES_STATE;
@@ -143,7 +143,7 @@ void node_verification_step(struct apply *apply)
         verification_set(apply, SNAPSHOT_REJECTED);
     } else if (node_snapshot_contradicts_log(apply)) { /* X1: no word of the machine or of a member outweighs this */
         strcpy(v->why, "its last log entry or its members differ from the log, so the machine is faulty or hostile");
-        node_log(&apply->common, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
+        node_log(apply, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
         apply->counters.snapshots_rejected++;
         verification_set(apply, SNAPSHOT_REJECTED);
     } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {

@@ -79,11 +79,6 @@ const struct version_id *node_version_file(const struct apply *apply, const stru
     return is_named && strcmp(version->text, o->plugin->version) == 0 ? &o->plugin->file.id : &version->id;
 }
 
-void node_versions_keep(struct apply *apply)
-{
-    apply->versions->used_ns = apply->now_ns;
-}
-
 void node_version_lost(struct apply *apply, const struct machine_version *version)
 {
     stored_remove(&apply->versions->stored, *node_version_file(apply, version));
@@ -103,7 +98,7 @@ int node_versions_start(struct apply *apply, char *why, size_t why_capacity)
                  o->data_directory, lockstep_error_text(rc));
     const struct machine_version *active = &node_record(apply)->active;
     if (o->substitute_for[0] != 0 && !version_same(node_version_file(apply, active), &configured->id))
-        node_log(&apply->common, NODE_LOG_WARN,
+        node_log(apply, NODE_LOG_WARN,
                  "--substitute-for does not replace the active version, %.12s with the text \"%s\"",
                  version_hex(&active->id).text, active->text);
     v->used_ns = apply->now_ns;
@@ -258,7 +253,7 @@ static void versions_control_work(struct apply *apply)
     if (v->job == VERSION_JOB_SEEK) versions_seek(o, v);
     if (v->job == VERSION_JOB_REMOVE) (void)version_file_remove(o->disk, o->data_directory, &v->file.id);
     atomic_store_explicit(&v->state, NODE_LOAD_DONE, memory_order_release);
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
 }
 
 static void versions_store_done(struct apply *apply)
@@ -267,15 +262,15 @@ static void versions_store_done(struct apply *apply)
     arriving_drop(v);
     v->store_error = v->error;
     v->chunk_ns = apply->now_ns;
-    node_wake(&apply->common, NODE_LOOP);
+    node_wake(apply, NODE_LOOP);
     if (v->error == LOCKSTEP_EIO) /* R8 */
-        node_fail(&apply->common, v->error,
+        node_fail(apply, v->error,
                   "%s: a machine's file could not be written or flushed; replace the disk, then start again",
                   apply->options.data_directory);
     if (v->error != 0) return;
     stored_add(&v->stored, v->arriving.id);
-    node_log(&apply->common, NODE_LOG_INFO, "stored the file %s with %zu bytes, from %s",
-             version_hex(&v->arriving.id).text, v->arriving.count, v->source);
+    node_log(apply, NODE_LOG_INFO, "stored the file %s with %zu bytes, from %s", version_hex(&v->arriving.id).text,
+             v->arriving.count, v->source);
     node_machine_retry(apply);
 }
 
@@ -295,9 +290,10 @@ static const struct version_id *versions_unused(const struct apply *apply)
     return NULL;
 }
 
-void node_versions_step(struct apply *apply)
+void node_versions_step(struct apply *apply, bool upgrade_runs)
 {
     struct node_versions *v = apply->versions;
+    if (upgrade_runs) v->used_ns = apply->now_ns;
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
     if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(apply);
@@ -319,7 +315,7 @@ void node_versions_step(struct apply *apply)
     }
     bool has_job = v->job != VERSION_JOB_NONE;
     atomic_store_explicit(&v->state, has_job ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
-    if (has_job) node_wake(&apply->common, NODE_CONTROL);
+    if (has_job) node_wake(apply, NODE_CONTROL);
 }
 
 static void versions_close(struct apply *apply)

@@ -32,7 +32,7 @@ static void watchdog_alarm(struct apply *apply)
     apply->changed = true;
     w->why[0] = 0;
     if (!is_slow) {
-        if (child_runs(apply->machine->child)) node_log(&apply->common, NODE_LOG_INFO, "the machine goes on");
+        if (child_runs(apply->machine->child)) node_log(apply, NODE_LOG_INFO, "the machine goes on");
         return;
     }
     const struct runner_call *call = &apply->machine->child->status.call;
@@ -42,7 +42,7 @@ static void watchdog_alarm(struct apply *apply)
              "machine %s does not return from %s%s; this node still replicates and votes, and restarts the machine "
              "after runner.call_timeout",
              apply->options.plugin->name, machine_call_text(call->kind), command);
-    node_log(&apply->common, NODE_LOG_WARN, "%s", w->why);
+    node_log(apply, NODE_LOG_WARN, "%s", w->why);
 }
 
 /* The place that another member must have passed to do better than this node; index 0 = this node is not in trouble.
@@ -111,7 +111,7 @@ static void watchdog_decline_leadership(struct apply *apply, bool in_trouble)
     node_step(&apply->replication,
               (struct raft_event){.type = RAFT_EVENT_DECLINE_LEADERSHIP,
                                   .as.decline_leadership.declines_leadership = declines_leadership});
-    node_wake(&apply->common, NODE_LOOP); /* the next iteration hands leadership over */
+    node_wake(apply, NODE_LOOP); /* the next iteration hands leadership over */
     apply->changed = true;
 }
 

@@ -8,7 +8,7 @@
 #include "base/text.h"
 #include "server/node/common/common.h"
 
-void node_log(struct common *common, enum node_log_level level, const char *format, ...)
+void common_log(struct common *common, enum node_log_level level, const char *format, ...)
 {
     char text[1024];
     va_list args;
@@ -18,7 +18,7 @@ void node_log(struct common *common, enum node_log_level level, const char *form
     common->env.log(common->env.context, level, "node", text);
 }
 
-void node_fail(struct common *common, int error, const char *format, ...)
+void common_fail(struct common *common, int error, const char *format, ...)
 {
     if (common->failed != 0) return; /* only the first error is reported */
     va_list args;

@@ -76,30 +76,22 @@ struct common {
 NODE_MODULE_TYPE(common);
 extern const struct common_module node_telemetry_module;
 
-static inline bool node_is_operational(const struct common *common)
-{
-    return atomic_load_explicit(&common->operational, memory_order_relaxed); /* only the loop stores the flag */
-}
-
-/* The monotonic clock, for callers to which common->now_ns is too old. Thread: any. */
-static inline uint64_t node_clock_ns(const struct common *common)
-{
-    return common->env.now_ns(common->env.context);
-}
-
-/* Tell a thread that it has work. Thread: any. */
-static inline void node_wake(const struct common *common, enum node_thread thread)
-{
-    common->env.wake(common->env.context, thread);
-}
+/* These macros take a pointer to any layer. Only the loop stores `operational`. */
+#define node_is_operational(layer) atomic_load_explicit(&(layer)->operational, memory_order_relaxed)
+/* The monotonic clock, for callers to which now_ns is too old. Thread: any. */
+#define node_clock_ns(layer) (layer)->env.now_ns((layer)->env.context)
+/* Tell an enum node_thread that it has work. Thread: any. */
+#define node_wake(layer, thread) (layer)->env.wake((layer)->env.context, thread)
+/* Write a log line. Thread: any. */
+#define node_log(layer, ...) common_log(&(layer)->common, __VA_ARGS__)
+void common_log(struct common *common, enum node_log_level level, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+/* Let the process end after this iteration, with this error and sentence. Only the first failure is kept. */
+#define node_fail(layer, ...) common_fail(&(layer)->common, __VA_ARGS__)
+void common_fail(struct common *common, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
 /* Zeroed memory for a module's `open`; node_close() frees it. NULL: not enough memory. */
 void *node_alloc(struct common *common, size_t bytes);
-/* Write a log line. Thread: any. */
-void node_log(struct common *common, enum node_log_level level, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-/* Let the process end after this iteration, with this error and sentence. Only the first failure is kept. */
-void node_fail(struct common *common, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
 /* Truncate a text before the machine's own words, because people without the permission to read see problems and events.
  * Returns whether the text had such words. */
 bool node_drop_machine_words(char *text, size_t capacity);

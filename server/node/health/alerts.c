@@ -286,8 +286,7 @@ static void alerts_settings(struct health *health)
 static void alerts_no_leader(struct health *health, const struct presence *presence)
 {
     /* A node in repair learns of the leader only by a report. */
-    uint64_t after_ns =
-        node_is_operational(&health->common) ? 2 * health->options.election_timeout_ns : node_silence_ns(health);
+    uint64_t after_ns = node_is_operational(health) ? 2 * health->options.election_timeout_ns : node_silence_ns(health);
     unsigned needed = presence->voters / 2 + 1;
     if (presence->here < needed)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,

@@ -136,7 +136,7 @@ void node_report_message(struct health *health, const struct transport_message *
     if (message->partial) return;
     if (!report_body_read(message->body, message->body_bytes, &body)) {
         health->counters.frames_refused++;
-    } else if (node_is_operational(&health->common) && body.health.state.role != ROLE_STARTING) {
+    } else if (node_is_operational(health) && body.health.state.role != ROLE_STARTING) {
         if (node_report_take(&health->apply, message, &body.report)) cluster_health_take(health, message, &body);
     } else { /* A node in repair has no machine, but it answers a report with its health. */
         cluster_health_take(health, message, &body);
@@ -240,7 +240,7 @@ struct presence node_cluster_presence(const struct health *health, const struct 
 
 unsigned node_cluster_leader(const struct health *health)
 {
-    if (node_is_operational(&health->common)) return replication_leader(&health->replication);
+    if (node_is_operational(health)) return replication_leader(&health->replication);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
         if (node_view_of(health, peer)->is_heard && cluster_health_state(health, peer)->role == ROLE_LEADER)
             return peer;

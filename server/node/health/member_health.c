@@ -105,7 +105,7 @@ struct node_gauges health_gauges_read(const struct health *health)
     struct node_gauges ret = {.fullest = NODE_QUEUE_RING};
     gauges_set(&ret, NODE_QUEUE_CONNECTIONS, host->connections, host->connections_max);
     gauges_set(&ret, NODE_QUEUE_DESCRIPTORS, host->descriptors, host->descriptors_max);
-    if (!node_is_operational(&health->common)) return ret;
+    if (!node_is_operational(health)) return ret;
 
     struct ring_status ring;
     struct storage_status storage;
@@ -151,7 +151,7 @@ void node_progress_step(struct health *health)
 void node_health_step(struct health *health)
 {
     struct node_member_health *h = health->member_health;
-    if (node_is_operational(&health->common) && (h->goal == 0 || h->goal > raft_commit_index(health->raft)))
+    if (node_is_operational(health) && (h->goal == 0 || h->goal > raft_commit_index(health->raft)))
         health_find_goal(health);
     if (!h->was_linked && h->goal != 0 && health_leader_report(health) != NULL)
         h->was_linked = health_is_linked(health);
@@ -346,7 +346,7 @@ void node_health_describe(struct health *health, const struct node_status *statu
 
 static int health_open(struct health *health)
 {
-    health->member_health->opened_ns = node_clock_ns(&health->common);
+    health->member_health->opened_ns = node_clock_ns(health);
     return 0;
 }
 

@@ -79,8 +79,7 @@ static uint64_t application_now_ns(const struct health *health)
 {
     const struct application_cache *a = &health->overview->application;
     uint64_t log_ns = a->figures.totals.time_ns + (health->now_ns - a->moved_ns);
-    uint64_t majority_ns =
-        node_is_operational(&health->common) ? node_majority_time(&health->replication).reached_ns : 0;
+    uint64_t majority_ns = node_is_operational(health) ? node_majority_time(&health->replication).reached_ns : 0;
     uint64_t now_ns = MAX(log_ns, majority_ns);
     return now_ns - MIN(now_ns, health->lag_ns);
 }

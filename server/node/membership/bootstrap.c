@@ -108,7 +108,7 @@ __attribute__((format(printf, 3, 4))) static void bootstrap_waits(struct members
     if (strcmp(waits, membership->bootstrap->waits) == 0) return;
     memcpy(membership->bootstrap->waits, waits, sizeof waits);
     membership->changed = true;
-    node_log(&membership->common, level, "%s", waits);
+    node_log(membership, level, "%s", waits);
 }
 
 /* `who` has shown that the cluster exists. It is not known yet whether the cluster has this node as a member. */
@@ -188,8 +188,7 @@ static int bootstrap_store(struct membership *membership, enum identity_state st
                         "%s: the disk is full, so the bootstrap record cannot be stored; free some space",
                         membership->options.data_directory);
     else
-        node_fail(&membership->common, rc,
-                  "%s: cannot store the bootstrap record: %s; repair the disk, then start again",
+        node_fail(membership, rc, "%s: cannot store the bootstrap record: %s; repair the disk, then start again",
                   membership->options.data_directory, lockstep_error_text(rc));
     return rc;
 }
@@ -207,8 +206,7 @@ static void bootstrap_hear(struct membership *membership)
     if (rc == 0)
         membership->identity = next;
     else if (rc != LOCKSTEP_ENOSPC)
-        node_fail(&membership->common, rc,
-                  "%s: cannot store that cluster \"%s\" exists: %s; repair the disk, then start again",
+        node_fail(membership, rc, "%s: cannot store that cluster \"%s\" exists: %s; repair the disk, then start again",
                   membership->options.data_directory, membership->options.cluster, lockstep_error_text(rc));
 }
 
@@ -220,11 +218,11 @@ static void become_complete(struct membership *membership, const struct bootstra
     membership->bootstrap->waits[0] = 0;
     membership->bootstrap->old_cluster_id = 0;
     const struct configuration *members = joined != NULL ? &joined->configuration : &record->configuration;
-    node_log(&membership->common, NODE_LOG_INFO, "bootstrap record complete: cluster=%s id=%016llx members=%u",
-             record->cluster, (unsigned long long)members->cluster_id, members->member_count);
+    node_log(membership, NODE_LOG_INFO, "bootstrap record complete: cluster=%s id=%016llx members=%u", record->cluster,
+             (unsigned long long)members->cluster_id, members->member_count);
     int rc = node_become_operational(membership, why, sizeof why);
     if (rc != 0) {
-        node_fail(&membership->common, rc, "%s", why);
+        node_fail(membership, rc, "%s", why);
         return;
     }
     struct transport_handshake handshake;
@@ -540,8 +538,8 @@ const uint8_t *node_bootstrap_secret(const struct membership *membership)
 
 static uint64_t bootstrap_deadline_ns(const struct membership *membership)
 {
-    return node_is_operational(&membership->common) || node_repair_runs(membership) ? UINT64_MAX
-                                                                                    : membership->bootstrap->retry_ns;
+    return node_is_operational(membership) || node_repair_runs(membership) ? UINT64_MAX
+                                                                           : membership->bootstrap->retry_ns;
 }
 
 static void bootstrap_status(const struct membership *membership, struct node_status *ret)

@@ -100,8 +100,7 @@ __attribute__((format(printf, 3, 4))) static void change_end(struct membership *
     c->step = CHANGE_NONE;
     c->progress[0] = 0;
     membership->changed = true;
-    if (error != 0)
-        node_log(&membership->common, NODE_LOG_WARN, "member change ends: name=%s: %s", c->request.name, result.why);
+    if (error != 0) node_log(membership, NODE_LOG_WARN, "member change ends: name=%s: %s", c->request.name, result.why);
     if (!c->is_own)
         membership->owner.member_changed(membership->owner.context, c->tag, &result);
     else if (error != 0)
@@ -663,8 +662,8 @@ int membership_change_members(struct membership *membership, const struct node_c
 {
     struct node_change *c = membership->change;
     lk_assert(!membership->in_iteration);
-    node_wake(&membership->common, NODE_LOOP);
-    if (!node_is_operational(&membership->common) || membership->stopping) return LOCKSTEP_EUNAVAILABLE;
+    node_wake(membership, NODE_LOOP);
+    if (!node_is_operational(membership) || membership->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(membership->raft)) return membership->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (c->begins || c->superseded || (c->step != CHANGE_NONE && !is_same(membership, &c->request, request)))
         return LOCKSTEP_EUNAVAILABLE;
@@ -673,11 +672,11 @@ int membership_change_members(struct membership *membership, const struct node_c
         c->is_own = false;
         c->superseded_tag = c->tag;
         c->tag = tag;
-        c->deadline_ns = node_clock_ns(&membership->common) + request->timeout_ns;
+        c->deadline_ns = node_clock_ns(membership) + request->timeout_ns;
         return 0;
     }
     c->request = *request;
-    c->deadline_ns = node_clock_ns(&membership->common) + request->timeout_ns;
+    c->deadline_ns = node_clock_ns(membership) + request->timeout_ns;
     c->tag = tag;
     c->begins = true;
     return 0;

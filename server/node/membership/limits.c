@@ -74,7 +74,7 @@ void node_limits_step(struct membership *membership)
         return;
     next.uncommitted_bytes_max = node_ring_share(bytes);
     if (node_propose_configuration(&membership->requests, &next) != 0) return;
-    node_log(&membership->common, NODE_LOG_INFO,
+    node_log(membership, NODE_LOG_INFO,
              "all members have larger rings now, so larger log entries are accepted: entry<=%s",
              text_write_bytes(next.uncommitted_bytes_max).text);
 }
@@ -87,7 +87,7 @@ void node_limits_look(struct membership *membership)
 static void limits_status(const struct membership *membership, struct node_status *ret)
 {
     char why[TRANSPORT_REASON_BYTES_MAX];
-    if (node_is_operational(&membership->common) && membership_limits_why(membership, why))
+    if (node_is_operational(membership) && membership_limits_why(membership, why))
         node_warn(ret, PROBLEM_CONFIG_DRIFT, "%s", why);
 }
 

@@ -29,8 +29,7 @@ static bool hears_majority(const struct membership *membership, const struct con
 int membership_recover_check(const struct membership *membership, char *why, size_t why_capacity)
 {
     const struct node_options *o = &membership->options;
-    if (!node_is_operational(&membership->common) || node_removal_is_known(&membership->replication) ||
-        membership->failed != 0)
+    if (!node_is_operational(membership) || node_removal_is_known(&membership->replication) || membership->failed != 0)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "%s is no member that runs: recover another one",
                          o->members[o->self].name);
     if (node_snapshots_healing(&membership->apply) != NULL)

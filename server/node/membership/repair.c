@@ -106,14 +106,12 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
     /* Log the corruption without the advice that follows it. That advice is for the case that no repair can begin. */
     const char *advice = strstr(why, "; " ADVICE_LOST);
     if (!repair->opening)
-        node_log(&membership->common, NODE_LOG_WARN, "%.*s",
-                 (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
+        node_log(membership, NODE_LOG_WARN, "%.*s", (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
     if (entries)
-        node_log(&membership->common, NODE_LOG_WARN, "repair: asks the others: entries=%u first=%llu crc=%08x",
+        node_log(membership, NODE_LOG_WARN, "repair: asks the others: entries=%u first=%llu crc=%08x",
                  repair->missing_count, (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
     else
-        node_log(&membership->common, NODE_LOG_WARN,
-                 "repair: asks the others for a snapshot: of entry %llu or a later one",
+        node_log(membership, NODE_LOG_WARN, "repair: asks the others for a snapshot: of entry %llu or a later one",
                  (unsigned long long)repair->needed);
     repair->due_ns = membership->now_ns;
     membership->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
@@ -149,10 +147,10 @@ static void open_again(struct membership *membership)
     int rc = node_become_operational(membership, why, sizeof why);
     if (rc == LOCKSTEP_EUNAVAILABLE) return;
     if (rc != 0) {
-        node_fail(&membership->common, rc, "%s", why);
+        node_fail(membership, rc, "%s", why);
         return;
     }
-    node_log(&membership->common, NODE_LOG_INFO, "repair: done: entries=%u", count);
+    node_log(membership, NODE_LOG_INFO, "repair: done: entries=%u", count);
     repair->opening = false;
     repair->repaired += count;
     repair->missing_count = 0;
@@ -205,7 +203,7 @@ static void snapshot_place(struct membership *membership)
     raft_index index = repair_incoming(membership).snapshot.base.index;
     int rc = repair_snapshot_read(membership, &configuration);
     if (rc != 0) {
-        node_log(&membership->common, NODE_LOG_WARN,
+        node_log(membership, NODE_LOG_WARN,
                  "repair: the snapshot of entry %llu cannot be used: %s; it is asked for again",
                  (unsigned long long)index, lockstep_error_text(rc));
         rc = builder_snapshot_drop(repair->builder);
@@ -213,13 +211,13 @@ static void snapshot_place(struct membership *membership)
     }
     if (rc == 0) rc = builder_heal(repair->builder, &configuration);
     if (rc != 0) {
-        node_fail(&membership->common, rc, "%s: %s", membership->options.data_directory, builder_why(repair->builder));
+        node_fail(membership, rc, "%s: %s", membership->options.data_directory, builder_why(repair->builder));
         return;
     }
     builder_close(repair->builder);
     repair->builder = NULL;
     repair->repaired++;
-    node_log(&membership->common, NODE_LOG_INFO, "repair: the snapshot of entry %llu has taken the corrupt one's place",
+    node_log(membership, NODE_LOG_INFO, "repair: the snapshot of entry %llu has taken the corrupt one's place",
              (unsigned long long)index);
     open_again(membership);
 }
@@ -248,11 +246,11 @@ int node_repair_chunk(struct membership *membership, const struct fetch_chunk *c
     }
     int rc = builder_snapshot(repair->builder, &is, chunk->bytes, chunk->count);
     if (rc == LOCKSTEP_EIO)
-        node_fail(&membership->common, rc, "%s: %s", membership->options.data_directory, builder_why(repair->builder));
+        node_fail(membership, rc, "%s: %s", membership->options.data_directory, builder_why(repair->builder));
     /* There is no space, or the chunks do not belong to this snapshot. In the second case the node asks for the
      * snapshot again, from its first chunk. */
     if (rc != 0) {
-        node_log(&membership->common, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
+        node_log(membership, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
         if (rc == LOCKSTEP_ECORRUPT) (void)builder_snapshot_drop(repair->builder);
         return 0;
     }
@@ -309,7 +307,7 @@ int node_repair_entry(struct membership *membership, const struct fetch_chunk *c
         header.index != name->index || header.header_crc != name->crc || entry_body_check(chunk->bytes, &header) != 0)
         return LOCKSTEP_EINVAL;
     if (add_patch(repair, chunk->bytes, &header) != 0)
-        node_fail(&membership->common, LOCKSTEP_ENOMEM, "not enough memory for the entries that repair %.512s",
+        node_fail(membership, LOCKSTEP_ENOMEM, "not enough memory for the entries that repair %.512s",
                   membership->options.data_directory);
     return 0;
 }

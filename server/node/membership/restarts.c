@@ -51,7 +51,7 @@ void node_restarts_begin(struct membership *membership, const struct storage_con
     struct identity next = {.member_id = membership->env.random(membership->env.context), .state = IDENTITY_FRESH};
     memcpy(next.name, membership->identity.name, sizeof next.name);
     node_log(
-        &membership->common, NODE_LOG_WARN,
+        membership, NODE_LOG_WARN,
         "the host went down without a clean stop of this node, so the last of its log may be missing in %s: nothing is "
         "deleted there before the cluster has admitted this node as a new member: member=%016" PRIx64
         " before=%016" PRIx64,
@@ -95,7 +95,7 @@ static void restart_replace(struct membership *membership, const struct configur
     snprintf(request.name, sizeof request.name, "%s", old->name);
     snprintf(request.old_name, sizeof request.old_name, "%016" PRIx64, old->id);
     if (node_change_own(membership, &request))
-        node_log(&membership->common, NODE_LOG_INFO,
+        node_log(membership, NODE_LOG_INFO,
                  "%s lost what it held: it takes its own place as a new member: before=%016" PRIx64, old->name,
                  old->id);
 }
@@ -110,7 +110,7 @@ static void restart_drop(struct membership *membership, const struct configurati
 void node_restarts_look(struct membership *membership)
 {
     struct raft_status status;
-    bool operational = node_is_operational(&membership->common);
+    bool operational = node_is_operational(membership);
     if (!operational || membership->options.level != DURABILITY_LEVEL_MEMORY || !raft_is_leader(membership->raft))
         return;
     const struct storage_configuration *newest = node_configuration(&membership->replication);

@@ -17,12 +17,14 @@ static void storage_wake(void *context, enum storage_thread thread)
 {
     static const enum node_thread threads[] = {
         [STORAGE_LOOP] = NODE_LOOP, [STORAGE_JOURNAL] = NODE_JOURNAL, [STORAGE_LOG] = NODE_LOG};
-    node_wake(context, threads[thread]);
+    const struct common *common = context;
+    node_wake(common, threads[thread]);
 }
 
 static uint64_t storage_clock_ns(void *context)
 {
-    return node_clock_ns(context);
+    const struct common *common = context;
+    return node_clock_ns(common);
 }
 
 static uint64_t batch_from_ring(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
@@ -166,7 +168,7 @@ int node_become_operational(struct membership *membership, char *why, size_t why
     ring_cluster_set(membership->ring, replication_cluster_id(&membership->replication));
     membership->changed = true;
     node_log(
-        &membership->common, NODE_LOG_INFO,
+        membership, NODE_LOG_INFO,
         "operational: member=%016llx start=%llu term=%llu base=%llu snapshot=%llu last=%llu commit=%llu stored=%llu",
         (unsigned long long)membership->identity.member_id, (unsigned long long)boot_counter(recovered.boot),
         (unsigned long long)recovered.hard_state.term, (unsigned long long)recovered.base.index,
@@ -174,8 +176,7 @@ int node_become_operational(struct membership *membership, char *why, size_t why
         (unsigned long long)recovered.commit, (unsigned long long)recovered.stored);
     /* release: pairs with the acquire load in node_work(); the storage must be visible before the flag */
     atomic_store_explicit(&membership->operational, true, memory_order_release);
-    for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++)
-        node_wake(&membership->common, thread);
+    for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++) node_wake(membership, thread);
     return 0;
 }
 
@@ -217,7 +218,7 @@ int node_start(struct membership *membership, char *why, size_t why_capacity)
     if (rc != 0) return rc;
     /* R5: the previous process held the lock of the directory until it ended. So it made all its promises before
      * now. */
-    membership->now_ns = node_clock_ns(&membership->common);
+    membership->now_ns = node_clock_ns(membership);
     if (membership->identity.state != IDENTITY_COMPLETE) {
         const char *journal = options->journal_directory[0] != 0 ? options->journal_directory : NULL;
         rc = storage_journal_absent(options->disk, options->data_directory, journal, why, why_capacity);
@@ -228,7 +229,7 @@ int node_start(struct membership *membership, char *why, size_t why_capacity)
     if (rc == 0) rc = node_become_operational(membership, why, why_capacity);
     if (rc != 0 && rc != LOCKSTEP_EUNAVAILABLE) return rc;
     if (options->bootstrap)
-        node_log(&membership->common, NODE_LOG_WARN,
+        node_log(membership, NODE_LOG_WARN,
                  "--bootstrap changes nothing: this node belongs to cluster \"%s\" already; leave it out, because it "
                  "would let this node bootstrap another cluster if its directory were lost",
                  options->cluster);

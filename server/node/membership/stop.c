@@ -17,10 +17,10 @@ struct node_stop {
 void membership_stop(struct membership *membership)
 {
     if (membership->stopping) return;
-    node_wake(&membership->common, NODE_LOOP);
+    node_wake(membership, NODE_LOOP);
     membership->stopping = true;
     membership->stop->deadline_ns = membership->now_ns + NODE_STOP_NS;
-    membership->stop->index = node_is_operational(&membership->common) ? raft_last_index(membership->raft) : 0;
+    membership->stop->index = node_is_operational(membership) ? raft_last_index(membership->raft) : 0;
     membership->stop->apply_ns = node_machine_status(&membership->apply)->apply_ns;
     membership->changed = true;
 }
@@ -65,7 +65,7 @@ static uint64_t stop_deadline_ns(const struct membership *membership)
 bool membership_drained(const struct membership *membership)
 {
     if (!membership->stopping) return false;
-    if (!node_is_operational(&membership->common) || membership->failed != 0) return true;
+    if (!node_is_operational(membership) || membership->failed != 0) return true;
     if (membership->now_ns >= membership->stop->deadline_ns + NODE_STOP_NS) return true;
     if (node_snapshots_healing(&membership->apply) != NULL || stop_awaits_snapshot(membership))
         return false; /* J7, N1: the next start needs the snapshot that is being taken */

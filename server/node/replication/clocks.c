@@ -31,7 +31,7 @@ static uint64_t clocks_own_ns(const struct replication *replication)
 struct clock_report node_clock_report(const struct replication *replication, unsigned peer)
 {
     return (struct clock_report){.wall_ns = clocks_own_ns(replication),
-                                 .sent_ns = node_clock_ns(&replication->common),
+                                 .sent_ns = node_clock_ns(replication),
                                  .echo_ns = replication->clocks->of[peer].report.sent_ns};
 }
 
@@ -65,7 +65,7 @@ static bool clocks_read_member(const struct replication *replication, raft_membe
 static struct majority_time clocks_of_voters(const struct replication *replication, bool after_change)
 {
     const struct configuration *c = &node_configuration(replication)->configuration;
-    uint64_t sorted_ns[RAFT_MEMBERS_MAX], now_ns = node_clock_ns(&replication->common), wall_ns;
+    uint64_t sorted_ns[RAFT_MEMBERS_MAX], now_ns = node_clock_ns(replication), wall_ns;
     unsigned voters = 0, count = 0;
     for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
         if (m->role == CONFIGURATION_LEARNER) continue;
@@ -92,7 +92,7 @@ struct majority_time node_majority_time(const struct replication *replication)
 
 static void clocks_status(const struct replication *replication, struct node_status *ret)
 {
-    if (!node_is_operational(&replication->common)) return;
+    if (!node_is_operational(replication)) return;
     struct majority_time time = node_majority_time(replication);
     uint64_t own_ns = clocks_own_ns(replication);
     if (!time.is_known) return;

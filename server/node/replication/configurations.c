@@ -121,7 +121,7 @@ static void limits_follow(struct replication *replication)
     if (replication->raft == NULL) return; /* storage_open() checks the ring */
     raft_uncommitted_max_set(replication->raft, agreed);
     if (replication->options.ring_bytes / RING_PER_UNCOMMITTED < agreed)
-        node_fail(&replication->common, LOCKSTEP_EINVAL,
+        node_fail(replication, LOCKSTEP_EINVAL,
                   "the members have agreed on rings of at least %s, and limits.ring is %s here; set limits.ring to the "
                   "former",
                   text_write_bytes(RING_PER_UNCOMMITTED * agreed).text,
@@ -197,7 +197,7 @@ void node_configurations_commit(struct replication *replication, raft_index comm
     while (old + 1 < c->count && c->list[old + 1].index <= commit)
         replication->on_configuration_committed(replication->listener, &c->list[++old]);
     if (old == 0) return;
-    if (node_is_operational(&replication->common))
+    if (node_is_operational(replication))
         configurations_log_events(replication, &c->list[0].configuration, &c->list[old].configuration);
     memmove(c->list, c->list + old, (c->count - old) * sizeof *c->list);
     c->count -= old;
@@ -261,7 +261,7 @@ void node_removal_note(struct replication *replication)
     c->removed = true;
     c->removed_ns = replication->now_ns;
     replication->changed = true;
-    node_log(&replication->common, NODE_LOG_WARN, "removed: %s is no member of cluster %s any more: member=%016llx",
+    node_log(replication, NODE_LOG_WARN, "removed: %s is no member of cluster %s any more: member=%016llx",
              replication->options.members[replication->options.self].name, replication->options.cluster,
              (unsigned long long)replication->identity.member_id);
 }

@@ -76,7 +76,7 @@ static void disk_completions(struct replication *replication)
     const char *why;
     int error = storage_failed(replication->storage, &why);
     if (error != 0 && replication->failed == 0) {
-        node_fail(&replication->common, error, "%s: %s", replication->options.data_directory, why);
+        node_fail(replication, error, "%s: %s", replication->options.data_directory, why);
         node_step(replication, (struct raft_event){.type = RAFT_EVENT_DISK_FAILED});
     }
     uint64_t seq = storage_persisted(replication->storage);
@@ -178,9 +178,9 @@ static void disk_trouble_say(struct replication *replication, enum trouble troub
     if (strcmp(why, d->why) == 0) return;
     if (why[0] != 0) {
         if (d->why[0] == 0) d->since_ns = replication->now_ns;
-        node_log(&replication->common, NODE_LOG_WARN, "%s", why);
+        node_log(replication, NODE_LOG_WARN, "%s", why);
     } else {
-        node_log(&replication->common, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
+        node_log(replication, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
                  (unsigned long long)((replication->now_ns - d->since_ns) / NODE_MS));
         d->offers = 0;
     }

@@ -97,7 +97,7 @@ static bool fetch_snapshot_find(struct replication *replication, struct fetch_jo
                                  false};
     now.has_failed = now.index == before->index && (before->has_failed || (now.offset == 0 && before->offset != 0));
     if (now.index != before->index)
-        node_log(&replication->common, NODE_LOG_INFO, "snapshot for %s: index=%" PRIu64 " bytes=%" PRIu64,
+        node_log(replication, NODE_LOG_INFO, "snapshot for %s: index=%" PRIu64 " bytes=%" PRIu64,
                  replication->options.members[job->peer].name, now.index, now.bytes);
     /* A peer that holds all bytes is restoring them, which is progress, too. */
     if (now.index == before->index && now.offset == before->offset && now.offset != now.bytes)
@@ -256,7 +256,7 @@ void node_fetch_step(struct replication *replication, bool state_differs)
         if (!reads) fetch_reply_send(replication, &f->job);
     }
     atomic_store_explicit(&f->state, reads ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
-    if (reads) node_wake(&replication->common, NODE_CONTROL);
+    if (reads) node_wake(replication, NODE_CONTROL);
 }
 
 static void fetch_control_work(struct replication *replication)
@@ -265,7 +265,7 @@ static void fetch_control_work(struct replication *replication)
     if (atomic_load_explicit(&f->state, memory_order_acquire) != NODE_LOAD_READING) return;
     f->job.count = kinds[f->job.reply.request.kind].read(replication, &f->job.reply, f->buffer);
     atomic_store_explicit(&f->state, NODE_LOAD_DONE, memory_order_release);
-    node_wake(&replication->common, NODE_LOOP);
+    node_wake(replication, NODE_LOOP);
 }
 
 const struct fetch_progress *node_fetch_progress(const struct replication *replication, unsigned peer)

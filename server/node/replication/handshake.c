@@ -64,7 +64,7 @@ int node_handshake_refuse(struct replication *replication, char *reason, int cod
     if (m->lines == NODE_REFUSALS_A_MINUTE_MAX) return code;
     m->lines++;
     m->refused_said[m->refused_next++ % NODE_REFUSALS_REMEMBERED] = crc;
-    node_log(&replication->common, NODE_LOG_WARN, "handshake refused: %s", reason);
+    node_log(replication, NODE_LOG_WARN, "handshake refused: %s", reason);
     return code;
 }
 
@@ -126,7 +126,7 @@ int node_self_known(struct replication *replication, unsigned peer, const struct
                     char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     node_peer_names_leader(replication, peer, known->leader);
-    if (!node_is_operational(&replication->common)) return 0; /* this node promises nothing yet */
+    if (!node_is_operational(replication)) return 0; /* this node promises nothing yet */
     bool knows_start = known->boot == 0 || storage_knows_start(replication->storage, known->boot);
     raft_term term = raft_term_at(replication->raft, known->index); /* 0 on either side: compacted, so committed */
     bool has_entry =
@@ -145,7 +145,7 @@ int node_self_known(struct replication *replication, unsigned peer, const struct
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX,
                  "this directory is an older copy: it lacks log entry %llu of term %llu, which this member held",
                  (unsigned long long)known->index, (unsigned long long)known->term);
-    if (replication->failed == 0) node_log(&replication->common, NODE_LOG_WARN, "%s", reason);
+    if (replication->failed == 0) node_log(replication, NODE_LOG_WARN, "%s", reason);
     /* An old copy may not know a newer member. So this process also ends at the report of a provisional peer, but the
      * directory is given up for good only if a known member reports it. */
     storage_disown(replication->storage, is_member && known->from == node_peer_at(replication, peer)->id);

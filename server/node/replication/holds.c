@@ -30,7 +30,7 @@ void node_holds_step(struct replication *replication)
 
 static void holds_status(const struct replication *replication, struct node_status *ret)
 {
-    if (!node_is_operational(&replication->common)) return;
+    if (!node_is_operational(replication)) return;
     ring_status_read(replication->ring, &ret->ring);
     for (unsigned i = 0; i < NODE_HOLDERS; i++) {
         if (replication->holds->of[i].pos >= ret->ring.tail) continue; /* this reader needs no byte of the ring */

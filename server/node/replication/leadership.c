@@ -80,8 +80,8 @@ void node_leader_changed(struct replication *replication, const struct raft_effe
         char why[NODE_WHY_BYTES_MAX] = "";
         if (before < RAFT_MEMBERS_MAX)
             snprintf(why, sizeof why, ": %s %s", o->members[before].name, leader_end(replication, effects));
-        node_log(&replication->common, NODE_LOG_INFO, "leader: term=%llu leader=%s%s",
-                 (unsigned long long)effects->term, peer < RAFT_MEMBERS_MAX ? o->members[peer].name : "none", why);
+        node_log(replication, NODE_LOG_INFO, "leader: term=%llu leader=%s%s", (unsigned long long)effects->term,
+                 peer < RAFT_MEMBERS_MAX ? o->members[peer].name : "none", why);
         replication->leadership->leader_hung_up = false;
         if (why[0] != 0) memcpy(replication->leadership->ended, why, sizeof why);
     }
@@ -141,8 +141,8 @@ void node_transfer_follow(struct replication *replication, const struct raft_eff
 int replication_transfer(struct replication *replication, const char *target, uint64_t tag)
 {
     lk_assert(!replication->in_iteration);
-    node_wake(&replication->common, NODE_LOOP);
-    if (!node_is_operational(&replication->common)) return LOCKSTEP_EUNAVAILABLE;
+    node_wake(replication, NODE_LOOP);
+    if (!node_is_operational(replication)) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(replication->raft))
         return replication->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (replication->leadership->transfer_waits) return LOCKSTEP_EUNAVAILABLE;

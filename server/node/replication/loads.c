@@ -45,7 +45,7 @@ void node_loads_want(struct replication *replication, const struct raft_effects 
     }
     /* node_loads_step() begins to read in the next iteration. Without this wake, that iteration might only come with the next
      * heartbeat. */
-    if (effects->load_count > 0) node_wake(&replication->common, NODE_LOOP);
+    if (effects->load_count > 0) node_wake(replication, NODE_LOOP);
 }
 
 void node_load_lend(struct replication *replication, const struct raft_send *s, struct transport_send *send)
@@ -66,7 +66,7 @@ static void load_begin(struct replication *replication, unsigned peer)
     if (load->buffer == NULL) return; /* every iteration tries again */
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
-    node_wake(&replication->common, NODE_CONTROL);
+    node_wake(replication, NODE_CONTROL);
 }
 
 /* Tell the core which entries are ready for this peer. If there are none, the core asks again. */
@@ -120,7 +120,7 @@ static void loads_control_work(struct replication *replication)
         load_read(replication, load);
         /* release: pairs with the acquire loads on the loop; the entries must be visible before the state. */
         atomic_store_explicit(&load->state, NODE_LOAD_DONE, memory_order_release);
-        node_wake(&replication->common, NODE_LOOP);
+        node_wake(replication, NODE_LOOP);
     }
 }
 

@@ -28,7 +28,7 @@ struct node_messages {
 static void safety_lost(struct replication *replication, const struct transport_message *received)
 {
     const struct raft_message *message = &received->raft;
-    node_fail(&replication->common, LOCKSTEP_ECORRUPT,
+    node_fail(replication, LOCKSTEP_ECORRUPT,
               "a message from %s (type %u, term %llu) proves that the group's safety is lost: two leaders in a term "
               "or a committed entry contradicted; keep all data directories as they are and find the corrupt one",
               replication->options.members[received->peer].name, message->type, (unsigned long long)message->term);
@@ -97,7 +97,7 @@ static void configuration_appended(struct replication *replication, const uint8_
     int rc = configuration_read(entry + ENTRY_HEADER_BYTES, header->bytes - ENTRY_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
     if (node_configuration_push(replication, header->index, &configuration) != 0)
-        node_fail(&replication->common, LOCKSTEP_ENOMEM, "not enough memory for the configuration of entry %llu",
+        node_fail(replication, LOCKSTEP_ENOMEM, "not enough memory for the configuration of entry %llu",
                   (unsigned long long)header->index);
 }
 
@@ -178,8 +178,7 @@ bool node_raft_message(struct replication *replication, const struct transport_m
         if (replication->failed != 0) return false;
         if (count < 0) {
             replication->counters.frames_refused++;
-            node_log(&replication->common, NODE_LOG_WARN,
-                     "AppendEntries refused: corrupt or out of chain: from=%s first=%llu",
+            node_log(replication, NODE_LOG_WARN, "AppendEntries refused: corrupt or out of chain: from=%s first=%llu",
                      replication->options.members[received->peer].name,
                      (unsigned long long)message->as.append.prev_log_index + 1);
             return false;

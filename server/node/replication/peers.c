@@ -107,7 +107,7 @@ void node_peers_led(struct replication *replication)
 static bool peers_need_provisional(const struct replication *replication)
 {
     if (replication->identity.state != IDENTITY_COMPLETE) return true;
-    if (node_is_operational(&replication->common) && raft_is_leader(replication->raft)) return false;
+    if (node_is_operational(replication) && raft_is_leader(replication->raft)) return false;
     return replication->now_ns >=
            replication->peers->led_ns + NODE_PROVISIONAL_TIMEOUTS * replication->options.election_timeout_ns;
 }
@@ -167,7 +167,7 @@ static bool name_is_of_leader(const struct replication *replication, const char 
 void node_peer_request_refused(struct replication *replication, unsigned number)
 {
     if (!replication->peers->table[number].was_refused)
-        node_log(&replication->common, NODE_LOG_WARN, "a request was refused because %s is no member",
+        node_log(replication, NODE_LOG_WARN, "a request was refused because %s is no member",
                  replication->options.members[number].name);
     replication->peers->table[number].was_refused = true;
 }
@@ -459,7 +459,7 @@ static const char *address_to_dial(const struct replication *replication, unsign
 /* I1: note what each member acknowledged. node_peer_known() needs this also after this node's leadership ended. */
 static void acks_note(struct replication *replication)
 {
-    if (!node_is_operational(&replication->common) || !raft_is_leader(replication->raft)) return;
+    if (!node_is_operational(replication) || !raft_is_leader(replication->raft)) return;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_peer *s = &replication->peers->table[peer];
         raft_index index = s->id != 0 ? raft_acked_index(replication->raft, s->id) : 0;
@@ -478,7 +478,7 @@ void node_peer_term_refused(struct replication *replication, const struct transp
     replication->counters.terms_refused++;
     if (peer->far_term <= ours)
         node_log(
-            &replication->common, NODE_LOG_WARN,
+            replication, NODE_LOG_WARN,
             "a message was refused because its term is too far ahead: from=%s term=%llu our_term=%llu; it is forged or "
             "corrupt, unless one of the two nodes was away for very long",
             replication->options.members[message->peer].name, (unsigned long long)term, (unsigned long long)ours);
@@ -489,7 +489,7 @@ void node_peer_term_refused(struct replication *replication, const struct transp
 static void presence_look(struct replication *replication)
 {
     struct raft_status status;
-    if (!node_is_operational(&replication->common)) return;
+    if (!node_is_operational(replication)) return;
     raft_status_read(replication->raft, &status);
     for (unsigned at = 0; at < RAFT_MEMBERS_MAX && status.role != RAFT_LEADER; at++) {
         replication->peers->table[at].silent_since_ns = 0;
@@ -502,7 +502,7 @@ static void presence_look(struct replication *replication)
         const char *name = replication->options.members[at].name;
         if (status.peers[i].recently_active) {
             if (member->lost)
-                node_log(&replication->common, NODE_LOG_INFO, "member %s is back: after_ms=%llu", name,
+                node_log(replication, NODE_LOG_INFO, "member %s is back: after_ms=%llu", name,
                          (unsigned long long)((replication->now_ns - member->silent_since_ns) / NODE_MS));
             member->silent_since_ns = 0;
             member->lost = false;
@@ -511,7 +511,7 @@ static void presence_look(struct replication *replication)
         } else if (!member->lost && replication->now_ns - member->silent_since_ns >= NODE_LOST_NS) {
             struct transport_peer_status peer;
             replication->transport->ops->peer_status(replication->transport, at, &peer);
-            node_log(&replication->common, NODE_LOG_WARN, "member %s is lost: %s", name,
+            node_log(replication, NODE_LOG_WARN, "member %s is lost: %s", name,
                      peer.reason[0] != 0 ? peer.reason : "it is connected, but does not answer");
             member->lost = true;
         }
@@ -539,13 +539,13 @@ static bool advise_move(const struct replication *replication, unsigned peer, ch
 static void moves_look(struct replication *replication)
 {
     char text[sizeof replication->peers->moved];
-    bool leads = node_is_operational(&replication->common) && raft_is_leader(replication->raft);
+    bool leads = node_is_operational(replication) && raft_is_leader(replication->raft);
     replication->peers->moved[0] = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct node_peer *s = &replication->peers->table[peer];
         bool is_self = peer == replication->options.self;
         bool advised = (is_self || leads) && advise_move(replication, peer, text, sizeof text);
-        if (advised && !s->move_advised) node_log(&replication->common, NODE_LOG_WARN, "%s", text);
+        if (advised && !s->move_advised) node_log(replication, NODE_LOG_WARN, "%s", text);
         if (advised && is_self) memcpy(replication->peers->moved, text, sizeof text);
         s->move_advised = advised;
     }
@@ -574,7 +574,7 @@ bool node_peers_step(struct replication *replication)
     struct node_peers *m = replication->peers;
     const struct storage_configuration *known = node_configuration_known(replication);
     acks_note(replication);
-    if (node_is_operational(&replication->common) && raft_is_leader(replication->raft)) node_peers_led(replication);
+    if (node_is_operational(replication) && raft_is_leader(replication->raft)) node_peers_led(replication);
     if (m->update_due) {
         if (replication->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(replication);
         m->update_due = false;
@@ -584,7 +584,7 @@ bool node_peers_step(struct replication *replication)
                                                            replication->options.members[number].name,
                                                            address_to_dial(replication, number));
             if (rc != 0) /* addresses are checked before they enter the log */
-                node_log(&replication->common, NODE_LOG_WARN, "member %s cannot be connected to: address=%s: %s",
+                node_log(replication, NODE_LOG_WARN, "member %s cannot be connected to: address=%s: %s",
                          replication->options.members[number].name, replication->options.members[number].peer,
                          lockstep_error_text(rc));
         }
@@ -687,9 +687,8 @@ static int welcome_provisional(struct replication *replication, unsigned *peer,
     replication->peers->table[*peer].id = handshake->member_id;
     replication->peers->table[*peer].provisional_index = handshake->configuration_index;
     replication->peers->table[*peer].said_cluster_id = handshake->cluster_id;
-    node_log(&replication->common, NODE_LOG_INFO,
-             "%s may lead this node, whose log does not know it yet: member=%016llx", handshake->name,
-             (unsigned long long)handshake->member_id);
+    node_log(replication, NODE_LOG_INFO, "%s may lead this node, whose log does not know it yet: member=%016llx",
+             handshake->name, (unsigned long long)handshake->member_id);
     return 0;
 }
 
@@ -918,7 +917,7 @@ static int peers_open(struct replication *replication)
     const struct node_options *o = &replication->options;
     struct node_peer *own = &replication->peers->table[o->self];
     replication->listed_count = o->member_count;
-    replication->peers->led_ns = node_clock_ns(&replication->common);
+    replication->peers->led_ns = node_clock_ns(replication);
     memcpy(replication->peers->listed, o->members, sizeof replication->peers->listed);
     memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);
     memcpy(own->said_peer, o->members[o->self].peer, sizeof own->said_peer);

@@ -28,7 +28,7 @@ void node_promise_step(struct replication *replication)
     replication->promise->over_ns = 0;
     /* release: pairs with the exchange in promise_control_work() */
     atomic_store_explicit(&replication->promise->is_over, true, memory_order_release);
-    node_wake(&replication->common, NODE_CONTROL);
+    node_wake(replication, NODE_CONTROL);
 }
 
 static void promise_control_work(struct replication *replication)

@@ -103,7 +103,7 @@ static void backups_done(struct requests *requests, const struct backup_request 
     if (request->is_continuous && requests->now_ns < b->mark_again_ns) return;
     b->mark_again_ns = requests->now_ns + BACKUP_MARK_NS;
     b->mark_due = request->is_continuous ? MARK_CONTINUOUS : MARK_SINGLE;
-    node_wake(&requests->common, NODE_CONTROL);
+    node_wake(requests, NODE_CONTROL);
 }
 
 static void backups_read_mark(struct requests *requests)
@@ -225,7 +225,7 @@ static void backups_control_work(struct requests *requests)
     int rc = readers[b->job.request.part](requests, &b->job, b->buffer);
     b->job.error = rc == 0 || rc == LOCKSTEP_EGONE || rc == LOCKSTEP_EINVAL ? rc : LOCKSTEP_EUNAVAILABLE;
     atomic_store_explicit(&b->state, NODE_LOAD_DONE, memory_order_release);
-    node_wake(&requests->common, NODE_LOOP);
+    node_wake(requests, NODE_LOOP);
 }
 
 /* --- the loop --- */
@@ -236,19 +236,19 @@ int requests_backup(struct requests *requests, const struct backup_request *requ
     if (request->part < BACKUP_NEWEST || request->part > BACKUP_DONE) return LOCKSTEP_EINVAL;
     if (request->part == BACKUP_ENTRIES && (request->index == 0 || request->last < request->index))
         return LOCKSTEP_EINVAL;
-    if (!node_is_operational(&requests->common) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(requests) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (b->buffer == NULL) b->buffer = malloc(BACKUP_BUFFER_BYTES);
     if (b->buffer == NULL || b->job_count == BACKUP_JOBS_MAX) return LOCKSTEP_EFULL;
     const struct backup_job job = {.request = *request,
                                    .tag = tag,
                                    .number = ++b->numbered,
-                                   .due_ns = node_clock_ns(&requests->common) + BACKUP_INDEX_WAIT_NS,
+                                   .due_ns = node_clock_ns(requests) + BACKUP_INDEX_WAIT_NS,
                                    .waits = request->part == BACKUP_NEWEST && !request->is_stale,
                                    .answer.index = raft_commit_index(requests->raft)};
     int rc = job.waits ? node_index_from(requests, NODE_ORIGIN_BACKUPS, job.number) : 0;
     if (rc != 0) return rc;
     b->jobs[b->job_count++] = job;
-    node_wake(&requests->common, NODE_LOOP);
+    node_wake(requests, NODE_LOOP);
     return 0;
 }
 
@@ -260,7 +260,7 @@ void node_backups_index(struct requests *requests, uint64_t tag, const struct re
         job->waits = false;
         job->answer.index = answer->index;
         job->error = answer->error != 0 ? LOCKSTEP_EUNAVAILABLE : 0;
-        node_wake(&requests->common, NODE_LOOP);
+        node_wake(requests, NODE_LOOP);
     }
 }
 
@@ -340,14 +340,14 @@ void node_backups_step(struct requests *requests)
         if (backup_begin(requests, &job)) {
             b->job = job;
             atomic_store_explicit(&b->state, NODE_LOAD_READING, memory_order_release);
-            node_wake(&requests->common, NODE_CONTROL);
+            node_wake(requests, NODE_CONTROL);
             has_buffer = false;
             continue;
         }
         backup_answer_send(requests, &job);
         if (job.answer.count == 0) continue;
         has_buffer = false; /* an iteration copies a single answer */
-        node_wake(&requests->common, NODE_LOOP);
+        node_wake(requests, NODE_LOOP);
     }
     backups_read_mark(requests);
     if (node_backups_keep_bytes(requests) != 0) {
@@ -360,7 +360,7 @@ void node_backups_step(struct requests *requests)
 static void backups_status(const struct requests *requests, struct node_status *ret)
 {
     uint64_t age_ms = node_backups_known(requests).continuous_ms;
-    if (node_is_operational(&requests->common) && raft_is_leader(requests->raft) && age_ms >= STALLED_MS &&
+    if (node_is_operational(requests) && raft_is_leader(requests->raft) && age_ms >= STALLED_MS &&
         age_ms < FORGOTTEN_MS)
         node_warn(ret, PROBLEM_BACKUP_STALLED, "the continuous backup has stored nothing for %s",
                   text_about_duration(age_ms).text);

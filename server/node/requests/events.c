@@ -62,7 +62,7 @@ static void events_collect(struct requests *requests, struct child *child)
         mailbox_pass(box);
     }
     if (bytes > 0 && mailbox_release(box)) child->process->wake(child->process, RUNNER_MACHINE);
-    if (bytes >= EVENTS_ITERATION_BYTES_MAX || box->broken) node_wake(&requests->common, NODE_LOOP);
+    if (bytes >= EVENTS_ITERATION_BYTES_MAX || box->broken) node_wake(requests, NODE_LOOP);
     if (box->broken) return;
     /* W2. The status was read first, so an empty mailbox has given all records up to applied_position. */
     log_position whole = history_newest(topics_history(e->topics)), applied = child->status.applied_position;
@@ -103,7 +103,7 @@ static void events_ask(struct requests *requests)
     e->retry_ns = requests->now_ns + EVENTS_RETRY_NS;
     if (node_index_from(requests, NODE_ORIGIN_EVENTS, 0) != 0) return;
     e->open = (struct events_question){node_era(&requests->replication), requests->now_ns, UINT64_MAX};
-    node_wake(&requests->common, NODE_LOOP);
+    node_wake(requests, NODE_LOOP);
 }
 
 void node_events_index(struct requests *requests, const struct reply *answer)
@@ -123,7 +123,7 @@ void node_events_step(struct requests *requests)
     if (!child->writes_history) events_begin(e, child);
     if (child->channel.board->watched != events_are_watched(requests)) {
         child->channel.board->watched = events_are_watched(requests);
-        node_wake(&requests->common, NODE_LOOP); /* the machine may have finished a command without seeing the word */
+        node_wake(requests, NODE_LOOP); /* the machine may have finished a command without seeing the word */
     }
     events_collect(requests, child);
     if (e->open.asked_ns != 0 && child->status.applied_index >= e->open.index) {
@@ -137,9 +137,9 @@ void node_events_step(struct requests *requests)
 struct node_watch_view requests_watch_view(struct requests *requests)
 {
     struct node_events *e = requests->events;
-    if (!node_is_operational(&requests->common)) return (struct node_watch_view){.topics = e->topics};
-    if (!events_are_watched(requests)) node_wake(&requests->common, NODE_LOOP);
-    e->watched_until_ns = node_clock_ns(&requests->common) + EVENTS_FRESH_NS;
+    if (!node_is_operational(requests)) return (struct node_watch_view){.topics = e->topics};
+    if (!events_are_watched(requests)) node_wake(requests, NODE_LOOP);
+    e->watched_until_ns = node_clock_ns(requests) + EVENTS_FRESH_NS;
     return (struct node_watch_view){
         .topics = e->topics,
         .last = e->shown,

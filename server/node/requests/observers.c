@@ -80,13 +80,13 @@ static void observer_read_begin(struct requests *requests)
         .number = o->question.ask.number, .index = o->question.ask.index, .offset = o->question.ask.offset};
     if (!needs_log(requests)) {
         answer_send(requests);
-        node_wake(&requests->common, NODE_LOOP); /* other observers may wait */
+        node_wake(requests, NODE_LOOP); /* other observers may wait */
         return;
     }
     /* release: pairs with the acquire load in observers_control_work; the question must be visible before the
      * state. */
     atomic_store_explicit(&o->state, NODE_LOAD_READING, memory_order_release);
-    node_wake(&requests->common, NODE_CONTROL);
+    node_wake(requests, NODE_CONTROL);
 }
 
 void node_observers_step(struct requests *requests)
@@ -189,12 +189,12 @@ static void observers_control_work(struct requests *requests)
     if (found && o->answer.error == 0) observer_answer(requests);
     storage_read_end(requests->control_reader);
     if (!found) {
-        node_wake(&requests->common, NODE_CONTROL);
+        node_wake(requests, NODE_CONTROL);
         return;
     }
     /* release: pairs with the acquire load in observers_step; the answer must be visible before the state. */
     atomic_store_explicit(&o->state, NODE_LOAD_DONE, memory_order_release);
-    node_wake(&requests->common, NODE_LOOP);
+    node_wake(requests, NODE_LOOP);
 }
 
 const struct requests_module node_observers_module = {NODE_STATE(observers), .control_work = observers_control_work};

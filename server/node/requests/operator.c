@@ -97,8 +97,8 @@ void requests_machine_request(struct requests *requests, const struct node_machi
 {
     lk_assert(!requests->in_iteration);
     *ret = (struct node_machine_result){.error = 0};
-    node_wake(&requests->common, NODE_LOOP);
-    if (!node_is_operational(&requests->common) || requests->stopping)
+    node_wake(requests, NODE_LOOP);
+    if (!node_is_operational(requests) || requests->stopping)
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_FINALIZE_UPGRADE)
         request_finalize_upgrade(requests, members_change, ret);

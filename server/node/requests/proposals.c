@@ -87,7 +87,7 @@ static struct majority_time log_time_pass(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
     struct majority_time time = node_majority_time(&requests->replication);
-    uint64_t passed_ns = node_clock_ns(&requests->common) - p->log_at_ns;
+    uint64_t passed_ns = node_clock_ns(requests) - p->log_at_ns;
     p->log_at_ns += passed_ns;
     if (!log_time_is_stopped(requests) && passed_ns < requests->options.election_timeout_ns)
         p->log_ns += log_time_slew_ns(p->log_ns, passed_ns, time);
@@ -107,7 +107,7 @@ static bool log_time_is_in_doubt(const struct requests *requests)
 {
     const struct node_proposals *p = requests->proposals;
     bool was_stopped =
-        p->log_was_stopped || node_clock_ns(&requests->common) - p->log_at_ns >= requests->options.election_timeout_ns;
+        p->log_was_stopped || node_clock_ns(requests) - p->log_at_ns >= requests->options.election_timeout_ns;
     return was_stopped && !node_majority_time(&requests->replication).is_known;
 }
 
@@ -117,7 +117,7 @@ static uint8_t log_time_stamp(struct requests *requests, enum entry_type type)
     struct node_proposals *p = requests->proposals;
     struct majority_time time = log_time_pass(requests);
     if (p->rewind_ns != 0) {
-        node_log(&requests->common, NODE_LOG_WARN, "log time goes back by %s, at an operator's request",
+        node_log(requests, NODE_LOG_WARN, "log time goes back by %s, at an operator's request",
                  text_about_duration(p->rewind_ns / NODE_MS).text);
         p->log_ns -= p->rewind_ns;
         p->rewind_ns = 0;
@@ -247,7 +247,7 @@ struct command_header node_command_header(const struct node_command *command)
 int node_propose_from(struct requests *requests, const struct node_command *command, uint8_t origin, uint64_t tag)
 {
     struct node_proposals *p = requests->proposals;
-    if (!node_is_operational(&requests->common) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(requests) || requests->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(requests->raft)) return requests->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (command->payload_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
     if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS && !command->rewinds)
@@ -272,7 +272,7 @@ int node_propose_from(struct requests *requests, const struct node_command *comm
     lk_assert(p->open_bytes <= node_entry_bytes_max(&requests->replication));
     lk_assert(p->next == p->open_first + p->open_count);
     *pending_at(requests, p->next) = (struct node_pending){.tag = tag, .origin = origin};
-    if (p->open_count == 0) p->open_came_ns = node_clock_ns(&requests->common);
+    if (p->open_count == 0) p->open_came_ns = node_clock_ns(requests);
     p->open_count++;
     p->next++;
     return 0;
@@ -306,7 +306,7 @@ static void term_begin(struct requests *requests)
 {
     struct node_proposals *p = requests->proposals;
     p->log_ns = ring_last(requests->ring).time_ns;
-    p->log_at_ns = p->committed_ns = node_clock_ns(&requests->common);
+    p->log_at_ns = p->committed_ns = node_clock_ns(requests);
     p->log_was_stopped = true;
     if (p->log_ns == 0 && log_time_is_in_doubt(requests)) return; /* a new log has no time to continue from */
     uint8_t *entry = proposals_claim(requests, ENTRY_HEADER_BYTES);
@@ -397,7 +397,7 @@ bool node_propose_silence(struct requests *requests, raft_member id)
     if (entry == NULL) return false;
     memcpy(entry + ENTRY_HEADER_BYTES, &id, sizeof id);
     proposals_publish(requests, entry, ENTRY_SILENCE, bytes, 0, NULL);
-    node_wake(&requests->common, NODE_LOOP);
+    node_wake(requests, NODE_LOOP);
     return true;
 }
 
@@ -455,8 +455,7 @@ void node_proposals_answer(struct requests *requests, log_position position, con
 
 static void proposals_status(const struct requests *requests, struct node_status *ret)
 {
-    if (!node_is_operational(&requests->common) || !raft_is_leader(requests->raft) ||
-        requests->proposals->term_entry_due)
+    if (!node_is_operational(requests) || !raft_is_leader(requests->raft) || requests->proposals->term_entry_due)
         return;
     uint64_t excess_ns = log_time_excess_ns(requests);
     if (excess_ns != 0)

@@ -261,12 +261,12 @@ static int query_take(struct requests *requests, const struct node_query *query,
                       uint64_t tag)
 {
     struct node_reads *r = requests->reads;
-    if (!node_is_operational(&requests->common)) return LOCKSTEP_EUNAVAILABLE;
+    if (!node_is_operational(requests)) return LOCKSTEP_EUNAVAILABLE;
     if (query->query_bytes > replication_command_bytes_max(&requests->replication)) return LOCKSTEP_ETOOBIG;
     bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;
     if (checks_cluster && query->cluster_id != replication_cluster_id(&requests->replication))
         return LOCKSTEP_ENOTFOUND;
-    uint64_t now_ns = node_clock_ns(&requests->common);
+    uint64_t now_ns = node_clock_ns(requests);
     unsigned queue;
     raft_index index;
     int rc = queue_choose(requests, query, now_ns, &queue, &index);
@@ -320,7 +320,7 @@ void node_read_round_step(struct requests *requests)
     struct node_read *read = read_queue_at(requests, q, &q->ticketed);
     if (read == NULL) return;
     /* Read the clock after the reads arrived: a lease that is valid now was valid when they arrived. */
-    struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(&requests->common)};
+    struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(requests)};
     const struct raft_result result = node_step(&requests->replication, event);
     if (result.error == LOCKSTEP_EFULL) return; /* the next iteration asks again */
     for (; read != NULL; read = read_queue_at(requests, q, &q->ticketed)) {
@@ -348,7 +348,7 @@ static void ask_index(struct requests *requests)
     }
     struct node_read *read = read_queue_at(requests, q, &q->ticketed);
     if (read == NULL || r->index_due_ns != UINT64_MAX) return;
-    uint64_t ticket = r->index_ticket + 1, now_ns = node_clock_ns(&requests->common);
+    uint64_t ticket = r->index_ticket + 1, now_ns = node_clock_ns(requests);
     bool may_ask = !raft_is_leader(requests->raft) && !requests->stopping;
     int rc = may_ask ? node_forward_index(requests, ticket) : LOCKSTEP_EUNAVAILABLE;
     if (rc == LOCKSTEP_EFULL) return; /* the next iteration tries again */

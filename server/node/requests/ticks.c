@@ -48,7 +48,7 @@ void node_ticks_step(struct requests *requests)
     t->is_open = true;
     t->proposed_ns = node_proposals_log_ns(requests);
     t->resume_ns = requests->now_ns + TICKS_GAP_NS;
-    node_wake(&requests->common, NODE_LOOP);
+    node_wake(requests, NODE_LOOP);
 }
 
 void node_ticks_answer(struct requests *requests, const struct reply *outcome)

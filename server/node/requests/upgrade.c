@@ -60,7 +60,7 @@ int node_machine_change_begin(struct requests *requests, enum machine_change_kin
     if (at.index == 0) at.index = index;
     ret->machine.newest = (struct machine_change){
         .kind = kind, .index = index, .previous = node_machine_change_index(&requests->apply), .at = at};
-    node_wake(&requests->common, NODE_LOOP);
+    node_wake(requests, NODE_LOOP);
     return 0;
 }
 
@@ -105,7 +105,7 @@ __attribute__((format(printf, 3, 4))) static void upgrade_end(struct requests *r
     u->result.done = error == 0;
     if (upgrade_is_in_dry_run(u)) node_dry_run_end(&requests->apply);
     u->step = UPGRADE_NONE;
-    node_log(&requests->common, error == 0 ? NODE_LOG_INFO : NODE_LOG_WARN, "upgrade to %.12s: %s",
+    node_log(requests, error == 0 ? NODE_LOG_INFO : NODE_LOG_WARN, "upgrade to %.12s: %s",
              version_hex(&u->request.id).text, u->result.text);
 }
 
@@ -341,7 +341,7 @@ void node_upgrade_request(struct requests *requests, struct node_machine_request
 
 static void upgrade_status(const struct requests *requests, struct node_status *ret)
 {
-    if (!node_is_operational(&requests->common)) return;
+    if (!node_is_operational(requests)) return;
     if (node_format_level(&requests->replication) < requests->options.format_level_max &&
         raft_is_leader(requests->raft))
         node_warn(ret, PROBLEM_UPGRADE_NOT_FINALIZED,
