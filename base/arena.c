@@ -53,7 +53,7 @@ void *arena_allocate(struct arena *arena, size_t bytes)
     if (bytes > capacity) return NULL; /* checked before the size is rounded up, which could overflow */
     uint8_t *block = arena->memory + arena->used_bytes;
     arena->used_bytes += aligned(bytes);
-    /* space is a multiple of ARENA_ALIGNMENT, so the rounded size fits too */
+    /* capacity is a multiple of ARENA_ALIGNMENT, so the rounded size fits too */
     lk_assert(arena->used_bytes <= arena->limit_bytes);
     ASAN_UNPOISON_MEMORY_REGION(block, bytes);
     return block;

@@ -35,7 +35,7 @@ size_t buffer_count(const struct buffer *buffer)
     return buffer->end - buffer->first;
 }
 
-/* Make space for count bytes after the end, regardless of limit_bytes. */
+/* Make space for count more bytes at the end, regardless of limit_bytes. */
 static uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
 {
     size_t held = buffer_count(buffer);

@@ -32,7 +32,7 @@ struct histogram_seen {
 };
 
 struct histogram_summary {
-    uint64_t count, p50_ns, p99_ns; /* each the end of its bucket; all 0 without a duration */
+    uint64_t count, p50_ns, p99_ns; /* each is the end of its bucket; all 0 if the histogram is empty */
 };
 
 /* Summarise the durations that were added since the previous call with `seen`. */

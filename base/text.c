@@ -32,7 +32,7 @@ static const struct unit durations[] = {
     {"d", UINT64_C(86400) * 1000000000},
 };
 
-/* Parse the digits at the start of text; ret_rest points after them. */
+/* Parse the digits at the start of text; ret_rest points past them. */
 static bool parse_digits(const char *text, uint64_t *ret, const char **ret_rest)
 {
     uint64_t number = 0;

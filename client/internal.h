@@ -353,7 +353,7 @@ void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_resul
 
 size_t message_proposal_bytes(const struct lockstep_proposal *proposal);
 size_t message_proposal_write(uint8_t *to, const struct lockstep_proposal *proposal);
-/* The size of session and seq, which are written after a proposal that was encoded without them. */
+/* The size of session and seq, which are appended to a proposal that was encoded without them. */
 enum { MESSAGE_NUMBER_BYTES = 18 };
 size_t message_number_write(uint8_t *to, uint64_t session, uint64_t seq);
 /* session 0: every proposal has a session and seq of its own. Otherwise the commands get this session and the seqs

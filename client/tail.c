@@ -3,7 +3,8 @@
  * from the node's log.
  * Thread: the owner's. Owns: a client for status requests, a connection to the node's local socket, the reader.
  *
- *   LOOKING -> GREETING [tail_dial: the local socket accepted our handshake]  LOOKING -> PAUSING [the node is not ready]
+ *   LOOKING -> GREETING [tail_dial: the local socket accepted our handshake]
+ *   LOOKING -> PAUSING [the node is not ready]
  *   PAUSING -> LOOKING [after RETRY_MS]
  *   GREETING -> FOLLOWING [greeted: ring and page are mapped]
  *   FOLLOWING <-> ASKING [tail_ask: only the log has the entry; told]
@@ -48,7 +49,7 @@ enum {
     ATTACH_TIMEOUT_AGAIN_MS = 30000, /* the same after a restart, which takes longer than a first start */
     DOORBELL_MS = 1,
     DOORBELLS_AT_ONCE_MAX = 64, /* more doorbells in a row are an error of the node */
-    /* Limits a call after its timeout: a node may have any number of entries without commands. */
+    /* Limits the work of a call whose timeout has passed: a node may have any number of entries without commands. */
     MOVES_MAX = 256,
 };
 

@@ -114,7 +114,7 @@ struct command_view {
     log_position position;
 };
 
-/* Size of a command with so many bytes of payload and name in an entry, with header and padding. */
+/* Size of a command with this many bytes of payload and name in an entry, with header and padding. */
 static inline size_t command_bytes(size_t payload_bytes)
 {
     return COMMAND_HEADER_BYTES + ((payload_bytes + 7) & ~(size_t)7);
@@ -128,12 +128,12 @@ size_t command_write_named(uint8_t *at, const struct command_header *header, con
 /* Whether these bytes are a client's name with its final zero, or no bytes at all. A name is printable ASCII without spaces. */
 bool command_client_is_valid(const void *client, size_t client_bytes);
 
-/* Complete an entry after its body was written after the header's place. The function sets magic, version and both
+/* Complete an entry whose body is already in place, following the header. The function sets magic, version and both
  * checksums and writes the header; the caller has set all other fields. */
 void entry_seal(uint8_t *entry, struct entry_header *header);
 
 /* Copy the header at `at` and check its magic, version, checksum and length. The body is not read.
- * capacity         readable bytes at `at`
+ * capacity     readable bytes at `at`
  * Errors       LOCKSTEP_EINVAL: fewer than 64 bytes; LOCKSTEP_ECORRUPT: not an entry header, corrupt, or a length
  *              that is below 64, above ENTRY_BYTES_MAX or no multiple of 8; LOCKSTEP_EVERSION: a newer format, given
  *              in ret->version

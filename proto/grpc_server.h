@@ -104,8 +104,8 @@ int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret);
 void grpc_call_commit(struct grpc_call *call, size_t bytes);
 
 /* End the call after the waiting replies were sent. The pointer is invalid for the owner afterwards.
- * message  UTF-8, may be empty. pairs  at most GRPC_PAIRS_MAX trailers. Both are copied and truncated at the limits of
- *          grpc.h. */
+ * message  UTF-8, may be empty
+ * pairs    at most GRPC_PAIRS_MAX trailers. Both are copied, and truncated at the limits of grpc.h. */
 void grpc_call_finish(struct grpc_call *call, enum grpc_status status, struct grpc_text message,
                       const struct grpc_pair *pairs, size_t pair_count);
 

@@ -45,17 +45,17 @@ static inline size_t peer_body_bytes(const struct peer_header *header)
     return header->bytes - PEER_HEADER_BYTES - header->fields_bytes;
 }
 
-/* Write the header of a message. The fields must be after it already.
+/* Write the header of a message. The fields must already be in place, following the header.
  * body_bytes  length of the body, at most PEER_BODY_BYTES_MAX
  * body_crc    crc32c of the body; 0 if the body is entries or empty */
 void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_bytes, size_t body_bytes,
                       uint32_t body_crc);
 
 /* Copy the header at `at`, and check header and fields. The body is not read.
- * capacity    readable bytes at `at`
- * Errors  LOCKSTEP_EINVAL: header and fields are not complete yet; call again with more bytes
- *         LOCKSTEP_ECORRUPT: not a message, or corrupt; the connection cannot be used any more
- *         LOCKSTEP_EVERSION: a newer format */
+ * capacity  readable bytes at `at`
+ * Errors    LOCKSTEP_EINVAL: header and fields are not complete yet; call again with more bytes
+ *           LOCKSTEP_ECORRUPT: not a message, or corrupt; the connection cannot be used any more
+ *           LOCKSTEP_EVERSION: a newer format */
 int peer_header_read(const uint8_t *at, size_t capacity, struct peer_header *ret);
 
 /* Check the body of a complete message against body_crc. Errors: LOCKSTEP_ECORRUPT. O(bytes). */

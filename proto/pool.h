@@ -7,7 +7,7 @@
  *    connections together by the pool.
  * 2  Blocks of up to POOL_BLOCK_BYTES_MAX go to free lists when they are given back, so that steady traffic
  *    allocates nothing. Larger blocks go back to the heap.
- * 3  An owner that calls pool_age() and pool_release() gives the blocks back to the heap that traffic no longer needs.
+ * 3  An owner that calls pool_age() and pool_release() gives the blocks that traffic no longer needs back to the heap.
  * Why: nghttp2 allocates a dozen small blocks for each request. A free list serves each of them in a few ns. */
 #ifndef LOCKSTEP_PROTO_POOL_H
 #define LOCKSTEP_PROTO_POOL_H

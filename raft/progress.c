@@ -142,7 +142,7 @@ void raft_progress_ack(struct progress *p, const struct raft_append_entries_resp
     else if (ack->rejected)
         progress_refused(p, ack, log);
     else if (was_silent && (p->state == RAFT_PROGRESS_PROBE || ack->validated_index < p->next_index - 1))
-        progress_lost(p, ack); /* the peer was away: AppendEntries in that time are lost */
+        progress_lost(p, ack); /* the peer was away: AppendEntries sent in that time are lost */
     else if (p->mark_round != 0 && ack->round >= p->mark_round) {
         p->mark_round = 0;
         if (p->state == RAFT_PROGRESS_PROBE || ack->validated_index < p->mark_index) progress_lost(p, ack);

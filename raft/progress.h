@@ -16,7 +16,7 @@
  * Invariants: match_index < next_index. In PROBE, the window is empty. window_bytes is the sum of the window.
  * Lost AppendEntries: if a heartbeat leaves while sent entries are not durable on the peer, the leader notes the last sent
  * entry and the number of the next round (mark_index, mark_round). When the peer answers that round, the marked entry
- * should have arrived. If not, the AppendEntries was lost; if so, only the peer's disk is slow. The leader waits for the next
+ * should have arrived. If not, an AppendEntries was lost; if so, only the peer's disk is slow. The leader waits for the next
  * round because a heartbeat may overtake an AppendEntries (T24). After a silence of an election timeout, the first ack is
  * enough.
  * Source: etcd raft's tracker; thesis 10.2.1. */

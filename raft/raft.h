@@ -231,7 +231,7 @@ struct raft_result {
     bool far_term; /* MESSAGE, with EINVAL, R12: its term is too far above ours; tell the operator */
 };
 
-/* A message to send. Entries first..last follow an AppendEntries; their bytes are in the ring, or in the peer's load buffer. */
+/* A message to send. An AppendEntries carries entries first..last; their bytes are in the ring, or in the peer's load buffer. */
 struct raft_send {
     struct raft_message message;
     raft_index first, last; /* 0, 0 = no entries */
@@ -332,7 +332,7 @@ enum raft_change {
     RAFT_CHANGE_SAME,       /* the target is already in force */
     RAFT_CHANGE_INVALID,    /* the target is invalid or joint, or has too many members together with those that leave */
     RAFT_CHANGE_NO_LEARNER, /* `member` would become a voter, but is no member yet: add a learner first (T36) */
-    RAFT_CHANGE_LAGS,       /* `member` would become a voter, but is silent or lacks entries of a heartbeat ago */
+    RAFT_CHANGE_LAGS, /* `member` would become a voter, but is silent or lacks entries that we had a heartbeat ago */
     RAFT_CHANGE_LOSES_QUORUM /* nothing could be committed: too few old or new voters were heard within an election
                               * timeout. `member` is a silent voter */
 };

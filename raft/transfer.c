@@ -16,7 +16,7 @@
  * - A leader hands over only after an entry of its own term is committed.
  * - The leader accepts no proposals during a transfer (T15). So it sends unacknowledged entries to the target again at
  *   once, because an AppendEntries may be lost.
- * - The transfer ends after an election timeout, so a dead target entries nothing (T16).
+ * - The transfer ends after an election timeout, so a dead target blocks nothing (T16).
  * - The target campaigns without a pre-vote. The vote requests say so, and voters then ignore their promise to the
  *   leader. */
 #include "raft/internal.h"

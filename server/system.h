@@ -8,7 +8,7 @@
 
 enum { SYSTEM_TEXT_BYTES_MAX = 65536 };
 
-/* The mounts come last, and are truncated if the text has no space. */
+/* The mounts come last, and are truncated if they do not fit. */
 void system_describe(char ret[SYSTEM_TEXT_BYTES_MAX]);
 
 /* The memory of the host, or the lowest limit of this process's control groups if that is less. 0 = not known. */

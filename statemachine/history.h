@@ -53,7 +53,7 @@ void history_last_added(const struct history *history, struct history_item *ret)
 log_position history_oldest(const struct history *history);
 log_position history_newest(const struct history *history);
 
-/* Find the cursor's next item, and move the cursor after that item.
+/* Find the cursor's next item, and move the cursor past that item.
  * last    no later command is read; the history must have got all records of this command
  * budget  bytes of work, reduced for every record that is looked at
  * Returns 1 and *ret; 0: the cursor is after `last`, or the budget is used up; EGONE. */

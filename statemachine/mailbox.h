@@ -67,7 +67,7 @@ bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t
 
 /* Look at the next record. false = there is none, or the mailbox is broken. */
 bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret);
-/* Move after the peeked record. Its bytes stay valid until mailbox_release(). */
+/* Move past the peeked record. Its bytes stay valid until mailbox_release(). */
 void mailbox_pass(struct mailbox *box);
 /* Give the passed records' space back. true = the producer waits and now has space: wake the producer. */
 bool mailbox_release(struct mailbox *box);

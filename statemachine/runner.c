@@ -51,7 +51,7 @@ uint64_t runner_clock_ns(const struct runner *runner)
     return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
 }
 
-/* A line without space is dropped, so that a talkative machine never waits for the node's log. */
+/* A line that does not fit is dropped, so that a talkative machine never waits for the node's log. */
 static void machine_log(void *context, const char *line)
 {
     struct runner *runner = context;

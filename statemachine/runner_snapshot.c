@@ -6,8 +6,8 @@
  *   bytes ends the section
  *                sections: configuration {index u64, body} · sessions · machine · end
  *   head         0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 flags u32 (1: the machine has a hash)
- *               16 index  24 term  32 next_position  40 time_ns  48 entry crc u32  52 crc u32 of
- *               configuration and sessions
+ *               16 index  24 term  32 next_position  40 time_ns  48 entry crc u32
+ *               52 crc u32 of configuration and sessions
  *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
  *
  * Sections consist of runs, because the size of the machine's state is not known in advance.
@@ -30,7 +30,7 @@ enum {
     FREEZE_RUN_NS_PER_BYTE = 4,    /* after a long run, a step takes about a twentieth of the run's time */
 };
 
-/* The next snapshot is due after entries of so many times the size of the last. So at most a fifth of all bytes written
+/* The next snapshot is due when the entries since the last snapshot have this many times its size. So at most a fifth of all bytes written
  * to disk are snapshots (thesis 5.1.2). */
 enum { LOG_PER_SNAPSHOT = 4 };
 

@@ -78,7 +78,7 @@ struct storage_configuration {
     struct configuration configuration;
 };
 
-/* Whether a is newer than b: a has a higher incarnation, or the same incarnation and a higher index. The incarnation has to count first: a
+/* Whether `a` is newer than `b`: `a` has a higher incarnation, or the same incarnation and a higher index. The incarnation has to count first: a
  * member that began a new incarnation may know a configuration of the old incarnation whose index is higher than any index in its
  * log. */
 bool configuration_is_newer(const struct storage_configuration *a, const struct storage_configuration *b);

@@ -27,7 +27,7 @@ struct disk {
     int (*open)(void *context, const char *path, int flags, struct disk_file **ret);
     void (*close)(struct disk_file *file); /* takes NULL; releases the lock */
     int (*size)(struct disk_file *file, uint64_t *ret);
-    /* A read past the end of the file is short and sets *ret_bytes. Corrupt media: EIO. */
+    /* A read past the end of the file is short and sets *ret_bytes. A media error: EIO. */
     int (*pread)(struct disk_file *file, void *to, size_t bytes, uint64_t offset, size_t *ret_bytes);
     /* Writes all bytes, or returns an error. */
     int (*pwritev)(struct disk_file *file, const struct iovec *parts, int count, uint64_t offset);

@@ -5,7 +5,7 @@
  *    0 magic u32          4 header_crc u32 (bytes 8..header_bytes, so without the entries)
  *    8 version u16       10 type u16          12 header_bytes u16     14 groups u8    15 repeats u8
  *   16 journal_id u64    24 lap u64           32 boot u64             40 seq u64      48 flushed_seq u64
- *   56 entries_bytes u32  60 entry_count u32  64 previous_crc u32 (header_crc of the previous frame)   68 zero u32
+ *   56 entries_bytes u32 60 entry_count u32   64 previous_crc u32 (header_crc of the previous frame)   68 zero u32
  *   72 groups, then repeats, 40 bytes each:
  *        0 group u32   4 last_crc u32   8 term u64   16 vote u64   24 last_index u64   32 commit u64
  *   header_bytes: entries_bytes bytes of whole entries; then zeros up to the next page

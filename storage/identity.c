@@ -6,7 +6,7 @@
  * identity    0 magic u32    4 crc u32 (bytes 8..)    8 format u32    12 bytes u32 (whole record)
  *            16 member_id u64   24 state u32   28 bootstrap_bytes u32   32 name[64]   96 joined.index u64
  *           104 joined_bytes u32   108 flags u32   112 the bootstrap record and joined.configuration, if present
- * bootstrap       0 magic u32    4 crc u32 (bytes 8..)    8 version u32   12 bytes u32 (whole record)
+ * bootstrap   0 magic u32    4 crc u32 (bytes 8..)    8 version u32   12 bytes u32 (whole record)
  *            16 cluster_id u64   24 time_ns u64   32 cluster[64]   96 machine[64]   160 configuration (configuration.c)
  * Names are padded with zeros to 64 bytes; the last byte is always 0. */
 #include "storage/identity.h"

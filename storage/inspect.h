@@ -40,7 +40,7 @@ struct inspect_issue {
     char text[512];   /* the problem and the next step */
 };
 
-/* The content of the directory. A part is set only if its has_ flag is; else an issue says why, or the node never
+/* The content of the directory. A part is set only if its has_ flag is; otherwise an issue says why, or the node never
  * wrote that part. */
 struct inspect_view {
     bool has_identity, has_boot, has_table, has_journal;

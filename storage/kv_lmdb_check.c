@@ -133,7 +133,7 @@ static int walk_read_at(const struct walk *w, uint64_t offset, void *to, size_t 
     for (size_t done = 0; done < bytes;) {
         ssize_t n = pread(w->fd, (uint8_t *)to + done, bytes - done, (off_t)(offset + done));
         if (n < 0 && errno == EINTR) continue;
-        if (n == 0) return corrupt(w, offset / w->page_bytes, "lies after the end of the file");
+        if (n == 0) return corrupt(w, offset / w->page_bytes, "lies past the end of the file");
         if (n < 0) {
             snprintf(w->why, w->why_capacity, "%s: cannot be read: %s; check the disk", w->path, strerror(errno));
             return LOCKSTEP_EIO;

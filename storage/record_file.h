@@ -23,8 +23,8 @@ int storage_path(char to[STORAGE_PATH_BYTES_MAX], const char *directory, const c
 
 /* Read a file with two copies of its record, and use the first good copy. The file and its name are flushed, and its
  * cached pages dropped, before the read; so the result is certainly on the disk (J3).
- * parse  reads the record at `at`, where `capacity` bytes are readable. ECORRUPT: corrupt, try the other copy. Any other
- *        result is returned to the caller.
+ * parse      reads the record at `at`, where `capacity` bytes are readable. ECORRUPT: try the other copy. Any other
+ *            result is returned to the caller.
  * ret_alike  whether both copies are equal. If not, replace the file, before the good copy is corrupted, too
  * ENOTFOUND: no such file. ECORRUPT: both copies are corrupt. EIO, EINVAL. */
 int record_file_read(const struct disk *disk, const char *directory, const char *name,

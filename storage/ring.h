@@ -26,8 +26,8 @@
 
 struct ring;
 
-/* R10: a ring is so many times as large as its largest entry, and as all the entries that may be uncommitted at a
- * time. */
+/* R10: a ring is this many times as large as its largest entry, and as all the entries that may be uncommitted
+ * at a time. */
 enum { RING_PER_UNCOMMITTED = 4 };
 
 struct ring_options {

@@ -2,7 +2,7 @@
 /* snapshot.c - see snapshot.h.
  * Threads: marked by section. Owns: the snapshot files, the log's base.
  *
- *   taking   snapshot.taken: chunks, flushes, header, flush ── TAKEN_COMPLETE ──> log thread: rename, then the record that counts
+ *   taking   snapshot.taken: chunks, flushes, header, flush ── TAKEN_COMPLETE ──> log thread: rename, state record
  *   loop     one command at a time: a chunk, drop, install ──> log thread ── incoming_shown ──> loop
  *
  * The log thread handles one chunk, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
@@ -17,7 +17,7 @@
  *   is older than the snapshot by more than `keep_ns` of log time.
  * - An install moves the base forward at once; the entries below are erased later.
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
- * - J7: for the sake of a corrupt snapshot no entry is removed. The next snapshot replaces it, even one of the same
+ * - J7: a corrupt snapshot allows no entry to be removed. The next snapshot replaces it, even one of the same
  *   entry. Corrupt entries are removed once a snapshot contains them.
  * - J8: without space for its chunks, only the snapshot fails. R8: any other error of its file is final. */
 #include "storage/snapshot.h"

@@ -9,9 +9,9 @@
  *
  * Every chunk has a fixed place and its own checksum, so a chunk can be read alone. The header describes the whole
  * snapshot. Magic, crc and version keep their places in every later version.
- *   snapshot.taken     this node is writing or verifying it removed at the next start
- *   snapshot.incoming  partly received from the leader      continued at the next start
- *   snapshot-INDEX     complete and flushed                 removed unless the log's state record names it
+ *   snapshot.taken     this node is writing or verifying it  removed at the next start
+ *   snapshot.incoming  partly received from the leader       continued at the next start
+ *   snapshot-INDEX     complete and flushed                  removed unless the log's state record names it
  * Needs a directory, not an open storage, so offline tools use this too. Thread: one for each file. */
 #ifndef LOCKSTEP_STORAGE_SNAPSHOT_FILE_H
 #define LOCKSTEP_STORAGE_SNAPSHOT_FILE_H

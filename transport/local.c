@@ -413,7 +413,7 @@ static bool reader_has_news(const struct reader *reader, uint64_t epoch, struct 
     struct ring_ack again;
     if (reader->connection == NO_CONNECTION || reader->member == 0) return false;
     if (!ring_ack_load(reader->page, epoch, ret)) return false;
-    /* The core would take a new round with older indexes for a lost AppendEntries. */
+    /* The core would mistake a new round with older indexes for a lost AppendEntries. */
     for (unsigned i = 0; i < ACK_LOOKS_MAX; i++) {
         if (!ring_ack_load(reader->page, epoch, &again)) return false;
         if (ring_acks_equal(&again, ret)) break;

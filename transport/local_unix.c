@@ -3,7 +3,7 @@
  * connections.
  *
  *   dialled                                              accepted
- *   FREE -> GREETING [unix_dial: connected, HANDSHAKE]   FREE -> UNIDENTIFIED [unix_accept_all: same user]
+ *   FREE -> GREETING [unix_dial: connected, handshake]   FREE -> UNIDENTIFIED [unix_accept_all: same user]
  *   GREETING -> OPEN [place_greeted: granted]            UNIDENTIFIED -> OPEN [place_handshake: judged, answered]
  *   any -> CLOSING -> FREE  [refused, slow, invalid, hung up, ended by the owner]
  *
@@ -205,7 +205,7 @@ static void place_greeted(struct place *place)
 
 static void place_handshake(struct place *place);
 
-/* The oldest unidentified connection makes space. A handshake that has come meanwhile is served, because a crowd that is accepted in
+/* The oldest unidentified connection is closed to make space. A handshake that has come meanwhile is served, because a crowd that is accepted in
  * the same iteration must not cost an honest process its place. */
 static void unix_unidentified_crowd_out(struct unix_link *link)
 {

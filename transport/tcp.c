@@ -5,7 +5,7 @@
  *
  * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() per iteration,
  * a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
- * Every wait is limited: connecting and greeting by CONNECT_MS, the handshake of an unidentified connection by HANDSHAKE_MS, unacknowledged
+ * Every wait is limited: connecting and greeting by CONNECT_MS, the handshakes of an unidentified connection by HANDSHAKE_MS, unacknowledged
  * bytes by PROGRESS_MS (TCP_USER_TIMEOUT), a silent dead host by the keepalive.
  * Source: tcp(7); Raft thesis 10.2 (pipelining: several AppendEntries are under way at a time). */
 #include "transport/tcp.h"

@@ -3,7 +3,7 @@
  *
  *   UNIDENTIFIED -> IN                [unidentified_greet: the owner accepts the handshake; replaces the peer's IN]
  *   UNIDENTIFIED -> SUCCESSOR -> IN   [unidentified_renew, then in_hand_over: continues the stream of the peer's IN]
- *   any -> CLOSING                [refused, slow, displaced; end, error, bad message, invalid certificate] */
+ *   any -> CLOSING                    [refused, slow, displaced; end, error, bad message, invalid certificate] */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <string.h>
@@ -95,7 +95,7 @@ void tcp_in_check_certificates(struct peer *peer)
         c->renewal_requested = tcp_connection_say(c, &(uint8_t){RENEWAL_REQUEST}, 1);
 }
 
-/* --- the handshake --- */
+/* --- the peer handshake --- */
 
 /* P6: tell the log and the audit why an unidentified connection could not prove a name, or is no member. */
 static void unidentified_report(struct connection *c, const char *why)

@@ -28,7 +28,7 @@ enum {
     HANDSHAKE_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES,
     REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES,
     RENEWAL_REQUEST = 'R',                  /* a single byte */
-    RENEWAL_HANDSHAKE = MESSAGE_HANGUP - 1, /* a type of message, with the fields of a handshake */
+    RENEWAL_HANDSHAKE = MESSAGE_HANGUP - 1, /* a type of message, with the fields of a peer handshake */
     RENEWAL_COUNT_BYTES = 8,
     COMPLAINTS_MAX = 16,
     COMPLAINT_BYTES_MAX = TRANSPORT_ADDRESS_BYTES_MAX + TLS_WHY_BYTES_MAX,
@@ -77,7 +77,7 @@ struct peer {
     struct in6_addr host; /* that was dialled last */
 
     struct connection *out;     /* NULL = not connected */
-    struct connection *attempt; /* the next `out`, until the handshake is accepted; a renewal if `out` exists */
+    struct connection *attempt; /* the next `out`, until the peer handshake is accepted; a renewal if `out` exists */
     struct connection *retired; /* the `out` before a renewal, until the peer has read all bytes */
     bool renewal_due;
     bool plain_next; /* P2: the next attempt does not use TLS */
@@ -161,7 +161,7 @@ bool tcp_connection_say(struct connection *c, const void *bytes, size_t count);
 /* Returns the bytes that were read, which may be 0, or an error after which the connection must be closed.
  * EHANDSHAKE: TLS failed, see tls_socket_error(). ECLOSED: the other end has closed. EIO: see errno. */
 ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity);
-/* Read more of a handshake or its reply. 1: complete, with the type in *ret; 0: not complete; else an error as above, or of
+/* Read more of a peer handshake or its reply. 1: complete, with the type in *ret; 0: not complete; else an error as above, or of
  * the message's form. */
 int tcp_greeting_read(struct connection *c, size_t whole_bytes, uint16_t *ret_type);
 /* P4: whether the other end's certificate has been invalid for too long. If so, logs the reason and fills `why`. */

@@ -10,8 +10,7 @@
  *
  * I/O callbacks only fill buffers. The node asks for received messages in its own iteration (`next`); their magic,
  * version, header checksum and lengths are checked by then. While a peer's buffer is full, its socket is not read.
- * A message to send refers to ring positions, which stay pinned for the peer until they are written. A message
- * without space in the queue is dropped and counted, and Raft repeats the important messages. A message whose first
+ * A message to send refers to ring positions, which stay pinned for the peer until they are written. A message that does not fit into the queue is dropped and counted, and Raft repeats the important messages. A message whose first
  * bytes were written is completed, or its connection is closed.
  * Bytes from outside are copied and checked, and only the checked copy is used. */
 #ifndef LOCKSTEP_TRANSPORT_TRANSPORT_H

@@ -79,7 +79,7 @@ struct lockstep_client_options {
     size_t memory_bytes_max;
     /* Paths of PEM files; they are read again for each connection. NULL = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE,
      * $LOCKSTEP_KEY; "" = none. Without any file, the client connects in plain text. An operation ends with EHANDSHAKE
-     * if no endpoint works and a handshake has failed, and with EDENIED if the certificate's name lacks a permission. */
+     * if no endpoint works and a TLS handshake has failed, and with EDENIED if the certificate's name lacks a permission. */
     const char *ca, *certificate, *key;
     const char *crl; /* revocation lists, for the certificates of nodes. NULL = $LOCKSTEP_CRL; "" = none */
     /* For nodes whose certificates name no host: URIs with commas, such as SPIFFE ids. A node must have one of them.

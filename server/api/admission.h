@@ -34,7 +34,7 @@ struct admission_denial {
 
 /* --- TLS handshakes --- */
 
-/* Begin the handshake of an unidentified connection that has got a slot. */
+/* Begin the TLS handshake of an unidentified connection that has got a slot. */
 void admission_begin(struct connection *connection);
 /* The handshake is complete: count the connection for its client. Returns false if the connection must be closed. */
 bool admission_welcome(struct connection *connection);
@@ -58,7 +58,7 @@ int admission_check_watch(struct call *call, const struct history_cursor *cursor
 
 /* --- time --- */
 
-/* End a late handshake, and the calls that a client may no longer make. Call once a second. */
+/* End a late TLS handshake, and the calls that a client may no longer make. Call once a second. */
 void admission_review(struct connection *connection);
 /* `warnings` of struct node_owner: the problems of this node's use of TLS. The context is the API server. */
 size_t admission_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);

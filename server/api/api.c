@@ -598,7 +598,7 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
     return true;
 }
 
-/* O6: the oldest connection makes space, busy or not, so that nobody keeps a probe out by holding connections. A host,
+/* O6: the oldest connection is closed to make space, busy or not, so that nobody keeps a probe out by holding connections. A host,
  * or an IPv6 /64, with more than a quarter of the connections replaces its own. */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {

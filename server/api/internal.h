@@ -122,7 +122,7 @@ struct connection {
     size_t write_left;    /* bytes in libuv's queue at moved_ns */
 };
 
-/* A request that the node is working on. Its index in front->works is the tag that the node returns with the
+/* A request that the node is working on. Its index in api->works is the tag that the node returns with the
  * outcome. */
 enum work_kind {
     WORK_FREE,
@@ -157,7 +157,7 @@ struct call {
     const struct method *method;
     LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
     uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
-    uint32_t work;              /* a unary call's slot in front->works */
+    uint32_t work;              /* a unary call's slot in api->works */
     bool asked;                 /* the first message has come */
     bool unary;
     bool may_forward;
@@ -191,7 +191,7 @@ struct call {
 struct method {
     void (*message)(struct call *call, const uint8_t *bytes, size_t n);
     void (*half_close)(struct call *call); /* NULL: the method takes exactly one message */
-    void (*writable)(struct call *call);   /* space to send again; NULL: the method never waits for space */
+    void (*writable)(struct call *call);   /* there is space to send again; NULL: the method never waits for space */
     void (*end)(struct call *call);        /* free the method's part of the call; NULL: nothing to free */
     void (*review)(struct call *call);     /* F5: end the call if its request is no longer allowed; may be NULL */
 };
@@ -289,7 +289,7 @@ void service_tick(struct api *api, uint64_t now_ns);
 bool has_reached_limit(const struct connection *connection);
 /* Register a request to the node and count it for the connection; the commands of a WORK_BATCH are counted
  * separately.
- * ret  its index in front->works; WORK_NONE: no slot is free, or the connection has reached its limit */
+ * ret  its index in api->works; WORK_NONE: no slot is free, or the connection has reached its limit */
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call);
 /* The same for a unary call's command or query of this size, within the client's quota. WORK_NONE: the call has ended. */
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);

@@ -258,11 +258,11 @@ static void ring_metrics(struct api *api, struct buffer *to)
     const struct node_status *s = &api->status;
     gauge(to, "ring_size_bytes", "Size of the ring.", s->ring.bytes);
     gauge(to, "ring_bytes", "Bytes in the ring that are not flushed and in LMDB yet.", s->ring.live_bytes);
-    gauge(to, "ring_dead_bytes", "Bytes in the ring of log entries that were truncated.", s->ring.dead_bytes);
+    gauge(to, "ring_dead_bytes", "Bytes of truncated log entries that are still in the ring.", s->ring.dead_bytes);
     metric_head(to, "gauge", "ring_held_bytes", "Bytes from the oldest entry that is held to the newest.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
         labelled(to, "ring_held_bytes", "by", holders[i], (double)s->holds[i].bytes);
-    metric_head(to, "gauge", "ring_held_seconds", "How long the oldest entry that is held has been that.");
+    metric_head(to, "gauge", "ring_held_seconds", "How long the oldest held entry has been the oldest.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
         labelled(to, "ring_held_seconds", "by", holders[i], (double)s->holds[i].held_ns / 1e9);
 }
@@ -294,7 +294,7 @@ static void observer_metrics(const struct api *api, struct buffer *to)
     gauge(to, "observers", "Processes of this host that follow what is committed.", o->count);
     gauge(to, "observer_lag_bytes", "Bytes of the ring that the last of them has not read.", o->lag_bytes);
     counter(to, "observer_lapped_total", "Times that observers came too late for the ring.", o->lapped);
-    counter(to, "observer_entries_total", "Entries told to observers out of the log.",
+    counter(to, "observer_entries_total", "Entries read from the log for observers.",
             api->status.counters.observer_entries);
     counter(to, "observer_doorbells_total", "Doorbells rung, to wake observers.", o->doorbells);
     counter(to, "observer_doorbells_spared_total", "Doorbells not rung: the observer was awake, or was rung already.",
@@ -312,7 +312,7 @@ static void client_metrics(struct api *api, struct buffer *to)
     counter(to, "client_connections_total", "Client connections accepted.", c->accepted);
     counter(to, "client_connections_refused_total", "Client connections over the limit.", c->refused);
     counter(to, "client_connections_replaced_total", "Idle client connections closed to make space.", c->replaced);
-    counter(to, "client_over_quota_total", "Calls and connections refused because their client had its quota.",
+    counter(to, "client_over_quota_total", "Calls and connections refused because their client was at its quota.",
             c->over_quota);
     counter(to, "client_protocol_errors_total", "Client connections closed for what they sent.", c->protocol_errors);
     counter(to, "client_silent_closed_total", "Client connections closed because nothing was asked.", c->closed_silent);

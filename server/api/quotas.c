@@ -250,7 +250,8 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
 {
     struct quotas *all = &connection->api->quotas;
     struct quota *quota = connection->quota;
-    /* Idle connections make space for clients, and unidentified connections and the monitor port have none of their capacity. */
+    /* Idle connections are closed to make space for clients. Unidentified connections and those of the monitor port
+     * take none of that space. */
     if (queue == QUEUE_IDLE && (connection->port == PORT_MONITOR || quota->is_unidentified)) queue = QUEUE_NONE;
     if (connection->queue == queue) return;
     struct quota_list *due = &all->due[quota->is_unidentified];

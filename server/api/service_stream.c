@@ -216,7 +216,7 @@ static void completed(struct batch *batch)
 }
 
 /* Whether a command that the node has refused is tried again when earlier commands have their answers. The refusal
- * could not be sent before those answers anyway, and by then a halted machine goes on. */
+ * could not be sent before those answers anyway, and by then a halted machine has resumed. */
 static bool stream_waits_for_answers(const struct batch *batch, int error)
 {
     const struct call *call = batch->call;
@@ -419,7 +419,7 @@ static bool propose_waiting_of(struct call *call)
 
 void stream_propose_waiting(struct api *api)
 {
-    /* A stream that has reached its own limit waits without stopping the streams after it. */
+    /* A stream that has reached its own limit waits without stopping the streams that are queued after it. */
     struct call *last = TAILQ_LAST(&api->waiting, call_queue), *call = TAILQ_FIRST(&api->waiting);
     while (call != NULL) {
         struct call *next = call == last ? NULL : TAILQ_NEXT(call, waiting_link);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* unidentified.c - see unidentified.h. An unidentified connection can make itself fresher only twice: by its first record or request, and when
- * this node first reads its handshake. Further bytes buy no time. */
+ * this node first reads its TLS handshake. Further bytes buy no time. */
 #include "server/api/unidentified.h"
 
 #include "server/api/internal.h"
@@ -78,7 +78,7 @@ void unidentified_enqueue(struct connection *connection)
     TAILQ_INSERT_TAIL(&address->waiting, connection, unidentified.slot_link);
 }
 
-/* F2: close the stalest unidentified connection whose grace is over. A handshake or a preface that is unread waits for this node,
+/* F2: close the stalest unidentified connection whose grace is over. An unread TLS handshake or preface waits for this node,
  * and stays. */
 static bool unidentified_free_slot(struct api *api)
 {

@@ -37,7 +37,7 @@ struct unidentified {
     TAILQ_ENTRY(connection) slot_link; /* in quota.waiting, then in set.in_slots */
     bool is_listed, waits, has_slot;
     bool speaks_tls;
-    bool was_read;     /* the handshake has had input */
+    bool was_read;     /* the TLS handshake has had input */
     int bytes_awaited; /* of the first TLS record */
     uint64_t since_ns; /* when the grace began */
     struct pool memory;
@@ -50,7 +50,7 @@ void unidentified_add(struct connection *connection);
 void unidentified_enqueue(struct connection *connection);
 /* Hand out slots, and close stale unidentified connections for that. Call once per iteration. */
 void unidentified_assign_slots(struct api *api);
-/* The handshake has input. The first input starts the grace again, because it has waited for this node. Later input does
+/* The TLS handshake has input. The first input starts the grace again, because it has waited for this node. Later input does
  * not, even if it completes the ClientHello: the other end chooses when that input comes. */
 void unidentified_note_read(struct connection *connection);
 /* Give up the slot or the place in the queue. Takes any connection. */

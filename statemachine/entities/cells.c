@@ -40,7 +40,7 @@ struct page_copy {
 struct shelf {
     uint32_t cell_bytes, page_shift; /* a page has 1 << page_shift cells */
     uint32_t count, frozen_count;    /* of cells: now, and in the snapshot */
-    /* Each has an item for timers.capacity pages. */
+    /* Each array has timers.capacity items, one for each page. */
     uint8_t **pages;
     struct page_copy *copies;
     struct timers timers;

@@ -88,7 +88,7 @@ static int32_t dead_letter_find(struct entities *e, struct scan *command, struct
 {
     struct word id = scan_word(command);
     if (!dead_letter_load(e, word_to_number(id), ret))
-        return REFUSE(e, LOCKSTEP_ABSENT, "there is no letter %.*s", WORD_SHOWN(id));
+        return REFUSE(e, LOCKSTEP_ABSENT, "there is no dead letter %.*s", WORD_SHOWN(id));
     *ret_message = envelope_read(e, word_before(ret->text, '\t'), ret->head.incarnation, ret_envelope);
     return 0;
 }
@@ -125,7 +125,7 @@ int32_t dead_letters_again(struct entities *e, struct scan *scan)
     struct envelope envelope;
     struct word message;
     int32_t code = dead_letter_find(e, scan, &dead_letter, &envelope, &message);
-    if (code == 0 && !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single letter");
+    if (code == 0 && !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single dead letter");
     if (code == 0) dead_letter_restore_client(e, &dead_letter);
     if (code == 0) code = message_read_kept(e, message, &envelope);
     if (code == 0) code = turn_take(e, &envelope);

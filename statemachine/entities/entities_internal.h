@@ -66,9 +66,9 @@ struct envelope {
     const struct lockstep_layout *layout;
     size_t record_at; /* in dispatcher.records */
     /* Y25: of the sender of a job, or of a message that can come back. For other kinds, of the only entity that may get the
-     * message. 0 = none. An envelope holds one reference to its incarnation (senders.c) until dispatcher_settle(). */
+     * message. 0 = none. An envelope holds one reference to that entity's incarnation (senders.c) until dispatcher_settle(). */
     uint64_t incarnation;
-    struct address from, to; /* to.text of a ENVELOPE_JOB is the queue's name */
+    struct address from, to; /* to.text of an ENVELOPE_JOB is the queue's name */
 };
 
 /* Memory for any record, aligned for a handler. */

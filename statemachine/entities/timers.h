@@ -9,7 +9,7 @@
 
 #define NEVER UINT64_MAX
 
-/* All zero = no space yet. */
+/* All zero = nothing is allocated yet. */
 struct timers {
     uint64_t *tree; /* tree[i] is the minimum of tree[2i] and tree[2i + 1]; the row begins at tree[capacity] */
     uint32_t capacity;

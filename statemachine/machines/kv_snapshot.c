@@ -93,7 +93,7 @@ static int kv_read_exactly(struct lockstep_reader *reader, uint8_t *to, size_t b
     return 0;
 }
 
-/* Read an entry; its key must come after the key `before`. capacity: space for two keys and a value. */
+/* Read an entry; its key must come after the key `before`. scratch: space for two keys and a value. */
 static int restore_entry(struct kv_store *store, struct lockstep_reader *reader, uint8_t *scratch, uint8_t *before,
                          size_t *before_bytes)
 {

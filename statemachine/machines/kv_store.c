@@ -3,7 +3,7 @@
  * Thread: the machine's; another thread may read a frozen state. Owns: tables, slabs, large entries.
  *
  *   table -> chunks of slots {hash, entry} -> entry {hash of the value's whole 16-byte blocks,
- *   lengths, key, value, capacity}
+ *                                                    lengths, key, value, unused space}
  *
  * KV1 same-on-all-replicas: the hash function has no seed. The price: a client can choose keys that collide. An
  *     operation then costs O(collisions), but memory use does not grow.
