@@ -272,8 +272,8 @@ const struct command command_local = {
     .text = "start a cluster on this host, for development and tests",
     .details = "Reuses the data in an existing directory. A node that dies is restarted after 2 s. All nodes stop "
                "with this process. The directory's lockstep.toml is an ordinary configuration file.\n"
-               "After a restart with a rebuilt machine file, the cluster upgrades automatically; earlier commands "
-               "keep their effects.\n"
+               "After a restart with a rebuilt machine file, 'lockstep machine upgrade --configured' switches to "
+               "it; earlier commands keep their effects.\n"
                "Exit: 2 if a port is in use, or the flags do not match the cluster in the directory.\n",
     .flags = flags,
     .run = local_run,
