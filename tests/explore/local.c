@@ -53,7 +53,7 @@ static struct images *state_images, *packet_images; /* by state, by packet */
 static uint32_t packet_images_max;
 static struct memory *memories; /* (state, event) -> outcome */
 static uint32_t memories_size;
-static struct local_outcome **outcomes; /* in entries of OUTCOMES_STEP: they never move */
+static struct local_outcome **outcomes; /* in blocks of OUTCOMES_STEP: they never move */
 static uint32_t outcome_count;
 enum { OUTCOMES_STEP = 4096, OUTCOME_ENTRIES_MAX = 1 << 16 };
 

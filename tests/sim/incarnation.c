@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* incarnation.c - a majority is lost for good, and a survivor begins a new incarnation of the cluster (storage/incarnation.h).
- *   majority_lost   the survivor stops, and falls behind while the other nodes go on
- *   incarnation_work       the other nodes lose their directories. The survivor runs `recover` until an attempt succeeds;
- *                   the power may fail at any disk operation
- *   then            the survivor starts, and members.c admits the emptied nodes
+ *   majority_lost     the survivor stops, and falls behind while the other nodes go on
+ *   incarnation_work  the other nodes lose their directories. The survivor runs `recover` until an attempt succeeds;
+ *                     the power may fail at any disk operation
+ *   then              the survivor starts, and members.c admits the emptied nodes
  * An interrupted attempt has either begun the new incarnation completely or changed nothing.
  * Clients and observers keep running. Half of the clients with sessions restart when the survivor stops, and the rest
  * when the new incarnation begins. So both incarnations open sessions at the same positions. */

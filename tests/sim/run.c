@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* run.c - runs one seed through all phases.
- *   bootstrap      the nodes become a cluster; without faults, in most seeds
+ *   bootstrap  the nodes become a cluster; without faults, in most seeds
  *   safety     the planned faults happen; every rule must hold, but no progress is required
  *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
  *   end        the faults stop for all nodes, which must catch up and see no problem

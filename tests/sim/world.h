@@ -1,25 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* world.h - a cluster of simulated hosts (tests/support/sim_host.h), with the faults and clients of a seed.
  *
- *   world.c      starts and ends nodes through sim_host.h, and runs the step that is due next
- *   faults.c     chooses the faults and their times
- *   rot.c        corrupts bytes of a member's files
- *   members.c    an operator who changes the members
- *   admin.c      an operator who upgrades the machine and skips commands
- *   defects.c    decides which calls of the machine fail
- *   earlier.c    puts back an older copy of a member's directory, or of one file
- *   incarnation.c       a majority is lost for good, and a survivor goes on alone
- *   memory.c     shared memory between the nodes of one host
- *   observers.c  processes that follow a node's committed commands
- *   watchers.c   clients that follow the events, at any node
- *   clients.c    the clients' requests, answers and histories
- *   keeper.c     a client that only keeps its session alive
- *   witness.c    sits between runner and machine, and sees every command and reply
- *   checks.c     the rules that must hold after every step
- *   machine_changes.c    checks versions and skipped commands
- *   audit.c      checks the money, the quota and the timers of machines/accounts.c
- *   leases.c     checks the promises that reads by lease rely on
- *   run.c        one seed: bootstrap, safety phase, liveness phase, end
+ *   world.c            starts and ends nodes through sim_host.h, and runs the step that is due next
+ *   faults.c           chooses the faults and their times
+ *   rot.c              corrupts bytes of a member's files
+ *   members.c          an operator who changes the members
+ *   admin.c            an operator who upgrades the machine and skips commands
+ *   defects.c          decides which calls of the machine fail
+ *   earlier.c          puts back an older copy of a member's directory, or of one file
+ *   incarnation.c      a majority is lost for good, and a survivor goes on alone
+ *   memory.c           shared memory between the nodes of one host
+ *   observers.c        processes that follow a node's committed commands
+ *   watchers.c         clients that follow the events, at any node
+ *   clients.c          the clients' requests, answers and histories
+ *   keeper.c           a client that only keeps its session alive
+ *   witness.c          sits between runner and machine, and sees every command and reply
+ *   checks.c           the rules that must hold after every step
+ *   machine_changes.c  checks versions and skipped commands
+ *   audit.c            checks the money, the quota and the timers of machines/accounts.c
+ *   leases.c           checks the promises that reads by lease rely on
+ *   run.c              one seed: bootstrap, safety phase, liveness phase, end
  *
  * No floating point, address or hash table order decides anything. So a seed gives the same run, byte for byte, on
  * every host and compiler. */

@@ -33,7 +33,7 @@ int unit_main(const char *suite_name, void (*add)(TCase *tests));
  * that a failure can be replayed. It never comes from the clock: search for rare failures by changing the seed. */
 uint64_t unit_seed(uint64_t default_seed);
 
-/* Rounds of a long loop: default_seed; a tenth (at least 1) under LOCKSTEP_SHORT (sanitizer runs); ten times as many under
+/* Rounds of a long loop: `rounds`; a tenth (at least 1) under LOCKSTEP_SHORT (sanitizer runs); ten times as many under
  * LOCKSTEP_FULL, which beats LOCKSTEP_SHORT. */
 uint64_t unit_rounds(uint64_t rounds);
 

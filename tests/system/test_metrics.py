@@ -166,7 +166,7 @@ class Scraped(Case):
         promtool("check", "metrics", stdin=leader.get("/metrics")[1])
         self.prometheus.wait('ALERTS{alertname="LockstepProblem", node="n2", code="certificate_expiring", alertstate="pending"}')
         self.prometheus.wait('0 < lockstep_certificate_expiry_timestamp_seconds{role="node"} - time() < 3600')
-        self.prometheus.wait('absent(ALERTS{alertname=~"Lockstep(Unavailable|MemberSilent|NoSpareNode)"})')
+        self.prometheus.wait('absent(ALERTS{alertname=~"Lockstep(Unavailable|MemberUnreachable|NoSpareNode)"})')
 
         for misspelt in ("rate(lokstep_term[1m]) > 9", "sum by (jop) (up)", 'up{jop="lockstep"}', 'lockstep_problem{code!~"ful"}'):
             self.assertRaises(AssertionError, self.check_names, misspelt)

@@ -73,13 +73,13 @@ class Restarts(Case):
 
     def test_a_node_that_starts_with_a_corrupt_entry_repairs_it_without_the_operator(self):
         cluster = self.cluster(nodes=3).start()
-        cluster.leader().write(b"put k a-value-to-damage")
+        cluster.leader().write(b"put k a-value-to-corrupt")
         follower = cluster.followers(cluster.leader())[0]
-        until(lambda: b"a-value-to-damage" in (follower.data / "data.mdb").read_bytes(), settings.timeout(30), "it is stored")
+        until(lambda: b"a-value-to-corrupt" in (follower.data / "data.mdb").read_bytes(), settings.timeout(30), "it is stored")
         follower.kill()
         for name in ("data.mdb", "journal"):
             path = follower.data / name
-            path.write_bytes(path.read_bytes().replace(b"a-value-to-damage", b"a-value-damaged.."))
+            path.write_bytes(path.read_bytes().replace(b"a-value-to-corrupt", b"a-value-corrupted."))
         follower.output.write_bytes(b"")
         follower.start()
         until(lambda: "repair: done" in follower.output.read_text(), settings.timeout(30), follower.tail)

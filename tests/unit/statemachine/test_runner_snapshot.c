@@ -148,7 +148,7 @@ static struct reply expect_reply(const char *text)
 
 /* --- taking --- */
 
-START_TEST(a_snapshot_is_due_after_so_many_bytes_and_lies_at_a_entries_end)
+START_TEST(a_snapshot_is_due_after_so_many_bytes_and_lies_at_the_end_of_an_entry)
 {
     start(1500);
     fill(5);
@@ -605,7 +605,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_lies_at_a_entries_end);
+    tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_lies_at_the_end_of_an_entry);
     tcase_add_test(tests, the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size);
     tcase_add_test(tests, the_next_snapshot_does_not_wait_for_more_than_the_log_has_space_for);
     tcase_add_test(tests, a_snapshot_is_due_at_the_first_entry_that_is_so_much_log_time_after_the_last_one);

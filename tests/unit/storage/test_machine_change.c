@@ -7,7 +7,7 @@
 #include "storage/machine_change.h"
 #include "tests/support/unit.h"
 
-START_TEST(the_front_of_an_entry_comes_before_its_commands)
+START_TEST(the_start_of_an_entry_comes_before_its_commands)
 {
     static const struct log_point rising[] = {{0, 0}, {4, 0}, {4, 7}, {4, 8}, {5, 0}, {5, UINT64_MAX}};
     for (int a = 0; a < 6; a++)
@@ -82,7 +82,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, the_front_of_an_entry_comes_before_its_commands);
+    tcase_add_test(tests, the_start_of_an_entry_comes_before_its_commands);
     tcase_add_test(tests, a_place_is_passed_with_its_command_or_with_its_whole_entry);
     tcase_add_test(tests, every_fault_has_a_text_even_with_unknown_numbers);
     tcase_add_test(tests, an_impossible_record_is_refused);

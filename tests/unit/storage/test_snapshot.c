@@ -171,7 +171,7 @@ static int read_entry(raft_index index)
     return storage_read(reader, index, &entry, &header);
 }
 
-START_TEST(the_log_after_a_snapshot_goes_but_for_a_tail) /* J5 */
+START_TEST(the_log_before_a_snapshot_is_compacted_but_for_a_tail) /* J5 */
 {
     log_grow(30, 1);
     struct entry_base base = ring_last(store.ring);
@@ -1139,7 +1139,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
-    tcase_add_test(tests, the_log_after_a_snapshot_goes_but_for_a_tail);
+    tcase_add_test(tests, the_log_before_a_snapshot_is_compacted_but_for_a_tail);
     tcase_add_test(tests, entries_older_than_the_snapshot_by_so_much_go_however_few_they_are);
     tcase_add_test(tests, a_snapshot_counts_only_when_the_log_holds_its_entry);
     tcase_add_test(tests, a_newer_snapshot_takes_the_older_ones_place_and_its_file_goes);

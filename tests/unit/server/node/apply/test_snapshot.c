@@ -356,7 +356,7 @@ START_TEST(a_node_that_stops_leaves_a_snapshot_that_is_whole) /* J7 */
 }
 END_TEST
 
-START_TEST(a_corrupt_entry_of_the_log_goes_after_a_new_snapshot) /* J7: the leader has its state, and leads on */
+START_TEST(a_corrupt_entry_of_the_log_is_compacted_by_a_new_snapshot) /* J7: the leader has its state, and leads on */
 {
     struct cluster *cluster = start(3, 0x73);
     unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
@@ -391,7 +391,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_leader_whose_snapshot_is_corrupt_takes_a_new_one_and_leads_on);
     tcase_add_test(tests, a_corrupt_snapshot_is_found_before_anybody_needs_it);
     tcase_add_test(tests, a_node_that_stops_leaves_a_snapshot_that_is_whole);
-    tcase_add_test(tests, a_corrupt_entry_of_the_log_goes_after_a_new_snapshot);
+    tcase_add_test(tests, a_corrupt_entry_of_the_log_is_compacted_by_a_new_snapshot);
     tcase_add_test(tests, logs_are_compacted_after_snapshots_and_restarts_start_from_them);
     tcase_add_test(tests, a_follower_behind_a_dropped_log_comes_back_by_an_install_while_commands_go_on);
     tcase_add_test(tests, a_snapshots_writer_rests_as_long_as_it_works);
