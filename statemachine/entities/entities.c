@@ -24,7 +24,7 @@ static int32_t entities_refuse_to_client(struct entities *e, struct word name)
 {
     return REFUSE(
         e, LOCKSTEP_NO_RULE,
-        "only an operator sends `%.*s`; use `lockstep ask`, `jobs`, `letters` or `state`, or the entity 2^64 - 1",
+        "only an operator sends `%.*s`; use `lockstep ask`, `jobs`, `dead-letters` or `state`, or the entity 2^64 - 1",
         WORD_SHOWN(name));
 }
 
