@@ -10,9 +10,9 @@
  * - The log is truncated only at an entry that contradicts ours. Late and repeated AppendEntries do not remove matching entries
  *   (T20).
  * - A leader that contradicts a committed entry, or an entry that was validated in this term, proves corruption. So does a
- *   second leader in one term. Both return EPROTO and change nothing (T14).
- * - Each take sends at most one ack, for all messages and flushes before it. Entries that are not durable are
- *   acknowledged when their flush is done; heartbeats are acknowledged at once. */
+ *   second leader in one term. Both return EPROTO and leave the log unchanged (T14).
+ * - Each take sends at most one ack, for all messages and persists before it. Entries that are not durable are
+ *   acknowledged when their persist is done; heartbeats at once, if the term is durable. */
 #include "raft/internal.h"
 
 int raft_follow(struct raft *r, const struct raft_message *m)

@@ -8,7 +8,7 @@
  *   enough. A request to truncate an older configuration proves corruption: EPROTO.
  * - Voters change only through a joint configuration. The leader ends this state; if that leader fails, the next leader
  *   does (T36).
- * - A learner becomes a voter only after storing all entries that our log had a heartbeat ago. Then its ack for the next
+ * - A learner becomes a voter only after storing all entries that our log had one to two heartbeats ago. Then its ack for the next
  *   entry comes in time (T36). Thesis 4.2.1 instead requires a last round shorter than an election timeout.
  * Source: Raft paper, section 6; thesis chapter 4. */
 #include <string.h>

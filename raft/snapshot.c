@@ -11,7 +11,7 @@
  *   So a snapshot is installed only if our log ends earlier or contradicts the snapshot, and the log is empty
  *   afterwards.
  * - A snapshot is installed only if a leader of our term or an earlier term has said that its last entry is committed.
- *   Every later leader has that entry, so it counts as validated. The donor of the bytes may be in any term.
+ *   Every later leader has that entry, so it counts as validated. The member that sent the bytes may be in any term.
  * - R6: the configuration in the snapshot comes with INSTALLED.
  * Source: thesis 5, figure 5.3; etcd raft. The thesis also sends the last configuration and discards the log. */
 #include "raft/internal.h"
