@@ -14,7 +14,7 @@ uint64_t crash_loop_open(struct crash_loop *crash_loop, const char *directory)
 {
     struct stat file;
     *crash_loop = (struct crash_loop){.over = false};
-    snprintf(crash_loop->path, sizeof crash_loop->path, "%s/strikes", directory);
+    snprintf(crash_loop->path, sizeof crash_loop->path, "%s/crashes", directory);
     return stat(crash_loop->path, &file) == 0 && file.st_size >= CRASH_LOOP_CRASHES_MAX ? CRASH_LOOP_DELAY_NS : 0;
 }
 

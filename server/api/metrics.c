@@ -58,7 +58,7 @@ static void node_metrics(struct api *api, struct buffer *to)
     gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
     gauge(to, "machine_stopped", "1 while no machine runs.", !s->runner.started);
     gauge(to, "machine_stalled", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
-    counter(to, "state_differs_total",
+    counter(to, "state_diverged_total",
             "Alarms because this node's hashes differ from another member's, or in a replay.",
             s->counters.state_differs);
     gauge(to, "journal_bytes", "Size of the journal.", s->storage.journal_bytes);

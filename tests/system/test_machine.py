@@ -408,11 +408,11 @@ class OneReplica(SharedFaulty):
         self.assertEqual(metric(self.leader, "machine_faults_total"), before)
 
     def test_a_node_that_is_killed_three_times_leaves_no_orphan_and_then_only_votes(self):  # X1, X3
-        node, strikes = self.follower, self.follower.data / "strikes"
+        node, crashes = self.follower, self.follower.data / "crashes"
         with switched_on("hog", node):
             self.restart(node)
             for count in (1, 2, 3):
-                self.wait(lambda: strikes.exists() and strikes.stat().st_size == count)
+                self.wait(lambda: crashes.exists() and crashes.stat().st_size == count)
                 machine, = machines_of(node)
                 node.kill()
                 self.wait(lambda: not process.is_alive(machine))
@@ -423,7 +423,7 @@ class OneReplica(SharedFaulty):
             self.assertEqual(machines_of(node), [])
         if not settings.FULL:
             self.restart(node)  # a clean stop spares the minute
-        self.wait(lambda: node.readyz()[0] == 200 and not strikes.exists(), 60)
+        self.wait(lambda: node.readyz()[0] == 200 and not crashes.exists(), 60)
 
     def test_an_upgrade_goes_on_with_the_next_leader(self):
         second = build(FAULTY, f"{self.directory}/second.so", '-DVERSION="2"')
@@ -523,7 +523,7 @@ class BankCase(MachineCase):
         for node in self.nodes.nodes:
             self.assertEqual(node.read(b"balance bob", consistency=pb.CONSISTENCY_FOLLOWER).reply, balance)
             self.assertEqual(node.status_now().machine_version, version)
-            self.assertEqual([metric(node, name) for name in ("state_differs_total", "machine_faults_total")], [0, 0])
+            self.assertEqual([metric(node, name) for name in ("state_diverged_total", "machine_faults_total")], [0, 0])
 
 
 class Versions(BankCase):
