@@ -210,7 +210,7 @@ static int credentials_check_exposure(const struct server_options *o, char *why,
     if (tcp_address_is_loopback(address) && o->listen_monitor[0] != 0) address = o->listen_monitor;
     if (o->insecure || tcp_address_is_loopback(address)) return 0;
     return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                     "%s is no loopback address, and without TLS anybody who reaches it %s the cluster; add [tls] "
+                     "%s is not a loopback address, and without TLS anybody who reaches it %s the cluster; add [tls] "
                      "(see 'lockstep help cert ca'), or write insecure = true before the first table of %.300s",
                      address, address == o->listen_monitor ? "can watch" : "controls", o->config_path);
 }

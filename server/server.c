@@ -211,7 +211,7 @@ static void server_stop_signal(void *context, unsigned count)
         server->stop_deadline_ns = env->now_ns(env->context);
         return;
     }
-    if (!server->stopping) stop_begin(server, "handing leadership over, finishing what is appended");
+    if (!server->stopping) stop_begin(server, "draining commands, and handing over leadership if this node leads");
 }
 
 static uint64_t begin_recover(void *context)

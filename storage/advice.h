@@ -6,6 +6,7 @@
 
 #define ADVICE_LOST                                                                                                    \
     "give the node an empty directory and run member replace; if the majority is lost too, restore a backup"
+#define ADVICE_REPAIR "start the node, which fetches an intact copy from the other members; if that fails, " ADVICE_LOST
 #define ADVICE_POWER_LOST                                                                                              \
     "while a majority of the others runs, give this node an empty directory and run member replace; if the hosts of "  \
     "a "                                                                                                               \

@@ -188,7 +188,7 @@ int backup_writer_open(struct backup_writer *w, const struct backup_target *targ
         return text_fail(rc, why, why_capacity, "%s: cannot be looked for: %s; check the folder and its permissions",
                          target->path, lockstep_error_text(rc));
     if (there)
-        return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: is there already; name another file", target->path);
+        return text_fail(LOCKSTEP_EEXIST, why, why_capacity, "%s: already exists; name another file", target->path);
     /* A crash during an earlier backup may have left the file. A backup that is still running holds its lock. */
     rc = disk->open(disk->context, unfinished.text, DISK_READ_ONLY | DISK_LOCK, &w->file);
     if (rc == LOCKSTEP_ELOCKED)
@@ -429,7 +429,7 @@ __attribute__((format(printf, 3, 4))) static int backup_refuse(struct reading *r
 
 static int backup_corrupt(struct reading *r, const char *what)
 {
-    return backup_refuse(r, LOCKSTEP_ECORRUPT, "%s; take another backup", what);
+    return backup_refuse(r, LOCKSTEP_ECORRUPT, "%s; use a different backup", what);
 }
 
 /* The sink returned an error. The sink also sets the error's text. */
@@ -467,7 +467,7 @@ static int backup_read_head(struct reading *r)
     if (rc != 0) return rc;
     if (h.magic != HEAD_MAGIC)
         return backup_refuse(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
-    if (h.bytes < sizeof h || h.bytes > BACKUP_HEAD_BYTES_MAX) return backup_corrupt(r, "its head is corrupt");
+    if (h.bytes < sizeof h || h.bytes > BACKUP_HEAD_BYTES_MAX) return backup_corrupt(r, "its header is corrupt");
     rc = reserve(r, h.bytes);
     if (rc == 0) rc = read_exactly(r, r->buffer, h.bytes, 0);
     if (rc != 0) return rc;
@@ -478,7 +478,7 @@ static int backup_read_head(struct reading *r)
             r, rc, "made by another version of lockstep (format %" PRIu32 ", this one knows %d); use that version",
             head.version, BACKUP_VERSION);
     }
-    if (rc != 0) return backup_corrupt(r, "its head is corrupt");
+    if (rc != 0) return backup_corrupt(r, "its header is corrupt");
     backup_summary_begin(&r->summary, &head);
     if (r->sink != NULL && r->sink->head != NULL) {
         rc = r->sink->head(r->sink->context, &head);
@@ -520,8 +520,8 @@ static int backup_take_entry(struct reading *r, uint32_t count)
     if (rc != 0 || header.bytes != count) return backup_corrupt(r, "an entry is corrupt");
     if (entry_chain_check(&r->summary.base, &header) != 0)
         return backup_refuse(r, LOCKSTEP_ECORRUPT,
-                             "entry %" PRIu64 " does not follow entry %" PRIu64 "; take another backup", header.index,
-                             r->summary.base.index);
+                             "entry %" PRIu64 " does not follow entry %" PRIu64 "; use a different backup",
+                             header.index, r->summary.base.index);
     if (backup_summary_add(&r->summary, r->buffer, &header) != 0)
         return backup_corrupt(r, "a configuration is corrupt");
     if (r->sink == NULL || r->sink->entry == NULL) return 0;
@@ -566,7 +566,8 @@ static int take_end(struct reading *r, uint32_t count)
         return backup_corrupt(r, "it is not all that its head names");
     for (unsigned i = 0; i < r->summary.versions.count; i++)
         if (!r->has_file[i])
-            return backup_refuse(r, LOCKSTEP_ECORRUPT, "version %.12s of the machine is missing; take another backup",
+            return backup_refuse(r, LOCKSTEP_ECORRUPT,
+                                 "version %.12s of the machine is missing; use a different backup",
                                  version_hex(&r->summary.versions.of[i].version.id).text);
     r->ended = true;
     return 0;

@@ -137,7 +137,7 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
     }
     if (!configuration_valid(&next))
         return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_capacity,
-                         "%s: has an impossible machine change; take another backup", r->plan->archive.folder.text);
+                         "%s: has an impossible machine change; use a different backup", r->plan->archive.folder.text);
     struct entry_header header = {.bytes = ENTRY_HEADER_BYTES + configuration_write(&next, entry + ENTRY_HEADER_BYTES),
                                   .type = ENTRY_CONFIGURATION,
                                   .index = base->index + 1,

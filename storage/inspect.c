@@ -407,7 +407,7 @@ static void found_entry(struct inspection *i, raft_index index, int rc, const st
         found(i, rc, "data.mdb", offset, index, "entry %" PRIu64 " cannot be read; look at the disk", index);
     else
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", offset, index, "entry %" PRIu64 " is %s; %s", index,
-              value == NULL ? "missing" : "corrupt", ADVICE_LOST);
+              value == NULL ? "missing" : "corrupt", ADVICE_REPAIR);
 }
 
 /* Check the rows that belong to an entry: the run of its term, and its configuration. */
@@ -530,7 +530,7 @@ void inspect_verify_snapshot(struct inspection *i)
              offset / file_header.chunk_bytes * (SNAPSHOT_CHUNK_HEADER_BYTES + file_header.chunk_bytes);
     found(i, rc, i->snapshot_name, at, is.base.index,
           "the state after entry %" PRIu64 " is corrupt at its byte %" PRIu64 "; %s", is.base.index, offset,
-          ADVICE_LOST);
+          ADVICE_REPAIR);
 }
 
 int inspect_version(struct inspection *i, const struct version_id *id, struct version_file *ret)

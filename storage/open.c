@@ -115,7 +115,7 @@ int storage_journal_absent(const struct disk *disk, const char *directory, const
     if (rc != 0 || !there) return rc;
     snprintf(
         why, why_capacity,
-        "%s: is there already, and no log in %s belongs to it; it was not written to: move the journal away if it is "
+        "%s: already exists, and no log in %s belongs to it; it was not written to: move the journal away if it is "
         "what is left of this node, or name another journal_dir",
         path, directory);
     return LOCKSTEP_EEXIST;

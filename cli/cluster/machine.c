@@ -404,7 +404,8 @@ static const struct cli_flag confirm_flags[] = {
 
 static const struct cli_flag upgrade_flags[] = {
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
-    [CONFIGURED] = {"configured", NULL, "switch to the file that all members were started with; needs no \"deploy\""},
+    [CONFIGURED] = {"configured", NULL,
+                    "switch to the file that all members were started with; does not need the permission \"deploy\""},
     {NULL, NULL, NULL},
 };
 
@@ -444,8 +445,8 @@ const struct command command_machine_upgrade = {
     .details = "First every reachable member starts the file in a dry run, with the present state. Then all replicas "
                "switch at one position; commands wait meanwhile. Earlier commands keep their effects and answers. "
                "To roll back, name the older file, or its SHA-256 from 'lockstep machine versions'. That works even "
-               "if the active version fails at new commands. A machine without snapshots can only get a version with "
-               "the same answers.\n"
+               "if the active version crashes on new commands. If the machine has no snapshots, the new version must "
+               "give the same replies when it replays the log.\n"
                "With a FILE, the diagnostics of 'lockstep machine check' are shown as warnings; they do not stop the "
                "upgrade.\n" DETAILS_DEPLOY
                "The file is uploaded to the leader. Other hosts receive it only over TLS; otherwise run "
@@ -480,8 +481,8 @@ const struct command command_machine_skip = {
     .text = "skip the command that has halted the machine",
     .details = "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the "
                "machine halts, and 'lockstep status' names the position. Skipping may then invalidate a reply that a "
-               "client has seen, so this command says why and asks for the cluster's name. That covers all failing "
-               "commands that are in the log by then.\n"
+               "client has seen, so this command says why and asks for the cluster's name. One confirmation also "
+               "allows skipping every other failing command that is already in the log.\n"
                "Better, if possible: upgrade to a fixed version.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",

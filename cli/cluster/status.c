@@ -86,7 +86,7 @@ const char *status_role(const Lockstep__V1__NodeView *node)
 void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE *to)
 {
     static struct table table;
-    table_begin(&table, " |NODE|VERSION|TERM|COMMIT|APPLIED|DURABLE|PATH|STATE HASH|REPLY HASH");
+    table_begin(&table, " |NODE|VERSION|TERM|COMMIT|APPLIED|DURABLE|LINK|STATE HASH|REPLY HASH");
     for (size_t i = 0; i < overview->n_nodes; i++) {
         const Lockstep__V1__NodeView *node = overview->nodes[i];
         status_row(&table, overview, node);
@@ -108,7 +108,7 @@ void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE
 
 enum { WIDE };
 static const struct cli_flag status_flags[] = {
-    [WIDE] = {"wide", NULL, "add terms, positions, hashes and paths, and shorten nothing"},
+    [WIDE] = {"wide", NULL, "add terms, positions, hashes and links (tcp or shared memory), and shorten nothing"},
     {NULL, NULL, NULL},
 };
 

@@ -185,8 +185,8 @@ const struct command command_time_rewind = {
     .name = "time rewind",
     .words = "",
     .text = "set log time back after most clocks ran ahead",
-    .details = "Use it when `status` shows log_time_ahead and the hosts' clocks are right again. Sessions and leases\n"
-               "restart. The timers of entities move back with log time. Timers that fired are not undone,\n"
+    .details = "Use it when `status` shows log_time_ahead and the hosts' clocks are right again. Sessions and job\n"
+               "leases restart. The timers of entities move back with log time. Timers that fired are not undone,\n"
                "and times that the machine has stored stay as they are. Exit: 5 not confirmed.\n\n"
                "  lockstep time rewind --confirm demo\n",
     .talks = true,

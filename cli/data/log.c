@@ -79,7 +79,7 @@ static void members_show(const struct inspect_view *v)
         printf("\nmembers, by log entry %" PRIu64 "%s\n", c->index,
                c->index > v->commit ? ", not known to be committed" : "");
     else
-        printf("\nmembers, by the bootstrap record\n");
+        printf("\ninitial members\n");
     table_begin(&table, "NODE|MEMBER|ROLE|CLIENT|PEER");
     for (uint32_t i = 0; i < c->configuration.member_count; i++) {
         const struct configuration_member *m = &c->configuration.members[i];

@@ -25,7 +25,7 @@ static const struct cli_flag flags[] = {
     [DIR] = {"dir", "DIR", "the directory for data and logs; default: ./lockstep-data"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; default: kv"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
-                        "run the configured file in place of this broken version, also for old commands"},
+                        "run the configured machine file in place of this broken version, also to replay the log"},
     [PORT] = {"port", "BASE",
               "the first client port; default: 7401. Peer ports are 100 higher; with --tls, monitor ports are "
               "200 higher"},

@@ -9,9 +9,10 @@ enum { SUBSTITUTE_DIGITS_MIN = 12 };
 enum { BOOTSTRAP = SERVE_FLAG_COUNT, SUBSTITUTE_FOR };
 static const struct cli_flag flags[] = {
     SERVE_FLAGS,
-    [BOOTSTRAP] = {"bootstrap", NULL, "let this node bootstrap a new cluster; only for its first start"},
+    [BOOTSTRAP] = {"bootstrap", NULL,
+                   "start a new cluster of one node; only for its first start; several nodes need no flag"},
     [SUBSTITUTE_FOR] = {"substitute-for", "SHA256",
-                        "run the configured file in place of this broken version, also for old commands"},
+                        "run the configured machine file in place of this broken version, also to replay the log"},
     {NULL, NULL, NULL},
 };
 

@@ -12,8 +12,8 @@
     X(LOCKSTEP_ENOTLEADER, -2, FAILED_PRECONDITION, NOT_READY, "not the leader, ask the leader")                       \
     X(LOCKSTEP_EUNAVAILABLE, -3, UNAVAILABLE, NOT_READY, "no leader, starting or draining, retry")                     \
     X(LOCKSTEP_EINVAL, -4, INVALID_ARGUMENT, REFUSED, "invalid argument, do not retry")                                \
-    X(LOCKSTEP_ECORRUPT, -5, INTERNAL, DIVERGED, "corrupt: a checksum or a chain does not match")                      \
-    X(LOCKSTEP_EIO, -6, INTERNAL, FAILED, "input/output error, final for this process")                                \
+    X(LOCKSTEP_ECORRUPT, -5, INTERNAL, DIVERGED, "corrupt: a checksum does not match")                                 \
+    X(LOCKSTEP_EIO, -6, INTERNAL, FAILED, "input/output error: the process must be restarted")                         \
     X(LOCKSTEP_ENOSPC, -7, INTERNAL, FAILED, "no space left, free some")                                               \
     X(LOCKSTEP_ENOMEM, -8, INTERNAL, FAILED, "out of memory")                                                          \
     X(LOCKSTEP_ETOOBIG, -9, INVALID_ARGUMENT, REFUSED, "larger than the limit, send less")                             \

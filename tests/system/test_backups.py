@@ -65,7 +65,7 @@ class Single(BackupCase):
         self.assertIn('"backup"', self.lockstep(*create, file, *writer.flags(), code=5))
         self.assertIn("--from", self.lockstep("backup", "create", "--to", source.client_endpoint, code=2))
         self.assertEqual(self.json(*create, file, *keeper.flags())["last_position"], position)
-        self.assertIn("is there already", self.lockstep(*create, file, *keeper.flags(), code=5))
+        self.assertIn("already exists", self.lockstep(*create, file, *keeper.flags(), code=5))
         self.wait(lambda: "The newest backup is " in self.lockstep(*status), "the leader knows of the backup")
 
         ours, theirs = pty.openpty()

@@ -95,7 +95,7 @@ class JournalDir(Case):
         before = left.read_bytes()
         lost.start()
         self.assertEqual(lost.wait_exit(), 1, lost.tail())
-        self.assertIn(f"{left}: is there already", lost.output.read_text())
+        self.assertIn(f"{left}: already exists", lost.output.read_text())
         self.assertEqual(left.read_bytes(), before)
         left.unlink()
         lost.start()

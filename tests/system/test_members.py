@@ -215,9 +215,9 @@ class Refusals(Members):
         foreign.stop()
 
         dead.kill()
-        lost = f"member {dead.name} is lost: cannot connect to {dead.peer_endpoint}: "
+        lost = f"member {dead.name} is unreachable: cannot connect to {dead.peer_endpoint}: "
         until(lambda: lost in cluster.leader().output.read_text(), settings.timeout(30), cluster.tails)
-        refused(5, ("remove", dead.name), "is not heard", "--force")
+        refused(5, ("remove", dead.name), "is unreachable", "--force")
         answer = json.loads(cluster.change("remove", dead.name, "--force", "-o", "json"))
         self.assertEqual((answer["member"], answer["exit"]), (dead.name, 0))
         cluster.nodes.remove(dead)

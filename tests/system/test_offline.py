@@ -230,7 +230,7 @@ class Epochs(Offline):
         self.assertEqual((code, checked), (0, objects))
         code, _, errors = lockstep("backup", "create", three.data, "--to", backup)
         self.assertEqual(code, 5)
-        self.assertIn("is there already", errors)
+        self.assertIn("already exists", errors)
         for node in (one, two):
             node.kill()
         say(f"backup: {backup.stat().st_size} bytes, snapshot of entry {objects[0]['snapshot']}, last {objects[0]['last']}")

@@ -109,7 +109,7 @@ class OfOneHost(SharedMemory):
 
 class WhereNot(SharedMemory):
     def shown(self, node):
-        """Return the PATH column of `lockstep status --wide` at this node, by member name."""
+        """Return the LINK column of `lockstep status --wide` at this node, by member name."""
         _, out, _ = process.run([settings.PROGRAM, "status", "--wide", "--to", node.client_endpoint], seconds=settings.timeout(30))
         return dict(re.findall(r"^[* ] +(n\d) .* (memory|tcp|-) +\S+@\d+ +\S+@\d+$", out, re.M))
 

@@ -344,9 +344,9 @@ const struct problem_kind problem_kinds[] = {
             .cell = "config drift",
             .sentence = "The configuration file of NODE differs from the cluster.",
             .advice = "Bring the configuration files up to date before the next restart.",
-            .meaning =
-                "The file's members or addresses differ from those in the cluster's log, or allows larger log entries "
-                "than the ring of another member.",
+            .meaning = "The file's members or addresses differ from those in the cluster's log, or the file allows "
+                       "larger log entries "
+                       "than the ring of another member can hold.",
             .by_itself = "The log takes precedence, so the cluster works normally.",
             .to_do = "Give all nodes the same file, with the members that `lockstep member list` shows. The problem "
                      "ends at the node's next start.",

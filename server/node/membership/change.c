@@ -100,7 +100,8 @@ __attribute__((format(printf, 3, 4))) static void change_end(struct membership *
     c->step = CHANGE_NONE;
     c->progress[0] = 0;
     membership->changed = true;
-    if (error != 0) node_log(membership, NODE_LOG_WARN, "member change ends: name=%s: %s", c->request.name, result.why);
+    if (error != 0)
+        node_log(membership, NODE_LOG_WARN, "member change failed: name=%s: %s", c->request.name, result.why);
     if (!c->is_own)
         membership->owner.member_changed(membership->owner.context, c->tag, &result);
     else if (error != 0)
@@ -168,10 +169,10 @@ static bool change_propose(struct membership *membership, const struct configura
         return false;
     case RAFT_CHANGE_LAGS: return false; /* catch_up_step() reports the progress */
     case RAFT_CHANGE_LOSES_QUORUM:
-        change_progress(membership, "%s is not heard", name_of(membership, about));
+        change_progress(membership, "%s is unreachable", name_of(membership, about));
         if (membership->now_ns < c->hear_deadline_ns) return false; /* a new leader needs time to hear the members */
         change_end(membership, LOCKSTEP_EINVAL,
-                   "the quorum would be lost: %s is not heard, and without it too few voters would be left to commit "
+                   "the quorum would be lost: %s is unreachable, and without it too few voters would be left to commit "
                    "anything; "
                    "start it first",
                    name_of(membership, about));
@@ -257,7 +258,7 @@ static void dial_step(struct membership *membership)
         bool is_old = id == c->old_id && strcmp(c->request.old_name, c->request.name) != 0;
         if (is_old)
             change_end(membership, LOCKSTEP_EINVAL,
-                       "%s runs with the directory that is to go (%016" PRIx64
+                       "%s still runs with its old data (member id %016" PRIx64
                        "), nothing was changed; to replace it, stop it, "
                        "give it an empty directory, start it and ask again",
                        c->request.name, id);
@@ -350,12 +351,12 @@ static void catch_up_step(struct membership *membership)
         return;
     }
     if (status.peers[at].recently_active)
-        change_progress(membership, "%s catches up: it has log entry %" PRIu64 " of %" PRIu64, c->request.name,
+        change_progress(membership, "%s is catching up: it has log entry %" PRIu64 " of %" PRIu64, c->request.name,
                         status.peers[at].match, status.last_index);
     else
         change_progress(
             membership,
-            "%s is not heard: start it; if its directory is gone, it cannot come back: lockstep member remove "
+            "%s is unreachable: start it; if its directory is gone, it cannot come back: lockstep member remove "
             "%016" PRIx64,
             c->request.name, c->id);
     if (!status.peers[at].caught_up || !status.peers[at].recently_active) return;
@@ -397,12 +398,12 @@ static void vote_step(struct membership *membership)
         struct configuration target;
         if (configuration_is_joint(&node_configuration(&membership->replication)->configuration)) return;
         if (!c->request.force && voter_is_silent(membership, c->old_id)) {
-            change_progress(membership, "%s is not heard", name_of(membership, c->old_id));
+            change_progress(membership, "%s is unreachable", name_of(membership, c->old_id));
             if (membership->now_ns < c->hear_deadline_ns) return;
             change_end(
                 membership, LOCKSTEP_EINVAL,
-                "%s is not heard: start it, or force its removal if it is gone for good (--force): it could not vote "
-                "again with its directory",
+                "%s is unreachable: start it, or use --force if it is gone for good; its data directory then cannot "
+                "be used again",
                 name_of(membership, c->old_id));
             return;
         }
@@ -484,7 +485,7 @@ static void begin_move(struct membership *membership)
     change_step_to(membership, CHANGE_MOVE);
     if (!is_there(m, &c->request)) return;
     if (newest->index <= raft_commit_index(membership->raft))
-        change_end(membership, 0, "it is there already");
+        change_end(membership, 0, "it is already a member");
     else
         c->waits_index = newest->index; /* the request was repeated: wait for the commit */
 }
@@ -501,7 +502,7 @@ static void begin_add(struct membership *membership)
                    taken->name, taken->client, taken->peer);
     } else if (taken->role == CONFIGURATION_VOTER) {
         c->id = taken->id;
-        change_end(membership, 0, "it is a voter already");
+        change_end(membership, 0, "it is already a voter");
     } else {
         c->id = taken->id;
         change_step_to(membership, CHANGE_CATCH_UP);
@@ -554,7 +555,7 @@ static void begin_with_member(struct membership *membership)
                    c->request.name);
     } else if (c->request.kind == NODE_CHANGE_PROMOTE && m->role == CONFIGURATION_VOTER) {
         c->id = m->id;
-        change_end(membership, 0, "it is a voter already");
+        change_end(membership, 0, "it is already a voter");
     } else if (c->request.kind == NODE_CHANGE_PROMOTE) {
         c->id = m->id;
         change_step_to(membership, CHANGE_CATCH_UP);

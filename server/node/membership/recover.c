@@ -38,11 +38,11 @@ int membership_recover_check(const struct membership *membership, char *why, siz
     const struct configuration *c = &node_configuration(&membership->replication)->configuration;
     unsigned leader = replication_leader(&membership->replication);
     if (leader < RAFT_MEMBERS_MAX)
-        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the cluster has a leader, %s: nothing is lost",
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "the cluster has a leader, %s, and needs no recovery",
                          o->members[leader].name);
     if (hears_majority(membership, c, false) && hears_majority(membership, c, true))
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                         "%s is connected to a majority of the voters: they will choose a leader, nothing is lost",
+                         "%s is connected to a majority of the voters: they will elect a leader, and need no recovery",
                          o->members[o->self].name);
     return 0;
 }

@@ -108,10 +108,10 @@ int node_repair_begin(struct membership *membership, const struct storage_recove
     if (!repair->opening)
         node_log(membership, NODE_LOG_WARN, "%.*s", (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
     if (entries)
-        node_log(membership, NODE_LOG_WARN, "repair: asks the others: entries=%u first=%llu crc=%08x",
+        node_log(membership, NODE_LOG_WARN, "repair: requesting entries from peers: entries=%u first=%llu crc=%08x",
                  repair->missing_count, (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
     else
-        node_log(membership, NODE_LOG_WARN, "repair: asks the others for a snapshot: of entry %llu or a later one",
+        node_log(membership, NODE_LOG_WARN, "repair: requesting a snapshot from peers: of entry %llu or a later one",
                  (unsigned long long)repair->needed);
     repair->due_ns = membership->now_ns;
     membership->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */

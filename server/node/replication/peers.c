@@ -511,7 +511,7 @@ static void presence_look(struct replication *replication)
         } else if (!member->lost && replication->now_ns - member->silent_since_ns >= NODE_LOST_NS) {
             struct transport_peer_status peer;
             replication->transport->ops->peer_status(replication->transport, at, &peer);
-            node_log(replication, NODE_LOG_WARN, "member %s is lost: %s", name,
+            node_log(replication, NODE_LOG_WARN, "member %s is unreachable: %s", name,
                      peer.reason[0] != 0 ? peer.reason : "it is connected, but does not answer");
             member->lost = true;
         }

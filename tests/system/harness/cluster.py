@@ -358,7 +358,7 @@ class Cluster:
         stalled member is not heard, so wait until that refusal ends."""
         def decided():
             code, out, errors = self.member(*words)
-            return None if code == 5 and "is not heard" in errors else (code, out, errors)
+            return None if code == 5 and "is unreachable" in errors else (code, out, errors)
         code, out, errors = until(decided, settings.timeout(60), lambda: f"every member is heard for {words}\n{self.tails()}")
         assert code == 0, f"{words}: exit {code}: {out}{errors}\n{self.tails()}"
         return out

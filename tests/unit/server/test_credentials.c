@@ -64,7 +64,7 @@ static unsigned permissions_of_ops(enum holder_kind kind)
 START_TEST(a_wrong_start_is_refused_with_the_reason)
 {
     static const char *const wrong[][2] = {
-        {NODE "listen_peer = '0.0.0.0:2'\n", "0.0.0.0:2 is no loopback"},
+        {NODE "listen_peer = '0.0.0.0:2'\n", "0.0.0.0:2 is not a loopback"},
         {NODE "listen_client = '[::]:1'\n", "insecure = true"},
         {NODE "listen_monitor = '0.0.0.0:3'\n", "can watch the cluster"},
         {NODE "[access]\n", "add [tls]"},

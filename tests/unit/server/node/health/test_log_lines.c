@@ -49,7 +49,7 @@ START_TEST(the_leader_logs_that_a_member_is_lost_and_that_it_is_back)
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
     cluster_kill(cluster, follower);
     cluster_run(cluster, 2 * SECOND);
-    ck_assert(has_logged(leader, "member ", follower, "is lost: "));
+    ck_assert(has_logged(leader, "member ", follower, "is unreachable: "));
     ck_assert(!has_logged(leader, "member ", follower, "is back"));
     ck_assert(cluster_start(cluster, follower));
     cluster_run(cluster, 2 * SECOND);

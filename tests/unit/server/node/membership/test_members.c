@@ -260,7 +260,7 @@ START_TEST(node_that_runs_with_the_directory_that_is_to_go_is_not_replaced)
     snprintf(replace.old_name, sizeof replace.old_name, "%016" PRIx64, id);
     int number = cluster_change(cluster, leader, &replace);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), LOCKSTEP_EINVAL);
-    ck_assert_msg(strstr(why_of(cluster, number), "the directory that is to go") != NULL, "%s",
+    ck_assert_msg(strstr(why_of(cluster, number), "still runs with its old data") != NULL, "%s",
                   why_of(cluster, number));
     ck_assert_uint_eq(role_of(cluster, still), CONFIGURATION_VOTER);
     cluster_crash(cluster, still);
@@ -311,7 +311,7 @@ START_TEST(silent_voter_is_removed_by_force_only)
     cluster_run(cluster, 2 * SECOND);
     int number = cluster_change_kind(cluster, leader, NODE_CHANGE_REMOVE, victim, 5 * SECOND);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 5 * SECOND), LOCKSTEP_EINVAL);
-    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "is not heard"));
+    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "is unreachable"));
     struct node_change_request request = {.kind = NODE_CHANGE_REMOVE, .force = true, .timeout_ns = 60 * SECOND};
     snprintf(request.name, sizeof request.name, "n%u", victim + 1);
     number = cluster_change(cluster, leader, &request);
