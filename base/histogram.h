@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* histogram.h - counts durations in a fixed amount of memory. A duration is rounded up to two decimal digits, so a round
- * limit such as 250 ms is exactly the end of a bucket.
+/* histogram.h - counts durations in a fixed amount of memory. A duration is rounded up to two decimal digits, so a
+ * round limit such as 250 ms is exactly the end of a bucket.
  * Thread: one thread adds, and any thread reads. All zero = empty. */
 #ifndef LOCKSTEP_BASE_HISTOGRAM_H
 #define LOCKSTEP_BASE_HISTOGRAM_H
@@ -22,8 +22,8 @@ struct histogram {
 void histogram_add(struct histogram *histogram, uint64_t ns, uint64_t times);
 /* How many durations were at most so long. */
 uint64_t histogram_up_to(const struct histogram *histogram, uint64_t ns);
-/* The quantile numerator/denominator; (999, 1000) is p99.9. Interpolates within a bucket, as Prometheus does, and returns
- * at most max_ns; 0 = the histogram is empty. No thread may add meanwhile. */
+/* The quantile numerator/denominator; (999, 1000) is p99.9. Interpolates within a bucket, as Prometheus does, and
+ * returns at most max_ns; 0 = the histogram is empty. No thread may add meanwhile. */
 uint64_t histogram_quantile(const struct histogram *histogram, uint64_t numerator, uint64_t denominator);
 
 /* The counts that one reader has seen. */

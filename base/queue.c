@@ -99,16 +99,16 @@ uint64_t spsc_count(const struct spsc *queue)
     return count < queue->capacity ? count : queue->capacity;
 }
 
-/* The turn of an mpsc slot tells its state. turn == number: free for push `number`. turn == number + 1: holds that
- * record. After the pop, turn becomes number + capacity: free for the push of the next lap. */
-static _Atomic uint64_t *mpsc_turn(const struct mpsc *queue, uint64_t number)
+/* The sequence of an mpsc slot tells its state. sequence == number: free for push `number`. sequence == number + 1:
+ * holds that record. After the pop, sequence becomes number + capacity: free for the push of the next lap. */
+static _Atomic uint64_t *mpsc_sequence(const struct mpsc *queue, uint64_t number)
 {
     return (_Atomic uint64_t *)(void *)(queue->slots + (number & (queue->capacity - 1)) * queue->slot_bytes);
 }
 
 static uint8_t *mpsc_record(const struct mpsc *queue, uint64_t number)
 {
-    return (uint8_t *)mpsc_turn(queue, number) + sizeof(uint64_t);
+    return (uint8_t *)mpsc_sequence(queue, number) + sizeof(uint64_t);
 }
 
 bool mpsc_open(struct mpsc *queue, uint64_t capacity, size_t record_bytes)
@@ -117,7 +117,7 @@ bool mpsc_open(struct mpsc *queue, uint64_t capacity, size_t record_bytes)
     lk_assert(record_bytes <= RECORD_BYTES_MAX);
     memset(queue, 0, sizeof *queue);
     uint64_t rounded = power_of_two_from(capacity);
-    /* with a single slot, "holds record n" and "free for push n + 1" would be the same turn */
+    /* with a single slot, "holds record n" and "free for push n + 1" would be the same sequence */
     if (rounded < 2) rounded = 2;
     size_t slot_bytes = sizeof(uint64_t) + (record_bytes + 7) / 8 * 8;
     queue->slots = allocate(rounded, slot_bytes);
@@ -125,7 +125,7 @@ bool mpsc_open(struct mpsc *queue, uint64_t capacity, size_t record_bytes)
     queue->capacity = rounded;
     queue->record_bytes = record_bytes;
     queue->slot_bytes = slot_bytes;
-    for (uint64_t i = 0; i < rounded; i++) atomic_init(mpsc_turn(queue, i), i);
+    for (uint64_t i = 0; i < rounded; i++) atomic_init(mpsc_sequence(queue, i), i);
     return true;
 }
 
@@ -141,14 +141,15 @@ bool mpsc_try_push(struct mpsc *queue, const void *record)
     uint64_t number = atomic_load_explicit(&queue->claimed, memory_order_relaxed);
     for (;;) {
         /* acquire: pairs with the release in mpsc_try_pop(). The consumer has copied the old record out. */
-        uint64_t turn = atomic_load_explicit(mpsc_turn(queue, number), memory_order_acquire);
-        if (turn == number) {
-            /* relaxed: the turn orders the records, not this counter. On failure, number becomes the current count. */
+        uint64_t sequence = atomic_load_explicit(mpsc_sequence(queue, number), memory_order_acquire);
+        if (sequence == number) {
+            /* relaxed: the sequence orders the records, not this counter. On failure, number becomes the current
+             * count. */
             if (atomic_compare_exchange_weak_explicit(&queue->claimed, &number, number + 1, memory_order_relaxed,
                                                       memory_order_relaxed)) {
                 break;
             }
-        } else if (turn < number) {
+        } else if (sequence < number) {
             return false; /* full: the slot still holds the record of the previous lap */
         } else {
             /* another producer has taken this slot */
@@ -156,8 +157,8 @@ bool mpsc_try_push(struct mpsc *queue, const void *record)
         }
     }
     memcpy(mpsc_record(queue, number), record, queue->record_bytes);
-    /* release: pairs with the acquire in mpsc_try_pop(). The record must be visible before its turn. */
-    atomic_store_explicit(mpsc_turn(queue, number), number + 1, memory_order_release);
+    /* release: pairs with the acquire in mpsc_try_pop(). The record must be visible before its sequence. */
+    atomic_store_explicit(mpsc_sequence(queue, number), number + 1, memory_order_release);
     return true;
 }
 
@@ -165,10 +166,10 @@ bool mpsc_try_pop(struct mpsc *queue, void *ret_record)
 {
     uint64_t number = queue->popped;
     /* acquire: pairs with the release in mpsc_try_push() */
-    if (atomic_load_explicit(mpsc_turn(queue, number), memory_order_acquire) != number + 1) return false;
+    if (atomic_load_explicit(mpsc_sequence(queue, number), memory_order_acquire) != number + 1) return false;
     memcpy(ret_record, mpsc_record(queue, number), queue->record_bytes);
     /* release: pairs with the acquire in mpsc_try_push(). The record is copied before its slot may be overwritten. */
-    atomic_store_explicit(mpsc_turn(queue, number), number + queue->capacity, memory_order_release);
+    atomic_store_explicit(mpsc_sequence(queue, number), number + queue->capacity, memory_order_release);
     queue->popped = number + 1;
     return true;
 }

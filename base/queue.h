@@ -34,7 +34,7 @@ struct spsc {
 };
 
 struct mpsc {
-    uint8_t *slots; /* capacity slots of {turn u64, record, padding to 8 bytes} */
+    uint8_t *slots; /* capacity slots of {sequence u64, record, padding to 8 bytes} */
     uint64_t capacity;
     size_t record_bytes, slot_bytes;
     uint8_t gap_before_producers[QUEUE_CACHE_LINE_BYTES];

@@ -40,8 +40,8 @@ struct text_bytes text_about_duration(uint64_t ms);
 /* Whether the text may name a cluster or a node. Such a name needs no quotes in files, metric labels and log lines. */
 bool text_is_name(const char *text);
 
-/* Copy `count` untrusted bytes as a text for people: truncated to `capacity` with the final 0, and '?' for each byte that is not
- * printable ASCII. */
+/* Copy `count` untrusted bytes as a text for people: truncated to `capacity` with the final 0, and '?' for each byte
+ * that is not printable ASCII. */
 void text_printable(char *to, size_t capacity, const void *bytes, size_t count);
 /* Add to the end of a text; the result is truncated if it does not fit. */
 void text_append(char *text, size_t capacity, const char *format, ...) __attribute__((format(printf, 3, 4)));

@@ -11,9 +11,9 @@
  *   GREETING, FOLLOWING, ASKING -> PAUSING [tail_lost: the node closed the connection, or refused for now]
  *   any -> FAILED [tail_fail: trying again would not help]
  *
- * S6  The node does only two things for a tail: it wakes a sleeping tail with a packet (the doorbell), and it answers one
- *     question at a time. To limit the doorbells to one per millisecond, a tail that was woken does not ask for the next
- *     doorbell before a millisecond has passed.
+ * S6  The node does only two things for a tail: it wakes a sleeping tail with a packet (the doorbell), and it answers
+ *     one question at a time. To limit the doorbells to one per millisecond, a tail that was woken does not ask for the
+ *     next doorbell before a millisecond has passed.
  * tail_reader.h describes how entries are read and checked. */
 #include "client/tail.h"
 
@@ -66,8 +66,8 @@ struct lockstep_tail {
     struct lockstep_client *client;
     /* knows_member: the ids are known, so no status request is needed (tail_open_member) */
     bool asked_status, knows_member;
-    /* retry_ns: the end of state PAUSING. refused_since_ns: since when the node answers on its client port but not on its
-     * local socket; 0 = the local socket answers */
+    /* retry_ns: the end of state PAUSING. refused_since_ns: since when the node answers on its client port but not on
+     * its local socket; 0 = the local socket answers */
     uint64_t retry_ns, refused_since_ns;
 
     uint64_t cluster_id; /* 0 = any */

@@ -12,9 +12,9 @@
  * S1, S3  The reader copies entries from the ring only up to the commit index, and then checks that they were not
  *         overwritten during the copy (ring_reader_copy). Header, chain and body of every entry are checked as for
  *         untrusted input. A command is handed out only from the checked copy, which no other process can change (S5).
- * No gaps, no repetitions: next_index and base advance when an entry is opened, and are kept while detached. After a new
- * attachment, reading continues at next_index, in the ring or in the log. If the log no longer has an entry that held no
- * wanted command, the reader continues by position. */
+ * No gaps, no repetitions: next_index and base advance when an entry is opened, and are kept while detached. After a
+ * new attachment, reading continues at next_index, in the ring or in the log. If the log no longer has an entry that
+ * held no wanted command, the reader continues by position. */
 #ifndef LOCKSTEP_CLIENT_TAIL_READER_H
 #define LOCKSTEP_CLIENT_TAIL_READER_H
 

@@ -75,7 +75,8 @@ int entry_header_read(const uint8_t *at, size_t capacity, struct entry_header *r
     memcpy(&header, at, sizeof header);
     if (header.magic != ENTRY_MAGIC) return LOCKSTEP_ECORRUPT;
     if (header.header_crc != header_crc(&header)) return LOCKSTEP_ECORRUPT;
-    /* The version is checked after the checksum, so that a flipped bit counts as corruption and not as a newer format. */
+    /* The version is checked after the checksum, so that a flipped bit counts as corruption and not as a newer
+     * format. */
     if (header.version > ENTRY_VERSION) {
         *ret = (struct entry_header){.version = header.version};
         return LOCKSTEP_EVERSION;

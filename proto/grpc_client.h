@@ -64,7 +64,8 @@ void grpc_client_close(struct grpc_client *client);
  * protocol; LOCKSTEP_ENOMEM: the memory budget is spent. */
 int grpc_client_receive(struct grpc_client *client, const uint8_t *bytes, size_t n);
 
-/* Get bytes for the socket. Returns the number of bytes written to `to`, at most `capacity`; 0 = nothing to send now. */
+/* Get bytes for the socket. Returns the number of bytes written to `to`, at most `capacity`; 0 = nothing to send
+ * now. */
 size_t grpc_client_send(struct grpc_client *client, uint8_t *to, size_t capacity);
 bool grpc_client_wants_write(const struct grpc_client *client);
 

@@ -69,7 +69,8 @@ void grpc_conn_close(struct grpc_conn *conn);
 
 /* Process bytes from the socket. Errors  LOCKSTEP_EPROTO or LOCKSTEP_ENOMEM: send the remaining bytes, then close. */
 int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n);
-/* Get bytes for the socket. Returns the number of bytes written to `to`, at most `capacity`; 0 = nothing to send now. */
+/* Get bytes for the socket. Returns the number of bytes written to `to`, at most `capacity`; 0 = nothing to send
+ * now. */
 size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t capacity);
 
 /* Call once a second. Ends calls whose message is still incomplete after GRPC_MESSAGE_SECONDS_MAX with

@@ -62,8 +62,8 @@ struct ring_entries {
     ring_pos end; /* position after the last copied entry */
 };
 
-/* Copy entries from `first` up to `last` into `to`. The copy ends early at a gap between two entries, or when `capacity`
- * is used up. O(bytes).
+/* Copy entries from `first` up to `last` into `to`. The copy ends early at a gap between two entries, or when
+ * `capacity` is used up. O(bytes).
  * last     at most view->last_index; for an observer at most view->commit
  * Errors   as ring_reader_find(); ETOOBIG: the first entry does not fit, and ret->bytes is its size (<=
  *          ENTRY_BYTES_MAX). After an error the content of `to` is undefined. */

@@ -17,7 +17,8 @@ enum rpc_flag {
     RPC_AT_MOST_ONCE = 8,
 };
 
-/* The permissions that [access] gives to a client's name, as bits of a set. No permission includes another permission. */
+/* The permissions that [access] gives to a client's name, as bits of a set. No permission includes another
+ * permission. */
 enum permission {
     PERMISSION_MONITOR = 1,
     PERMISSION_READ = 2,
@@ -30,8 +31,8 @@ enum permission {
 };
 enum { PERMISSIONS_ALL = 2 * PERMISSION_BACKUP - 1 };
 
-/* X(name, handler, path, permission, flags). A file of server/api defines the handler: `const struct method method_...`.
- * If a row has several permissions, any of them opens the call. */
+/* X(name, handler, path, permission, flags). A file of server/api defines the handler: `const struct method
+ * method_...`. If a row has several permissions, any of them opens the call. */
 #define RPCS(X)                                                                                                        \
     X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", PERMISSION_WRITE, RPC_FORWARDED)                   \
     X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", PERMISSION_WRITE,              \

@@ -51,8 +51,8 @@ struct tls_revocations {
 int tls_context_open(const struct tls_files *files, struct tls_context **ret, char why[TLS_WHY_BYTES_MAX]);
 /* Drop the caller's reference. Each connection has a reference, too. Takes NULL. */
 void tls_context_close(struct tls_context *context);
-/* Let the map name the holders of our certificate and of the other ends (TL7). Call before the first connection. The map
- * must outlive the context's connections. Its owner may change it at any time. */
+/* Let the map name the holders of our certificate and of the other ends (TL7). Call before the first connection. The
+ * map must outlive the context's connections. Its owner may change it at any time. */
 void tls_context_use_map(struct tls_context *context, const struct certificate_map *map);
 /* TL6: use the revocation lists of an earlier context. Call before the first connection. */
 void tls_context_keep_revocations(struct tls_context *context, const struct tls_context *previous);

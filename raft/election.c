@@ -28,7 +28,8 @@
  * Source: thesis 3.4, 4.2.3, 9.6; etcd raft. */
 #include "raft/internal.h"
 
-/* The election restriction (paper 5.4.1; thesis 3.6.1): whether the candidate's log is at least as up-to-date as ours. */
+/* The election restriction (paper 5.4.1; thesis 3.6.1): whether the candidate's log is at least as up-to-date as
+ * ours. */
 static bool is_up_to_date(const struct raft *r, const struct raft_request_vote *vote)
 {
     raft_term ours = raft_log_last_term(&r->log);
@@ -210,8 +211,8 @@ void raft_handle_pre_vote(struct raft *r, const struct raft_message *m)
     answer_vote_request(r, m, RAFT_PRE_VOTE_RESPONSE, granted);
 }
 
-/* Handles RequestVote (paper 5.2, 5.4.1 and figure 2; thesis 3.4): grants one vote per term, to a candidate whose log is
- * up-to-date. A node that hears a leader ignores the request (thesis 4.2.3). */
+/* Handles RequestVote (paper 5.2, 5.4.1 and figure 2; thesis 3.4): grants one vote per term, to a candidate whose log
+ * is up-to-date. A node that hears a leader ignores the request (thesis 4.2.3). */
 void raft_handle_request_vote(struct raft *r, const struct raft_message *m)
 {
     if (!m->as.vote.transfer && has_promised_others(r, m->from)) return;
@@ -304,7 +305,8 @@ void raft_election_hangup(struct raft *r, raft_member from)
     if (turn_ns < r->election_deadline_ns) r->election_deadline_ns = turn_ns;
 }
 
-/* CheckQuorum: a leader without answers from a majority steps down, because there may be a newer leader (thesis 6.2). */
+/* CheckQuorum: a leader without answers from a majority steps down, because there may be a newer leader (thesis
+ * 6.2). */
 static void check_quorum(struct raft *r)
 {
     uint64_t heard[RAFT_MEMBERS_MAX];

@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* follower.c - compares a leader's AppendEntries and heartbeats with our log, and acknowledges them.
  * Thread: the core's. Owns: the validated index, the next ack.
- * - R2: an ack covers neither entries from an earlier leader that this leader has not validated, nor entries that are not
- *   durable (T19, T21).
+ * - R2: an ack covers neither entries from an earlier leader that this leader has not validated, nor entries that are
+ *   not durable (T19, T21).
  * - R3: our commit index never passes the validated index.
  * - R6: a configuration is in force from the moment its entry is accepted until the entry is truncated.
- * - R10: entries that do not fit into the ring are dropped, and the ack says so. The log is truncated only if the replacement
- *   fits.
- * - The log is truncated only at an entry that contradicts ours. Late and repeated AppendEntries do not remove matching entries
- *   (T20).
- * - A leader that contradicts a committed entry, or an entry that was validated in this term, proves corruption. So does a
- *   second leader in one term. Both return EPROTO and leave the log unchanged (T14).
+ * - R10: entries that do not fit into the ring are dropped, and the ack says so. The log is truncated only if the
+ *   replacement fits.
+ * - The log is truncated only at an entry that contradicts ours. Late and repeated AppendEntries do not remove matching
+ *   entries (T20).
+ * - A leader that contradicts a committed entry, or an entry that was validated in this term, proves corruption. So
+ *   does a second leader in one term. Both return EPROTO and leave the log unchanged (T14).
  * - Each take sends at most one ack, for all messages and persists before it. Entries that are not durable are
  *   acknowledged when their persist is done; heartbeats at once, if the term is durable. */
 #include "raft/internal.h"

@@ -227,7 +227,8 @@ void raft_read_fail_all(struct raft *r);
 /* transfer.c */
 void raft_transfer_lead_start(struct raft *r);
 int raft_transfer_start(struct raft *r, raft_member target);
-/* Whether this leader must stop leading, because it is no voter in the committed configuration (T35) or declines leadership. */
+/* Whether this leader must stop leading, because it is no voter in the committed configuration (T35) or declines
+ * leadership. */
 bool raft_transfer_is_retired(const struct raft *r);
 void raft_transfer_acked(struct raft *r);
 void raft_transfer_time(struct raft *r);

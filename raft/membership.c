@@ -3,13 +3,14 @@
  * Thread: the core's. Owns: the configuration in force and its predecessor.
  * - R6: a configuration is in force as soon as its entry is appended, on the leader and on followers. If the entry is
  *   truncated, the predecessor returns (T31, T32).
- * - A leader starts a change only if the previous change is finished and an entry of its own term is committed (T30). So
- *   in every log, all configurations except the newest are committed and cannot be truncated. Therefore remembering two is
- *   enough. A request to truncate an older configuration proves corruption: EPROTO.
+ * - A leader starts a change only if the previous change is finished and an entry of its own term is committed (T30).
+ *   So in every log, all configurations except the newest are committed and cannot be truncated. Therefore remembering
+ *   two is enough. A request to truncate an older configuration proves corruption: EPROTO.
  * - Voters change only through a joint configuration. The leader ends this state; if that leader fails, the next leader
  *   does (T36).
- * - A learner becomes a voter only after storing all entries that our log had one to two heartbeats ago. Then its ack for the next
- *   entry comes in time (T36). Thesis 4.2.1 instead requires a last round shorter than an election timeout.
+ * - A learner becomes a voter only after storing all entries that our log had one to two heartbeats ago. Then its ack
+ *   for the next entry comes in time (T36). Thesis 4.2.1 instead requires a last round shorter than an election
+ *   timeout.
  * Source: Raft paper, section 6; thesis chapter 4. */
 #include <string.h>
 
@@ -50,8 +51,8 @@ void raft_membership_truncate(struct raft *r, raft_index first)
     lk_assert(r->configuration_before_index < first);
     struct raft_configuration before = r->configuration_before;
     configuration_replace(r, &before, r->configuration_before_index);
-    /* This configuration was replaced before, so it is committed and cannot be truncated. The predecessor is not known any
-     * more. */
+    /* This configuration was replaced before, so it is committed and cannot be truncated. The predecessor is not known
+     * any more. */
     r->configuration_before = (struct raft_configuration){0};
     r->configuration_before_index = r->configuration_index;
 }

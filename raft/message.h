@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* message.h - the messages that cores send to each other. A message contains only values: no pointers, no entries. The
- * peer protocol (proto/) transmits these fields. The entries of an AppendEntries follow as bytes; the receiving node checks
- * them before the core sees the message. */
+ * peer protocol (proto/) transmits these fields. The entries of an AppendEntries follow as bytes; the receiving node
+ * checks them before the core sees the message. */
 #ifndef LOCKSTEP_RAFT_MESSAGE_H
 #define LOCKSTEP_RAFT_MESSAGE_H
 
@@ -24,7 +24,8 @@ enum raft_message_type {
     RAFT_MESSAGE_TYPES,
 };
 
-/* A PreVote asks about campaign_term = term + 1, but the sender stays in its term. A RequestVote has campaign_term = term. */
+/* A PreVote asks about campaign_term = term + 1, but the sender stays in its term. A RequestVote has campaign_term =
+ * term. */
 struct raft_request_vote {
     raft_term campaign_term;
     raft_index last_index; /* the paper's lastLogIndex */

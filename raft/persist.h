@@ -4,9 +4,9 @@
  *
  *   durable: 1 to durable_index | being written: to handed_index | not written yet: to last_index
  *
- * R2  Disk writes complete in order: the completion of a seq also completes all earlier ones. If the log is truncated at
- *     entry i, durable_index, handed_index and every write in the queue go down to at most i - 1. So if a truncated entry
- *     reaches the disk later, this proves nothing about the entry that replaced it (T22).
+ * R2  Disk writes complete in order: the completion of a seq also completes all earlier ones. If the log is truncated
+ *     at entry i, durable_index, handed_index and every write in the queue go down to at most i - 1. So if a truncated
+ *     entry reaches the disk later, this proves nothing about the entry that replaced it (T22).
  * R7  The durable hard state is kept separately from the current one, because votes wait for the disk.
  * Source: etcd raft's asynchronous storage writes. This queue rules out their append race. */
 #ifndef LOCKSTEP_RAFT_PERSIST_H

@@ -14,11 +14,11 @@
  * counts again when an ack shows that the peer has entries up to the base.
  *
  * Invariants: match_index < next_index. In PROBE, the window is empty. window_bytes is the sum of the window.
- * Lost AppendEntries: if a heartbeat leaves while sent entries are not durable on the peer, the leader notes the last sent
- * entry and the number of the next round (mark_index, mark_round). When the peer answers that round, the marked entry
- * should have arrived. If not, an AppendEntries was lost; if so, only the peer's disk is slow. The leader waits for the next
- * round because a heartbeat may overtake an AppendEntries (T24). After a silence of an election timeout, the first ack is
- * enough.
+ * Lost AppendEntries: if a heartbeat leaves while sent entries are not durable on the peer, the leader notes the last
+ * sent entry and the number of the next round (mark_index, mark_round). When the peer answers that round, the marked
+ * entry should have arrived. If not, an AppendEntries was lost; if so, only the peer's disk is slow. The leader waits
+ * for the next round because a heartbeat may overtake an AppendEntries (T24). After a silence of an election timeout,
+ * the first ack is enough.
  * Source: etcd raft's tracker; thesis 10.2.1. */
 #ifndef LOCKSTEP_RAFT_PROGRESS_H
 #define LOCKSTEP_RAFT_PROGRESS_H
@@ -26,7 +26,8 @@
 #include "raft/log.h"
 #include "raft/raft.h"
 
-/* AppendEntries in flight. When a full window has space again, all waiting entries leave together in one AppendEntries. */
+/* AppendEntries in flight. When a full window has space again, all waiting entries leave together in one
+ * AppendEntries. */
 enum { PROGRESS_WINDOW_MAX = 256 };
 
 enum progress_load { PROGRESS_LOAD_NONE, PROGRESS_LOAD_ASKED, PROGRESS_LOAD_READY };
@@ -66,14 +67,16 @@ void raft_progress_open(struct progress *p, raft_index next, uint64_t now_ns);
 
 /* Whether an AppendEntries may be sent now. raft_progress_budget() limits its size. */
 bool raft_progress_may_send(const struct progress *p, uint64_t now_ns);
-/* The size limit of the next AppendEntries in bytes. If nothing is in flight, a single larger entry may be sent, too. */
+/* The size limit of the next AppendEntries in bytes. If nothing is in flight, a single larger entry may be sent,
+ * too. */
 uint64_t raft_progress_budget(const struct progress *p, const struct raft_options *options);
 /* An AppendEntries with entries next_index to last_index was sent. */
 void raft_progress_sent(struct progress *p, raft_index last_index, uint64_t bytes);
 /* A heartbeat of this round was sent. */
 void raft_progress_heartbeat(struct progress *p, uint64_t round);
 
-/* Makes the leader send all unacknowledged entries again: an AppendEntries may be lost, and a transfer waits for the peer. */
+/* Makes the leader send all unacknowledged entries again: an AppendEntries may be lost, and a transfer waits for the
+ * peer. */
 void raft_progress_again(struct progress *p);
 
 /* An ack of the current term arrived. */

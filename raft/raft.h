@@ -10,9 +10,9 @@
  *                      if raft_must_take(r): raft_take() and perform the effects before the next step
  *     at the end:      raft_take(r, now, &effects); perform the effects
  * A step only changes the state. raft_take() then collects the messages, disk writes, commits and reads of all steps
- * since the take before. After a change of role or term, or a truncation of the log, the effects have to be performed before
- * the next event: raft_must_take() returns true. Performing effects cannot fail, because the caller has reserved space
- * before.
+ * since the take before. After a change of role or term, or a truncation of the log, the effects have to be performed
+ * before the next event: raft_must_take() returns true. Performing effects cannot fail, because the caller has reserved
+ * space before.
  *
  * Every message in the effects may be sent at once: the core itself holds back messages that have to wait for the disk.
  * README.md explains the words and the rules R1 to R12. */
@@ -34,9 +34,9 @@ struct raft_hard_state {
     raft_member vote; /* 0 = none in this term */
 };
 
-/* These numbers are stored in configuration entries, so they never change. A configuration with an INCOMING, OUTGOING or
- * LEAVING member is joint (joint consensus): until the next configuration replaces it, every decision needs a majority of the old voters
- * and a majority of the new voters. */
+/* These numbers are stored in configuration entries, so they never change. A configuration with an INCOMING, OUTGOING
+ * or LEAVING member is joint (joint consensus): until the next configuration replaces it, every decision needs a
+ * majority of the old voters and a majority of the new voters. */
 enum raft_member_role {
     RAFT_VOTER = 1, /* an old and a new voter */
     RAFT_LEARNER,   /* stores entries, but never campaigns and is not counted in majorities */
@@ -107,8 +107,8 @@ struct raft_start {
     const struct raft_term_run *runs; /* the terms of entries base_index + 1 to last_index, ascending; copied */
     uint32_t run_count;
     /* R6: the newest configuration up to last_index, from an entry, the base record or the bootstrap record; and the
-     * configuration before, which returns if the newest is truncated. configuration_before may be empty (count 0) if the
-     * newest is committed. A joining node starts with both empty. The caller has checked that they are valid. */
+     * configuration before, which returns if the newest is truncated. configuration_before may be empty (count 0) if
+     * the newest is committed. A joining node starts with both empty. The caller has checked that they are valid. */
     struct raft_configuration configuration, configuration_before;
     raft_index configuration_index, configuration_before_index; /* their entries; 0 = the bootstrap record */
 };
@@ -231,7 +231,8 @@ struct raft_result {
     bool far_term; /* MESSAGE, with EINVAL, R12: its term is too far above ours; tell the operator */
 };
 
-/* A message to send. An AppendEntries carries entries first..last; their bytes are in the ring, or in the peer's load buffer. */
+/* A message to send. An AppendEntries carries entries first..last; their bytes are in the ring, or in the peer's load
+ * buffer. */
 struct raft_send {
     struct raft_message message;
     raft_index first, last; /* 0, 0 = no entries */
@@ -254,8 +255,8 @@ enum {
 };
 
 struct raft_effects {
-    /* One disk write: the hard state, entries persist_first..persist_last, or both. The entries replace all entries on the
-     * disk from persist_first on. */
+    /* One disk write: the hard state, entries persist_first..persist_last, or both. The entries replace all entries on
+     * the disk from persist_first on. */
     uint64_t persist_seq; /* 0 = nothing to write */
     bool persist_hard_state;
     struct raft_hard_state hard_state;

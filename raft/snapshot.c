@@ -7,8 +7,8 @@
  *   follower   result.install: the caller fetches a snapshot and checks it
  *              [INSTALL]: no entries, no campaign; then durable [INSTALLED]: the new log is empty
  *
- * - A snapshot never replaces committed or matching entries; the follower then acknowledges these entries instead (T38).
- *   So a snapshot is installed only if our log ends earlier or contradicts the snapshot, and the log is empty
+ * - A snapshot never replaces committed or matching entries; the follower then acknowledges these entries instead
+ *   (T38). So a snapshot is installed only if our log ends earlier or contradicts the snapshot, and the log is empty
  *   afterwards.
  * - A snapshot is installed only if a leader of our term or an earlier term has said that its last entry is committed.
  *   Every later leader has that entry, so it counts as validated. The member that sent the bytes may be in any term.

@@ -8,8 +8,8 @@
  *                     [raft_transfer_end]
  *
  * A leader also starts a transfer by itself:
- *   - when this node is no voter in the committed configuration, or has to decline leadership. If nobody takes over, the leader
- *     stops all the same (T35).
+ *   - when this node is no voter in the committed configuration, or has to decline leadership. If nobody takes over,
+ *     the leader stops all the same (T35).
  *   - when a voter with a higher priority is caught up and was not silent for STABLE_TIMEOUTS election timeouts. After
  *     each attempt in a term the leader waits longer, so that failing attempts cost little.
  *

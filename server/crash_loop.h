@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* crash_loop.h - X3, crash-loop back-off: notices a machine whose start gets the whole node killed, as in a container that is too small.
- * Such a node would never be up long enough to vote for the skip or the upgrade that cures it.
+/* crash_loop.h - X3, crash-loop back-off: notices a machine whose start gets the whole node killed, as in a container
+ * that is too small. Such a node would never be up long enough to vote for the skip or the upgrade that cures it.
  * A start counts as a crash from the moment when the machine is large, until the machine has caught up or the node
  * stops. The size of the file `crashes` is the count. The file is never flushed, because it only decides about a delay.
  * Thread: loop. */

@@ -27,8 +27,8 @@ struct loop_owner {
 int loop_open(struct diagnostics *log, struct loop **ret);
 uv_loop_t *loop_uv(struct loop *loop);
 struct processes *loop_processes(struct loop *loop);
-/* Valid until loop_close. Wake-ups for other threads are dropped until the threads run: each thread begins by looking for
- * work. */
+/* Valid until loop_close. Wake-ups for other threads are dropped until the threads run: each thread begins by looking
+ * for work. */
 const struct node_env *loop_env(struct loop *loop);
 /* Where the env finds the threads to wake. Pass this to threads_open() as ret, so that the threads can wake each other
  * from the start. */
@@ -38,8 +38,8 @@ struct threads **loop_threads(struct loop *loop);
 void loop_run(struct loop *loop, const struct loop_owner *owner);
 /* End loop_run() after this round. Call from an iteration or a callback. */
 void loop_end(struct loop *loop);
-/* Run the loop, without iterations, until all its handles are closed, including those of transports and API servers that are
- * closing. Takes NULL. */
+/* Run the loop, without iterations, until all its handles are closed, including those of transports and API servers
+ * that are closing. Takes NULL. */
 void loop_close(struct loop *loop);
 
 #endif

@@ -7,10 +7,10 @@
  * Start: an error goes to stderr, with the advice on a second line, and everything opened is closed again.
  * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the API server answers
  * them. Then everything is closed in reverse order and the process exits with 0. A second signal, or STOP_MS, ends
- * the waiting. Recover (a client's call): stop as above. Then the storage begins a new incarnation of the cluster with this
- * node alone (restore.h), and everything is opened again in the same process. If the new incarnation cannot begin, the node
- * opens with its directory as it was. Failure of a running node (R8, corruption): the reason goes to the log and
- * the process ends at once, without closing. Closing could hang, since a thread may be in a flush that never
+ * the waiting. Recover (a client's call): stop as above. Then the storage begins a new incarnation of the cluster with
+ * this node alone (restore.h), and everything is opened again in the same process. If the new incarnation cannot begin,
+ * the node opens with its directory as it was. Failure of a running node (R8, corruption): the reason goes to the log
+ * and the process ends at once, without closing. Closing could hang, since a thread may be in a flush that never
  * returns; and nothing was promised that is not durable. */
 #include "server/server.h"
 
@@ -80,8 +80,8 @@ static void on_bus_error(int number)
     _exit(SERVER_EXIT_CORRUPT);
 }
 
-/* SIGHUP asks the next iteration to read the credentials again. The handler is not libuv's, because a node has no loop while
- * starting or recovering, and the signal must never end the process. */
+/* SIGHUP asks the next iteration to read the credentials again. The handler is not libuv's, because a node has no loop
+ * while starting or recovering, and the signal must never end the process. */
 static atomic_bool reload_asked;
 
 static void on_reload_signal(int number)
@@ -461,8 +461,8 @@ static int parts_open_again(struct server *server, char *why, size_t why_capacit
 }
 
 /* Recover, after everything has stopped. ret  0: the node is open again, as the only member of the cluster's next
- * incarnation. Or with its directory as it was, if a majority came back meanwhile or the new incarnation could not begin. Else the
- * process must end, and `why` says what to do. */
+ * incarnation. Or with its directory as it was, if a majority came back meanwhile or the new incarnation could not
+ * begin. Else the process must end, and `why` says what to do. */
 static int server_recover(struct server *server, char *why, size_t why_capacity)
 {
     struct restore_options options;

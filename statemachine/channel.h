@@ -219,8 +219,8 @@ uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t
 
 /* --- for the runner --- */
 
-/* Make inbox and queries read-only in this process. A write past the end of a payload would change the next command; this way the
- * write fails, at the command that made it. The board must begin on a page. */
+/* Make inbox and queries read-only in this process. A write past the end of a payload would change the next command;
+ * this way the write fails, at the command that made it. The board must begin on a page. */
 void channel_protect(struct channel_board *board);
 void hash_board_write(struct hash_board *board, struct runner_hashes hashes);
 /* Say that the machine cannot go on, in the call that the board shows. `why` adds details, or is "". Call this once. */

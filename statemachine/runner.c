@@ -2,7 +2,8 @@
 /* runner.c - see runner.h.
  * Thread: the machine's. Owns: the machine and its sessions.
  *
- * A run is the work of one runner_work(): consecutive entries of the inbox. To the machine, a run is a batch. A run ends
+ * A run is the work of one runner_work(): consecutive entries of the inbox. To the machine, a run is a batch. A run
+ * ends
  *   - where the inbox has no further entry, after RUN_ENTRY_BYTES or RUN_NS, or at the end that the node has set;
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before an entry of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
@@ -484,8 +485,8 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     return &run->command;
 }
 
-/* Only the commands of the current entry are shown. X3: nothing is shown up to the end of a suspect's entry. Otherwise a
- * payload that breaks the machine would do so again at each command before it. */
+/* Only the commands of the current entry are shown. X3: nothing is shown up to the end of a suspect's entry. Otherwise
+ * a payload that breaks the machine would do so again at each command before it. */
 static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity)
 {
     const struct run *run = (const struct run *)(void *)batch;

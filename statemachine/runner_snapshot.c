@@ -30,8 +30,8 @@ enum {
     FREEZE_RUN_NS_PER_BYTE = 4,    /* after a long run, a step takes about a twentieth of the run's time */
 };
 
-/* The next snapshot is due when the entries since the last snapshot have this many times its size. So at most a fifth of all bytes written
- * to disk are snapshots (thesis 5.1.2). */
+/* The next snapshot is due when the entries since the last snapshot have this many times its size. So at most a fifth
+ * of all bytes written to disk are snapshots (thesis 5.1.2). */
 enum { LOG_PER_SNAPSHOT = 4 };
 
 enum section { SECTION_END, SECTION_CONFIGURATION, SECTION_SESSIONS, SECTION_MACHINE };

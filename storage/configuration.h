@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* configuration.h - the members of the group, their roles, and the settings that all members agreed on at the cluster's
- * bootstrap. The same bytes are the body of a configuration entry, a part of the bootstrap record, and a row in data.mdb.
+ * bootstrap. The same bytes are the body of a configuration entry, a part of the bootstrap record, and a row in
+ * data.mdb.
  *   - A configuration is in force from the moment when its entry is appended until the next configuration (R6). The
  *     bootstrap record holds the configuration of index 0.
  *   - While a configuration is joint, decisions need two majorities: of the voters before the change, and of those
@@ -59,8 +60,8 @@ struct configuration {
     /* M1: limits of exactly-once sessions. They never change in a group, so all replicas decide alike. */
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     struct machine_constants constants;
-    /* The cluster of these members. Each `recover` or `backup restore` begins a new incarnation of the cluster, with a new
-     * cluster id and the next incarnation number. Incarnation 1 began at the cluster's bootstrap. */
+    /* The cluster of these members. Each `recover` or `backup restore` begins a new incarnation of the cluster, with a
+     * new cluster id and the next incarnation number. Incarnation 1 began at the cluster's bootstrap. */
     uint64_t cluster_id;
     uint32_t incarnation;
     uint32_t format_level; /* U9 */
@@ -78,15 +79,15 @@ struct storage_configuration {
     struct configuration configuration;
 };
 
-/* Whether `a` is newer than `b`: `a` has a higher incarnation, or the same incarnation and a higher index. The incarnation has to count first: a
- * member that began a new incarnation may know a configuration of the old incarnation whose index is higher than any index in its
- * log. */
+/* Whether `a` is newer than `b`: `a` has a higher incarnation, or the same incarnation and a higher index. The
+ * incarnation has to count first: a member that began a new incarnation may know a configuration of the old incarnation
+ * whose index is higher than any index in its log. */
 bool configuration_is_newer(const struct storage_configuration *a, const struct storage_configuration *b);
 
 /* Whether the configuration fulfils these rules: 1 to RAFT_MEMBERS_MAX members with known roles and different ids, none
  * of them 0; a voter before the change, and a voter after; printable, non-empty names and addresses; a
- * known level; cluster id and incarnation both set or both 0. Names may repeat: a replaced node and its replacement have the
- * same name. */
+ * known level; cluster id and incarnation both set or both 0. Names may repeat: a replaced node and its replacement
+ * have the same name. */
 bool configuration_valid(const struct configuration *configuration);
 bool configuration_is_joint(const struct configuration *configuration);
 /* Turn a joint configuration into the configuration that follows it. Any other configuration stays as it is. */

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* forget.h - remove the files of an old member after a new member has replaced it in the same data directory.
  * This happens only at durability "memory": the node's host went down, the newest writes may be lost, and the cluster
- * has admitted the node again as a new member (server/node/membership/restarts.c). First, the identity of the new member is
- * stored, with has_old_files. This single write ends the old member; no file is touched before.
+ * has admitted the node again as a new member (server/node/membership/restarts.c). First, the identity of the new
+ * member is stored, with has_old_files. This single write ends the old member; no file is touched before.
  * Thread: the opener's. Waits for the disk. */
 #ifndef LOCKSTEP_STORAGE_FORGET_H
 #define LOCKSTEP_STORAGE_FORGET_H

@@ -23,8 +23,8 @@ enum {
 
 enum identity_state { IDENTITY_FRESH = 0, IDENTITY_PENDING = 1, IDENTITY_COMPLETE = 2 };
 
-/* The base record at index 0. Identical on all members, also on those that joined later, and in every incarnation of the
- * cluster. */
+/* The base record at index 0. Identical on all members, also on those that joined later, and in every incarnation of
+ * the cluster. */
 struct bootstrap_record {
     uint64_t cluster_id; /* of the first incarnation; `configuration` has the same id */
     uint64_t time_ns;    /* log time before the first entry; 0, so that no single clock sets it (M11) */

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* incarnation.h - the next incarnation of a cluster, which begins with a single member.
- *   - A new incarnation has a new cluster id and the next incarnation number; both are in its configurations. Because of the new id,
- *     no node listens to members of the old incarnation (I1).
- *   - The new incarnation begins with up to three configurations after the log's last entry. They lead in legal steps (R6)
- *     from the old members to the single member, so every node that receives this log later can follow them.
- *   - storage_open() appends these configurations (storage_options.new_incarnation). They take effect in the same transaction
- *     that makes the start count. A crash before that transaction leaves the old incarnation unchanged.
+ *   - A new incarnation has a new cluster id and the next incarnation number; both are in its configurations. Because
+ *     of the new id, no node listens to members of the old incarnation (I1).
+ *   - The new incarnation begins with up to three configurations after the log's last entry. They lead in legal steps
+ *     (R6) from the old members to the single member, so every node that receives this log later can follow them.
+ *   - storage_open() appends these configurations (storage_options.new_incarnation). They take effect in the same
+ *     transaction that makes the start count. A crash before that transaction leaves the old incarnation unchanged.
  * Pure functions; any thread. */
 #ifndef LOCKSTEP_STORAGE_INCARNATION_H
 #define LOCKSTEP_STORAGE_INCARNATION_H

@@ -45,7 +45,8 @@ struct inspect_issue {
 struct inspect_view {
     bool has_identity, has_boot, has_table, has_journal;
     bool has_tail; /* the journal was replayed: hard_state, commit and last are as the next start will find them */
-    /* The host went down with durability "os" or "memory"; also an issue. The other fields are as a new incarnation would find them. */
+    /* The host went down with durability "os" or "memory"; also an issue. The other fields are as a new incarnation
+     * would find them. */
     bool power_lost;
     struct identity identity;
     struct boot boot;
@@ -89,8 +90,8 @@ int inspect_entry(struct inspection *inspection, raft_index index, const uint8_t
  * record's. */
 void inspect_configuration(struct inspection *inspection, raft_index at, struct storage_configuration *ret);
 
-/* Call `frame` for each frame after the checkpoint, in order: the frames that the next start replays. Stops at the first frame that
- * does not chain. That is the journal's end or corruption; inspect_verify() finds out which. */
+/* Call `frame` for each frame after the checkpoint, in order: the frames that the next start replays. Stops at the
+ * first frame that does not chain. That is the journal's end or corruption; inspect_verify() finds out which. */
 struct inspect_frame {
     struct frame_header header;
     uint64_t offset, bytes;

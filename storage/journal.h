@@ -56,9 +56,9 @@ struct journal {
 
 /* The shape of a journal of this size, with frames that are large enough for an entry of entry_bytes_max. */
 struct journal_shape journal_shape(uint64_t bytes, uint32_t entry_bytes_max);
-/* journal_span: the bytes of a lap that frames may use. journal_lsn: lap and offset as one log sequence number (LSN), which grows
- * from frame to frame. The difference of two such numbers is the space between them, including the unused end of a
- * lap. */
+/* journal_span: the bytes of a lap that frames may use. journal_lsn: lap and offset as one log sequence number (LSN),
+ * which grows from frame to frame. The difference of two such numbers is the space between them, including the unused
+ * end of a lap. */
 uint64_t journal_span(const struct journal_shape *shape);
 uint64_t journal_lsn(const struct journal_shape *shape, uint64_t lap, uint64_t offset);
 /* The place where the frame after `last` begins. */

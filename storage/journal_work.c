@@ -58,16 +58,17 @@ static bool journal_has_space(struct storage *s, uint64_t bytes, uint64_t reserv
     if (reserve > limit) return false;
     limit -= reserve;
     uint64_t end = journal_end_after(&s->journal, bytes);
-    /* acquire: pairs with the release store after a transaction. Summaries of frames up to the checkpoint may then be reused. */
+    /* acquire: pairs with the release store after a transaction. Summaries of frames up to the checkpoint may then be
+     * reused. */
     if (end - atomic_load_explicit(&s->reclaimed, memory_order_acquire) <= limit) return true;
     /* seq_cst, then load again: the log thread stores `reclaimed`, then loads this flag. */
     atomic_store(&s->journal_waits, true);
     return end - atomic_load(&s->reclaimed) <= limit;
 }
 
-/* How many bytes must stay free after the batch's frame. A relocation may use the space that is reserved for relocations. Earlier
- * hard states may use only half of theirs; those that are queued before a relocation may use all, so that the relocation can
- * follow. */
+/* How many bytes must stay free after the batch's frame. A relocation may use the space that is reserved for
+ * relocations. Earlier hard states may use only half of theirs; those that are queued before a relocation may use all,
+ * so that the relocation can follow. */
 static uint64_t batch_reserve(const struct storage *s)
 {
     uint64_t reserve = s->batch[s->batch_count - 1].reserve_bytes;
@@ -187,8 +188,8 @@ int storage_frame_write(struct storage *s)
     return 0;
 }
 
-/* Wake the log thread when the journal fills up: at a quarter, at each further sixteenth, and whenever entries or frames
- * wait for space, because any new frame may allow the checkpoint to move. */
+/* Wake the log thread when the journal fills up: at a quarter, at each further sixteenth, and whenever entries or
+ * frames wait for space, because any new frame may allow the checkpoint to move. */
 static void wake_log_under_pressure(struct storage *s, uint64_t end_before)
 {
     uint64_t span = journal_span(&s->journal.shape), end = atomic_load_explicit(&s->journal_end, memory_order_relaxed);
@@ -197,8 +198,8 @@ static void wake_log_under_pressure(struct storage *s, uint64_t end_before)
     if (fills || atomic_load(&s->space_wanted)) s->wake(s->wake_context, STORAGE_LOG);
 }
 
-/* Write a flush marker, which records that the previous frame was flushed. A marker has no group record, so the next frame
- * repeats nothing. */
+/* Write a flush marker, which records that the previous frame was flushed. A marker has no group record, so the next
+ * frame repeats nothing. */
 static int marker_write(struct storage *s)
 {
     struct iovec parts[2];

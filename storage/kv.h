@@ -2,8 +2,8 @@
 /* kv.h - an ordered map with transactions. Two implementations: LMDB (kv_lmdb.c) and the simulator's.
  * A key is a small table number and a u64. Only one write transaction at a time; its changes are flushed when commit
  * returns 0. Every error of commit but ENOSPC is final (R8). A read transaction is cheap and sees one committed state.
- * Its values are valid until the transaction ends, and are not aligned. The map does not detect corruption: callers check
- * the values. */
+ * Its values are valid until the transaction ends, and are not aligned. The map does not detect corruption: callers
+ * check the values. */
 #ifndef LOCKSTEP_STORAGE_KV_H
 #define LOCKSTEP_STORAGE_KV_H
 
@@ -51,8 +51,8 @@ struct kv {
     uint64_t (*file_bytes)(struct kv_map *map);
     /* The place in the file of a value from a read transaction, for messages; UINT64_MAX = unknown. */
     uint64_t (*offset_of)(struct kv_txn *txn, const void *value);
-    /* Free space without growing the file. ret_tail_bytes: bytes after the used part, certainly usable. ret_free: bytes of
-     * free pages in the used part; LMDB takes these first, but they may be fragmented. O(free pages). Conditions and
+    /* Free space without growing the file. ret_tail_bytes: bytes after the used part, certainly usable. ret_free: bytes
+     * of free pages in the used part; LMDB takes these first, but they may be fragmented. O(free pages). Conditions and
      * errors as for grow. */
     int (*space)(struct kv_map *map, uint64_t *ret_tail_bytes, uint64_t *ret_free);
 };

@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* log_work.c - the log thread: moves committed, durable entries from the ring to LMDB; then the checkpoint advances, and the journal has
- * free space.
+/* log_work.c - the log thread: moves committed, durable entries from the ring to LMDB; then the checkpoint advances,
+ * and the journal has free space.
  * Thread: log. Owns: LMDB's write transactions, and live_last of the summaries in frames[].
- * J4  A transaction stores entries, the newest durable hard state, and the checkpoint. In all frames up to the checkpoint, every entry is in
- *     data.mdb or dead.
- * J5  If committed entries cannot move the checkpoint, this thread asks for a relocation: copies of the live entries at the journal's end.
+ * J4  A transaction stores entries, the newest durable hard state, and the checkpoint. In all frames up to the
+ *     checkpoint, every entry is in data.mdb or dead.
+ * J5  If committed entries cannot move the checkpoint, this thread asks for a relocation: copies of the live entries at
+ *     the journal's end.
  * J6  Transactions have at most 4 MiB. Small amounts wait a short time for more entries.
  * An entry is moved only after the journal has flushed this very version; its ring position shows that. So data.mdb
  * never holds an entry that the journal does not know, and replay finds no contradiction.
  *
- * Dead entries: when a flushed frame begins with entry c, all entries from c on in earlier frames are dead. live_last is
- * a running maximum, so it never decreases from frame to frame, and a truncation goes back only over the frames whose
- * live_last it lowers. */
+ * Dead entries: when a flushed frame begins with entry c, all entries from c on in earlier frames are dead. live_last
+ * is a running maximum, so it never decreases from frame to frame, and a truncation goes back only over the frames
+ * whose live_last it lowers. */
 #include <string.h>
 
 #include "base/assert.h"
@@ -67,8 +68,8 @@ static uint64_t place_lsn(const struct storage *s, const struct journal_place *p
     return journal_lsn(&s->shape, place->lap, place->offset);
 }
 
-/* Find the entries that can be moved: committed, flushed by the journal (ring position below `durable`), and together at
- * most bytes_max, but at least one entry. Returns their bytes; 0 = none. */
+/* Find the entries that can be moved: committed, flushed by the journal (ring position below `durable`), and together
+ * at most bytes_max, but at least one entry. Returns their bytes; 0 = none. */
 static uint64_t movable(struct storage *s, raft_index commit, ring_pos durable, uint64_t bytes_max,
                         raft_index *ret_last)
 {

@@ -3,7 +3,8 @@
  * Thread: the opener's; the storage's threads do not run yet.
  * J3  Data counts as durable only after this process has flushed it. So each file is flushed, its cached pages are
  *     dropped, and then it is read. The start is stored durably. The live tail is written and flushed, in frames of
- *     this boot after the last good frame. Then one transaction stores {boot, checkpoint}. Until then the old tail is valid:
+ *     this boot after the last good frame. Then one transaction stores {boot, checkpoint}. Until then the old tail is
+ *     valid:
  *     frames of a boot that data.mdb does not name are ignored and overwritten.
  *
  *   boot       this start, and the start that data.mdb named when this start began
@@ -181,8 +182,8 @@ static int boot_look(struct opening *o)
     if (boot.outdated) return opening_refuse(o, LOCKSTEP_ECORRUPT, "%s", ADVICE_OUTDATED);
     o->next = boot;
     boot_advance(&o->next, options->start_random);
-    /* A wiped directory keeps its old host_boot, and so counts as wiped, until the new incarnation has begun: the old incarnation
-     * must not vote. */
+    /* A wiped directory keeps its old host_boot, and so counts as wiped, until the new incarnation has begun: the old
+     * incarnation must not vote. */
     if (!o->power_lost) o->next.host_boot = o->host_boot;
     o->next.clean = false;
     /* A shorter setting does not shorten earlier lease promises; these have to expire first. */
@@ -462,7 +463,8 @@ static struct storage_configuration *configuration_add(struct storage *s, raft_i
     return added;
 }
 
-/* Read the newest configuration in data.mdb. It is committed; configurations of later entries may still be truncated. */
+/* Read the newest configuration in data.mdb. It is committed; configurations of later entries may still be
+ * truncated. */
 static int configuration_stored(struct opening *o)
 {
     struct storage *s = o->storage;
@@ -540,7 +542,8 @@ static int ring_fill(struct opening *o, uint32_t entry_bytes_max)
     return 0;
 }
 
-/* --- a new incarnation --------------------------------------------------------------------------------------------------- */
+/* --- a new incarnation
+ * --------------------------------------------------------------------------------------------------- */
 
 static int configuration_append(struct opening *o, const struct configuration *configuration, raft_term term)
 {
@@ -567,8 +570,9 @@ static int configuration_append(struct opening *o, const struct configuration *c
     return 0;
 }
 
-/* Begin a new incarnation with its first configurations. Their entries have a term of their own, as if this node had won an
- * election alone: one above the last entry's term. A higher term that this node heard of belongs to the old incarnation. */
+/* Begin a new incarnation with its first configurations. Their entries have a term of their own, as if this node had
+ * won an election alone: one above the last entry's term. A higher term that this node heard of belongs to the old
+ * incarnation. */
 static int incarnation_begin(struct opening *o, uint32_t *run_count)
 {
     struct storage *s = o->storage;

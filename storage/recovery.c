@@ -2,21 +2,21 @@
 /* recovery.c - see recovery.h.
  *
  * The replay builds a list of entries, ascending without gaps. At the end, the list's entries above the last entry in
- * data.mdb are the live tail. Meanwhile the list may start lower: frames after the checkpoint can hold older versions of entries that
- * data.mdb has, and later frames then bring data.mdb's own versions:
+ * data.mdb are the live tail. Meanwhile the list may start lower: frames after the checkpoint can hold older versions
+ * of entries that data.mdb has, and later frames then bring data.mdb's own versions:
  *
  *   data.mdb     1 2 3 4 5 6
  *   the list             5'6'7'         older versions; a later frame with 5 and 6 truncates 5' to 7' (T50)
  *
- * Entries at or below the base are no longer in data.mdb, so nothing can be compared there; the log counts as committed.
- * A new entry there truncates the whole list above (T50: the new entry may be below the base, the truncated entries above); a
- * relocation's copy does not. The list must still lead to the base's entry.
+ * Entries at or below the base are no longer in data.mdb, so nothing can be compared there; the log counts as
+ * committed. A new entry there truncates the whole list above (T50: the new entry may be below the base, the truncated
+ * entries above); a relocation's copy does not. The list must still lead to the base's entry.
  * Frames before the record of an install hold only dead entries. So until the replay reaches the record of the install
  * that the state record names, only hard states are taken.
  *
- * An entry that the list already holds, with the same checksum, truncates nothing. A truncation always puts a different entry
- * at its index; only a relocation writes the same entry again. Such a copy must not remove the entries above, because the
- * relocation's next frame may be missing.
+ * An entry that the list already holds, with the same checksum, truncates nothing. A truncation always puts a different
+ * entry at its index; only a relocation writes the same entry again. Such a copy must not remove the entries above,
+ * because the relocation's next frame may be missing.
  * Source: etcd#22442 (T50); TigerBeetle's journal recovery (torn or corrupt is a decision, not a guess). */
 #include "storage/recovery.h"
 
@@ -444,8 +444,8 @@ static int replay_take_entry(struct replay *r, const struct recovery_entry *entr
     return rc == 0 ? list_push(r, entry) : rc;
 }
 
-/* Mark entries that a later entry of the same frame truncates. The predecessor of such an entry may be gone: the same truncation made
- * the predecessor dead, so the checkpoint may have passed its frame. */
+/* Mark entries that a later entry of the same frame truncates. The predecessor of such an entry may be gone: the same
+ * truncation made the predecessor dead, so the checkpoint may have passed its frame. */
 static void mark_dead(struct replay *r, uint32_t count)
 {
     raft_index lowest = UINT64_MAX;
@@ -474,8 +474,8 @@ static int take_frame(struct replay *r, const struct read_frame *frame)
         r->list_count = 0;
         if (h->group.last_index == r->state->install_index) r->skipping = false;
     }
-    /* The frame names its group's last entry; check that the list ends there. Not for a relocation: each of its frames names
-     * the last entry of the whole relocation. */
+    /* The frame names its group's last entry; check that the list ends there. Not for a relocation: each of its frames
+     * names the last entry of the whole relocation. */
     if (r->skipping) {
         lk_assert(r->list_count == 0);
     } else if (h->type == FRAME_RECORDS && h->has_group && r->list_count != 0) {
@@ -537,9 +537,9 @@ static int list_end_at(struct replay *r, const struct frame_group *group)
     return 0;
 }
 
-/* J7: neither the journal nor data.mdb holds all entries of the bad frame. Take its good entries, and mark the others as
- * missing, up to the frame's last entry. The frame may also have overwritten entries below; fill_holes() notices these
- * by the previous_crc of the entries above. */
+/* J7: neither the journal nor data.mdb holds all entries of the bad frame. Take its good entries, and mark the others
+ * as missing, up to the frame's last entry. The frame may also have overwritten entries below; fill_holes() notices
+ * these by the previous_crc of the entries above. */
 static int leave_hole(struct replay *r, const struct read_frame *bad, const struct evidence *evidence)
 {
     if (!r->holed) {

@@ -3,7 +3,8 @@
  * index.
  * Thread: the opener's. Reads only; storage_open() then makes the result durable (J3).
  * J2: flushed_seq tells a corrupt frame from a torn tail. J7: patches supply the missing entries.
- * J4: the frames after the checkpoint are replayed in order. The higher term wins; within a term, a vote wins over no vote. */
+ * J4: the frames after the checkpoint are replayed in order. The higher term wins; within a term, a vote wins over no
+ * vote. */
 #ifndef LOCKSTEP_STORAGE_RECOVERY_H
 #define LOCKSTEP_STORAGE_RECOVERY_H
 
@@ -49,8 +50,8 @@ int recovery_replay(const struct journal *journal, const struct kv *kv, struct k
                     char *why, size_t why_capacity);
 void recovery_free(struct recovery *recovery);
 
-/* Parse the entries of a frame, for replay and for the fuzzer. Fills at most `capacity` entries; offsets are relative to
- * `entries`.
+/* Parse the entries of a frame, for replay and for the fuzzer. Fills at most `capacity` entries; offsets are relative
+ * to `entries`.
  * bytes  the frame's entries_bytes. ECORRUPT: the bytes are not exactly `count` whole entries of this group. */
 int recovery_parse_entries(const uint8_t *entries, uint32_t bytes, uint32_t count, uint32_t group,
                            struct recovery_entry *ret, size_t capacity);

@@ -45,8 +45,8 @@ static int restore_begin(const struct restore_options *options, const struct ide
                                    .member_id = identity->member_id,
                                    .configuration = recovered->configurations[recovered->configuration_count - 1],
                                    .last = recovered->last};
-    /* The new incarnation has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the node
-     * stores them later. */
+    /* The new incarnation has begun. If a full disk keeps entries out of data.mdb, they stay in the journal, and the
+     * node stores them later. */
     struct entry_base last;
     (void)builder_finish(builder, &last);
     builder_close(builder);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* restore.h - begin a new incarnation (incarnation.h) of a cluster with a single member, from a backup or from the directory of a
- * surviving node.
+/* restore.h - begin a new incarnation (incarnation.h) of a cluster with a single member, from a backup or from the
+ * directory of a surviving node.
  *   - The new log continues the old log. All entries that are taken over count as committed.
  *   - The bootstrap record stays, because the log's first entry follows it. New members join later, with empty
  *     directories.
@@ -35,8 +35,8 @@ struct restore_result {
 int restore_from_backup(const struct restore_options *options, struct backup_plan *backup, struct restore_result *ret,
                         char *why, size_t why_capacity);
 
-/* Make the directory's node the only member. After an error or a crash, either nothing has changed or the new incarnation has
- * fully begun. Also accepts a directory that counts as wiped with durability "os" or "memory".
+/* Make the directory's node the only member. After an error or a crash, either nothing has changed or the new
+ * incarnation has fully begun. Also accepts a directory that counts as wiped with durability "os" or "memory".
  * Errors of storage_open and identity_open; EFULL: the old configuration has too many voters to add a step of the
  * change. */
 int restore_from_survivor(const struct restore_options *options, struct restore_result *ret, char *why,

@@ -2,12 +2,12 @@
 /* ring.c - see ring.h. proto/ring_segment.h describes the memory that other processes map.
  * Thread: the loop writes; any thread reads under a pin. Owns: the segment and its mappings.
  *
- * Head and pins (S6: the writer never waits). The head moves only when a claim needs space, so old entries stay readable
- * as long as possible. The writer stores the head, then loads the pins; a reader stores its pin, then loads the head;
- * all four are seq_cst. So at least one side sees the other's store: either the reader learns that its pin came too
- * late, or the writer sees the pin and keeps the bytes (hazard pointers, Michael 2004). Bytes that the writer once
- * found free therefore stay free, whichever pins follow, and the writer loads the pins again only when those bytes are
- * used up.
+ * Head and pins (S6: the writer never waits). The head moves only when a claim needs space, so old entries stay
+ * readable as long as possible. The writer stores the head, then loads the pins; a reader stores its pin, then loads
+ * the head; all four are seq_cst. So at least one side sees the other's store: either the reader learns that its pin
+ * came too late, or the writer sees the pin and keeps the bytes (hazard pointers, Michael 2004). Bytes that the writer
+ * once found free therefore stay free, whichever pins follow, and the writer loads the pins again only when those bytes
+ * are used up.
  *
  * Readers in other processes hold no pin. They copy an entry and then check the head again; ring_copy() explains why
  * that is enough.
@@ -157,9 +157,10 @@ void ring_start(struct ring *ring, const struct entry_base *base)
     ring_word_store(&ring->segment->commit, base->index);
 }
 
-/* R10: while bytes of truncated entries lie between uncommitted entries, keep space to publish the uncommitted entries again.
- * Without that space, entries that cannot be stored yet would hold the dead bytes forever. Without dead bytes no reserve
- * is needed: R10 limits uncommitted entries to a quarter of the ring, so a later truncation still finds enough space. */
+/* R10: while bytes of truncated entries lie between uncommitted entries, keep space to publish the uncommitted entries
+ * again. Without that space, entries that cannot be stored yet would hold the dead bytes forever. Without dead bytes no
+ * reserve is needed: R10 limits uncommitted entries to a quarter of the ring, so a later truncation still finds enough
+ * space. */
 static uint64_t reserve_bytes(const struct ring *ring)
 {
     if (ring->commit == ring->last.index) return 0;

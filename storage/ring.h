@@ -8,8 +8,8 @@
  *   head                          tail
  *    |  committed, stored | live  |  claim (invisible) |
  *
- * Positions only grow; a position modulo the ring's size is the place in memory. An entry is contiguous in memory. Truncated
- * entries leave dead bytes until the head passes them; no position is used twice.
+ * Positions only grow; a position modulo the ring's size is the place in memory. An entry is contiguous in memory.
+ * Truncated entries leave dead bytes until the head passes them; no position is used twice.
  * Bytes below the head are reused only where no pin holds them (checked at claim). The writer never waits for a reader.
  * S2  The epoch changes before anything of a new term is written to the ring.
  * S5  Data from another process is never trusted. Within this process, a pin keeps the bytes valid. */
@@ -68,13 +68,14 @@ void ring_publish(struct ring *ring, const struct entry_header *header);
 void ring_abandon(struct ring *ring);
 
 /* How many of `bytes` can certainly be claimed now, in any number of claims. The head moves to make that space, so a
- * later pin cannot take the space away. A truncation can: a truncation leaves dead bytes, and the ring then keeps space to publish the
- * uncommitted entries again (R10). Loop. */
+ * later pin cannot take the space away. A truncation can: a truncation leaves dead bytes, and the ring then keeps space
+ * to publish the uncommitted entries again (R10). Loop. */
 uint64_t ring_space(struct ring *ring, uint64_t bytes);
 /* Like ring_space(), but ignores how many entries still fit the index map. */
 uint64_t ring_space_bytes(struct ring *ring, uint64_t bytes);
 
-/* Truncate all entries from `index` on; their bytes are dead. Call between ring_epoch_begin and ring_epoch_end. Loop. */
+/* Truncate all entries from `index` on; their bytes are dead. Call between ring_epoch_begin and ring_epoch_end.
+ * Loop. */
 void ring_truncate(struct ring *ring, raft_index index);
 /* Drop all entries. The next published entry must chain to `base`, which is above the commit index and counts as
  * committed. Call between ring_epoch_begin and ring_epoch_end, without an open claim, and when no thread looks up

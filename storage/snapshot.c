@@ -8,13 +8,13 @@
  * The log thread handles one chunk, or one transaction of at most STORAGE_TRANSACTION_BYTES_MAX, at a time. So entries
  * never wait for long.
  * - Only the log thread renames and removes files. First the file gets its name, durably; then a transaction stores the
- *   name; then the older file is removed. After a crash at any point, the state record names a complete file, and the next
- *   start removes the others.
+ *   name; then the older file is removed. After a crash at any point, the state record names a complete file, and the
+ *   next start removes the others.
  * - A snapshot is in force only once data.mdb holds its entry, so the log always reaches its base. If data.mdb has no
  *   space for this entry, the log restarts after the snapshot (J8).
- * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes the
- *   newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none that
- *   is older than the snapshot by more than `keep_ns` of log time.
+ * - Compaction erases a bounded number of entries in a transaction, which also moves the base. The base never passes
+ *   the newest snapshot. `keep_bytes` of entries before the snapshot stay, for peers that are slightly behind, but none
+ *   that is older than the snapshot by more than `keep_ns` of log time.
  * - An install moves the base forward at once; the entries below are erased later.
  * - base_index is stored before the transaction commits, so a reader that misses an entry can see why.
  * - J7: a corrupt snapshot allows no entry to be removed. The next snapshot replaces it, even one of the same

@@ -67,7 +67,8 @@ enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE
 int storage_chunk_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count);
 
-/* The configuration in force at the entry of a snapshot. If that is the bootstrap record's, *ret is unchanged. ECORRUPT, EIO. */
+/* The configuration in force at the entry of a snapshot. If that is the bootstrap record's, *ret is unchanged.
+ * ECORRUPT, EIO. */
 int storage_configuration_at(struct storage_reader *reader, raft_index at, struct storage_configuration *ret);
 
 /* Drop the newest snapshot from the page cache, so that the next reads come from the disk. Any thread. */

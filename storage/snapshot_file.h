@@ -73,8 +73,8 @@ int snapshot_file_open(const struct disk *disk, const char *directory, const cha
                        struct snapshot_file **ret, struct snapshot_file_header *ret_header);
 void snapshot_file_close(struct snapshot_file *file); /* takes NULL */
 
-/* Write the header, or chunk `number` of a file with chunks of chunk_bytes. After ENOSPC the caller may try again. Flush
- * after each chunk: a commit's flush has to wait for all unflushed data on the same disk. EIO, ENOSPC. */
+/* Write the header, or chunk `number` of a file with chunks of chunk_bytes. After ENOSPC the caller may try again.
+ * Flush after each chunk: a commit's flush has to wait for all unflushed data on the same disk. EIO, ENOSPC. */
 int snapshot_file_write_header(struct snapshot_file *file, const struct snapshot_file_header *header);
 int snapshot_file_write(struct snapshot_file *file, uint32_t chunk_bytes, uint32_t number, const void *bytes,
                         uint32_t count);
@@ -89,8 +89,8 @@ int snapshot_file_remove(const struct disk *disk, const char *directory, const c
 /* Read and check the chunk at `offset`. to: space for chunk_bytes. ENOTFOUND: no chunk begins there; ECORRUPT; EIO. */
 int snapshot_file_read(struct snapshot_file *file, const struct snapshot_file_header *header, uint64_t offset, void *to,
                        size_t *ret_count);
-/* Find the end of the intact chunks, counted from the first, and the checksum up to there. buffer: space for chunk_bytes.
- * EIO. */
+/* Find the end of the intact chunks, counted from the first, and the checksum up to there. buffer: space for
+ * chunk_bytes. EIO. */
 int snapshot_file_scan(struct snapshot_file *file, const struct snapshot_file_header *header, void *buffer,
                        uint64_t *ret_offset, uint32_t *ret_checksum);
 /* J3: drop cached data that another process wrote, so that the next read comes from the disk. EIO. */

@@ -33,8 +33,8 @@ enum {
     STORAGE_HARD_STATE_SPACE_BYTES = 4 << 20, /* J5: kept free for hard state and installs */
     STORAGE_GROW_SLACK_BYTES = 1 << 20,
     STORAGE_TRANSACTION_BYTES_FULL = 1 << 20, /* if there is no space for a large transaction */
-    /* J8: reserved in data.mdb for transactions that only move the checkpoint and hard state, or compact. On a full disk also for a
-     * transaction that stores entries in free pages, because these may be fragmented. */
+    /* J8: reserved in data.mdb for transactions that only move the checkpoint and hard state, or compact. On a full
+     * disk also for a transaction that stores entries in free pages, because these may be fragmented. */
     STORAGE_KEPT_BACK_BYTES = 2 * (STORAGE_TRANSACTION_BYTES_FULL + STORAGE_GROW_SLACK_BYTES),
 };
 
@@ -214,8 +214,8 @@ struct storage {
     _Atomic bool install_full;    /* no space for the newest chunk or install of a leader's snapshot */
 
     /* --- any thread --- */
-    /* Corruption that a reader found on this disk: the highest corrupt snapshot, and the highest corrupt entry. They matter
-     * only while the state record names that snapshot, or the log still contains that entry. */
+    /* Corruption that a reader found on this disk: the highest corrupt snapshot, and the highest corrupt entry. They
+     * matter only while the state record names that snapshot, or the log still contains that entry. */
     _Atomic uint64_t corrupt_snapshot, corrupt_entry;
     _Atomic int failed;
     _Atomic(const char *) failed_why;
@@ -265,11 +265,11 @@ bool storage_batch_add(struct storage *storage, const struct request *request);
 
 /* Read the summaries of newly flushed frames. Log thread, and the opener. */
 void storage_frames_look(struct storage *storage);
-/* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves the checkpoint, or frees
- * space; only such a transaction may use the reserved space. Log thread. ENOSPC: not now. */
+/* Provide space for a transaction that stores this many bytes of values. 0: a transaction that only moves the
+ * checkpoint, or frees space; only such a transaction may use the reserved space. Log thread. ENOSPC: not now. */
 int storage_grow(struct storage *storage, uint64_t bytes);
-/* In a single transaction, store entries up to `last` (in the ring, pinned), the newest durable hard state, and the checkpoint. Log
- * thread.
+/* In a single transaction, store entries up to `last` (in the ring, pinned), the newest durable hard state, and the
+ * checkpoint. Log thread.
  * snapshot  of entry `last`: replaces the whole log, and these entries are not stored. NULL: store the entries
  * Every error is final but ENOSPC, which changes nothing. */
 int storage_transaction(struct storage *storage, raft_index last, const struct storage_snapshot *snapshot);

@@ -34,7 +34,8 @@ static uint64_t journal_space_bytes(const struct storage *s, uint64_t entries_by
 }
 
 /* J5: journal bytes for a copy of the live entries, with the unused end of a lap. The caller reserves this twice: for a
- * relocation, and for the start after a crash, if the crash came before the checkpoint could pass the frames that the relocation replaced. */
+ * relocation, and for the start after a crash, if the crash came before the checkpoint could pass the frames that the
+ * relocation replaced. */
 static uint64_t relocation_capacity_bytes(const struct storage *s, uint64_t live_bytes)
 {
     return journal_space_bytes(s, live_bytes) + s->shape.frame_bytes_max;
@@ -203,8 +204,8 @@ static uint64_t relocation_frees(const struct storage *s)
     return used > needed ? used - needed : 0;
 }
 
-/* J5: the log thread cannot move the checkpoint. Copy all entries that data.mdb lacks to the journal's end, so that the checkpoint can pass the
- * old copies. */
+/* J5: the log thread cannot move the checkpoint. Copy all entries that data.mdb lacks to the journal's end, so that the
+ * checkpoint can pass the old copies. */
 static void storage_relocate(struct storage *s)
 {
     if (s->relocation_ticket != 0 || s->install.begun) return;

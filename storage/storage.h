@@ -47,8 +47,9 @@ struct storage_options {
     uint64_t journal_bytes; /* at least 4 rings */
     uint64_t map_bytes;
     uint32_t entry_bytes_max; /* largest accepted, ENTRY_BYTES_MAX */
-    /* R10: from the bootstrap record, or from the configuration that admitted this member. storage_open() refuses a ring that
-     * is too small for this number, or for the number in the log's newest configuration, before it writes anything. */
+    /* R10: from the bootstrap record, or from the configuration that admitted this member. storage_open() refuses a
+     * ring that is too small for this number, or for the number in the log's newest configuration, before it writes
+     * anything. */
     uint64_t uncommitted_bytes_max;
     uint32_t chunk_bytes; /* of snapshots taken here; 0 = SNAPSHOT_CHUNK_BYTES; at most SNAPSHOT_CHUNK_BYTES_MAX */
     uint64_t keep_bytes;  /* keep this many bytes of entries before a snapshot, for peers that are slightly behind */
@@ -70,9 +71,9 @@ struct storage_options {
     uint64_t (*clock_ns)(void *wake_context);
     const struct storage_patch *patches; /* entries from other nodes that replace corrupt entries */
     uint32_t patch_count;
-    /* Begin the cluster's next incarnation, with this member alone; all entries here then count as committed. NULL = no new
-     * incarnation. This also works in a directory that counts as wiped: its log ends at the first unreadable frame of the
-     * journal. */
+    /* Begin the cluster's next incarnation, with this member alone; all entries here then count as committed. NULL = no
+     * new incarnation. This also works in a directory that counts as wiped: its log ends at the first unreadable frame
+     * of the journal. */
     const struct incarnation *new_incarnation;
     /* J7: the newest snapshot is corrupt, and builder_heal() will replace it. Open the storage without reading that
      * snapshot. */
@@ -149,8 +150,8 @@ struct storage_persist {
     raft_index first, last; /* published entries, pinned until they are flushed; 0, 0 = none */
     raft_index commit;      /* commit index at this moment */
 };
-/* Whether another persist with this many bytes of entries fits the queue and the journal (J5's reserve included). If the
- * journal is full, the log thread is asked to free space, and then wakes STORAGE_LOOP. */
+/* Whether another persist with this many bytes of entries fits the queue and the journal (J5's reserve included). If
+ * the journal is full, the log thread is asked to free space, and then wakes STORAGE_LOOP. */
 bool storage_persist_fits(struct storage *storage, uint64_t entry_bytes);
 /* Queue a persist. With entries, the caller must have asked storage_persist_fits() before it made them. A hard state
  * alone always fits while fewer than STORAGE_PERSISTS_MAX persists are outstanding. */
@@ -171,8 +172,8 @@ int storage_failed(const struct storage *storage, const char **why);
  * wake-up (for example for the flush marker after 1 ms idle). UINT64_MAX = only after a wake-up. */
 uint64_t storage_journal_work(struct storage *storage, uint64_t now_ns);
 uint64_t storage_log_work(struct storage *storage, uint64_t now_ns);
-/* Move the committed entries to data.mdb, as far as there is space. The journal does not tell that its newest entries are
- * committed, so a backup would lack them otherwise. Call after the threads have ended, and not during an install.
+/* Move the committed entries to data.mdb, as far as there is space. The journal does not tell that its newest entries
+ * are committed, so a backup would lack them otherwise. Call after the threads have ended, and not during an install.
  * Waits for the disk. storage_failed() reports a failure; the entries then stay in the journal. */
 void storage_finish(struct storage *storage, uint64_t now_ns);
 
@@ -186,8 +187,8 @@ struct storage_status {
     uint64_t snapshots, installs;             /* since start */
     bool snapshot_failed;                     /* no space for the newest snapshot that this node tried to take */
     bool install_full; /* no space for the newest chunk of a leader's snapshot, or to install the snapshot */
-    /* J7: corruption that a reader found on this disk: the newest snapshot, and the highest entry of the log; 0 = none. The
-     * next snapshot at or above these indexes replaces both. */
+    /* J7: corruption that a reader found on this disk: the newest snapshot, and the highest entry of the log; 0 = none.
+     * The next snapshot at or above these indexes replaces both. */
     raft_index corrupt_snapshot, corrupt_entry;
     uint64_t relocations; /* how often live entries were copied to free space in the journal */
     uint64_t journal_bytes, journal_used_bytes;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* table.h - the tables in data.mdb: committed entries by index, term runs by first index, configurations by the index of
- * their entry, and the state record, which is always written in the same transaction as the entries that it describes
- * (J4). Every value carries a checksum, because LMDB does not detect corruption. A gap in the indexes is corruption, too.
+/* table.h - the tables in data.mdb: committed entries by index, term runs by first index, configurations by the index
+ * of their entry, and the state record, which is always written in the same transaction as the entries that it
+ * describes (J4). Every value carries a checksum, because LMDB does not detect corruption. A gap in the indexes is
+ * corruption, too.
  *
  * state   0 magic u32  4 crc u32 (bytes 8..)  8 format u32  12 group u32  16 member_id  24 journal_id  32 boot
  *        40 journal bytes  48 frame_bytes_max  56 term  64 vote

@@ -288,7 +288,7 @@ def retired_words(files):
     for path in sorted(path for path in files if not path.startswith(RETIRED_EXEMPT)):
         for number, line in enumerate([path] + files[path].decode("utf-8", "replace").splitlines()):
             for word in RETIRED_WORD.findall(line.lower()):
-                yield path, number, f'"{word}" is no standard term; write "{RETIRED[word]}", or another usual word'
+                yield path, number, f'"{word}" is not a standard term; write "{RETIRED[word]}", or another common word'
 
 
 def check(files):

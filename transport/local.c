@@ -21,8 +21,8 @@
  * S7  The ring changes first, then sleepers are rung (doorbells_ring_all). A node that goes to sleep says so first and
  *     then checks for news (sleep_begin).
  *
- * Why a filter: bootstrap messages, votes, forwards, snapshots and old entries need a network transport in any case, which can
- * take over at any moment without negotiation. */
+ * Why a filter: bootstrap messages, votes, forwards, snapshots and old entries need a network transport in any case,
+ * which can take over at any moment without negotiation. */
 #include "transport/local.h"
 
 #include <inttypes.h>

@@ -46,8 +46,8 @@ struct local_link_owner {
      * without calling `ended`. */
     int (*granted)(void *context, unsigned connection, const struct local_reply *reply,
                    const struct local_grant *grant);
-    /* A packet other than a doorbell has arrived. Nonzero: the packet is invalid; the link ends the connection and calls
-     * `ended`. */
+    /* A packet other than a doorbell has arrived. Nonzero: the packet is invalid; the link ends the connection and
+     * calls `ended`. */
     int (*packet)(void *context, unsigned connection, const uint8_t *bytes, size_t count);
     /* The connection has ended: the other side closed it, refused us, was too slow or broke the protocol. `why` is
      * for people. */
@@ -62,10 +62,12 @@ struct local_link_ops {
     /* Listen under this name instead of the previous name; with cluster_id 0 stop listening. EEXIST: another process
      * has the name; EIO. */
     int (*listen)(struct local_link *link, uint64_t cluster_id, raft_member member_id);
-    /* Connect to the member that the handshake names. 0: `granted` or `ended` follows within some seconds. EUNREACHABLE:
+    /* Connect to the member that the handshake names. 0: `granted` or `ended` follows within some seconds.
+     * EUNREACHABLE:
      * no process of this host and user has that name. EFULL: no connection is free. */
     int (*dial)(struct local_link *link, const struct local_handshake *handshake, unsigned *ret_connection);
-    /* Ring the other side's doorbell. Never blocks. A doorbell that was not read yet is enough, so no second doorbell is sent.
+    /* Ring the other side's doorbell. Never blocks. A doorbell that was not read yet is enough, so no second doorbell
+     * is sent.
      * False: the system has no memory for the packet; ring again later. */
     bool (*doorbell)(struct local_link *link, unsigned connection);
     /* Send a packet of at most LOCAL_ANSWER_BYTES_MAX to an observer. EFULL: the observer has not read the previous

@@ -51,8 +51,8 @@ bool source_speak(struct source *source, const struct raft_message *m)
 {
     const struct raft_append_entries_response *ack = &m->as.ack;
     if (source->reader == NULL || source->member != m->to) return false;
-    /* An entry that was handed out in an earlier iteration and is not validated now was refused or corrupt. Raft repeats
-     * it. */
+    /* An entry that was handed out in an earlier iteration and is not validated now was refused or corrupt. Raft
+     * repeats it. */
     bool bad = ack->rejected || ack->full || m->term != source->term || ack->validated_index < source->settled;
     if (source->epoch != 0 && bad) {
         source_stop(source);

@@ -14,8 +14,8 @@
  * could clear O_NONBLOCK and fill or empty the counter, and then our write or read would block for ever.
  * MSG_DONTWAIT belongs to our call alone, so no process can make us wait (S6). A process that does not read its
  * doorbells gets no more of them: a single unread doorbell is enough.
- * Bounded: LOCAL_UNIDENTIFIED_MAX unidentified connections for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a single other packet in an
- * iteration.
+ * Bounded: LOCAL_UNIDENTIFIED_MAX unidentified connections for HANDSHAKE_MS each, DOORBELLS_MAX doorbells at a time, a
+ * single other packet in an iteration.
  * Source: unix(7): abstract names, SO_PEERCRED, SCM_RIGHTS. */
 #include "transport/local_unix.h"
 
@@ -205,8 +205,8 @@ static void place_greeted(struct place *place)
 
 static void place_handshake(struct place *place);
 
-/* The oldest unidentified connection is closed to make space. A handshake that has come meanwhile is served, because a crowd that is accepted in
- * the same iteration must not cost an honest process its place. */
+/* The oldest unidentified connection is closed to make space. A handshake that has come meanwhile is served, because a
+ * crowd that is accepted in the same iteration must not cost an honest process its place. */
 static void unix_unidentified_crowd_out(struct unix_link *link)
 {
     struct place *oldest = NULL;

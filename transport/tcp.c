@@ -3,10 +3,10 @@
  * This file has the table of connections, the timer and the interface. tcp_dial.c and tcp_accept.c have the two
  * directions. README.md has the rules P1 to P6.
  *
- * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() per iteration,
- * a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
- * Every wait is limited: connecting and greeting by CONNECT_MS, the handshakes of an unidentified connection by HANDSHAKE_MS, unacknowledged
- * bytes by PROGRESS_MS (TCP_USER_TIMEOUT), a silent dead host by the keepalive.
+ * Why plain sockets with uv_poll instead of uv_tcp: entries go from the ring to the socket with one sendmsg() per
+ * iteration, a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
+ * Every wait is limited: connecting and greeting by CONNECT_MS, the handshakes of an unidentified connection by
+ * HANDSHAKE_MS, unacknowledged bytes by PROGRESS_MS (TCP_USER_TIMEOUT), a silent dead host by the keepalive.
  * Source: tcp(7); Raft thesis 10.2 (pipelining: several AppendEntries are under way at a time). */
 #include "transport/tcp.h"
 

@@ -52,8 +52,8 @@ bool tcp_address_is_any(const char *address);
 bool tcp_address_is_loopback(const char *address);
 /* The IP address; IPv4 is mapped into IPv6. */
 struct in6_addr tcp_host_of(const struct sockaddr *address);
-/* The key by which unidentified connections are counted: an IPv4 address, or the /64 of an IPv6 address, because a single host can use
- * every address of its /64. */
+/* The key by which unidentified connections are counted: an IPv4 address, or the /64 of an IPv6 address, because a
+ * single host can use every address of its /64. */
 struct in6_addr tcp_network_of(struct in6_addr host);
 
 #endif

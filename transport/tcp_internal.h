@@ -23,7 +23,8 @@
 enum {
     BACKOFF_MS_MIN = 50,
     UNIDENTIFIED_MAX = 32,
-    /* Four for each peer during renewals, the unidentified connections, and as many again for connections that close in this iteration. */
+    /* Four for each peer during renewals, the unidentified connections, and as many again for connections that close in
+     * this iteration. */
     CONNECTIONS_MAX = 2 * (4 * RAFT_MEMBERS_MAX + UNIDENTIFIED_MAX),
     HANDSHAKE_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_BYTES,
     REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HANDSHAKE_REPLY_BYTES,
@@ -161,8 +162,8 @@ bool tcp_connection_say(struct connection *c, const void *bytes, size_t count);
 /* Returns the bytes that were read, which may be 0, or an error after which the connection must be closed.
  * EHANDSHAKE: TLS failed, see tls_socket_error(). ECLOSED: the other end has closed. EIO: see errno. */
 ssize_t tcp_connection_read(struct connection *c, void *to, size_t capacity);
-/* Read more of a peer handshake or its reply. 1: complete, with the type in *ret; 0: not complete; else an error as above, or of
- * the message's form. */
+/* Read more of a peer handshake or its reply. 1: complete, with the type in *ret; 0: not complete; else an error as
+ * above, or of the message's form. */
 int tcp_greeting_read(struct connection *c, size_t whole_bytes, uint16_t *ret_type);
 /* P4: whether the other end's certificate has been invalid for too long. If so, logs the reason and fills `why`. */
 bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_MAX]);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tcp_unidentified.c - P3: gives places and time to accepted connections that have not sent a peer handshake yet. Thread: loop.
- * A TLS handshake takes two round trips and much computing, so a flood could displace the members' connections or delay
- * consensus. A single measure, the suspicion, decides which unidentified connection is closed first and which is served first. */
+/* tcp_unidentified.c - P3: gives places and time to accepted connections that have not sent a peer handshake yet.
+ * Thread: loop. A TLS handshake takes two round trips and much computing, so a flood could displace the members'
+ * connections or delay consensus. A single measure, the suspicion, decides which unidentified connection is closed
+ * first and which is served first. */
 #include <errno.h>
 #include <sys/param.h>
 
@@ -115,7 +116,8 @@ void tcp_listener_event(uv_poll_t *poll, int status, int events)
 
 /* --- time --- */
 
-/* The oldest of the least suspicious unidentified connections with input, or NULL. Unidentified connections with input are not polled. */
+/* The oldest of the least suspicious unidentified connections with input, or NULL. Unidentified connections with input
+ * are not polled. */
 static struct connection *unidentified_next(const struct tcp *tcp)
 {
     struct connection *best = NULL;

@@ -10,9 +10,10 @@
  *
  * I/O callbacks only fill buffers. The node asks for received messages in its own iteration (`next`); their magic,
  * version, header checksum and lengths are checked by then. While a peer's buffer is full, its socket is not read.
- * A message to send refers to ring positions, which stay pinned for the peer until they are written. A message that does not fit into the queue is dropped and counted, and Raft repeats the important messages. A message whose first
- * bytes were written is completed, or its connection is closed.
- * Bytes from outside are copied and checked, and only the checked copy is used. */
+ * A message to send refers to ring positions, which stay pinned for the peer until they are written. A message that
+ * does not fit into the queue is dropped and counted, and Raft repeats the important messages. A message whose first
+ * bytes were written is completed, or its connection is closed. Bytes from outside are copied and checked, and only the
+ * checked copy is used. */
 #ifndef LOCKSTEP_TRANSPORT_TRANSPORT_H
 #define LOCKSTEP_TRANSPORT_TRANSPORT_H
 
@@ -70,8 +71,8 @@ struct transport_handshake {
     char client[TRANSPORT_ADDRESS_BYTES_MAX];
 };
 
-/* The facts that a running node remembers about a peer. They are sent in the answer to the peer's handshake, so that the
- * peer can tell whether its data directory still holds all acknowledged entries. */
+/* The facts that a running node remembers about a peer. They are sent in the answer to the peer's handshake, so that
+ * the peer can tell whether its data directory still holds all acknowledged entries. */
 struct transport_known {
     uint64_t boot;    /* newest start that answered at the peer's address; 0 = none */
     raft_index index; /* newest committed entry that the peer acknowledged; 0 = none */
@@ -93,7 +94,8 @@ struct transport_message {
 };
 
 /* A message to send. `body` and `more` are copied at once. Entries can also be written without a copy, either from
- * the ring, starting at ring_from, or from `entries`, whose memory must not change until entries_idle() returns true. */
+ * the ring, starting at ring_from, or from `entries`, whose memory must not change until entries_idle() returns
+ * true. */
 struct transport_send {
     unsigned peer;
     uint8_t type;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - `lockstep machine try`, `upgrade`, `store`, `skip`, and `lockstep cluster finalize-upgrade`. Thread: main.
+/* machine.c - `lockstep machine try`, `upgrade`, `store`, `skip`, and `lockstep cluster finalize-upgrade`. Thread:
+ * main.
  *   check the file ─> DescribeMachine ─> ChangeMachine, again and again until the action is done
  * A response may ask for the file or for a confirmation first. The client library follows the leader, and a new leader
  * continues the action when it gets the same request. */

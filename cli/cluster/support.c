@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* support.c - `lockstep support bundle`: asks any node for its files and the members, then each other member, and
- * writes a tar archive. No node fetches another node's files, so each node checks the permission and audits the call itself. */
+ * writes a tar archive. No node fetches another node's files, so each node checks the permission and audits the call
+ * itself. */
 #include <errno.h>
 #include <string.h>
 #include <sys/stat.h>

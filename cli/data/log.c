@@ -143,7 +143,8 @@ static void log_summary_show(struct inspection *inspection, const char *director
     members_show(v);
 }
 
-/* --- entries ---------------------------------------------------------------------------------------------------------- */
+/* --- entries
+ * ---------------------------------------------------------------------------------------------------------- */
 
 static void commands_show(const struct cli *cli, struct json *json, const uint8_t *entry,
                           const struct entry_header *header)

@@ -129,8 +129,8 @@ static void dead_letters_flush(struct dead_letters_batch *batch)
     }
 }
 
-/* All copies of a dead letter go before the next one. One more is sent than have passed, so that a dead letter that fails is not tried
- * thousands of times. */
+/* All copies of a dead letter go before the next one. One more is sent than have passed, so that a dead letter that
+ * fails is not tried thousands of times. */
 static void dead_letters_add_commands(struct dead_letters_batch *batch, struct listed_dead_letter *listed)
 {
     const uint64_t step = batch->flag == DROP || listed->is_timer ? listed->count : 1;

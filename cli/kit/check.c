@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* check.c - `machine check`: reads the symbols of a machine's file, and names those that endanger determinism.
- * Thread: main. The file is untrusted: the loader does not look at sections, so they may be corrupt in a file that loads. */
+ * Thread: main. The file is untrusted: the loader does not look at sections, so they may be corrupt in a file that
+ * loads. */
 #include "cli/kit/check.h"
 
 #include <assert.h>

@@ -6,7 +6,8 @@
 #include "cli/kit/child_process.h"
 #include "statemachine/plugin.h"
 
-/* Print a line for each diagnostic; or, if json is not NULL, add the array "diagnostics". Returns the number of errors. */
+/* Print a line for each diagnostic; or, if json is not NULL, add the array "diagnostics". Returns the number of
+ * errors. */
 unsigned lint_print(const struct machine_under_test *machine, struct json *json);
 /* Print each diagnostic as a warning on standard error. Libraries are left out, because an upgrade refuses them. */
 void lint_warn(const struct plugin_file *plugin);

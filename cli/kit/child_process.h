@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* child_process.h - a machine in a child process, under the runner that nodes use. child_process.c takes the node's end of the channel.
- * The two processes run alternately, so the kit decides where a batch ends and when a snapshot is written.
- * No code of the machine runs in the kit's process, so a crash or an endless loop only fails a call. Each child process is a newly
- * executed program, with addresses and static variables of its own.
+/* child_process.h - a machine in a child process, under the runner that nodes use. child_process.c takes the node's end
+ * of the channel. The two processes run alternately, so the kit decides where a batch ends and when a snapshot is
+ * written. No code of the machine runs in the kit's process, so a crash or an endless loop only fails a call. Each
+ * child process is a newly executed program, with addresses and static variables of its own.
  * Thread: main. A child process dies with the kit. */
 #ifndef LOCKSTEP_CLI_KIT_CHILD_PROCESS_H
 #define LOCKSTEP_CLI_KIT_CHILD_PROCESS_H
@@ -151,8 +151,8 @@ uint64_t child_process_usage(struct child_process *child, const char *name);
 
 /* --- between child_process.c and child_main.c --- */
 
-/* The kit sends a request as a byte. The process answers with a byte: 0 = done; 1 = it waits for a mailbox, and goes on at any
- * request. DESCRIBE writes struct machine_info and each struct rule_info as if they were a snapshot. */
+/* The kit sends a request as a byte. The process answers with a byte: 0 = done; 1 = it waits for a mailbox, and goes on
+ * at any request. DESCRIBE writes struct machine_info and each struct rule_info as if they were a snapshot. */
 enum child_request { CHILD_LOAD, CHILD_DESCRIBE, CHILD_WORK, CHILD_WRITE, CHILD_CLOSE };
 
 /* If the arguments are those of a child process, serve the kit's requests and never return. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* limits.c - see limits.h. A command or a tick has a single turn, so messages wait while later lines are run. After some
- * lines the quota changes, a job of each queue loses its only attempt, and the lists are counted. */
+/* limits.c - see limits.h. A command or a tick has a single turn, so messages wait while later lines are run. After
+ * some lines the quota changes, a job of each queue loses its only attempt, and the lists are counted. */
 #include "cli/kit/limits.h"
 
 #include <inttypes.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* limits.h - runs a script of entities with tiny limits, and checks through the machine's lists that no work is lost (Y27).
- * The results may differ from those without limits, so they are not compared. Thread: main. */
+/* limits.h - runs a script of entities with tiny limits, and checks through the machine's lists that no work is lost
+ * (Y27). The results may differ from those without limits, so they are not compared. Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_LIMITS_H
 #define LOCKSTEP_CLI_KIT_LIMITS_H
 

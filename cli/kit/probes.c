@@ -232,7 +232,8 @@ static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
                            child_process_restore(&r->child, writer, word_of_buffer(&r->snapshot)));
 }
 
-/* Snapshots follow the exchanges with the lowest draws. Such an exchange is still among the lowest in a shorter script. */
+/* Snapshots follow the exchanges with the lowest draws. Such an exchange is still among the lowest in a shorter
+ * script. */
 static bool rerun_has_snapshot(const struct rerun *r, size_t at, unsigned snapshots)
 {
     unsigned lower = 0;
@@ -377,8 +378,9 @@ static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_
     return rerun_check(r, at, child_process_list(&r->child, ".list", "", to));
 }
 
-/* Y7. Another order gives jobs and dead letters other ids, which is no mistake. So at a different hash only the entities are
- * compared, and a child process with the default order takes over, because later commands name those ids. */
+/* Y7. Another order gives jobs and dead letters other ids, which is no mistake. So at a different hash only the
+ * entities are compared, and a child process with the default order takes over, because later commands name those
+ * ids. */
 static bool probe_order(struct rerun *r)
 {
     struct buffer mixed = {0}, in_order = {0};

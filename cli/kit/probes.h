@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* probes.h - the checks that `machine test` makes with a script.
  * The script is run once in the simplest way: a command for each batch, and no snapshot. That is the recording. A probe
- * gives the recorded commands to another child process, under a single changed condition. So a difference names its own cause.
+ * gives the recorded commands to another child process, under a single changed condition. So a difference names its own
+ * cause.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_PROBES_H
 #define LOCKSTEP_CLI_KIT_PROBES_H

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* script_runner.h - runs the lines of a script in a child process. The script runner acts as leader, clock and worker: a line becomes commands,
- * ticks or a query, and each of those becomes an exchange in the history: the input and the machine's result.
+/* script_runner.h - runs the lines of a script in a child process. The script runner acts as leader, clock and worker:
+ * a line becomes commands, ticks or a query, and each of those becomes an exchange in the history: the input and the
+ * machine's result.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_KIT_SCRIPT_RUNNER_H
 #define LOCKSTEP_CLI_KIT_SCRIPT_RUNNER_H
@@ -55,8 +56,8 @@ void script_runner_close(struct script_runner *runner);
 /* Whether messages of entities wait for a tick that is due. */
 bool script_runner_has_waiting(struct script_runner *runner);
 
-/* Read a line into *scratch, which the caller frees. Returns the line without the blanks around it, "" for a comment, and
- * NULL at the end of the file. */
+/* Read a line into *scratch, which the caller frees. Returns the line without the blanks around it, "" for a comment,
+ * and NULL at the end of the file. */
 char *line_read(FILE *file, char **scratch);
 bool line_check(const struct machine_under_test *machine, const char *line, char why[WHY_BYTES]);
 

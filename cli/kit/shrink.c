@@ -49,8 +49,9 @@ static void shrink_find_cause(struct shrinker *s, uint32_t wanted)
             if ((wanted >> (probe - probes) & 1) != 0) (void)shrink_try(s, probe, 0, 0);
 }
 
-/* Each attempt at a hanging machine costs the whole call timeout, so that search uses a shorter one. A busy host may then look like
- * a hanging machine. Therefore the result counts only if it also fails with the full timeout. Returns whether it does. */
+/* Each attempt at a hanging machine costs the whole call timeout, so that search uses a shorter one. A busy host may
+ * then look like a hanging machine. Therefore the result counts only if it also fails with the full timeout. Returns
+ * whether it does. */
 static bool shrink_hang(struct shrinker *s)
 {
     struct failure whole = {s->failure->probe, s->failure->violation, {0}};

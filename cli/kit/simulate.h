@@ -5,8 +5,8 @@
 
 #include "cli/kit/script_runner.h"
 
-/* Simulate clusters whose clients send the commands and queries of the script runner's history. The simulator prints to standard
- * error. Returns NULL, or the reason for a failure. */
+/* Simulate clusters whose clients send the commands and queries of the script runner's history. The simulator prints to
+ * standard error. Returns NULL, or the reason for a failure. */
 const char *simulator_run(const struct script_runner *runner, uint64_t first_seed, uint64_t seeds);
 
 #endif

@@ -364,8 +364,8 @@ struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_
 
 /* --- processes --- */
 
-/* Whether no node of the cluster has a log. Only then may a node bootstrap the cluster: an empty directory is not a lost
- * one. */
+/* Whether no node of the cluster has a log. Only then may a node bootstrap the cluster: an empty directory is not a
+ * lost one. */
 static bool is_new(const struct local_cluster *cluster)
 {
     char path[sizeof cluster->directory + 32];

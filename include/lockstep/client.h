@@ -18,9 +18,9 @@
  * Retries. The library opens a session and numbers the commands. The cluster applies each command once, however
  * often the library sends it. After a failure the library sends the command again with the same number, also to a
  * new leader, until the deadline. So a proposal ends with fate UNKNOWN only at the deadline, when the client is
- * closed, or when the session has ended. Without a session (no_session), a command with an unknown outcome is never sent again. Queries,
- * status and health calls change nothing, so they are repeated freely. The exception: after two connections ended
- * during the same query, no third node gets that query, because the query may be crashing the nodes.
+ * closed, or when the session has ended. Without a session (no_session), a command with an unknown outcome is never
+ * sent again. Queries, status and health calls change nothing, so they are repeated freely. The exception: after two
+ * connections ended during the same query, no third node gets that query, because the query may be crashing the nodes.
  *
  * Streams. A stream has its own session. After the loss of its server, a stream sends all unanswered commands
  * again, in order, to the new leader. Without a session, a stream repeats nothing, because later commands may be in
@@ -33,8 +33,8 @@
  * rest get a new session.
  *
  * Cluster ids. An index or a position is valid only together with its cluster_id. A cluster that is
- * restored from a backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged commands. Such
- * a cluster refuses older sessions and indexes with ENOTFOUND.
+ * restored from a backup, or recovered from a surviving node, has a new cluster_id and may have lost acknowledged
+ * commands. Such a cluster refuses older sessions and indexes with ENOTFOUND.
  *
  * Functions return 0 or an error of errors.h. Nothing that a server sends can abort the program. Strings are UTF-8 and
  * end with a zero byte. */
@@ -79,7 +79,8 @@ struct lockstep_client_options {
     size_t memory_bytes_max;
     /* Paths of PEM files; they are read again for each connection. NULL = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE,
      * $LOCKSTEP_KEY; "" = none. Without any file, the client connects in plain text. An operation ends with EHANDSHAKE
-     * if no endpoint works and a TLS handshake has failed, and with EDENIED if the certificate's name lacks a permission. */
+     * if no endpoint works and a TLS handshake has failed, and with EDENIED if the certificate's name lacks a
+     * permission. */
     const char *ca, *certificate, *key;
     const char *crl; /* revocation lists, for the certificates of nodes. NULL = $LOCKSTEP_CRL; "" = none */
     /* For nodes whose certificates name no host: URIs with commas, such as SPIFFE ids. A node must have one of them.
@@ -481,8 +482,9 @@ void lockstep_tail_status(const struct lockstep_tail *tail, struct lockstep_tail
 const char *lockstep_tail_text(const struct lockstep_tail *tail);
 
 /* --- watch: follow the machine's events, or the commands, at any member ---
- * Every event comes once, in the order of the log. If a member fails, hangs or is isolated, the watch goes on at another
- * member, and tries for as long as it is open; lockstep_client_trouble() says why it waits. docs/watch.md has the guarantees. */
+ * Every event comes once, in the order of the log. If a member fails, hangs or is isolated, the watch goes on at
+ * another member, and tries for as long as it is open; lockstep_client_trouble() says why it waits. docs/watch.md has
+ * the guarantees. */
 
 struct lockstep_watch;
 

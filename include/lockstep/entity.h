@@ -128,7 +128,8 @@ struct lockstep_entities {
 
 /* --- turns --- */
 
-/* The functions that the macros below call. A layout that is passed here must stay unchanged while the plugin is loaded. */
+/* The functions that the macros below call. A layout that is passed here must stay unchanged while the plugin is
+ * loaded. */
 struct lockstep_turn_calls {
     uint32_t size, reserved;
     void (*tell)(struct lockstep_turn *turn, const struct lockstep_address *to, const struct lockstep_layout *layout,

@@ -73,8 +73,8 @@ enum lockstep_kind {
     LOCKSTEP_TICK_AFTER_SKIP = 5,
 };
 
-/* A command. The struct is valid until the next call of batch->next. The payload is read in place from its log entry: it has
- * NO alignment (read numbers with memcpy), and is valid only until apply() returns. */
+/* A command. The struct is valid until the next call of batch->next. The payload is read in place from its log entry:
+ * it has NO alignment (read numbers with memcpy), and is valid only until apply() returns. */
 struct lockstep_command {
     uint32_t size;
     uint32_t kind;     /* enum lockstep_kind */
@@ -112,8 +112,8 @@ struct lockstep_batch {
     uint32_t size;
     uint32_t reserved;
     const struct lockstep_command *(*next)(struct lockstep_batch *batch);
-    /* Added later. Show the payloads of up to `capacity` commands after the current command, and return their number. Use
-     * them only to prefetch memory: each replica shows other commands, and some of them are never applied. */
+    /* Added later. Show the payloads of up to `capacity` commands after the current command, and return their number.
+     * Use them only to prefetch memory: each replica shows other commands, and some of them are never applied. */
     size_t (*peek)(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t capacity);
 };
 
@@ -233,8 +233,9 @@ struct lockstep_machine {
     int (*migrate)(void *machine, const char *from, const char *to);
 
     /* Added later. The log time at which the machine wants a tick; UINT64_MAX = never. Keep the wanted times in the state.
-     * The tick comes at that time or later, after the commands that are in the log by then. If a tick leaves work undone,
-     * return the tick's time_ns + 1: an earlier time gets only a tick a second. lockstep asks after every batch. */
+     * The tick comes at that time or later, after the commands that are in the log by then. If a tick leaves work
+     * undone, return the tick's time_ns + 1: an earlier time gets only a tick a second. lockstep asks after every
+     * batch. */
     uint64_t (*due_ns)(void *machine);
     /* Added later. Passed to open() as host->definition, for functions that serve several tables. */
     const void *definition;

@@ -16,7 +16,8 @@ enum {
 struct access_row {
     char name[CERTIFICATE_NAME_BYTES_MAX];
     unsigned permissions; /* a set of enum permission */
-    /* F10: permissions such as "write:order", sorted and without repetitions, and the permissions whose calls they open. */
+    /* F10: permissions such as "write:order", sorted and without repetitions, and the permissions whose calls they
+     * open. */
     unsigned limited_permissions, limited_count;
     char limited[ACCESS_LIMITED_MAX][ACCESS_LIMITED_BYTES];
 };
@@ -34,7 +35,8 @@ struct access {
 int access_read(struct access *access, const struct config *config, struct config_error *error);
 void access_close(struct access *access);
 
-/* The holder's row; a row without permissions if the holder has none. Valid until the next access_read(). O(log count). */
+/* The holder's row; a row without permissions if the holder has none. Valid until the next access_read(). O(log
+ * count). */
 const struct access_row *access_row_of(const struct access *access, const struct holder *holder);
 /* Whether the row has a limited permission with this word and this name. */
 bool access_row_has(const struct access_row *row, const char *word, const char *name);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* admission.c - see admission.h. Thread: loop. Owns: the TLS codecs of the connections.
- * No connection remembers its permissions: each call looks them up when it opens, so a reloaded [access] counts at once for
- * new calls. admission_review() brings the open calls up to date. */
+ * No connection remembers its permissions: each call looks them up when it opens, so a reloaded [access] counts at once
+ * for new calls. admission_review() brings the open calls up to date. */
 #include "server/api/admission.h"
 
 #include <stdio.h>

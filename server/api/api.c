@@ -11,10 +11,10 @@
  *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
  *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open entry;
  *     consensus starts later, in the node's iteration. All output is written by api_flush(), once per iteration.
- *   - Consensus runs on the same thread. So reading and writing for clients end after iteration_ns_max each, and continue
- *     in the next iteration. Input that was read and not handled waits in `in`; unread input waits in the socket, new
- *     connections in the listener. Clients take turns, and so do the connections of a client (quotas.h); a connection
- *     gets a slice of input and a buffer of output.
+ *   - Consensus runs on the same thread. So reading and writing for clients end after iteration_ns_max each, and
+ *     continue in the next iteration. Input that was read and not handled waits in `in`; unread input waits in the
+ *     socket, new connections in the listener. Clients take turns, and so do the connections of a client (quotas.h); a
+ *     connection gets a slice of input and a buffer of output.
  *   - An HTTP/1.1 request is answered after its client has taken the previous answer.
  *   - Every connection has limits for memory (grpc_server.h, and the pool) and for time. A connection is closed and
  *     counted if its client sends no request, does not read its answers, or has had no call for long.
@@ -120,7 +120,8 @@ void connection_touch(struct connection *connection)
     if (!connection->closing) quota_enqueue(connection, QUEUE_DIRTY);
 }
 
-/* Whether this iteration's time for reading, or for writing, is used up. The first call of an iteration starts the time. */
+/* Whether this iteration's time for reading, or for writing, is used up. The first call of an iteration starts the
+ * time. */
 static bool iteration_is_over(struct api *api)
 {
     uint64_t now_ns = uv_hrtime();
@@ -470,8 +471,8 @@ static bool write_later(struct connection *connection, const uint8_t *bytes, siz
     return true;
 }
 
-/* A connection's share of an iteration: handle a slice of kept input and write up to a buffer of output. ret  false: close
- * the connection */
+/* A connection's share of an iteration: handle a slice of kept input and write up to a buffer of output. ret  false:
+ * close the connection */
 static bool connection_flush(struct connection *connection)
 {
     struct api *api = connection->api;
@@ -598,8 +599,8 @@ static bool connection_accept_client(struct connection *connection, uv_stream_t 
     return true;
 }
 
-/* O6: the oldest connection is closed to make space, busy or not, so that nobody keeps a probe out by holding connections. A host,
- * or an IPv6 /64, with more than a quarter of the connections replaces its own. */
+/* O6: the oldest connection is closed to make space, busy or not, so that nobody keeps a probe out by holding
+ * connections. A host, or an IPv6 /64, with more than a quarter of the connections replaces its own. */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {
     struct api *api = connection->api;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* api.h - the API server on the client port: connections, gRPC and HTTP/1.1, and the calls that wait for the node. Thread: loop.
+/* api.h - the API server on the client port: connections, gRPC and HTTP/1.1, and the calls that wait for the node.
+ * Thread: loop.
  * Lifecycle: api_open (listens, accepts no connection yet) -> node_open with api_node_owner ->
  * api_attach (accepts) -> iterations -> api_stop -> api_close -> the loop runs until the API server's handles are
  * closed.

@@ -154,8 +154,8 @@ static void audit_put_string(struct audit_text *to, const char *key, const char 
     audit_put(to, key, json);
 }
 
-/* A field's value as a text, which may be in `scratch`; "" for the default value. Numbers become texts, too, because many
- * readers of JSON round a 64-bit id. */
+/* A field's value as a text, which may be in `scratch`; "" for the default value. Numbers become texts, too, because
+ * many readers of JSON round a 64-bit id. */
 static const char *audit_field_text(const ProtobufCFieldDescriptor *field, const void *value, char *scratch,
                                     size_t bytes)
 {

@@ -2,8 +2,8 @@
 /* http.c - HTTP/1.1 on the client port and the monitor port: a table of routes, and their answers. Thread: loop.
  *   - No route changes anything.
  *   - A handler writes its whole body at once and need not check the buffer: a body that did not fit becomes an error.
- *   - An answer waits in its connection's memory and leaves in several writes. The next request is parsed only after that, so a
- *     client that does not read holds a single answer. */
+ *   - An answer waits in its connection's memory and leaves in several writes. The next request is parsed only after
+ *     that, so a client that does not read holds a single answer. */
 #include <string.h>
 #include <sys/param.h>
 

@@ -267,8 +267,9 @@ struct api {
 uint64_t api_now_ns(const struct api *api);
 void api_handle_closed(struct api *api);              /* may free a closing API server */
 void connection_touch(struct connection *connection); /* flush the connection in the next iteration */
-/* Turn an unidentified connection into a connection of the client with this name; NULL = of the client that has only its address. Call
- * this before any call opens. May close an idle connection. Returns false if the connection must be closed. */
+/* Turn an unidentified connection into a connection of the client with this name; NULL = of the client that has only
+ * its address. Call this before any call opens. May close an idle connection. Returns false if the connection must be
+ * closed. */
 bool connection_admit(struct connection *connection, const char *name);
 /* Close an idle or unidentified connection for the sake of another connection. */
 void connection_evict(struct connection *connection);
@@ -285,13 +286,15 @@ size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 /* service.c */
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */
 void service_tick(struct api *api, uint64_t now_ns);
-/* Whether this connection's streams must wait, because the connection or its client has used its part of the node's capacity. */
+/* Whether this connection's streams must wait, because the connection or its client has used its part of the node's
+ * capacity. */
 bool has_reached_limit(const struct connection *connection);
 /* Register a request to the node and count it for the connection; the commands of a WORK_BATCH are counted
  * separately.
  * ret  its index in api->works; WORK_NONE: no slot is free, or the connection has reached its limit */
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call);
-/* The same for a unary call's command or query of this size, within the client's quota. WORK_NONE: the call has ended. */
+/* The same for a unary call's command or query of this size, within the client's quota. WORK_NONE: the call has
+ * ended. */
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
 /* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
  * and the caller must end the call. Returns whether the call waits. */

@@ -278,7 +278,8 @@ void quota_enqueue(struct connection *connection, enum connection_queue queue)
 
 struct connection *quotas_next(struct quotas *quotas)
 {
-    /* Z2: while clients wait, all unidentified connections together get half of the time, however many addresses they have. */
+    /* Z2: while clients wait, all unidentified connections together get half of the time, however many addresses they
+     * have. */
     bool unidentified_go =
         TAILQ_EMPTY(&quotas->due[false]) || (!TAILQ_EMPTY(&quotas->due[true]) && quotas->unidentified_lead_ns < 0);
     struct quota_list *due = &quotas->due[unidentified_go];

@@ -365,8 +365,8 @@ static void stream_end(struct call *call)
     call->last = NULL;
 }
 
-/* A command of a batch has left the node. The size of a single command is not kept, so the client's quota gets the bytes back
- * when the batch has no command in the node. */
+/* A command of a batch has left the node. The size of a single command is not kept, so the client's quota gets the
+ * bytes back when the batch has no command in the node. */
 static void batch_count_answer(struct work *work)
 {
     uint64_t *used = work->connection->quota->used;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* unidentified.c - see unidentified.h. An unidentified connection can make itself fresher only twice: by its first record or request, and when
- * this node first reads its TLS handshake. Further bytes buy no time. */
+/* unidentified.c - see unidentified.h. An unidentified connection can make itself fresher only twice: by its first
+ * record or request, and when this node first reads its TLS handshake. Further bytes buy no time. */
 #include "server/api/unidentified.h"
 
 #include "server/api/internal.h"
@@ -27,8 +27,8 @@ static void unidentified_unlink(struct connection *connection)
     TAILQ_REMOVE(&connection->quota->unidentified, connection, unidentified.address_link);
 }
 
-/* F11: unidentified connections borrow the descriptors that clients do not use. An address with more than a quarter of them
- * replaces its own, so a flood from one address closes no connection of another address. */
+/* F11: unidentified connections borrow the descriptors that clients do not use. An address with more than a quarter of
+ * them replaces its own, so a flood from one address closes no connection of another address. */
 void unidentified_add(struct connection *connection)
 {
     struct api *api = connection->api;
@@ -78,8 +78,8 @@ void unidentified_enqueue(struct connection *connection)
     TAILQ_INSERT_TAIL(&address->waiting, connection, unidentified.slot_link);
 }
 
-/* F2: close the stalest unidentified connection whose grace is over. An unread TLS handshake or preface waits for this node,
- * and stays. */
+/* F2: close the stalest unidentified connection whose grace is over. An unread TLS handshake or preface waits for this
+ * node, and stays. */
 static bool unidentified_free_slot(struct api *api)
 {
     for (struct connection *c = TAILQ_FIRST(&api->unidentified.in_slots); c != NULL;

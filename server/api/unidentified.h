@@ -2,11 +2,12 @@
 /* unidentified.h - limits for connections of the client port that are not yet known to belong to a client.
  * Thread: loop. The rules F2 and F11 are worded in README.md.
  *
- *   unidentified_add() -> silent -> unidentified_enqueue() -> waits -> unidentified_assign_slots() -> has a slot -> unidentified_remove()
+ *   unidentified_add() -> silent -> unidentified_enqueue() -> waits -> unidentified_assign_slots() -> has a slot ->
+ *   unidentified_remove()
  *
- * Only an unidentified connection with a slot holds memory: a TLS codec, a request, a gRPC session. An address proves nothing, because
- * a proxy gives its address to all callers. So an address only decides the order, and is never a reason to refuse.
- * All IPv6 addresses of a /64 count as one address. */
+ * Only an unidentified connection with a slot holds memory: a TLS codec, a request, a gRPC session. An address proves
+ * nothing, because a proxy gives its address to all callers. So an address only decides the order, and is never a
+ * reason to refuse. All IPv6 addresses of a /64 count as one address. */
 #ifndef LOCKSTEP_SERVER_API_UNIDENTIFIED_H
 #define LOCKSTEP_SERVER_API_UNIDENTIFIED_H
 
@@ -50,8 +51,8 @@ void unidentified_add(struct connection *connection);
 void unidentified_enqueue(struct connection *connection);
 /* Hand out slots, and close stale unidentified connections for that. Call once per iteration. */
 void unidentified_assign_slots(struct api *api);
-/* The TLS handshake has input. The first input starts the grace again, because it has waited for this node. Later input does
- * not, even if it completes the ClientHello: the other end chooses when that input comes. */
+/* The TLS handshake has input. The first input starts the grace again, because it has waited for this node. Later input
+ * does not, even if it completes the ClientHello: the other end chooses when that input comes. */
 void unidentified_note_read(struct connection *connection);
 /* Give up the slot or the place in the queue. Takes any connection. */
 void unidentified_release(struct connection *connection);

@@ -7,7 +7,8 @@ int node_propose(struct node *node, const struct node_command *command, bool may
 {
     lk_assert(!node->in_iteration);
     int rc = node_propose_from(&node->requests, command, NODE_ORIGIN_HERE, tag);
-    /* A stream repeats a refused command after every iteration. A full disk may last for hours, so the loop must sleep. */
+    /* A stream repeats a refused command after every iteration. A full disk may last for hours, so the loop must
+     * sleep. */
     if (rc != LOCKSTEP_EFULL || node_disk_trouble(&node->replication) == NULL) node_wake(node, NODE_LOOP);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* layers.h - the whole node, for the files beside this header. Outside this folder only tests include it. Thread: loop. */
+/* layers.h - the whole node, for the files beside this header. Outside this folder only tests include it. Thread:
+ * loop. */
 #ifndef LOCKSTEP_SERVER_NODE_LAYERS_H
 #define LOCKSTEP_SERVER_NODE_LAYERS_H
 
@@ -10,7 +11,8 @@ struct node {
     unsigned modules_open;
 };
 
-/* receive.c: handle the messages that have arrived. If there are more than an iteration's budget, another iteration is requested. */
+/* receive.c: handle the messages that have arrived. If there are more than an iteration's budget, another iteration is
+ * requested. */
 void node_messages_receive(struct node *node);
 
 /* modules.c: call the function of that name in every module. node_modules_open() returns 0 or ENOMEM. */

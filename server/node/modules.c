@@ -6,7 +6,8 @@
 
 #include "server/node/layers.h"
 
-/* The layer and the name of each module. The warnings in the status have this order, so moving a module changes behaviour. */
+/* The layer and the name of each module. The warnings in the status have this order, so moving a module changes
+ * behaviour. */
 /* clang-format off */
 #define MODULES(X) \
     X(replication, configurations) X(replication, handshake) X(membership, bootstrap) X(membership, repair) \

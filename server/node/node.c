@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* node.c - puts the layers together: connects their events, opens and closes the node, and runs a loop iteration in five
- * steps (node_drain()). README.md has the layers.
+/* node.c - puts the layers together: connects their events, opens and closes the node, and runs a loop iteration in
+ * five steps (node_drain()). README.md has the layers.
  * Thread: loop, except node_work(). */
 #include <stdio.h>
 #include <stdlib.h>

@@ -6,8 +6,8 @@
  * Thread: the loop calls every function except node_work(). Callbacks are called from node_drain(), never from the
  * function that made the request.
  *
- * One iteration is one call of node_drain(). It gives all received events to the core and performs the effects. Then, if
- * this node still leads, it seals and publishes the open entry. Then it sends. No I/O callback does any of this
+ * One iteration is one call of node_drain(). It gives all received events to the core and performs the effects. Then,
+ * if this node still leads, it seals and publishes the open entry. Then it sends. No I/O callback does any of this
  * work. */
 #ifndef LOCKSTEP_SERVER_NODE_H
 #define LOCKSTEP_SERVER_NODE_H
@@ -277,8 +277,8 @@ struct node_watch_view {
     log_position last; /* for topics_next() */
     bool is_current;   /* W6: the machine has applied all that was committed two seconds ago */
 };
-/* The events and commands that watchers may read, valid until the next iteration. A watcher is a struct subscriber. Call this
- * at least once a second while there are watchers: without such calls the view does not advance. */
+/* The events and commands that watchers may read, valid until the next iteration. A watcher is a struct subscriber.
+ * Call this at least once a second while there are watchers: without such calls the view does not advance. */
 struct node_watch_view node_watch_view(struct node *node);
 
 /* Hand leadership to the member with this name; "" = the most caught-up member that does not lag (X10).

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* receive.c - takes the messages of peers from the transport, checks that the sender may send them, and hands each to its
- * layer. Thread: loop. */
+/* receive.c - takes the messages of peers from the transport, checks that the sender may send them, and hands each to
+ * its layer. Thread: loop. */
 #include "server/node/layers.h"
 
 enum { NODE_MESSAGES_PER_ITERATION_MAX = 256 };

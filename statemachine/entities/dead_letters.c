@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dead_letters.c - keeps dead letters until a person sends them again or drops them.
  *
- * A dead letter is a system cell: a struct dead_letter_head, the text of envelope_format(), a tab and the reason. If the client that caused it
- * has a name, a zero byte and the name follow. As text, a dead letter needs no
- * layout, and outlives every upgrade. A second system cell finds the dead letter by the hash of that text, so that equal ones are counted.
+ * A dead letter is a system cell: a struct dead_letter_head, the text of envelope_format(), a tab and the reason. If
+ * the client that caused it has a name, a zero byte and the name follow. As text, a dead letter needs no
+ * layout, and outlives every upgrade. A second system cell finds the dead letter by the hash of that text, so that
+ * equal ones are counted.
  * Rules, worded in README.md: Y8 comes-back; Y14 no-retry. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -108,8 +109,8 @@ static void dead_letter_settle(struct entities *e, struct dead_letter *dead_lett
     system_cell_remove(e, SYSTEM_CELL_DEAD_LETTER_HASH, NUMBER_KEY(dead_letter_hash(dead_letter)));
 }
 
-/* Y14: the rest of the command runs under the name of the client that caused the dead letter. That client may have chosen the
- * text, so the text must not get the operator's name. */
+/* Y14: the rest of the command runs under the name of the client that caused the dead letter. That client may have
+ * chosen the text, so the text must not get the operator's name. */
 static void dead_letter_restore_client(struct entities *e, const struct dead_letter *dead_letter)
 {
     struct word name = dead_letter->text;

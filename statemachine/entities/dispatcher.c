@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* dispatcher.c - queues and delivers the messages between entities, within a command or a tick. The queue is empty between commands: a message
- * beyond the budget goes to waiting.c. The queue's memory grows to the largest command so far, and stays.
+/* dispatcher.c - queues and delivers the messages between entities, within a command or a tick. The queue is empty
+ * between commands: a message beyond the budget goes to waiting.c. The queue's memory grows to the largest command so
+ * far, and stays.
  * Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y8 comes-back; Y27 work-is-conserved. */
 #include <inttypes.h>
 #include <xxhash.h>
@@ -61,8 +62,8 @@ void dispatcher_withdraw(struct entities *e, size_t count)
     dispatcher->count = count;
 }
 
-/* Whether the message is a job, or the sender has a rule for its return in any phase. The return's own turn looks at the phase,
- * because other messages may reach the sender first. */
+/* Whether the message is a job, or the sender has a rule for its return in any phase. The return's own turn looks at
+ * the phase, because other messages may reach the sender first. */
 static bool envelope_can_return(const struct entities *e, const struct envelope *envelope)
 {
     if (envelope->kind != LOCKSTEP_MESSAGE) return envelope->kind == ENVELOPE_JOB;

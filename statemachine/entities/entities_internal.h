@@ -66,7 +66,8 @@ struct envelope {
     const struct lockstep_layout *layout;
     size_t record_at; /* in dispatcher.records */
     /* Y25: of the sender of a job, or of a message that can come back. For other kinds, of the only entity that may get the
-     * message. 0 = none. An envelope holds one reference to that entity's incarnation (senders.c) until dispatcher_settle(). */
+     * message. 0 = none. An envelope holds one reference to that entity's incarnation (senders.c) until
+     * dispatcher_settle(). */
     uint64_t incarnation;
     struct address from, to; /* to.text of an ENVELOPE_JOB is the queue's name */
 };
@@ -310,7 +311,8 @@ bool waiting_first_is_answer(struct entities *e);
  * cause have filled the state, this function ends that cause. */
 bool waiting_ends_first_cause(struct entities *e);
 void waiting_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
-/* Handle the oldest message. dispatcher_drain() must follow. is_blamed: the message has broken the machine, so no handler may run. */
+/* Handle the oldest message. dispatcher_drain() must follow. is_blamed: the message has broken the machine, so no
+ * handler may run. */
 void waiting_deliver_first(struct entities *e, bool is_blamed);
 verb_function waiting_list;
 
@@ -412,8 +414,8 @@ void system_cell_store(struct entities *e, uint8_t type, uint64_t number, const 
  * links_at  the offset of the links in each cell of the list */
 struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number);
 void list_remove(struct entities *e, struct list *list, uint8_t type, size_t links_at, struct links links);
-/* Reply with a page of a list whose links are at offset 0: a line for each system cell, then {"next":FROM}. If the cell `from` is
- * gone, the page begins at the first cell. list_query() reads {"from":FROM} for that. */
+/* Reply with a page of a list whose links are at offset 0: a line for each system cell, then {"next":FROM}. If the cell
+ * `from` is gone, the page begins at the first cell. list_query() reads {"from":FROM} for that. */
 typedef char *line_function(struct entities *e, char *to, uint64_t number);
 int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from,
                    line_function *format_line);

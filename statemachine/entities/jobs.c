@@ -6,8 +6,9 @@
  *          │           └── pause ends ── PAUSED <── .fail
  *        FAILED <── after the last attempt, unless a rule of the entity takes the job's message back
  *
- * A job is a system cell: a struct job_head and the text "ADDRESS NAME {FIELDS}", then a tab and the reason of its last failure.
- * The cell's timer ends a lease or a pause. A second system cell has the names of the clients that took the job, if any has a name.
+ * A job is a system cell: a struct job_head and the text "ADDRESS NAME {FIELDS}", then a tab and the reason of its last
+ * failure. The cell's timer ends a lease or a pause. A second system cell has the names of the clients that took the
+ * job, if any has a name.
  * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity; Y30 own-jobs. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -95,7 +96,8 @@ static int32_t job_find(struct entities *e, struct word id, struct job *ret)
     return 0;
 }
 
-/* The clients that took a job, the latest first, with a newline after each name. Without a system cell that is the empty name. */
+/* The clients that took a job, the latest first, with a newline after each name. Without a system cell that is the
+ * empty name. */
 static struct word job_takers(const struct entities *e, const struct job *job, char scratch[TAKERS_BYTES])
 {
     bool has_cell = cells_count(e->system_cells, SYSTEM_CELL_WORKER) != 0 &&

@@ -2,7 +2,8 @@
 /* state.c - writes snapshots of the entities, and restores them into the same or another version.
  * Thread: the machine's, except entities_snapshot_write().
  *
- *   a snapshot   struct state_head · a struct schema for each type · the entities and the system cells, each of cell_bytes()
+ *   a snapshot   struct state_head · a struct schema for each type · the entities and the system cells, each of
+ *                cell_bytes()
  *
  * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
  * Rules, worded in README.md: Y23 equal-snapshots; Y24 by-field-names. */

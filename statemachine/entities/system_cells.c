@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* system_cells.c - cells for the machine's own use, and doubly linked lists of them. As cells they need no code for snapshots.
- * A system cell from a snapshot is input: a short record reads as zeros, and a link to a missing cell leads nowhere. */
+/* system_cells.c - cells for the machine's own use, and doubly linked lists of them. As cells they need no code for
+ * snapshots. A system cell from a snapshot is input: a short record reads as zeros, and a link to a missing cell leads
+ * nowhere. */
 #include <inttypes.h>
 #include <stdio.h>
 

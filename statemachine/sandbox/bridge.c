@@ -205,7 +205,8 @@ static int bridge_turn(struct lockstep_turn *turn, void *record, const void *mes
     return result;
 }
 
-/* --- the tables; a list that is too long is truncated one item after the limit, and entities_check() refuses that list --- */
+/* --- the tables; a list that is too long is truncated one item after the limit, and entities_check() refuses that list
+ * --- */
 
 static uint32_t bridge_layout_bytes(const struct lockstep_layout *layout)
 {

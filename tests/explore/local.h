@@ -9,8 +9,8 @@
  * - All fields of the core are part of the state, except those that no later step reads (normalise() lists them). A new
  *   field is part of the state without further work.
  * - Checks after each event: the core's own raft_check(); no message leaves before its promise is durable (R1, R2, R7);
- *   one vote per term; the commit index never falls between two restarts and never passes the validated index (R3); counting
- *   commits only entries of the leader's own term (R4); the core never reports a proof of lost safety (T14).
+ *   one vote per term; the commit index never falls between two restarts and never passes the validated index (R3);
+ *   counting commits only entries of the leader's own term (R4); the core never reports a proof of lost safety (T14).
  * Allocates memory as needed. The state is global, so only one run is possible at a time. */
 #ifndef LOCKSTEP_TESTS_EXPLORE_LOCAL_H
 #define LOCKSTEP_TESTS_EXPLORE_LOCAL_H

@@ -3,8 +3,8 @@
  * storage/ring.c and proto/ring_reader.c. Each access to a shared word is a step (steps.h).
  *
  * A case defines a start, the actions of the node after it, and the actions of the readers in the same time. First the
- * node runs alone and records which entries the log had under which epoch, which were committed and which left the ring.
- * In the exploration, these rules are checked against the record:
+ * node runs alone and records which entries the log had under which epoch, which were committed and which left the
+ * ring. In the exploration, these rules are checked against the record:
  *   - a view's term, role, commit, last index and round belong to its epoch
  *   - a copied entry is complete, and is the entry that the log has at this index under this epoch
  *   - a committed entry is the one that was committed

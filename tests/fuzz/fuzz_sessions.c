@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_sessions.c - writes a session table and reads it back (sessions_read). The first half of the input drives the
- * table, which must survive the round trip unchanged. The second half corrupts the written bytes; reading them must then
- * fail or give a working table. */
+ * table, which must survive the round trip unchanged. The second half corrupts the written bytes; reading them must
+ * then fail or give a working table. */
 #include "statemachine/sessions.h"
 
 #include <stdlib.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_snapshot_file.c - a snapshot file and the stream in its chunks must be refused or read within bounds. Checksums
- * are corrected first, because reading stops at a wrong checksum. Input: chunk_bytes and bytes of the header (8 bytes, of
- * which few bits count), then the contents of the chunks. */
+ * are corrected first, because reading stops at a wrong checksum. Input: chunk_bytes and bytes of the header (8 bytes,
+ * of which few bits count), then the contents of the chunks. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -176,7 +176,8 @@ static void store(void)
     ring_release(ring, stored);
 }
 
-/* A change of leader truncates uncommitted entries. A corrupt ring is not truncated, because truncation reads the ring's bytes. */
+/* A change of leader truncates uncommitted entries. A corrupt ring is not truncated, because truncation reads the
+ * ring's bytes. */
 static void change_epoch(struct input *input)
 {
     raft_index last = ring_last(ring).index;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_tls.c - uses the input as a name, as a caller's first bytes, and as an attacker's changes to a real handshake and
- * to the records after that handshake. A codec must never hand out plain text that the other codec did not send. */
+/* fuzz_tls.c - uses the input as a name, as a caller's first bytes, and as an attacker's changes to a real handshake
+ * and to the records after that handshake. A codec must never hand out plain text that the other codec did not send. */
 #include <string.h>
 
 #include "base/assert.h"

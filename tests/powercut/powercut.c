@@ -7,8 +7,8 @@
  *             ▼
  *            the next process goes on from the cache's contents (kill -9), or from a crash image (power cut)
  *
- * tests/support/exerciser.h describes the actions and checks, medium.h the images. World 0 tests J3: a process is killed
- * between a write and its flush, the next process shows the cached data, and then the power is cut.
+ * tests/support/exerciser.h describes the actions and checks, medium.h the images. World 0 tests J3: a process is
+ * killed between a write and its flush, the next process shows the cached data, and then the power is cut.
  * Thread: one. Each opening is a separate process, so any failure is reported and the next opening starts clean.
  * An image is named WORLD/PROCESS/POINT[/POINT...]. These numbers decide all choices, so the name replays the image. */
 #include <errno.h>
@@ -151,8 +151,8 @@ static void close_node(struct identity_directory *held)
     identity_close(held);
 }
 
-/* Run a process until the process is killed or the turns are over. A world's first process is killed during the start, at a
- * different call in each world. */
+/* Run a process until the process is killed or the turns are over. A world's first process is killed during the start,
+ * at a different call in each world. */
 static void work(const char *root, uint64_t world, uint64_t process, uint64_t seed, struct promised *promised)
 {
     struct random dice;
@@ -172,7 +172,8 @@ static void work(const char *root, uint64_t world, uint64_t process, uint64_t se
     close_node(held);
 }
 
-/* J3: the first process is killed between a frame's write and flush. The second process only shows the recovered state. */
+/* J3: the first process is killed between a frame's write and flush. The second process only shows the recovered
+ * state. */
 static void work_j3(const char *root, uint64_t process, struct promised *promised)
 {
     struct random dice;

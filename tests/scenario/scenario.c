@@ -29,9 +29,9 @@
  *   leave at-once|later | leave ID  whether leaders end joint configurations by themselves; ends one now
  *   compact ID INDEX                removes the log up to INDEX; only the snapshot has it
  *   fetch ID | install ID           fetches the snapshot that an InstallSnapshot asked for; moves that snapshot one step on
- *   inject A>B TYPE TERM [...]      AppendEntries PREV/TERM TERMS commit C; Heartbeat MATCH/TERM commit C; RequestVote, PreVote
- *                                   LAST/TERM; InstallSnapshot INDEX/TERM; AppendEntriesResponse DURABLE; TimeoutNow;
- *                                   PreVoteResponse and RequestVoteResponse, which refuse
+ *   inject A>B TYPE TERM [...]      AppendEntries PREV/TERM TERMS commit C; Heartbeat MATCH/TERM commit C; RequestVote,
+ *                                   PreVote LAST/TERM; InstallSnapshot INDEX/TERM; AppendEntriesResponse DURABLE;
+ *                                   TimeoutNow; PreVoteResponse and RequestVoteResponse, which refuse
  *   state | network                 prints the state of the cores, or the network
  *   quiet COMMAND                   runs a command without output */
 #include <inttypes.h>

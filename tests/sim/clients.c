@@ -257,8 +257,8 @@ static void end(struct world *world, struct client *client, bool known, bool non
             client->seq = 0;
         }
         workload_understand(world->workload, &operation->what, c->code, c->reply, c->reply_bytes);
-        /* Each incarnation has its own keys, and histories are judged by key. So an operation that began in an older incarnation and ended in
-         * this one enters no history as known. */
+        /* Each incarnation has its own keys, and histories are judged by key. So an operation that began in an older
+         * incarnation and ended in this one enters no history as known. */
         operation->what.seen.known = c->incarnation == operation->incarnation;
         if (operation->what.query && c->incarnation != operation->incarnation) operation->what.has_history = false;
         if (operation->what.consistency == NODE_BOUNDED_STALE) operation->what.seen.called_ns = oldest_ns(world, c);
@@ -477,8 +477,8 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
         world_violated(world, "L3: query %llu, a %s one, asked for entry %llu, and is answered after entry %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->min_index,
                        (unsigned long long)answer->index);
-    /* X5: a skip promise is not stored. So a member that restarts before it has the machine change may apply the command, and show
-     * that to a LOCAL read, which asks no leader. */
+    /* X5: a skip promise is not stored. So a member that restarts before it has the machine change may apply the
+     * command, and show that to a LOCAL read, which asks no leader. */
     bool counts = operation->what.consistency != NODE_LOCAL || !m->lost_skip_promise;
     if (answer->error == 0 && counts && world->shown.index < answer->index) world->shown.index = answer->index;
     check_incarnation(world, c, tag, answer->error);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* clocks.c - compares log time with the true wall clocks of the voters (M8, M11).
- * A25: no leader writes a log time that the clocks of a majority have not reached, so no timer fires early. A clock that
- * was set back counts with its highest offset, because log time does not follow it back. */
+ * A25: no leader writes a log time that the clocks of a majority have not reached, so no timer fires early. A clock
+ * that was set back counts with its highest offset, because log time does not follow it back. */
 #include "server/node/layers.h"
 #include "tests/sim/world.h"
 

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* health.c - A22, A23: compares the cluster health that the nodes report (O2) with the world, and takes voters away. run.c gives the order. */
+/* health.c - A22, A23: compares the cluster health that the nodes report (O2) with the world, and takes voters away.
+ * run.c gives the order. */
 #include "server/node/layers.h"
 #include "server/node/health/overview.h"
 #include "tests/sim/world.h"
@@ -39,7 +40,8 @@ static bool member_serves(const struct world *world, raft_member id)
     return false;
 }
 
-/* What is wrong with the cluster health at this node while nothing is broken but the members that are gone; NULL = nothing. */
+/* What is wrong with the cluster health at this node while nothing is broken but the members that are gone; NULL =
+ * nothing. */
 static const char *health_flaw(const struct member *m, bool works)
 {
     static struct node_status status;

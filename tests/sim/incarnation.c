@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* incarnation.c - a majority is lost for good, and a survivor begins a new incarnation of the cluster (storage/incarnation.h).
+/* incarnation.c - a majority is lost for good, and a survivor begins a new incarnation of the cluster
+ * (storage/incarnation.h).
  *   majority_lost     the survivor stops, and falls behind while the other nodes go on
  *   incarnation_work  the other nodes lose their directories. The survivor runs `recover` until an attempt succeeds;
  *                     the power may fail at any disk operation

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine_changes.c - the committed machine changes, as read from the entries, and the checks that depend on them (A14 to A17, A24, L7).
- * A machine change may be about a command that a replica has applied already, as long as no client has seen a result. The
- * truth then forgets the commands from there on. A machine is outdated until its node knows that machine change: the checks
- * ignore what such a machine applies, but not what its node tells clients. */
+/* machine_changes.c - the committed machine changes, as read from the entries, and the checks that depend on them (A14
+ * to A17, A24, L7). A machine change may be about a command that a replica has applied already, as long as no client
+ * has seen a result. The truth then forgets the commands from there on. A machine is outdated until its node knows that
+ * machine change: the checks ignore what such a machine applies, but not what its node tells clients. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -39,8 +39,8 @@ unsigned machine_changes_version(const struct world *world, log_position positio
     return 0;
 }
 
-/* The machine change that skips this position, or this command of a session; NULL = none. A command that only repeats an
- * applied command keeps that command's answer. */
+/* The machine change that skips this position, or this command of a session; NULL = none. A command that only repeats
+ * an applied command keeps that command's answer. */
 static const struct known_change *machine_changes_find_skip(const struct world *world, log_position position,
                                                             uint64_t session, uint64_t seq)
 {

@@ -120,9 +120,9 @@ static void plan_clients(struct sim_plan *plan, struct random *r)
     plan->client_timeout_ns = spread(r, 200 * SIM_MS, 10 * SIM_S);
 }
 
-/* With durability "memory", processes are killed and stopped as with any other. But a power cut loses the node's data, and a
- * failed flush may too. Only a minority may be lost before being replaced, so members.c controls those losses. All
- * hosts go down at the end (run.c). */
+/* With durability "memory", processes are killed and stopped as with any other. But a power cut loses the node's data,
+ * and a failed flush may too. Only a minority may be lost before being replaced, so members.c controls those losses.
+ * All hosts go down at the end (run.c). */
 static void plan_level(struct sim_plan *plan, struct random *r)
 {
     static const enum plan_fault takes_promises[] = {FAULT_POWER_CUT, FAULT_ALL_DOWN, FAULT_FLUSH};
@@ -175,7 +175,8 @@ static void plan_hosts(struct sim_plan *plan, struct random *r)
     plan->observer_ns_max = spread(r, 10 * SIM_US, 100 * SIM_MS);
 }
 
-/* Some clusters begin small: then all nodes of the first file may be emptied while a majority of today's members runs. */
+/* Some clusters begin small: then all nodes of the first file may be emptied while a majority of today's members
+ * runs. */
 static void plan_growth(struct sim_plan *plan, struct random *r)
 {
     bool small = random_chance(r, 1, 3);
@@ -248,7 +249,8 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan_faults(plan, &r);
     plan_clients(plan, &r);
     plan_level(plan, &r);
-    /* Rot needs peers to repair the corruption, and flushes: without them a corrupt frame may look like a torn frame. */
+    /* Rot needs peers to repair the corruption, and flushes: without them a corrupt frame may look like a torn
+     * frame. */
     if (plan->listed >= 3 && plan->level == DURABILITY_LEVEL_FSYNC) plan_fault(plan, &r, FAULT_ROT);
     random_seed(&r, ~seed); /* a separate stream keeps the seed's other choices unchanged */
     if (random_chance(&r, 1, 3)) plan->snapshot_age_ns = spread(&r, 1 * SIM_S, 20 * SIM_S);

@@ -4,8 +4,8 @@
  * can help, the simulator restores the bytes from a copy. Snapshots and log entries also rot while the member runs; the
  * member goes on and replaces those that it finds corrupt. A corrupt snapshot is no reason to exit or to refuse a
  * start, unless the member is alone.
- * The journal's newest frames never rot. Corruption counts as a torn tail unless a later frame records the corrupt frame as
- * flushed (J2), and a power cut may remove the newest frame. */
+ * The journal's newest frames never rot. Corruption counts as a torn tail unless a later frame records the corrupt
+ * frame as flushed (J2), and a power cut may remove the newest frame. */
 #include <stdio.h>
 #include <string.h>
 

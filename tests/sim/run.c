@@ -261,9 +261,9 @@ static void run_set_up_anew(struct world *world)
     }
 }
 
-/* With durability "memory", take all hosts down at once, so that no node knows the last acknowledged command. Then no cluster
- * may go on or be bootstrapped, and no start may change a member's files. Does nothing and returns false if no listed node is a
- * member, because only such a member keeps the listed nodes from bootstrapping a cluster. */
+/* With durability "memory", take all hosts down at once, so that no node knows the last acknowledged command. Then no
+ * cluster may go on or be bootstrapped, and no start may change a member's files. Does nothing and returns false if no
+ * listed node is a member, because only such a member keeps the listed nodes from bootstrapping a cluster. */
 static bool run_outage(struct world *world)
 {
     struct sim_plan *plan = &world->plan;

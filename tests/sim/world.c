@@ -200,8 +200,8 @@ static struct member *speaker(struct world *world)
     return NULL;
 }
 
-/* Deliver a member's handshake directly to the node plan.hears. I2 needs one listed node to hear of the existing cluster
- * before bootstrapping another. Handshakes to the other nodes are subject to faults. */
+/* Deliver a member's handshake directly to the node plan.hears. I2 needs one listed node to hear of the existing
+ * cluster before bootstrapping another. Handshakes to the other nodes are subject to faults. */
 static void member_dials(const struct member *from, const struct transport_owner *to)
 {
     char reason[TRANSPORT_REASON_BYTES_MAX];
@@ -390,7 +390,8 @@ static void loop_iterate(struct member *m)
         world_violated(world, "n%u goes on after a failed flush", m->i + 1);
 }
 
-/* Pause the process after its first look at the clock. Events that arrive during the pause belong to the same iteration. */
+/* Pause the process after its first look at the clock. Events that arrive during the pause belong to the same
+ * iteration. */
 static void iteration_stop(struct member *m)
 {
     struct world *world = m->world;

@@ -188,8 +188,8 @@ struct earlier {
     raft_index last; /* the log ended here, or before */
 };
 
-/* The node that keeps its directory when all others lose theirs. The node stays down until it has begun a new incarnation of
- * the cluster. */
+/* The node that keeps its directory when all others lose theirs. The node stays down until it has begun a new
+ * incarnation of the cluster. */
 struct survivor {
     struct member *m; /* NULL: there is none */
     bool is_alone;    /* the other nodes have lost their directories */
@@ -457,8 +457,8 @@ void clients_work(struct world *world);
 /* Deliver the oldest call that is on its way to this node. */
 void clients_arrive(struct world *world, struct member *m);
 void clients_node_died(struct world *world, struct member *m);
-/* The cluster has begun a new incarnation, and the clients keep running. Their earlier answers count only for commands that
- * are still committed. */
+/* The cluster has begun a new incarnation, and the clients keep running. Their earlier answers count only for commands
+ * that are still committed. */
 void clients_new_incarnation(struct world *world);
 /* Replace one half (0 or 1) of the clients that have sessions with new processes, which know nothing. All other clients
  * pause for a while. */
@@ -575,11 +575,13 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
                     const void *reply, size_t reply_bytes);
 /* The machine has finished that command. Every machine must have added the same events. */
 void checks_events(struct member *m, log_position position, struct event_hashes events);
-/* The events of a command; NULL = no machine has applied this position, or a machine change has taken the result back. */
+/* The events of a command; NULL = no machine has applied this position, or a machine change has taken the result
+ * back. */
 const struct event_hashes *checks_events_of(const struct world *world, log_position position);
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash);
 void checks_snapshot(struct member *m, log_position position, int error);
-/* A8: after the same position, every machine must give the same result for the same question. `does` words the question. */
+/* A8: after the same position, every machine must give the same result for the same question. `does` words the
+ * question. */
 void checks_same(struct member *m, log_position position, uint64_t question_hash, uint64_t result_hash,
                  const char *does);
 /* Change how often a command may be in the log: once more when submitted, once less when surely not appended. */
@@ -592,7 +594,8 @@ void checks_told(struct world *world, log_position position, raft_index index, u
 #define SIM_SLOW_NS (2 * SIM_S)
 /* A23: slow a follower down while clients work. Check that the nodes say so, and that the follower does not lead. */
 void health_slow_follower(struct world *world);
-/* Run until the cluster health at each node fits the world, in which the cluster `works` or not. Returns the highest may_fail. */
+/* Run until the cluster health at each node fits the world, in which the cluster `works` or not. Returns the highest
+ * may_fail. */
 unsigned health_settle(struct world *world, bool works, uint64_t bound_ns);
 /* Kill or stop so many voters, until faults_end(). */
 void health_take_voters(struct world *world, unsigned count);

@@ -131,8 +131,8 @@ uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uin
 void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count);
 /* From now on the clock of node i gains `ppm` millionths of the time that passes; negative = loses. */
 void cluster_clock_drift(struct cluster *cluster, unsigned i, int64_t ppm);
-/* From now on, stop node i for `ns` in each iteration, right after its first look at the clock. The iteration may then find
- * events that are newer than the time it read. */
+/* From now on, stop node i for `ns` in each iteration, right after its first look at the clock. The iteration may then
+ * find events that are newer than the time it read. */
 void cluster_iterations_late(struct cluster *cluster, unsigned i, uint64_t ns);
 /* Read the true wall clock; set how far the wall clock of node i is ahead of the true time. */
 uint64_t cluster_wall_ns(const struct cluster *cluster);

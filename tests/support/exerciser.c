@@ -136,7 +136,8 @@ static void take(struct exerciser *l, const struct exerciser_note *note)
     if (l->noted != NULL) l->noted(l->context, note);
 }
 
-/* --- snapshots: their bytes follow from their entry ---------------------------------------------------------------- */
+/* --- snapshots: their bytes follow from their entry
+ * ---------------------------------------------------------------- */
 
 static uint64_t content_bytes(uint32_t crc)
 {

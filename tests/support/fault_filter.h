@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fault_filter.h - loses, delays or repeats messages between nodes, and simulates partitions, for tests. A filter on top of another
- * transport.
+/* fault_filter.h - loses, delays or repeats messages between nodes, and simulates partitions, for tests. A filter on
+ * top of another transport.
  * Thread: loop. Delayed messages are copied to the heap: no other transport allocates while it runs.
  *
- * Rules are written on lines of their own or are separated by ';'. '#' begins a comment. Later rules replace earlier rules
- * for the same peer and direction:
+ * Rules are written on lines of their own or are separated by ';'. '#' begins a comment. Later rules replace earlier
+ * rules for the same peer and direction:
  *     peer=n2, dir=out, delay=50ms        messages to n2 arrive 50 ms later, in order
  *     loss=1%, duplicate=2%               without peer= and dir=: all peers, both directions
  *     peer=n3, partition                  no message passes to or from n3
@@ -14,8 +14,8 @@
  * "@FILE" names a file of rules. The file is checked every 20 ms and read again when it has changed; to change the
  * rules, write a new file and rename it. A missing file means no faults. A file with an error is reported, and the
  * previous rules stay.
- * Each node applies the rules to its own side. A hang-up keeps its place after delayed messages, and only `partition` hides it.
- * The TCP connections stay up; to break TCP itself, use a network namespace. */
+ * Each node applies the rules to its own side. A hang-up keeps its place after delayed messages, and only `partition`
+ * hides it. The TCP connections stay up; to break TCP itself, use a network namespace. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_FAULT_FILTER_H
 #define LOCKSTEP_TESTS_SUPPORT_FAULT_FILTER_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fault_program.c - makes `lockstep-faults` of the objects of `lockstep`: the linker sends the server's call of tcp_open()
- * here, and the node gets a fault filter with the rules in LOCKSTEP_FAULTS. */
+/* fault_program.c - makes `lockstep-faults` of the objects of `lockstep`: the linker sends the server's call of
+ * tcp_open() here, and the node gets a fault filter with the rules in LOCKSTEP_FAULTS. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/random.h>

@@ -186,8 +186,8 @@ static bool listens(const struct end *end, unsigned peer)
     return to->attached && to != end && (dialled == NULL || strcmp(dialled + 1, to->handshake.address) == 0);
 }
 
-/* Exchange handshakes, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends that
- * exchanged handshakes before their link was partitioned stay connected. */
+/* Exchange handshakes, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends
+ * that exchanged handshakes before their link was partitioned stay connected. */
 static bool handshake_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
 {
     if (end->end_of[peer] == RAFT_MEMBERS_MAX) return false;

@@ -27,8 +27,8 @@ void sim_net_partition(struct sim_net *net, unsigned from, unsigned to, bool par
 /* Partition one direction of a link so that `from` notices: `from` has no connection until the partition is healed. */
 void sim_net_disconnect(struct sim_net *net, unsigned from, unsigned to);
 
-/* End the connection on which `to` receives from `from`. Unless the link is partitioned, `to` sees a hang-up after the messages
- * in flight. The next message connects again. */
+/* End the connection on which `to` receives from `from`. Unless the link is partitioned, `to` sees a hang-up after the
+ * messages in flight. The next message connects again. */
 void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to);
 
 /* Send `to` a forged message, as if it came on the connection of `from`. */

@@ -29,8 +29,9 @@ uint64_t unit_real_seconds(void);
  * ret     EXIT_SUCCESS or EXIT_FAILURE */
 int unit_main(const char *suite_name, void (*add)(TCase *tests));
 
-/* The seed of a randomised test: LOCKSTEP_SEED (decimal or 0x...) if set, otherwise `default_seed`. The seed is printed, so
- * that a failure can be replayed. It never comes from the clock: search for rare failures by changing the seed. */
+/* The seed of a randomised test: LOCKSTEP_SEED (decimal or 0x...) if set, otherwise `default_seed`. The seed is
+ * printed, so that a failure can be replayed. It never comes from the clock: search for rare failures by changing the
+ * seed. */
 uint64_t unit_seed(uint64_t default_seed);
 
 /* Rounds of a long loop: `rounds`; a tenth (at least 1) under LOCKSTEP_SHORT (sanitizer runs); ten times as many under

@@ -200,7 +200,8 @@ bool node_divergence_wants_state(const struct apply *apply);
 int node_evidence_open(struct apply *apply, raft_index index, struct disk_file **ret);
 void node_evidence_done(struct apply *apply);
 
-/* --- dry_run.c: U6: tries another version beside the running machine. No client sees the dry run's state or answers. */
+/* --- dry_run.c: U6: tries another version beside the running machine. No client sees the dry run's state or
+ * answers. */
 enum dry_run_state { DRY_RUN_RUNS, DRY_RUN_PASSED, DRY_RUN_FAILED };
 
 /* The dry run for an upgrade, as a part of a report. The leader's own dry run asks all members for the same dry run. */
@@ -214,7 +215,8 @@ struct dry_run_report {
 
 const struct dry_run_report *node_dry_run_report(const struct apply *apply);
 /* Begin the leader's dry run, in place of any other dry run.
- * compares  both versions also apply the log up to `end` (index 0 = no end), and a different answer fails the dry run */
+ * compares  both versions also apply the log up to `end` (index 0 = no end), and a different answer fails the dry
+ *           run */
 void node_dry_run_begin(struct apply *apply, const struct version_id *id, bool compares, struct log_point end);
 void node_dry_run_end(struct apply *apply);
 /* The version that the dry run tests. Its text is known when the dry run has passed. */
@@ -246,8 +248,8 @@ bool node_lag_is_worse(const struct apply *apply, uint64_t lag_ns, uint64_t othe
 /* Whether the lag of this member, which may be this node, is worse than the lag of a voter. */
 bool node_member_lags(const struct apply *apply, raft_member id);
 
-/* --- replica.c: the condition of this node's replica of the machine, for all modules that need to know it. machine.c is
- * above most of those modules, and changes the condition. */
+/* --- replica.c: the condition of this node's replica of the machine, for all modules that need to know it. machine.c
+ * is above most of those modules, and changes the condition. */
 /* U7: the advice when the active version cannot hand its state over. The argument is the version_hex(). */
 #define NODE_SUBSTITUTE_ADVICE "start the nodes with a fixed build and --substitute-for %.12s"
 
@@ -296,7 +298,8 @@ uint64_t node_machine_skipped(const struct apply *apply);
 bool node_machine_fails(const struct apply *apply);
 /* Whether the machine is starting, applying old entries again, or changing its version. */
 bool node_machine_is_starting(const struct apply *apply);
-/* The last entry that the machine may get: the commit index, unless a skip promise or a pending machine change comes first. */
+/* The last entry that the machine may get: the commit index, unless a skip promise or a pending machine change comes
+ * first. */
 raft_index node_machine_limit(const struct apply *apply);
 /* A halted machine tries again at once, because the reason of its fault may be gone. */
 void node_machine_retry(struct apply *apply);
@@ -323,10 +326,12 @@ raft_index node_machine_change_index(const struct apply *apply);
 /* Whether the log holds a machine-change entry that is not committed yet. */
 bool node_machine_change_is_pending(const struct apply *apply);
 
-/* Whether an upgrade has named the active version from this place on, and no snapshot contains that machine change yet. */
+/* Whether an upgrade has named the active version from this place on, and no snapshot contains that machine change
+ * yet. */
 bool node_upgrade_begins_at(const struct apply *apply, struct log_point point);
 
-/* The following functions take the last entry of a snapshot, `base`, and look at the machine changes after that entry. */
+/* The following functions take the last entry of a snapshot, `base`, and look at the machine changes after that
+ * entry. */
 
 /* Replace *version, which the snapshot names, by the version that applies the log at `point`. */
 void node_version_at(const struct apply *apply, raft_index base, struct log_point point,
@@ -338,10 +343,12 @@ bool node_machine_changes_reach_back(const struct apply *apply, raft_index base,
 /* The skipped commands. The caller frees *ret. Returns 0 or ENOMEM. */
 int node_machine_changes_skips(const struct apply *apply, raft_index base, struct skipped_command **ret,
                                size_t *ret_count);
-/* The last entry that may be applied before the pending machine changes are committed or truncated; UINT64_MAX = any. */
+/* The last entry that may be applied before the pending machine changes are committed or truncated; UINT64_MAX =
+ * any. */
 raft_index node_machine_changes_limit(const struct apply *apply);
 
-/* Read the machine changes after the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
+/* Read the machine changes after the newest snapshot from the log that was just opened. Errors as storage_read();
+ * ENOMEM. */
 int node_machine_changes_recover(struct apply *apply, raft_index snapshot);
 /* This configuration is committed now. Returns whether its entry changes the machine. */
 bool node_machine_changes_commit(struct apply *apply, const struct storage_configuration *configuration);
@@ -502,7 +509,8 @@ bool node_version_is_stored(const struct apply *apply, const struct version_id *
 /* The file that runs for this version. U7: the configured file substitutes for the version that the operator has named,
  * if both have the same text. restore() learns the format of a snapshot from that text. */
 const struct version_id *node_version_file(const struct apply *apply, const struct machine_version *version);
-/* U5: get a file from the other members. Call this in every iteration from since_ns on, while the result is EUNAVAILABLE.
+/* U5: get a file from the other members. Call this in every iteration from since_ns on, while the result is
+ * EUNAVAILABLE.
  * Returns 0: the file is stored; or an error, with the next step in `why`. */
 int node_version_want(struct apply *apply, const struct version_id *id, uint64_t since_ns,
                       char why[NODE_WHY_BYTES_MAX]);

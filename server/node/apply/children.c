@@ -540,7 +540,8 @@ static enum child_job child_send_state(struct child_private *c)
     return JOB_NONE;
 }
 
-/* The last entry that this child may get. No client sees the answers of a dry run, so a skip promise does not bind a dry run. */
+/* The last entry that this child may get. No client sees the answers of a dry run, so a skip promise does not bind a
+ * dry run. */
 static raft_index child_limit(const struct apply *apply, const struct child *child)
 {
     return child->plan.is_dry_run && !node_machine_change_is_pending(apply) ? apply->effects.commit

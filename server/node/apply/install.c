@@ -46,7 +46,8 @@ static bool install_log_lags(const struct apply *apply)
     return apply->install->announced.as.install.index > raft_commit_index(apply->raft);
 }
 
-/* D3: the entry that another member's snapshot must contain; 0 = this replica needs no other state, or may take none. */
+/* D3: the entry that another member's snapshot must contain; 0 = this replica needs no other state, or may take
+ * none. */
 static raft_index install_state_needed(const struct apply *apply)
 {
     raft_index needed = node_state_differs(apply) ? apply->diverged_at : apply->machine->halt.at.index;

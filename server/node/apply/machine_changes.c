@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* machine_changes.c - which version applies which commands, and which commands are skipped, by the log (U1, X6).
  * Owns: the committed machine changes after the newest snapshot.
- * A configuration holds only the newest machine change, which names the entry of the machine change before. A start follows this
- * chain back to the snapshot, so the node knows every machine change before the machine applies an entry (X6). */
+ * A configuration holds only the newest machine change, which names the entry of the machine change before. A start
+ * follows this chain back to the snapshot, so the node knows every machine change before the machine applies an entry
+ * (X6). */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* replays.c - D5: compares a machine that applies the log again with the hashes that this node had before. The reply hash is a chain (M6), so the newest hashes cover all earlier answers.
+/* replays.c - D5: compares a machine that applies the log again with the hashes that this node had before. The reply
+ * hash is a chain (M6), so the newest hashes cover all earlier answers.
  * Owns: the file `hashes`. It is never flushed: an older record is still true, and a missing record only costs a comparison. */
 #include <inttypes.h>
 #include <string.h>

@@ -4,8 +4,8 @@
  *   - Hashes can be compared only at the same index. Replicas at rest have the same newest index. Busy replicas share
  *     their checkpoints (H3), so a report also carries the last few of those.
  *   - Every member judges for itself. That needs no leader, and the leader may be the replica that differs.
- *   - A replica reports no hash from before the newest machine change that it knows. So equal indexes mean equal versions
- *     and equal skipped commands (U3, X6).
+ *   - A replica reports no hash from before the newest machine change that it knows. So equal indexes mean equal
+ *     versions and equal skipped commands (U3, X6).
  *   - A replay reports no hash until it has been compared with the first run (D5).
  *   - A report says how things are, not what has changed. A lost report only delays. */
 #include <inttypes.h>

@@ -24,8 +24,8 @@
  * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
 enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
-/* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs a
- * cluster of one node its state; any other node has to wait until the others have sent the state again. */
+/* How often the newest snapshot is read to find corruption. Corruption that is not found before the process ends costs
+ * a cluster of one node its state; any other node has to wait until the others have sent the state again. */
 #define LOOK_NS (3600 * 1000 * NODE_MS)
 
 /* J7: corruption on this node's disk that a new snapshot can replace, because the machine still has the state. */
@@ -312,7 +312,8 @@ static void snapshots_take(struct apply *apply)
     }
 }
 
-/* --- the step ------------------------------------------------------------------------------------------------------ */
+/* --- the step
+ * ------------------------------------------------------------------------------------------------------ */
 
 static void snapshots_tell_base(struct apply *apply, const struct storage_status *status)
 {
@@ -333,9 +334,11 @@ static void snapshots_log(struct apply *apply, const struct storage_status *stat
     }
 }
 
-/* --- corruption that a new snapshot repairs ----------------------------------------------------------------------------- */
+/* --- corruption that a new snapshot repairs
+ * ----------------------------------------------------------------------------- */
 
-/* Report corruption in the log, and in the status from now on. index 0: the corruption reported before has been repaired. */
+/* Report corruption in the log, and in the status from now on. index 0: the corruption reported before has been
+ * repaired. */
 static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
 {
     struct node_heal *heal = &apply->snapshots->heal;
@@ -354,7 +357,8 @@ static void heal_say(struct apply *apply, bool is_snapshot, raft_index index)
     apply->changed = true;
 }
 
-/* J7: if the disk cannot return an entry or the newest snapshot, take a new snapshot: the machine still has the state. */
+/* J7: if the disk cannot return an entry or the newest snapshot, take a new snapshot: the machine still has the
+ * state. */
 static void heal_step(struct apply *apply, const struct storage_status *status)
 {
     struct node_heal *heal = &apply->snapshots->heal;
@@ -366,7 +370,8 @@ static void heal_step(struct apply *apply, const struct storage_status *status)
     if (apply->now_ns < heal->again_ns || node_snapshots_busy(apply)) return;
     if (node_install_runs(apply) || node_machine_status(apply)->applied_index < index) return;
     heal->again_ns = apply->now_ns + NODE_HEAL_RETRY_NS;
-    /* X8: beside a corrupt snapshot, a machine that has given up snapshots may have the only state, so the node goes on. */
+    /* X8: beside a corrupt snapshot, a machine that has given up snapshots may have the only state, so the node goes
+     * on. */
     if (apply->options.snapshot_after_bytes != 0 && apply->machine->can_snapshot &&
         (is_snapshot || !node_child_fails_snapshots(apply, apply->machine->child)))
         (void)node_snapshot_want(apply);
@@ -474,7 +479,8 @@ uint64_t node_snapshots_work(struct apply *apply)
     return snapshots_scrub(apply);
 }
 
-/* --- the module ------------------------------------------------------------------------------------------------------ */
+/* --- the module
+ * ------------------------------------------------------------------------------------------------------ */
 
 void node_snapshots_start(struct apply *apply, const struct storage_recovered *recovered)
 {

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* verification.c - N5: a snapshot that this node has written comes into force only when it is known to be good. Owns: the child that restores the written snapshot.
+/* verification.c - N5: a snapshot that this node has written comes into force only when it is known to be good. Owns:
+ * the child that restores the written snapshot.
  *
  *   WRITTEN ──> VERIFYING: a child restores the file, and compares hash() ──> VERIFIED, or REJECTED
  *      └──────> the machine has checked the bytes, or another member has ───> VERIFIED

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* watchdog.c - keeps leadership away from a node whose machine lags (X10). Thread: loop.
- * A node whose machine lags can answer no client. But all machines may have the same trouble, and a machine change needs a
- * leader. So lags are only compared with each other, and leadership moves only to a member that has come further (X10). */
+ * A node whose machine lags can answer no client. But all machines may have the same trouble, and a machine change
+ * needs a leader. So lags are only compared with each other, and leadership moves only to a member that has come
+ * further (X10). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -61,7 +62,8 @@ static struct log_point watchdog_trouble(const struct apply *apply)
     return (struct log_point){0, 0};
 }
 
-/* Whether both members are halted, and the first at a later command. Only that member could decide about its command. */
+/* Whether both members are halted, and the first at a later command. Only that member could decide about its
+ * command. */
 static bool watchdog_halted_later(const struct apply *apply, raft_member id, raft_member other_id)
 {
     const struct report *a = node_report_of(apply, id), *b = node_report_of(apply, other_id);

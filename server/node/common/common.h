@@ -11,8 +11,8 @@
 #include "server/node/common/telemetry.h"
 
 /* The first member of a layer's struct: the layer below, once with a name and once without (-fms-extensions). So
- * &apply->replication is the argument for a function of that layer, and apply->raft is short for apply->replication.raft.
- * Nothing leads from a layer to the layers above. */
+ * &apply->replication is the argument for a function of that layer, and apply->raft is short for
+ * apply->replication.raft. Nothing leads from a layer to the layers above. */
 /* clang-format off */
 #define NODE_LAYER_BELOW(layer) union { struct layer layer; struct layer; }
 /* clang-format on */
@@ -23,7 +23,8 @@
  * close         frees all that node_alloc() did not give. Called only if open succeeded, and before the storage closes.
  * deadline_ns   when the module needs a loop iteration even if nothing happens; UINT64_MAX = never
  * control_work  does the work that may wait for the disk. Thread: control, after a node_wake() for NODE_CONTROL.
- * status        adds fields and warnings. If the node is operational, ret->raft, ret->storage and ret->runner are filled. */
+ * status        adds fields and warnings. If the node is operational, ret->raft, ret->storage and ret->runner are
+ *               filled. */
 #define NODE_MODULE_TYPE(layer)                                                                                        \
     struct layer##_module {                                                                                            \
         size_t state_bytes;                                                                                            \
@@ -50,8 +51,8 @@ struct common {
     struct node_owner owner;
     void *listener;  /* the first argument of every event */
     uint64_t now_ns; /* read at the beginning of an iteration, and by receive.c after each message */
-    /* When this iteration began, and the time since the iteration before. peers.c asks for an iteration every 250 ms. passed_ns is at
-     * most twice that, so that a host that was paused does not blame its machine. */
+    /* When this iteration began, and the time since the iteration before. peers.c asks for an iteration every 250 ms.
+     * passed_ns is at most twice that, so that a host that was paused does not blame its machine. */
     uint64_t iteration_ns, passed_ns;
     bool in_iteration; /* node_drain() runs: its callbacks may not propose or query */
 
@@ -92,7 +93,8 @@ void common_fail(struct common *common, int error, const char *format, ...) __at
 
 /* Zeroed memory for a module's `open`; node_close() frees it. NULL: not enough memory. */
 void *node_alloc(struct common *common, size_t bytes);
-/* Truncate a text before the machine's own words, because people without the permission to read see problems and events.
+/* Truncate a text before the machine's own words, because people without the permission to read see problems and
+ * events.
  * Returns whether the text had such words. */
 bool node_drop_machine_words(char *text, size_t capacity);
 /* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* telemetry.c - see telemetry.h.
- * Owns: the event log, and a ring of the sealed entries that have not passed every stage. Entries pass each stage in order, so a stage is a
- * cursor in that ring. An entry costs three readings of the clock, and a command costs nothing. */
+ * Owns: the event log, and a ring of the sealed entries that have not passed every stage. Entries pass each stage in
+ * order, so a stage is a cursor in that ring. An entry costs three readings of the clock, and a command costs
+ * nothing. */
 #include "server/node/common/telemetry.h"
 
 #include <stdarg.h>
@@ -109,7 +110,8 @@ static bool stage_is_reached(const struct common *common, enum node_stage stage,
     return entry->last < progress.unanswered;
 }
 
-/* Answering is the work of this iteration. The other stages were reached by the time that the iteration read its input. */
+/* Answering is the work of this iteration. The other stages were reached by the time that the iteration read its
+ * input. */
 void node_stages_advance(struct common *common, struct stage_progress progress)
 {
     for (enum node_stage stage = NODE_STAGE_DURABLE; stage < NODE_STAGES; stage++)

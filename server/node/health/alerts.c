@@ -3,7 +3,8 @@
  * A problem has one of four sources, and the first source that names it wins:
  *   1. The member's own report.
  *   2. This node's warnings about another member.
- *   3. Facts that no member can see alone: silence, network partitions, different builds or settings, the lack of a leader.
+ *   3. Facts that no member can see alone: silence, network partitions, different builds or settings, the lack of a
+ *      leader.
  *   4. The figures of the application, which are the same on all members. */
 #include <ctype.h>
 #include <inttypes.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* health.h - the layer that judges this node and the cluster, for people. Health is only shown: neither consensus nor a change of the machine
- * may depend on it. Thread: loop.
+/* health.h - the layer that judges this node and the cluster, for people. Health is only shown: neither consensus nor a
+ * change of the machine may depend on it. Thread: loop.
  *
  *   the modules' warnings ─> member_health.c ─┐                      ┌─> alerts.c ─┐
  *                                             ├─> cluster_health.c ──┤             ├─> overview.c

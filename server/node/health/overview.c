@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* overview.c - see overview.h. The overview is updated four times a second, after a change, before each report, and when
- * a client asks. Owns: the overview, a checked copy of the application's figures, and ten minutes of history. */
+/* overview.c - see overview.h. The overview is updated four times a second, after a change, before each report, and
+ * when a client asks. Owns: the overview, a checked copy of the application's figures, and ten minutes of history. */
 #include "server/node/health/overview.h"
 
 #include <string.h>

@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* bootstrap.c - bootstraps a cluster, once, and brings a node without a cluster into an existing one.
  * Thread: loop. Owns: the identity until it is complete.
- * I2 (README.md) says when the first listed node may bootstrap the cluster. That node makes a bootstrap record, or goes on
- * with its pending record if all ids in that record still match. A node is fresh while it has no complete record.
+ * I2 (README.md) says when the first listed node may bootstrap the cluster. That node makes a bootstrap record, or goes
+ * on with its pending record if all ids in that record still match. A node is fresh while it has no complete record.
  *
  *   fresh --store--> pending --all acknowledged / complete record seen--> complete
  *
  * A node that is admitted later stores the same complete record and also the committed configuration that names its
  * id. The node repeats its request until that configuration is committed. Then any member sends both.
  *
- * Messages: {kind u8, state u8, 2 reserved, record_bytes u32}, then a bootstrap record if the kind has one. COMPLETE in answer
- * to ASK also contains {index u64} and the committed configuration of that index.
+ * Messages: {kind u8, state u8, 2 reserved, record_bytes u32}, then a bootstrap record if the kind has one. COMPLETE in
+ * answer to ASK also contains {index u64} and the committed configuration of that index.
  *   ASK       from a node without a complete record to every peer, again and again; also from a node that has no leader
  *             and meets an unknown peer (I4)
  *   STATE     the answer of a fresh node that has listened long enough and has heard of no cluster
@@ -356,8 +356,8 @@ static bool is_wiped(const struct membership *membership, const struct transport
     return i < c->member_count;
 }
 
-/* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be truncated, and a node
- * that has a record is no longer fresh (R11). */
+/* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be truncated, and a
+ * node that has a record is no longer fresh (R11). */
 static void answer_complete(struct membership *membership, const struct transport_message *message)
 {
     const struct storage_configuration *committed = node_configuration_committed(&membership->replication);

@@ -235,8 +235,8 @@ static void begin_dial(struct membership *membership)
     change_step_to(membership, CHANGE_DIAL);
 }
 
-/* Wait until the new node is connected in both directions. Both sides have then accepted the handshake: cluster, versions,
- * machine and durability level agree. */
+/* Wait until the new node is connected in both directions. Both sides have then accepted the handshake: cluster,
+ * versions, machine and durability level agree. */
 static void dial_step(struct membership *membership)
 {
     struct node_change *c = membership->change;
@@ -381,7 +381,8 @@ static bool is_done(const struct membership *membership)
     return c->id == 0 || (member != NULL && (member->role == CONFIGURATION_VOTER || !c->votes));
 }
 
-/* Whether this leader does not hear the voter to be removed. The voter may be dead or slow, or the network may be partitioned. */
+/* Whether this leader does not hear the voter to be removed. The voter may be dead or slow, or the network may be
+ * partitioned. */
 static bool voter_is_silent(const struct membership *membership, raft_member id)
 {
     struct raft_status status;
@@ -418,7 +419,8 @@ static void vote_step(struct membership *membership)
                     c->request.name);
 }
 
-/* Whether a move would disconnect the member: it answers at its present address, and its handshake does not name the new one. */
+/* Whether a move would disconnect the member: it answers at its present address, and its handshake does not name the
+ * new one. */
 static bool move_disconnects(const struct membership *membership, const struct configuration_member *m)
 {
     struct raft_status status;

@@ -5,8 +5,8 @@
  * is open.
  *
  * The storage says which data is missing, and opens only when all of this data is here. Until then the node is not
- * operational: it neither votes, leads nor acknowledges entries, and its status says why. The node fetches the data from any
- * member; no leader is needed. When all data is here, the node opens the storage again.
+ * operational: it neither votes, leads nor acknowledges entries, and its status says why. The node fetches the data
+ * from any member; no leader is needed. When all data is here, the node opens the storage again.
  *
  *   entries   An entry is requested by {index, header_crc}, kept in memory and given to the storage as a patch.
  *             Checksums alone prove that the entry is right: header_crc covers the header, and the header covers the

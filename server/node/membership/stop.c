@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* stop.c - a graceful stop: finish the appended entries, hand leadership over, take a snapshot, and wait for this node's disk.
+/* stop.c - a graceful stop: finish the appended entries, hand leadership over, take a snapshot, and wait for this
+ * node's disk.
  * Thread: loop. Owns: membership->stopping. */
 #include <sys/param.h>
 

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* clocks.c - M11: the time of day by the wall clocks of a majority of the voters. Owns: the newest clock report of each member.
+/* clocks.c - M11: the time of day by the wall clocks of a majority of the voters. Owns: the newest clock report of each
+ * member.
  *   - A report's age is added by this node's monotonic clock. The time on the way is not added, so a clock is never taken to be
  *     later than it is.
  *   - A report may wait in a socket for as long as this process is paused. So a report counts only while the report that it

@@ -97,10 +97,10 @@ void node_leader_hangup(struct replication *replication)
     replication->leadership->leader_hung_up = true;
 }
 
-/* X5: a leader skips a command without a skip promise from a member that is not connected. That member may later get the
- * command before the machine change, and apply the command while an old read is still open. So a read may show entries after
- * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era.
- * So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
+/* X5: a leader skips a command without a skip promise from a member that is not connected. That member may later get
+ * the command before the machine change, and apply the command while an old read is still open. So a read may show
+ * entries after its index only in the era in which the read arrived. A new term or a new connection with the leader
+ * ends an era. So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
 uint64_t node_era(const struct replication *replication)
 {
     return raft_current_term(replication->raft) + replication->leadership->connections;

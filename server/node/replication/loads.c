@@ -43,8 +43,8 @@ void node_loads_want(struct replication *replication, const struct raft_effects 
         load->wanted = effects->loads[i];
         atomic_store_explicit(&load->state, NODE_LOAD_WANTED, memory_order_relaxed);
     }
-    /* node_loads_step() begins to read in the next iteration. Without this wake, that iteration might only come with the next
-     * heartbeat. */
+    /* node_loads_step() begins to read in the next iteration. Without this wake, that iteration might only come with
+     * the next heartbeat. */
     if (effects->load_count > 0) node_wake(replication, NODE_LOOP);
 }
 

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* messages.c - receives and sends the messages of the Raft core: AppendEntries, RequestVote and the others.
  * Thread: loop.
- *   - The entries of an AppendEntries are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
- *     accepted entries are copied into the ring. So no claim in the ring ever waits for a socket.
+ *   - The entries of an AppendEntries are checked one by one (header, body, chain) in the receive buffer. The core then
+ *     decides, and only accepted entries are copied into the ring. So no claim in the ring ever waits for a socket.
  *   - A send refers to entries by their ring position. Entries that have left the ring come from loads.c.
- *   - A node with a full ring continues to read messages: without space the core drops the entries and tells the leader so (R10). */
+ *   - A node with a full ring continues to read messages: without space the core drops the entries and tells the leader
+ *     so (R10). */
 #include <stdlib.h>
 #include <string.h>
 
@@ -34,8 +35,8 @@ static void safety_lost(struct replication *replication, const struct transport_
               replication->options.members[received->peer].name, message->type, (unsigned long long)message->term);
 }
 
-/* Check the entries of an AppendEntries and list them in replication->messages->entries. Returns their count, or -1: an entry is invalid, or this
- * node has failed. */
+/* Check the entries of an AppendEntries and list them in replication->messages->entries. Returns their count, or -1: an
+ * entry is invalid, or this node has failed. */
 static int entries_read(struct replication *replication, const struct transport_message *message)
 {
     const struct raft_append_entries *append = &message->raft.as.append;
@@ -144,9 +145,9 @@ static uint64_t space_for(struct replication *replication, uint64_t bytes)
     return capacity;
 }
 
-/* Space for an AppendEntries, in bytes. Entries that may replace others need more space: the replaced entries stay in the ring as
- * dead bytes, and there must still be space to publish every entry again that is not stored yet. Without that much space
- * nothing is accepted, and the leader sends again. */
+/* Space for an AppendEntries, in bytes. Entries that may replace others need more space: the replaced entries stay in
+ * the ring as dead bytes, and there must still be space to publish every entry again that is not stored yet. Without
+ * that much space nothing is accepted, and the leader sends again. */
 static uint64_t space_for_append(struct replication *replication, const struct raft_append_entries *append,
                                  uint64_t bytes)
 {
@@ -221,7 +222,8 @@ void node_messages_send(struct replication *replication, const struct raft_effec
             send.ring_bytes = ring_batch(replication->ring, s->first, s->last, UINT64_MAX, &last);
             lk_assert(last == s->last);
         }
-        /* If the peer is not connected or the transport has no space, the message is lost. Raft repeats what matters. */
+        /* If the peer is not connected or the transport has no space, the message is lost. Raft repeats what
+         * matters. */
         (void)replication->transport->ops->send(replication->transport, &send);
     }
 }

@@ -1,17 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a handshake is from.
+/* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a handshake is
+ * from.
  * Thread: loop. Owns: the table of peers, and their names and addresses in replication->options.members.
- *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before bootstrap,
- *     and which may be provisional peers; `status` later warns where the file differs from the log.
- *   - A peer's number means something in this process alone. A number is given to another peer only between iterations, when no
- *     message and no send of the iteration refers to it.
+ *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before
+ *     bootstrap, and which may be provisional peers; `status` later warns where the file differs from the log.
+ *   - A peer's number means something in this process alone. A number is given to another peer only between iterations,
+ *     when no message and no send of the iteration refers to it.
  *
  *   FREE -> LISTED       in the file; before bootstrap        -> MEMBER  when a configuration names the peer
  *   FREE -> PROVISIONAL  I4: may lead a node with an old log  -> MEMBER, or FREE when we have one that does not name it
  *   FREE -> JOINING      dialled by `member add`              -> MEMBER, or FREE when the change ends
  *   MEMBER -> FREE       neither the committed configuration nor a later one names the peer
- *   PROVISIONAL -> FREE  also when a member leads, when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
- *                        for another PROVISIONAL only if no node answers at the address that the old one named */
+ *   PROVISIONAL -> FREE  also when a member leads, when its connections have ended, or when no other number is left for
+ *                        a MEMBER or a JOINING peer; for another PROVISIONAL only if no node answers at the address
+ *                        that the old one named */
 #include <stdio.h>
 #include <string.h>
 
@@ -24,7 +26,8 @@
 #define NODE_CLAIM_NS        (5000 * NODE_MS) /* a refused claim is shown so long; a member repeats it every second */
 #define NODE_CONFIRM_NS      (3000 * NODE_MS) /* in this time a node without a cluster has dialled all listed nodes again */
 
-/* I4: election timeouts without a leader, after which provisional peers are heard. An ordinary election is over by then. */
+/* I4: election timeouts without a leader, after which provisional peers are heard. An ordinary election is over by
+ * then. */
 enum { NODE_PROVISIONAL_TIMEOUTS = 4 };
 
 /* I4: a peer that was refused although it claims a newer configuration. */
@@ -90,7 +93,8 @@ void node_peers_handshake_update(struct replication *replication)
     replication->peers->handshake_due = true;
 }
 
-/* --- provisional peers (I4) ------------------------------------------------------------------------------------------------ */
+/* --- provisional peers (I4)
+ * ------------------------------------------------------------------------------------------------ */
 
 static void vouched_forget(struct node_peers *peers)
 {
@@ -298,8 +302,9 @@ static bool provisional_answers(const struct replication *replication, unsigned 
     return peer.connected_out;
 }
 
-/* Free the number of a provisional peer and end its connections. For a member or a joining node any provisional peer may lose its number; for
- * another provisional peer, only one that does not answer. Returns the number, or RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
+/* Free the number of a provisional peer and end its connections. For a member or a joining node any provisional peer
+ * may lose its number; for another provisional peer, only one that does not answer. Returns the number, or
+ * RAFT_MEMBERS_MAX: no provisional peer may lose its number. */
 static unsigned provisional_evict(struct replication *replication, bool for_provisional)
 {
     unsigned peer = 0;
@@ -424,11 +429,12 @@ static bool peer_yields_address(const struct replication *replication, unsigned 
 {
     const struct node_peer *table = replication->peers->table;
     unsigned other = node_peer_of(replication, rival->id);
-    /* The member that sent a handshake last runs there, also if the old directory came back before the change was over. */
+    /* The member that sent a handshake last runs there, also if the old directory came back before the change was
+     * over. */
     uint64_t rival_handshake = other < RAFT_MEMBERS_MAX ? table[other].handshake_number : 0;
     if (rival_handshake != table[number].handshake_number) return rival_handshake > table[number].handshake_number;
-    /* Neither has sent a handshake. A node that knows only the joint configuration must be able to answer the replacement.
-     * So prefer the member that stays, and then the newer member. */
+    /* Neither has sent a handshake. A node that knows only the joint configuration must be able to answer the
+     * replacement. So prefer the member that stays, and then the newer member. */
     const struct configuration_member *own =
         configuration_find(&node_configuration_known(replication)->configuration, table[number].id);
     if (own == NULL) return true;
@@ -624,7 +630,8 @@ static unsigned peer_named(const struct replication *replication, enum node_peer
     return peer;
 }
 
-/* The number of the node that sent a handshake on an accepted connection. Before bootstrap no ids are known, so the name counts. */
+/* The number of the node that sent a handshake on an accepted connection. Before bootstrap no ids are known, so the
+ * name counts. */
 static unsigned peer_of_handshake(const struct replication *replication, const struct transport_handshake *handshake)
 {
     unsigned peer = node_peer_of(replication, handshake->member_id);
@@ -650,8 +657,8 @@ static int refuse_fresh(struct replication *replication, const struct transport_
         name, handshake->cluster, name);
 }
 
-/* Handle a handshake from an unknown node. The node gets a number if it belongs to a cluster while this node waits to be
- * admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up.
+/* Handle a handshake from an unknown node. The node gets a number if it belongs to a cluster while this node waits to
+ * be admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up.
  * In both cases I4 must allow the name. */
 static int welcome_provisional(struct replication *replication, unsigned *peer,
                                const struct transport_handshake *handshake, char *reason)
@@ -698,8 +705,8 @@ bool node_peer_is_proven(const struct replication *replication, unsigned peer)
            replication->peers->table[peer].said_cluster_id == replication_cluster_id(replication);
 }
 
-/* Check a member's start number against the newest known one. Only a handshake from the member's own address changes the
- * known number; otherwise any node could use the member's name to make the others refuse the member. A member that
+/* Check a member's start number against the newest known one. Only a handshake from the member's own address changes
+ * the known number; otherwise any node could use the member's name to make the others refuse the member. A member that
  * runs in an older copy of its directory finds that out itself, from the answers to its handshake (node_self_known). */
 static int start_check(struct replication *replication, unsigned number, const struct transport_handshake *handshake,
                        bool dialled, char *reason)
@@ -790,7 +797,8 @@ void node_peer_known(struct replication *replication, const struct transport_han
 {
     unsigned peer = node_peer_of(replication, handshake->member_id),
              leader = node_peer_of(replication, replication->leader);
-    /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: an outsider is told nothing. */
+    /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: an outsider is told
+     * nothing. */
     if (replication->options.names_are_proven && handshake->cluster_id == 0 &&
         strcmp(handshake->cluster, replication->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
         replication->peers->table[leader].kind == NODE_PEER_MEMBER)

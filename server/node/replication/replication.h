@@ -84,8 +84,8 @@ bool replication_removed(const struct replication *replication);
 
 /* --- core.c: the way to the Raft core. */
 
-/* Give an event to the core, and tell the modules if leadership began or ended or the log was truncated. An event without a
- * time happens at replication->now_ns. */
+/* Give an event to the core, and tell the modules if leadership began or ended or the log was truncated. An event
+ * without a time happens at replication->now_ns. */
 struct raft_result node_step(struct replication *replication, struct raft_event event);
 /* Take the core's effects and perform them: send, persist, apply, answer. None of this can fail. */
 void node_take_and_perform(struct replication *replication);
@@ -113,7 +113,8 @@ struct clock_report node_clock_report(const struct replication *replication, uns
 /* Returns whether the peer had been silent. That peer then needs a report soon, to have a recent echo. */
 bool node_clock_take(struct replication *replication, const struct transport_message *message,
                      const struct clock_report *report);
-/* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be operational. */
+/* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be
+ * operational. */
 struct majority_time node_majority_time(const struct replication *replication);
 
 /* --- configurations.c: which nodes are members, by the log (R6).
@@ -134,8 +135,8 @@ void node_configuration_core(const struct configuration *from, struct raft_confi
 
 /* Take the configurations of the log that was just opened. Returns 0 or ENOMEM. */
 int node_configurations_recover(struct replication *replication, const struct storage_recovered *recovered);
-/* The node cannot be operational yet. Take the members that it can ask for help from `known`, or from the bootstrap record if
- * known->index is 0. Returns 0 or ENOMEM. */
+/* The node cannot be operational yet. Take the members that it can ask for help from `known`, or from the bootstrap
+ * record if known->index is 0. Returns 0 or ENOMEM. */
 int node_configurations_assume(struct replication *replication, const struct storage_configuration *known);
 /* A configuration was appended as this entry. Returns 0 or ENOMEM. */
 int node_configuration_push(struct replication *replication, raft_index index,
@@ -220,8 +221,8 @@ struct fetch_chunk {
  * or another error: the chunk is not taken now. */
 typedef int fetch_take(void *listener, const struct fetch_chunk *chunk);
 
-/* Ask for a chunk. Call this in every iteration while the chunk is wanted: the request is sent when it is due, and the reply
- * goes to a fetch_take. Also before the node is operational.
+/* Ask for a chunk. Call this in every iteration while the chunk is wanted: the request is sent when it is due, and the
+ * reply goes to a fetch_take. Also before the node is operational.
  * from  the member to ask; 0 = all members in turn */
 void node_fetch(struct replication *replication, const struct fetch_request *request, raft_member from);
 /* The same for the chunk after `held`. Chunks that were stored before a restart are not fetched again (T40). */
@@ -247,9 +248,9 @@ void node_fetch_reply_message(struct replication *replication, const struct tran
 void node_fetch_step(struct replication *replication, bool state_differs);
 
 /* --- handshake.c: checks of the peer handshake with which every connection between nodes begins (I1). */
-/* Refuse a handshake, and log why. The peer receives the reason and may be an outsider, so the text reveals nothing about
- * this node or its cluster that the handshake did not contain. A reason that was logged lately is not logged again: a node
- * that waits to be admitted repeats its handshake all the time. Returns `code`. */
+/* Refuse a handshake, and log why. The peer receives the reason and may be an outsider, so the text reveals nothing
+ * about this node or its cluster that the handshake did not contain. A reason that was logged lately is not logged
+ * again: a node that waits to be admitted repeats its handshake all the time. Returns `code`. */
 int node_handshake_refuse(struct replication *replication, char *reason, int code, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
 /* Check the settings that must be the same on all nodes of a cluster. Returns 0, or an error with its reason. */
@@ -311,7 +312,8 @@ struct node_peer {
     uint64_t said_cluster_id;     /* the cluster id in the handshake of the connection that was accepted last */
     raft_index provisional_index; /* PROVISIONAL: index of the newer configuration that this peer knows */
     uint64_t ring_bytes;          /* size of the member's ring, by the last handshake from its own address */
-    /* The number of the last handshake with this member's id, counted over the handshakes of all members; 0 = none came. */
+    /* The number of the last handshake with this member's id, counted over the handshakes of all members; 0 = none
+     * came. */
     uint64_t handshake_number;
     raft_term far_term; /* R12: the highest term for which a message of this peer was refused; 0 = none */
     /* Since when this node, as the leader, has heard nothing of the member; 0 = the member is heard. */
@@ -365,8 +367,8 @@ void node_peers_fill(struct replication *replication);
 /* The members, or this node's handshake, have changed. The transport is told at the end of the iteration. */
 void node_peers_update(struct replication *replication);
 void node_peers_handshake_update(struct replication *replication);
-/* Update the transport's connections, also before the node is operational. Returns true four times a second: the regular
- * look at the peers is due. */
+/* Update the transport's connections, also before the node is operational. Returns true four times a second: the
+ * regular look at the peers is due. */
 bool node_peers_step(struct replication *replication);
 /* Log the members that are lost, are back, or have moved. */
 void node_peers_look(struct replication *replication);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backups.c - gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is. cli/README.md words the rules.
+/* backups.c - gives the parts of a backup to clients (node_backup()), and knows how old the newest backup is.
+ * cli/README.md words the rules.
  * Thread: loop, except the functions that read. Owns: the waiting requests, and the buffer of the one that is read.
  *
  *   NEWEST   the leader's read index ──> committed here ──> answer

@@ -6,7 +6,8 @@
  *
  * All watchers together are like one follower read that never ends. While there are any, the node asks the leader for a
  * read index twice a second. That tells the node of all skipped commands (W3), and that it is not isolated (W6).
- * Rules, worded in statemachine/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6 progress. */
+ * Rules, worded in statemachine/README.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6
+ * progress. */
 #include "server/node/requests/requests.h"
 
 enum { EVENTS_ITERATION_BYTES_MAX = 4 << 20 };

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* observers.c - observers are processes on this host that follow the committed entries. This file sends them entries that have
- * left the ring.
+/* observers.c - observers are processes on this host that follow the committed entries. This file sends them entries
+ * that have left the ring.
  * Thread: loop, except observers_control_work, which reads the log. Owns: the one question that is being answered.
  *
  *   IDLE -> READING [observer_read_begin] -> DONE [observers_control_work] -> IDLE [observers_step: answered]

@@ -2,12 +2,13 @@
 /* proposals.c - collect commands in the open entry, seal entries, and report the outcome of every proposal.
  * Thread: loop. Owns: the ring's open claim while this node leads, and the table of waiting proposals.
  *   - A proposed command is copied once, into the open entry. Consensus begins when the entry is sealed.
- *   - A full entry is sealed at once. Any other entry is sealed at the end of an iteration if fewer than NODE_SEALED_MAX sealed entries
- *     are neither committed nor durable here; else it stays open and grows. So at low load a command does not wait, and under
- *     load the entries become larger.
+ *   - A full entry is sealed at once. Any other entry is sealed at the end of an iteration if fewer than
+ *     NODE_SEALED_MAX sealed entries are neither committed nor durable here; else it stays open and grows. So at low
+ *     load a command does not wait, and under load the entries become larger.
  *   - Positions have no gaps, so the table of waiting proposals is a ring indexed by position.
- *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty entry takes log time past
- *     the end of a session, so that the session can end. After an outage, no command is sealed until the majority's time is known.
+ *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty entry takes log
+ *     time past the end of a session, so that the session can end. After an outage, no command is sealed until the
+ *     majority's time is known.
  *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
  *     in the open entry were certainly not appended. */
 #include <string.h>
@@ -102,7 +103,8 @@ static bool log_time_is_late(const struct requests *requests, struct majority_ti
     return time.reached_ns > requests->proposals->log_ns + NODE_LOG_LATE_NS;
 }
 
-/* M8: whether log time may be late by a whole outage. A timer that a command sets then would fire with the next leap. */
+/* M8: whether log time may be late by a whole outage. A timer that a command sets then would fire with the next
+ * leap. */
 static bool log_time_is_in_doubt(const struct requests *requests)
 {
     const struct node_proposals *p = requests->proposals;
@@ -199,9 +201,9 @@ static bool may_seal(const struct requests *requests)
            raft_may_propose(requests->raft, requests->proposals->open_bytes) && !log_time_is_in_doubt(requests);
 }
 
-/* Make space in the open entry for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
- * entry is sealed at once, perhaps in the middle of an iteration's input. This is safe: the core has not changed since the
- * last iteration, so the commands count as earlier than all input that still waits. */
+/* Make space in the open entry for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG
+ * or EFULL. A full open entry is sealed at once, perhaps in the middle of an iteration's input. This is safe: the core
+ * has not changed since the last iteration, so the commands count as earlier than all input that still waits. */
 static int command_capacity(struct requests *requests, uint32_t payload_bytes)
 {
     struct node_proposals *p = requests->proposals;

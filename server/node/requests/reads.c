@@ -8,8 +8,9 @@
  *   BOUNDED_STALE ── an index known recently enough, else as FOLLOWER ────────┤    no:  PARKED until committed, or too late
  *   LOCAL ── min_index, or none ──────────────────────────────────────────────┘
  *
- * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of an iteration share
- *     one ticket, requested after the iteration's messages were stepped. A read runs once its index is applied.
+ * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of an
+ *     iteration share one ticket, requested after the iteration's messages were stepped. A read runs once its index is
+ *     applied.
  * An index includes everything that was acknowledged before the index was asked for. So BOUNDED_STALE needs only this node's
  * clock: the age of an index counts from when it was asked for, never from when the answer arrived.
  * Queries whose index is not committed here yet wait in a queue of their own, because they may wait long and must not delay

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* requests.h - the layer that handles the requests of clients and of the operator. It has the leader's way into the log.
+/* requests.h - the layer that handles the requests of clients and of the operator. It has the leader's way into the
+ * log.
  * Thread: loop, unless a comment names another thread. */
 #ifndef LOCKSTEP_SERVER_NODE_REQUESTS_REQUESTS_H
 #define LOCKSTEP_SERVER_NODE_REQUESTS_REQUESTS_H
@@ -135,7 +136,8 @@ uint32_t node_reads_waiting(const struct requests *requests);
 /* The machine has answered a query. */
 void node_reads_answer(struct requests *requests, uint32_t tag, const struct reply *answer);
 
-/* --- skip_promises.c: X5: finds out whether anybody can have seen a result of the command at which the leader is halted. */
+/* --- skip_promises.c: X5: finds out whether anybody can have seen a result of the command at which the leader is
+ * halted. */
 enum skip_safety {
     SKIP_NOT_NEEDED, /* this node does not lead, or is not halted at a command or a new version */
     SKIP_PENDING,    /* some members have yet to fail, or to give their skip promise */

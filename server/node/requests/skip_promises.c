@@ -4,11 +4,13 @@
  *
  *   a majority is halted ──> the leader promises ──> each member that may have the command promises ──> skip
  *
- * - A skip promise says two things: no machine of this process has passed the place, and none will. An earlier process of the
- *   member may have, so only a process that the leader knew before it appended the command can promise.
- * - A skip promise ends when a machine change or an entry of a later term is committed. Before that, a machine change of the old leader
- *   may still be committed. The leader can also take its request back, as long as it has appended no machine change.
- * - Skip promises are not stored. A restarted member has no queries from before, and a halted leader gives it no read index.
+ * - A skip promise says two things: no machine of this process has passed the place, and none will. An earlier process
+ *   of the member may have, so only a process that the leader knew before it appended the command can promise.
+ * - A skip promise ends when a machine change or an entry of a later term is committed. Before that, a machine change
+ *   of the old leader may still be committed. The leader can also take its request back, as long as it has appended no
+ *   machine change.
+ * - Skip promises are not stored. A restarted member has no queries from before, and a halted leader gives it no read
+ *   index.
  * - A member that is connected but silent is not waited for at the commands after a log entry that names the member.
  *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
  * - A member that is not waited for may have an open read from before; see node_era().

@@ -4,8 +4,8 @@
  *   the operator asks ──> DRY_RUN on every member that is heard (U2, U6)
  *       ──> APPEND the machine-change entry ──> SWITCH: wait until the version runs here, or was rolled back
  *
- * The new version counts from its machine-change entry on. If the machine is halted, it counts from that place (X5). A machine without
- * snapshots cannot hand its state over, so there the version counts from the first entry (U6).
+ * The new version counts from its machine-change entry on. If the machine is halted, it counts from that place (X5). A
+ * machine without snapshots cannot hand its state over, so there the version counts from the first entry (U6).
  * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
  * Until that entry is in the log nothing has changed, so an upgrade may be given up at any step. */
 #include <inttypes.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ring_stress.c - a node writes, laps, truncates and changes terms at full speed while readers follow the ring. They
- * run as threads that sleep and wake each other, or as processes that are killed at any instruction.
- * Readers check that entries are whole, that the entries of an epoch form one chain, and that committed entries stay. The
- * node looks up each acknowledged entry. In one test, a hostile node writes garbage during the reads.
+/* test_ring_stress.c - a node writes, laps, truncates and changes terms at full speed while readers follow the ring.
+ * They run as threads that sleep and wake each other, or as processes that are killed at any instruction.
+ * Readers check that entries are whole, that the entries of an epoch form one chain, and that committed entries stay.
+ * The node looks up each acknowledged entry. In one test, a hostile node writes garbage during the reads.
  * `./dev ring` tries all orders of a few steps; this file tries some orders of many steps.
  * ThreadSanitizer sees no races on the ring's words, because node and readers use separate mappings. */
 #include <errno.h>

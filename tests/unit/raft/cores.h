@@ -2,11 +2,11 @@
 /* cores.h - several cores with modelled logs, disks and a network, for the tests of raft/.
  * Thread: the test's. Owns: all cores, their volatile and durable logs, and the messages in flight.
  *
- * An entry is (term, bytes, chain). The chain identifies the entry and all entries before it, so equal chains at an index
- * mean equal logs up to that index. Each entry also names the configuration in force, by its number in a table of all
- * proposed configurations. A disk is the durable log, the hard state and a FIFO of pending persists. A snapshot replaces
- * the log up to an index. A core fetches it in one step from the sender of an InstallSnapshot, whatever that core's term is.
- * cores_compact() drops the entries that the snapshot covers.
+ * An entry is (term, bytes, chain). The chain identifies the entry and all entries before it, so equal chains at an
+ * index mean equal logs up to that index. Each entry also names the configuration in force, by its number in a table of
+ * all proposed configurations. A disk is the durable log, the hard state and a FIFO of pending persists. A snapshot
+ * replaces the log up to an index. A core fetches it in one step from the sender of an InstallSnapshot, whatever that
+ * core's term is. cores_compact() drops the entries that the snapshot covers.
  *
  * Every step of a core checks these rules:
  * - A term has at most one leader. A voter votes once a term, even across restarts.

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_corruption.c - disk corruption is found, named, never served, and distinguished from a torn tail (J2, T53, T54). */
+/* test_corruption.c - disk corruption is found, named, never served, and distinguished from a torn tail (J2, T53,
+ * T54). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -402,8 +403,8 @@ START_TEST(a_start_that_misses_entries_names_the_one_before_it) /* I1: else the 
 }
 END_TEST
 
-/* Append, vote, truncate, commit and relocate at random; then flush everything and write a marker. Returns false if the journal
- * is full, or if a truncation found no space for new entries: no node makes such a truncation. */
+/* Append, vote, truncate, commit and relocate at random; then flush everything and write a marker. Returns false if the
+ * journal is full, or if a truncation found no space for new entries: no node makes such a truncation. */
 static bool random_history(struct random *dice)
 {
     raft_index commit = 0;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_incarnation.c - a cluster begins a new incarnation with one member: by legal steps, at a low term, and as a whole or not at all. */
+/* test_incarnation.c - a cluster begins a new incarnation with one member: by legal steps, at a low term, and as a
+ * whole or not at all. */
 #include <stdio.h>
 #include <string.h>
 
@@ -67,7 +68,8 @@ static void open_or_fail(void)
     ck_assert_msg(rc == 0, "%s", store.why);
 }
 
-/* --- the configurations of a new incarnation ----------------------------------------------------------------------------- */
+/* --- the configurations of a new incarnation
+ * ----------------------------------------------------------------------------- */
 
 START_TEST(voters_leave_through_a_joint_configuration) /* R6 */
 {
@@ -122,7 +124,8 @@ START_TEST(sixteen_voters_leave_no_space_for_another_one)
 }
 END_TEST
 
-/* --- the start of a new incarnation -------------------------------------------------------------------------------------- */
+/* --- the start of a new incarnation
+ * -------------------------------------------------------------------------------------- */
 
 START_TEST(a_high_term_of_the_old_incarnation_does_not_outlive_it)
 {
@@ -296,7 +299,8 @@ START_TEST(after_a_power_cut_at_level_os_an_incarnation_begins_with_what_is_left
 }
 END_TEST
 
-/* The process that begins the new incarnation fails while the host stays up. The remaining files must not open as a member. */
+/* The process that begins the new incarnation fails while the host stays up. The remaining files must not open as a
+ * member. */
 START_TEST(after_a_power_cut_at_level_os_no_member_comes_of_an_incarnation_that_did_not_begin)
 {
     const struct incarnation incarnation = next_incarnation();

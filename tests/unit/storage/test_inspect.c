@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_inspect.c - inspects a directory on the real disk and LMDB. An inspection shows the valid state, names corruption by
- * file, offset and entry, reports a newer format with both version numbers, and never writes. */
+/* test_inspect.c - inspects a directory on the real disk and LMDB. An inspection shows the valid state, names
+ * corruption by file, offset and entry, reports a newer format with both version numbers, and never writes. */
 #include <dirent.h>
 #include <fcntl.h>
 #include <inttypes.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_levels.c - with durability "os" and "memory", data counts without a flush. A killed process loses nothing. After a
- * host crash without a clean stop, the storage reports the directory as wiped. With durability "memory" the node then gets a new
- * identity in the same directory, and the old member's files are removed. */
+/* test_levels.c - with durability "os" and "memory", data counts without a flush. A killed process loses nothing. After
+ * a host crash without a clean stop, the storage reports the directory as wiped. With durability "memory" the node then
+ * gets a new identity in the same directory, and the old member's files are removed. */
 #include <string.h>
 
 #include "lockstep/errors.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_restore.c - backup, restore and recover on the real disk and LMDB. Committed entries survive, legal steps lead from
- * the old members to a single member, a corrupt backup creates nothing, and a directory in use stays unchanged. */
+/* test_restore.c - backup, restore and recover on the real disk and LMDB. Committed entries survive, legal steps lead
+ * from the old members to a single member, a corrupt backup creates nothing, and a directory in use stays unchanged. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ring.c - the ring: claim, publish, truncate, release, pins; and that readers on other threads see whole entries. */
+/* test_ring.c - the ring: claim, publish, truncate, release, pins; and that readers on other threads see whole
+ * entries. */
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>

@@ -46,7 +46,8 @@ static void append(int count, raft_term term, uint32_t payload_bytes)
     store_run_journal(&store, 5000000);
 }
 
-/* Make two starts, two terms and a truncated tail. The log has large and small entries; some are only in the journal. */
+/* Make two starts, two terms and a truncated tail. The log has large and small entries; some are only in the
+ * journal. */
 static void make(void)
 {
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);

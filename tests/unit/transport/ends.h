@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* ends.h - several nodes' ends of the peer transport, for the tests of tcp and the fault filter. They use one loop,
- * loopback, a real ring each, and the test's clock, which each iteration advances by 1 ms. Received messages are copied and
- * kept in order. Thread: the test's main thread. */
+ * loopback, a real ring each, and the test's clock, which each iteration advances by 1 ms. Received messages are copied
+ * and kept in order. Thread: the test's main thread. */
 #ifndef LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
 #define LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
 

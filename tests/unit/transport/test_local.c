@@ -627,7 +627,8 @@ START_TEST(messages_of_the_transport_beneath_are_handed_on_and_consumed_there)
 }
 END_TEST
 
-/* --- doorbells ---------------------------------------------------------------------------------------------------------- */
+/* --- doorbells
+ * ---------------------------------------------------------------------------------------------------------- */
 
 static unsigned doorbells_at(unsigned node)
 {

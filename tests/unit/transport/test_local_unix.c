@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_local_unix.c - the link to processes on this host: a process that breaks the protocol does no harm.
- * tests/conformance/link.c tests processes that follow the protocol. Each iteration advances the test's clock by 1 ms. */
+ * tests/conformance/link.c tests processes that follow the protocol. Each iteration advances the test's clock by 1
+ * ms. */
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* rig.h - an API server on a real loop and real sockets, between a fake node and test clients.
- * Everything runs in one thread; rig_settle() runs all pending work. The API server runs on the test's clock, which moves
- * in rig_wait(), and by 1 us at each reading. */
+ * Everything runs in one thread; rig_settle() runs all pending work. The API server runs on the test's clock, which
+ * moves in rig_wait(), and by 1 us at each reading. */
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_API_RIG_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_API_RIG_H
 

@@ -189,7 +189,8 @@ START_TEST(snapshots_without_a_hash_that_no_member_shares_keep_their_pace)
 }
 END_TEST
 
-/* _i: 0 = no snapshot was due yet; 1 = one was rejected, and the machine is halted, so it writes none for the dry run */
+/* _i: 0 = no snapshot was due yet; 1 = one was rejected, and the machine is halted, so it writes none for the dry
+ * run */
 START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 */
 {
     begin_with((struct cluster_options){.stops_on_fault = true});

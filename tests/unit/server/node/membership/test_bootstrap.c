@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_bootstrap.c - I2 on whole nodes, over a simulated network, disk and clock: when a cluster is bootstrapped, and what an emptied
- * node does instead. tests/support/cluster.c ends the test when a second cluster is bootstrapped. */
+/* test_bootstrap.c - I2 on whole nodes, over a simulated network, disk and clock: when a cluster is bootstrapped, and
+ * what an emptied node does instead. tests/support/cluster.c ends the test when a second cluster is bootstrapped. */
 #include <stdio.h>
 #include <string.h>
 

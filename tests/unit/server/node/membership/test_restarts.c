@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_restarts.c - durability "memory" on whole nodes, over a simulated network, disk and clock. A killed process goes on with its
- * directory. A node whose host went down takes its own place as a new member, and its directory keeps everything until then. */
+/* test_restarts.c - durability "memory" on whole nodes, over a simulated network, disk and clock. A killed process goes
+ * on with its directory. A node whose host went down takes its own place as a new member, and its directory keeps
+ * everything until then. */
 #include <stdio.h>
 #include <string.h>
 

@@ -166,7 +166,8 @@ static void wake_note(void *context, enum node_thread thread)
     loop_was_woken |= thread == NODE_LOOP;
 }
 
-/* A stream repeats its command after every iteration. If the refusal asked for an iteration, the loop would never sleep. */
+/* A stream repeats its command after every iteration. If the refusal asked for an iteration, the loop would never
+ * sleep. */
 START_TEST(command_that_a_full_disk_refuses_lets_the_loop_sleep)
 {
     static const uint8_t payload[8000];

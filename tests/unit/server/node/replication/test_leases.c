@@ -86,8 +86,8 @@ static uint64_t newest_acknowledged(const struct cluster *cluster, uint32_t *see
     return newest;
 }
 
-/* Let the clocks drift by the given percentages and delay the voters' iterations. Isolate the leader; the voters see its
- * connections close and elect a new leader. Query the old leader all the time. Returns how many of these reads
+/* Let the clocks drift by the given percentages and delay the voters' iterations. Isolate the leader; the voters see
+ * its connections close and elect a new leader. Query the old leader all the time. Returns how many of these reads
  * missed a command that the new leader had already acknowledged. */
 static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_percent, uint64_t voters_late_ns)
 {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_limits.c - R10: nodes with rings of different sizes take no entry that one of them cannot hold. On whole nodes, over a
- * simulated network, disk and clock, from a seed. */
+/* test_limits.c - R10: nodes with rings of different sizes take no entry that one of them cannot hold. On whole nodes,
+ * over a simulated network, disk and clock, from a seed. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

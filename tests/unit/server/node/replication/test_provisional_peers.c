@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_provisional_peers.c - I4: what the key of a node that is no member can do, and how a node with an old log finds back. */
+/* test_provisional_peers.c - I4: what the key of a node that is no member can do, and how a node with an old log finds
+ * back. */
 #include "server/node/layers.h"
 #include "tests/unit/server/node/members.h"
 
