@@ -21,6 +21,7 @@
  * state_bytes   of the module's private struct, which is allocated and zeroed before `open`
  * open          prepares that struct. The data directory is not open yet. Returns 0 or ENOMEM.
  * close         frees all that node_alloc() did not give. Called only if open succeeded, and before the storage closes.
+ *               Other modules may be closed already.
  * deadline_ns   when the module needs a loop iteration even if nothing happens; UINT64_MAX = never
  * control_work  does the work that may wait for the disk. Thread: control, after a node_wake() for NODE_CONTROL.
  * status        adds fields and warnings. If the node is operational, ret->raft, ret->storage and ret->runner are
