@@ -280,7 +280,7 @@ def rule_labels(files):
 RETIRED = {"birth": "bootstrap", "founded": "bootstrapped", "pledg": "skip promise", "chronicle": "event log", "parcel": "message",
            "patience": "timeout", "barred": "quarantined", "takeover": "state transfer", "verdict": "cluster health"}
 RETIRED_WORD = re.compile(rf"(?<![a-z])({'|'.join(RETIRED)})")
-RETIRED_EXEMPT = NOT_TEXT + ("tests/include_table.py", "tests/mutants/")
+RETIRED_EXEMPT = NOT_TEXT + ("tests/include_table.py",)
 
 
 def retired_words(files):
