@@ -24,6 +24,7 @@ enum {
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
     FORMAT(SESSIONS, 2, 2),       /* statemachine/sessions.c */
     FORMAT(ENTITIES, 2, 2),       /* statemachine/entities/state.c */
+    FORMAT(MANAGED, 1, 1),        /* statemachine/managed/snapshot.c */
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
     FORMAT(PEER_HEADER, 1, 1),   /* proto/peer_header.h */

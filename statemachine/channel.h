@@ -91,11 +91,12 @@ enum runner_flag {
     RUNNER_STARTED = 1, /* the machine is open and restored; `version` is set */
     RUNNER_HAS_HASH = 2,
     RUNNER_CAN_SNAPSHOT = 4,
-    RUNNER_PARKED = 8,          /* the next entry has a required type that this build does not know */
-    RUNNER_AT_END = 16,         /* the runner has reached `end_index` and `end_position` */
-    RUNNER_FAILED = 32,         /* the machine is never called again; `fault` and `why` are set */
-    RUNNER_HAS_ENTITIES = 64,   /* the built-in machine; N5: it compares its hash with the bytes that it writes */
-    RUNNER_HASH_COMPARED = 128, /* N4: the snapshot that the runner started from had a hash to compare with */
+    RUNNER_PARKED = 8,             /* the next entry has a required type that this build does not know */
+    RUNNER_AT_END = 16,            /* the runner has reached `end_index` and `end_position` */
+    RUNNER_FAILED = 32,            /* the machine is never called again; `fault` and `why` are set */
+    RUNNER_HAS_ENTITIES = 64,      /* the machine is the built-in machine for entities */
+    RUNNER_HASH_COMPARED = 128,    /* N4: the snapshot that the runner started from had a hash to compare with */
+    RUNNER_CHECKS_SNAPSHOTS = 256, /* N5: a built-in machine, which compares its hash with the bytes that it writes */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -260,7 +261,8 @@ struct runner_call {
 };
 
 struct runner_status {
-    bool started, has_state_hash, can_snapshot, has_entities, parked, at_end, failed; /* enum runner_flag */
+    bool started, has_state_hash, can_snapshot, checks_snapshots, has_entities, parked, at_end,
+        failed; /* enum runner_flag */
     raft_index applied_index;
     log_position applied_position;
     raft_index hash_index; /* the index at which both hashes were taken (H3) */

@@ -2,7 +2,7 @@
 # What a machine's author needs: the headers, and the flags to compile with.
 machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 'machines'
 machine_headers = files('../include/lockstep/machine.h', '../include/lockstep/entity.h', '../include/lockstep/layout.h',
-  '../include/lockstep/errors.h')
+  '../include/lockstep/state.h', '../include/lockstep/errors.h')
 install_headers(machine_headers, subdir: 'lockstep')
 import('pkgconfig').generate(
   name: 'lockstep-machine',
@@ -12,9 +12,10 @@ import('pkgconfig').generate(
   variables: ['machinesdir=${libdir}/lockstep/machines'])
 
 subdir('entities')
+subdir('managed')
 lib_statemachine = static_library('statemachine', 'runner.c', 'runner_events.c', 'runner_snapshot.c', 'channel.c',
   'confinement.c', 'history.c', 'mailbox.c', 'metrics.c', 'name_log.c', 'plugin.c', 'prefix_tree.c', 'sessions.c', 'topics.c',
-  entities_sources,
+  entities_sources, managed_sources,
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
   dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp], include_directories: inc)
 dep_statemachine = declare_dependency(include_directories: inc, link_with: lib_statemachine,

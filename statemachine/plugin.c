@@ -29,6 +29,7 @@
 #include "lockstep/errors.h"
 #include "statemachine/confinement.h"
 #include "statemachine/entities/entities.h"
+#include "statemachine/managed/managed.h"
 
 enum {
     /* The members up to apply, which every plugin of ABI 1 must have. */
@@ -181,7 +182,7 @@ static const char *find_fault(const struct lockstep_machine *machine)
 }
 
 /* Copy the part of the plugin's table that this version knows. Members beyond the plugin's `size` stay NULL. */
-static int read_table(const char *path, const void *table, size_t table_bytes, struct lockstep_machine *ret, char *why,
+static int read_plain(const char *path, const void *table, size_t table_bytes, struct lockstep_machine *ret, char *why,
                       size_t why_capacity)
 {
     uint32_t head[2] = {0, 0}; /* the members size and abi */
@@ -204,9 +205,10 @@ static int read_table(const char *path, const void *table, size_t table_bytes, s
 }
 
 /* Check a plugin's behaviours, and give them the built-in machine. */
-static int read_entities(const char *path, const struct lockstep_entities *entities, size_t bytes,
-                         struct lockstep_machine *ret, char *why, size_t why_capacity)
+static int read_entities(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
+                         size_t why_capacity)
 {
+    const struct lockstep_entities *entities = table;
     char mistake[WHY_BYTES];
     if (bytes < sizeof *entities || entities->abi != LOCKSTEP_ENTITIES_ABI)
         return text_fail(
@@ -217,6 +219,46 @@ static int read_entities(const char *path, const struct lockstep_entities *entit
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s", path, mistake);
     *ret = entities_machine(entities);
     return 0;
+}
+
+/* Check the functions of a managed machine, and give them the built-in machine. */
+static int read_managed(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
+                        size_t why_capacity)
+{
+    const struct lockstep_managed *managed = table;
+    if (bytes < sizeof *managed || managed->abi != LOCKSTEP_MANAGED_ABI)
+        return text_fail(
+            LOCKSTEP_EABI, why, why_capacity,
+            "plugin %s: its table `%s` is not of ABI %d; begin the table with LOCKSTEP_MANAGED, and build it "
+            "with this version's lockstep/state.h",
+            path, LOCKSTEP_MANAGED_SYMBOL, LOCKSTEP_MANAGED_ABI);
+    const char *mistake = managed_find_mistake(managed);
+    if (mistake != NULL)
+        return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/state.h", path, mistake);
+    *ret = managed_machine(managed);
+    return 0;
+}
+
+/* Read the first table that the plugin exports. */
+static int read_table(const char *path, void *handle, struct lockstep_machine *ret, char *why, size_t why_capacity)
+{
+    static const struct {
+        const char *symbol;
+        int (*read)(const char *path, const void *table, size_t bytes, struct lockstep_machine *ret, char *why,
+                    size_t why_capacity);
+    } kinds[] = {
+        {LOCKSTEP_MACHINE_SYMBOL, read_plain},
+        {LOCKSTEP_MANAGED_SYMBOL, read_managed},
+        {LOCKSTEP_ENTITIES_SYMBOL, read_entities},
+    };
+    for (size_t i = 0, bytes; i < sizeof kinds / sizeof *kinds; i++) {
+        const void *table = find_table(handle, kinds[i].symbol, &bytes);
+        if (table != NULL) return kinds[i].read(path, table, bytes, ret, why, why_capacity);
+    }
+    return text_fail(LOCKSTEP_EABI, why, why_capacity,
+                     "plugin %s: it exports no table `%s`, so its ABI is unknown (this lockstep has ABI %d); define it "
+                     "as lockstep/machine.h shows at its end, or use LOCKSTEP_MANAGED or LOCKSTEP_ENTITIES",
+                     path, LOCKSTEP_MACHINE_SYMBOL, LOCKSTEP_MACHINE_ABI);
 }
 
 /* The text of dlerror() without the copy's path, which means nothing to the user. */
@@ -247,16 +289,7 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
                          "plugin %s: the sandbox cannot start: %s; check the constructors, and that phases end with "
                          "NULL and rules with {0}",
                          path, sandbox_fault);
-    const void *table = find_table(handle, LOCKSTEP_MACHINE_SYMBOL, &table_bytes);
-    const void *entities = table == NULL ? find_table(handle, LOCKSTEP_ENTITIES_SYMBOL, &table_bytes) : NULL;
-    if (table == NULL && entities == NULL)
-        return text_fail(
-            LOCKSTEP_EABI, why, why_capacity,
-            "plugin %s: it exports no table `%s`, so its ABI is unknown (this lockstep has ABI %d); define it "
-            "as lockstep/machine.h shows at its end, or use LOCKSTEP_ENTITIES",
-            path, LOCKSTEP_MACHINE_SYMBOL, LOCKSTEP_MACHINE_ABI);
-    int rc = entities != NULL ? read_entities(path, entities, table_bytes, &plugin->machine, why, why_capacity)
-                              : read_table(path, table, table_bytes, &plugin->machine, why, why_capacity);
+    int rc = read_table(path, handle, &plugin->machine, why, why_capacity);
     if (rc != 0) return rc;
     const char *fault = find_fault(&plugin->machine);
     if (fault != NULL)

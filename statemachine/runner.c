@@ -21,6 +21,7 @@
 #include <xxhash.h>
 
 #include "statemachine/entities/entities.h"
+#include "statemachine/managed/managed.h"
 #include "statemachine/runner_internal.h"
 
 static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
@@ -650,9 +651,11 @@ static void runner_start(struct runner *runner)
     if (!is_within_entry(runner)) runner_publish_hashes(runner);
     snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
     runner->started = true;
+    bool has_entities = entities_definition(&runner->table) != NULL;
+    bool is_built_in = has_entities || managed_definition(&runner->table) != NULL;
     board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
                            (runner->table.snapshot_begin != NULL ? RUNNER_CAN_SNAPSHOT : 0u) |
-                           (entities_definition(&runner->table) != NULL ? RUNNER_HAS_ENTITIES : 0u));
+                           (has_entities ? RUNNER_HAS_ENTITIES : 0u) | (is_built_in ? RUNNER_CHECKS_SNAPSHOTS : 0u));
     announce(runner);
 }
 
@@ -663,6 +666,7 @@ static void runner_describe_application(struct runner *runner)
     uint64_t began_ns = runner_clock_ns(runner);
     to->totals = (struct application_totals){0};
     if (entities_definition(&runner->table) != NULL) entities_report(runner->machine, to);
+    if (managed_definition(&runner->table) != NULL) managed_report(runner->machine, to);
     to->totals.time_ns = runner->base.time_ns;
     to->totals.spent_ns = runner_clock_ns(runner) - began_ns;
     runner->board->application_step = APPLICATION_READY;

@@ -41,6 +41,7 @@ FOLDERS = {
     "transport": ["base/", "proto/", "raft/message.h", "storage/ring.h", "storage/log.h"],
     "statemachine/machines": ["lockstep/"],
     "statemachine/entities": ["base/", "lockstep/"],
+    "statemachine/managed": ["base/", "lockstep/", "statemachine/entities/application.h", "statemachine/entities/json.h"],
     "statemachine/sandbox": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/entry.h", "storage/configuration.h", "storage/version_file.h"],
     "server/node": BELOW_NODE,

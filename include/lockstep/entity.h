@@ -13,6 +13,7 @@
 #ifndef LOCKSTEP_ENTITY_H
 #define LOCKSTEP_ENTITY_H
 
+#include "lockstep/errors.h"
 #include "lockstep/layout.h"
 
 #define LOCKSTEP_ENTITIES_ABI    1
@@ -25,17 +26,6 @@ enum {
     /* The messages and jobs that one turn may send, and the size of their records. */
     LOCKSTEP_MESSAGES_MAX = 10000,
     LOCKSTEP_MESSAGES_BYTES_MAX = 4 << 20
-};
-
-/* The codes of lockstep's own refusals. An author's codes are 1 to 999. */
-enum lockstep_refusal {
-    LOCKSTEP_NO_RULE = 1000,   /* the entity does not take this message in its present phase */
-    LOCKSTEP_MALFORMED = 1001, /* the text is wrong, or names an unknown type, message or field */
-    LOCKSTEP_FAULTED = 1002,   /* the handler failed */
-    LOCKSTEP_STOPPED = 1003,   /* the entity was stopped after a fault */
-    LOCKSTEP_ABSENT = 1004,    /* there is no such entity, job or dead letter */
-    LOCKSTEP_TOO_MANY = 1005,  /* the limit of entities of a type, or of messages, is reached */
-    LOCKSTEP_OVER_QUOTA = 1007 /* the state is above its quota, and the command would add to it */
 };
 
 /* A key has 1 to 100 of a-z A-Z 0-9 - _ . : @ + /. The number 42 and the text "42" are the same key. */

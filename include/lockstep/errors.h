@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* errors.h - all error codes, each with a text that names the problem and the caller's next step.
- * Codes are negative; 0 is success. */
+ * Errors are negative; 0 is success. The codes with which a machine refuses a command are positive. */
 #ifndef LOCKSTEP_ERRORS_H
 #define LOCKSTEP_ERRORS_H
 
@@ -44,6 +44,19 @@ enum lockstep_error {
 #define LOCKSTEP_ERROR_VALUE(name, value, grpc_status, exit_code, text) name = (value),
     LOCKSTEP_ERRORS(LOCKSTEP_ERROR_VALUE)
 #undef LOCKSTEP_ERROR_VALUE
+};
+
+/* The codes with which lockstep refuses a command for entities or for a managed machine. An author's codes are 1 to 999. */
+enum lockstep_refusal {
+    LOCKSTEP_NO_RULE = 1000,    /* the entity does not take this message in its present phase */
+    LOCKSTEP_MALFORMED = 1001,  /* the text is wrong, or names an unknown type, message or field */
+    LOCKSTEP_FAULTED = 1002,    /* the handler failed */
+    LOCKSTEP_STOPPED = 1003,    /* the entity was stopped after a fault */
+    LOCKSTEP_ABSENT = 1004,     /* there is no such entity, job or dead letter */
+    LOCKSTEP_TOO_MANY = 1005,   /* the limit of entities of a type, or of messages, is reached */
+    LOCKSTEP_BAD_SIZE = 1006,   /* a key, a value, a reply or an event is beyond its limits */
+    LOCKSTEP_OVER_QUOTA = 1007, /* the command would add to a state that has reached its quota */
+    LOCKSTEP_READ_ONLY = 1008   /* a query has tried to change the state, or to emit an event */
 };
 
 /* The text of an error code, for people. Never NULL; the string is static. Any thread. */

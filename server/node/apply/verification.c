@@ -42,7 +42,7 @@ void node_verification_expect(struct apply *apply, const struct child *writer, b
     if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
     v->version = writer->version.id;
     v->has_hash = writer->status.has_state_hash;
-    v->is_checked = writer->status.has_entities;
+    v->is_checked = writer->status.checks_snapshots;
     v->was_paused = was_paused;
     v->needs_twin = !v->has_hash && !writer->channel.board->setup.without_hash; /* X8: the others write a hash */
     v->has_rival = false;

@@ -1,0 +1,221 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* state.h - the plugin interface for managed machines: you write apply(), and lockstep keeps the data. C11 and C++20.
+ *
+ * The whole state is an ordered map from keys to values. lockstep hashes the map, snapshots and restores it, limits its size,
+ * and hands it to the next version. docs/managed-machine.md is the guide.
+ *     cc -shared -fPIC $(pkg-config --cflags lockstep-machine) bank.c -o bank.so
+ *
+ * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes and events take effect
+ * together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client gets the code. Any other
+ * number is a fault (see "Faults" in machine.h).
+ *
+ * The functions of this header copy their arguments. The bytes that they return are read-only, have no alignment (read numbers
+ * with memcpy), and stay valid until the call returns, even if their key is overwritten or deleted meanwhile.
+ *
+ * No function here returns an error. An operation that exceeds a limit, or a change in a query, does nothing, and lockstep
+ * then refuses the call with a code of enum lockstep_refusal (errors.h), whatever the call returns. If memory runs out, the
+ * replica starts again. In both cases every lockstep_next() of the call returns false from then on.
+ *
+ * A call must decide only by its arguments and the map: no static variables, clock, random numbers or files (see
+ * "Determinism" in machine.h). Calls run one at a time, on a single thread. Structs with a `size` grow only at their end. */
+#ifndef LOCKSTEP_STATE_H
+#define LOCKSTEP_STATE_H
+
+#include <stdarg.h>
+#include <stdbool.h>
+#include <string.h>
+
+#include "lockstep/errors.h"
+#include "lockstep/machine.h"
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+#define LOCKSTEP_MANAGED_ABI    1
+#define LOCKSTEP_MANAGED_SYMBOL "lockstep_managed"
+
+/* The due_ns() of a machine that wants no tick. */
+#define LOCKSTEP_NEVER UINT64_MAX
+
+enum {
+    LOCKSTEP_STATE_KEY_BYTES_MAX = 4096, /* a key has at least 1 byte */
+    LOCKSTEP_STATE_VALUE_BYTES_MAX = 2 << 20,
+    LOCKSTEP_STATE_OVERHEAD_BYTES = 64 /* towards the quota, a pair counts so much more than its key and its value */
+};
+
+struct lockstep_bytes {
+    const void *at; /* may be NULL if count is 0 */
+    size_t count;
+};
+
+/* The keys that begin with `prefix` and lie in from <= key < to. An empty member sets no limit, so {0} is the whole map.
+ * Keys are ordered as by memcmp, and a key comes before the longer keys that begin with it. */
+struct lockstep_range {
+    struct lockstep_bytes prefix, from, to;
+    bool reverse; /* go from the last key to the first */
+    /* The pair that lockstep_next() has found last. Begin with an empty key, or with the key after which to go on. */
+    struct lockstep_bytes key, value;
+};
+
+struct lockstep_state;
+
+/* The functions that the inline functions below call. */
+struct lockstep_state_calls {
+    uint32_t size, reserved;
+    bool (*get)(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value);
+    void (*put)(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value);
+    bool (*remove)(struct lockstep_state *state, struct lockstep_bytes key);
+    bool (*next)(struct lockstep_state *state, struct lockstep_range *range);
+    uint64_t (*count)(struct lockstep_state *state, const struct lockstep_range *range);
+    void (*reply)(struct lockstep_state *state, struct lockstep_bytes bytes);
+    void (*reject)(struct lockstep_state *state, struct lockstep_bytes why);
+    void (*emit)(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes);
+    void *(*scratch)(struct lockstep_state *state, size_t bytes);
+    struct lockstep_bytes (*format)(struct lockstep_state *state, const char *format, va_list arguments);
+};
+
+/* The first argument of every call; valid until the call returns. */
+struct lockstep_state {
+    uint32_t size, reserved;
+    const struct lockstep_state_calls *calls;
+    /* Never NULL. In apply() and tick(): the command, with its time_ns, position and client. In query(), only `client` and
+     * `entity` are set. In due_ns() and convert(), all numbers are 0. */
+    const struct lockstep_command *command;
+    const struct lockstep_host *host; /* for log() and metric() */
+};
+
+/* All functions but apply may be NULL; due_ns and tick come together. */
+struct lockstep_managed {
+    uint32_t size, abi;
+    const char *name, *version; /* as in struct lockstep_machine */
+    /* Apply a client's command. If the command makes the state grow beyond its quota, lockstep undoes and refuses it. */
+    int (*apply)(struct lockstep_state *state, struct lockstep_bytes command);
+    /* Answer a query. A query may not change the map, nor emit an event. */
+    int (*query)(struct lockstep_state *state, struct lockstep_bytes query);
+    /* The log time, in ns since 1970, at which the machine wants a tick, or LOCKSTEP_NEVER. Read the time from the map.
+     * lockstep asks after every batch of commands. */
+    uint64_t (*due_ns)(struct lockstep_state *state);
+    /* Do the work that is due at state->command->time_ns; there may be none. Commands wait meanwhile, so do a bounded amount:
+     * after a tick that has changed the map, the next one comes at once if work is still due. No quota refuses a tick. */
+    int (*tick)(struct lockstep_state *state);
+    /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other call.
+     * No quota applies, and events are dropped. To refuse the upgrade, return lockstep_reject(); the operator sees the reason.
+     * Without this function, the map is taken as it is. */
+    int (*convert)(struct lockstep_state *state, const char *from_version);
+};
+
+/* The symbol that a plugin exports. Define it like this, outside any namespace:
+ *     const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("bank", "1"), .apply = bank_apply}; */
+extern LOCKSTEP_MACHINE_EXPORT const struct lockstep_managed lockstep_managed;
+
+#define LOCKSTEP_MANAGED(its_name, its_version)                                                                        \
+    .size = sizeof(struct lockstep_managed), .abi = LOCKSTEP_MANAGED_ABI, .name = (its_name), .version = (its_version)
+
+/* --- the map. Each operation takes logarithmic time, whatever the keys are. --- */
+
+/* Whether the key exists. ret_value may be NULL, and is unchanged if the key does not exist. */
+static inline bool lockstep_get(struct lockstep_state *state, struct lockstep_bytes key,
+                                struct lockstep_bytes *ret_value)
+{
+    return state->calls->get(state, key, ret_value);
+}
+
+static inline void lockstep_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+{
+    state->calls->put(state, key, value);
+}
+
+/* Returns whether the key has existed. */
+static inline bool lockstep_delete(struct lockstep_state *state, struct lockstep_bytes key)
+{
+    return state->calls->remove(state, key);
+}
+
+/* Set range->key and range->value to the next pair of the range; false = there is none. The search goes on after range->key
+ * in the map as it is now, so a loop may put and delete, and may end early:
+ *     for (struct lockstep_range bids = {.prefix = lockstep_text("bid/")}; lockstep_next(state, &bids);) ... */
+static inline bool lockstep_next(struct lockstep_state *state, struct lockstep_range *range)
+{
+    return state->calls->next(state, range);
+}
+
+/* The number of keys that lockstep_next() would still find in the range. No key is visited, so this also gives a rank. */
+static inline uint64_t lockstep_count(struct lockstep_state *state, const struct lockstep_range *range)
+{
+    return state->calls->count(state, range);
+}
+
+/* --- making keys and values --- */
+
+/* The bytes of a C string, without its zero. They are not copied. */
+static inline struct lockstep_bytes lockstep_text(const char *text)
+{
+    struct lockstep_bytes bytes = {text, strlen(text)};
+    return bytes;
+}
+
+/* Memory with the alignment of malloc, which lockstep frees when the call returns. NULL = memory has run out; return any code. */
+static inline void *lockstep_scratch(struct lockstep_state *state, size_t bytes)
+{
+    return state->calls->scratch(state, bytes);
+}
+
+/* The text that printf would write, followed by a zero that does not count: lockstep_format(state, "bid/%s", name). */
+__attribute__((format(printf, 2, 3))) static inline struct lockstep_bytes lockstep_format(struct lockstep_state *state,
+                                                                                          const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    struct lockstep_bytes text = state->calls->format(state, format, arguments);
+    va_end(arguments);
+    return text;
+}
+
+/* A copy of the bytes as a C string, for example for sscanf. Never NULL. */
+static inline const char *lockstep_string(struct lockstep_state *state, struct lockstep_bytes bytes)
+{
+    char *copy = (char *)lockstep_scratch(state, bytes.count + 1);
+    if (copy == NULL) return "";
+    if (bytes.count > 0) memcpy(copy, bytes.at, bytes.count);
+    copy[bytes.count] = 0;
+    return copy;
+}
+
+/* --- replies and events --- */
+
+/* Add to the reply, which may have LOCKSTEP_REPLY_BYTES_MAX in all. Both functions return 0, for `return lockstep_reply(...)`. */
+static inline int lockstep_reply(struct lockstep_state *state, struct lockstep_bytes bytes)
+{
+    state->calls->reply(state, bytes);
+    return 0;
+}
+
+__attribute__((format(printf, 2, 3))) static inline int lockstep_printf(struct lockstep_state *state,
+                                                                        const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    struct lockstep_bytes text = state->calls->format(state, format, arguments);
+    va_end(arguments);
+    return lockstep_reply(state, text);
+}
+
+/* Replace the reply by a reason, and return the code: return lockstep_reject(state, 4, "lack of funds"); */
+static inline int lockstep_reject(struct lockstep_state *state, int code, const char *why)
+{
+    state->calls->reject(state, lockstep_text(why));
+    return code;
+}
+
+/* Tell watchers about an effect of the call, if the call returns 0. The limits are those of `event` in machine.h. */
+static inline void lockstep_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
+{
+    state->calls->emit(state, name, bytes);
+}
+
+#ifdef __cplusplus
+}
+#endif
+
+#endif

@@ -1,0 +1,339 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* call.c - the functions of lockstep/state.h, and the end of a call, which keeps or undoes their effects.
+ * Thread: the machine's. Owns: the tree, and a call's reply, events, scratch memory and replaced pairs.
+ * A change goes into the tree at once. The pair that it replaces is kept until the call ends, for the undo and for the author.
+ * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS9 fixed-behaviour (the texts here are replicated). */
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "statemachine/managed/managed_internal.h"
+
+enum {
+    AUTHOR_CODE_MAX = 999,
+    LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of changes or events is freed after its call */
+};
+
+struct change {
+    struct pair *removed;     /* belongs to the call; NULL = the key was absent */
+    const struct pair *added; /* NULL = the key was deleted */
+};
+
+/* The name and the bytes follow. */
+struct held_event {
+    uint32_t name_bytes, count;
+};
+
+struct scratch_block {
+    struct scratch_block *older;
+    _Alignas(max_align_t) uint8_t bytes[];
+};
+
+static struct managed_call *managed_call_of(struct lockstep_state *state)
+{
+    return (struct managed_call *)(void *)state;
+}
+
+/* --- failures --- */
+
+void managed_call_refuse(struct managed_call *call, int code, const char *format, ...)
+{
+    if (call->failure != 0) return;
+    va_list arguments;
+    va_start(arguments, format);
+    call->reply_bytes = (size_t)vsnprintf(call->reply, sizeof call->reply, format, arguments);
+    va_end(arguments);
+    call->failure = code;
+}
+
+/* This overrides a refusal, because another replica may have enough memory to reach another refusal. */
+static void managed_call_lacks_memory(struct managed_call *call)
+{
+    call->failure = 0;
+    managed_call_refuse(call, LOCKSTEP_ENOMEM, "out of memory");
+}
+
+static bool managed_call_allows_size(struct managed_call *call, const char *what, size_t bytes, size_t least,
+                                     size_t most)
+{
+    if (bytes >= least && bytes <= most) return true;
+    managed_call_refuse(call, LOCKSTEP_BAD_SIZE, "%s must have %zu to %zu bytes, but has %zu", what, least, most,
+                        bytes);
+    return false;
+}
+
+static bool managed_call_allows_key(struct managed_call *call, struct lockstep_bytes key)
+{
+    return managed_call_allows_size(call, "a key", key.count, 1, LOCKSTEP_STATE_KEY_BYTES_MAX);
+}
+
+static bool managed_call_allows_change(struct managed_call *call, const char *function)
+{
+    if (!call->may_change)
+        managed_call_refuse(call, LOCKSTEP_READ_ONLY, "only a command may call %s(); use `lockstep propose`", function);
+    return call->may_change;
+}
+
+/* --- the map --- */
+
+static bool managed_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
+{
+    struct managed_call *call = managed_call_of(state);
+    const struct pair *pair = managed_call_allows_key(call, key) ? tree_find(call->tree, key) : NULL;
+    if (pair != NULL && ret_value != NULL) *ret_value = pair_value(pair);
+    return pair != NULL;
+}
+
+/* The list only ever grows by whole changes, so they are aligned. */
+static struct change *managed_change_claim(struct managed_call *call)
+{
+    return (struct change *)(void *)buffer_claim(&call->changes, sizeof(struct change));
+}
+
+static void managed_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (!managed_call_allows_change(call, "lockstep_put") || !managed_call_allows_key(call, key) ||
+        !managed_call_allows_size(call, "a value", value.count, 0, LOCKSTEP_STATE_VALUE_BYTES_MAX))
+        return;
+    struct change *change = managed_change_claim(call);
+    struct pair *pair = pair_allocate(key.count, value.count);
+    if (pair != NULL) memcpy(pair->bytes, key.at, key.count);
+    if (pair != NULL && value.count > 0) memcpy(pair->bytes + key.count, value.at, value.count);
+    if (change == NULL || pair == NULL || !tree_put(call->tree, pair, &change->removed)) {
+        free(pair);
+        managed_call_lacks_memory(call);
+        return;
+    }
+    change->added = pair;
+    buffer_commit(&call->changes, sizeof *change);
+}
+
+static bool managed_remove(struct lockstep_state *state, struct lockstep_bytes key)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (!managed_call_allows_change(call, "lockstep_delete") || !managed_call_allows_key(call, key)) return false;
+    struct change *change = managed_change_claim(call);
+    if (change == NULL || !tree_remove(call->tree, key, &change->removed)) {
+        managed_call_lacks_memory(call);
+        return false;
+    }
+    change->added = NULL;
+    if (change->removed != NULL) buffer_commit(&call->changes, sizeof *change);
+    return change->removed != NULL;
+}
+
+/* After a failure there is no next pair. So a loop ends even if its deletions do nothing, or its reply is too long already. */
+static bool managed_next(struct lockstep_state *state, struct lockstep_range *range)
+{
+    struct managed_call *call = managed_call_of(state);
+    const struct pair *pair = call->failure == 0 ? tree_next(call->tree, range) : NULL;
+    if (pair == NULL) return false;
+    range->key = pair_key(pair);
+    range->value = pair_value(pair);
+    return true;
+}
+
+static uint64_t managed_count(struct lockstep_state *state, const struct lockstep_range *range)
+{
+    struct managed_call *call = managed_call_of(state);
+    return call->failure == 0 ? tree_count(call->tree, range) : 0;
+}
+
+/* --- scratch memory --- */
+
+static void *managed_scratch(struct lockstep_state *state, size_t bytes)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (bytes <= sizeof call->scratch - call->scratch_used_bytes) {
+        uint8_t *memory = call->scratch + call->scratch_used_bytes;
+        call->scratch_used_bytes += roundup(bytes, _Alignof(max_align_t));
+        return memory;
+    }
+    struct scratch_block *block = malloc(sizeof *block + MIN(bytes, SIZE_MAX / 4));
+    if (block == NULL) {
+        managed_call_lacks_memory(call);
+        return NULL;
+    }
+    block->older = call->scratch_blocks;
+    call->scratch_blocks = block;
+    return block->bytes;
+}
+
+__attribute__((format(printf, 2, 0))) static struct lockstep_bytes managed_format(struct lockstep_state *state,
+                                                                                  const char *format, va_list arguments)
+{
+    char first_try[256];
+    va_list again;
+    va_copy(again, arguments);
+    int result = vsnprintf(first_try, sizeof first_try, format, arguments);
+    size_t count = (size_t)MAX(result, 0);
+    if (result < 0) managed_call_refuse(managed_call_of(state), LOCKSTEP_BAD_SIZE, "printf cannot format this text");
+    char *text = result >= 0 ? managed_scratch(state, count + 1) : NULL;
+    if (text != NULL && count < sizeof first_try) memcpy(text, first_try, count + 1);
+    if (text != NULL && count >= sizeof first_try) (void)vsnprintf(text, count + 1, format, again);
+    va_end(again);
+    return text != NULL ? (struct lockstep_bytes){text, count} : lockstep_text("");
+}
+
+/* --- replies and events --- */
+
+static void managed_reply(struct lockstep_state *state, struct lockstep_bytes bytes)
+{
+    struct managed_call *call = managed_call_of(state);
+    size_t total = call->reply_bytes + MIN(bytes.count, SIZE_MAX / 4);
+    if (call->failure != 0 || !managed_call_allows_size(call, "a reply", total, 0, sizeof call->reply)) return;
+    if (bytes.count > 0) memcpy(call->reply + call->reply_bytes, bytes.at, bytes.count);
+    call->reply_bytes = total;
+}
+
+static void managed_reject(struct lockstep_state *state, struct lockstep_bytes why)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (call->failure == 0) call->reply_bytes = 0;
+    managed_reply(state, why);
+}
+
+static void managed_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
+{
+    struct managed_call *call = managed_call_of(state);
+    if (!managed_call_allows_change(call, "lockstep_emit") ||
+        !managed_call_allows_size(call, "the name of an event", name.count, 1, LOCKSTEP_EVENT_NAME_BYTES_MAX) ||
+        !managed_call_allows_size(call, "an event", bytes.count, 0, LOCKSTEP_EVENT_BYTES_MAX))
+        return;
+    const struct held_event event = {(uint32_t)name.count, (uint32_t)bytes.count};
+    uint8_t *to = buffer_claim(&call->events, sizeof event + name.count + bytes.count);
+    if (to == NULL) {
+        managed_call_lacks_memory(call);
+        return;
+    }
+    memcpy(to, &event, sizeof event);
+    memcpy(to + sizeof event, name.at, name.count);
+    if (bytes.count > 0) memcpy(to + sizeof event + name.count, bytes.at, bytes.count);
+    buffer_commit(&call->events, sizeof event + name.count + bytes.count);
+}
+
+static const struct lockstep_state_calls managed_calls = {
+    .size = sizeof managed_calls,
+    .get = managed_get,
+    .put = managed_put,
+    .remove = managed_remove,
+    .next = managed_next,
+    .count = managed_count,
+    .reply = managed_reply,
+    .reject = managed_reject,
+    .emit = managed_emit,
+    .scratch = managed_scratch,
+    .format = managed_format,
+};
+
+/* --- the beginning and the end of a call --- */
+
+struct lockstep_state *managed_call_begin(struct managed_call *call, const struct lockstep_command *command,
+                                          bool may_change)
+{
+    static const struct lockstep_command no_command = {.size = sizeof no_command, .client = ""};
+    call->face.command = command != NULL ? command : &no_command;
+    call->may_change = may_change;
+    call->failure = 0;
+    call->reply_bytes = 0;
+    return &call->face;
+}
+
+static struct change *managed_changes(struct managed_call *call, size_t *ret_count)
+{
+    *ret_count = buffer_count(&call->changes) / sizeof(struct change);
+    return (struct change *)(void *)call->changes.memory;
+}
+
+/* Put the removed pairs back, the newest first. Each change then owns the pair that it had added. false = out of memory. */
+static bool managed_changes_undo(struct managed_call *call)
+{
+    size_t count;
+    struct change *changes = managed_changes(call, &count);
+    while (count > 0) {
+        struct change *change = &changes[--count];
+        if (change->removed != NULL ? !tree_put(call->tree, change->removed, &change->removed)
+                                    : !tree_remove(call->tree, pair_key(change->added), &change->removed))
+            return false;
+    }
+    return true;
+}
+
+/* false = out of memory; the list keeps the pairs that are left. */
+static bool managed_changes_release(struct managed_call *call)
+{
+    size_t count;
+    struct change *changes = managed_changes(call, &count);
+    for (size_t i = 0; i < count; i++) {
+        if (!tree_release(call->tree, changes[i].removed)) return false;
+        changes[i].removed = NULL;
+    }
+    return true;
+}
+
+static void managed_events_publish(const struct managed_call *call, struct lockstep_replies *replies)
+{
+    struct held_event event;
+    const uint8_t *at = buffer_bytes(&call->events), *end = at + buffer_count(&call->events);
+    for (; at < end; at += sizeof event + event.name_bytes + event.count) {
+        memcpy(&event, at, sizeof event);
+        replies->event(replies, at + sizeof event, event.name_bytes, at + sizeof event + event.name_bytes, event.count);
+    }
+}
+
+static void managed_list_clear(struct buffer *list)
+{
+    buffer_clear(list);
+    if (list->capacity_bytes <= LIST_KEPT_BYTES_MAX) return;
+    buffer_close(list);
+    buffer_open(list, SIZE_MAX / 4);
+}
+
+static void managed_scratch_free(struct managed_call *call)
+{
+    call->scratch_used_bytes = 0;
+    while (call->scratch_blocks != NULL) {
+        struct scratch_block *block = call->scratch_blocks;
+        call->scratch_blocks = block->older;
+        free(block);
+    }
+}
+
+int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events)
+{
+    if (returned > AUTHOR_CODE_MAX || (returned < 0 && call->reply_bytes == 0))
+        managed_call_refuse(call, returned < 0 ? returned : LOCKSTEP_EINVAL,
+                            "it returned %d; return 0, or a code of 1 to %d to refuse", returned, AUTHOR_CODE_MAX);
+    int result = call->failure != 0 ? call->failure : returned;
+    if ((result > 0 && !managed_changes_undo(call)) || !managed_changes_release(call)) {
+        managed_call_lacks_memory(call);
+        return LOCKSTEP_ENOMEM;
+    }
+    if (result == 0 && events != NULL) managed_events_publish(call, events);
+    managed_list_clear(&call->changes);
+    managed_list_clear(&call->events);
+    managed_scratch_free(call);
+    return result;
+}
+
+bool managed_call_open(struct managed_call *call, const struct lockstep_host *host)
+{
+    memset(call, 0, offsetof(struct managed_call, scratch));
+    call->face = (struct lockstep_state){.size = sizeof call->face, .calls = &managed_calls, .host = host};
+    buffer_open(&call->changes, SIZE_MAX / 4);
+    buffer_open(&call->events, SIZE_MAX / 4);
+    call->tree = tree_open();
+    return call->tree != NULL;
+}
+
+void managed_call_close(struct managed_call *call)
+{
+    size_t count;
+    struct change *changes = managed_changes(call, &count);
+    for (size_t i = 0; i < count; i++) free(changes[i].removed);
+    buffer_close(&call->changes);
+    buffer_close(&call->events);
+    managed_scratch_free(call);
+    tree_close(call->tree);
+}

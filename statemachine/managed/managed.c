@@ -1,0 +1,181 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* managed.c - the machine's table: hands each command, tick and query to the author's function, as a call.
+ * Thread: the machine's. Owns: struct managed. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/param.h>
+#include <xxhash.h>
+
+#include "statemachine/managed/managed_internal.h"
+
+static void managed_answer(const struct managed_call *call, int result, struct lockstep_replies *replies)
+{
+    enum lockstep_outcome outcome = result == 0 ? LOCKSTEP_OK : result > 0 ? LOCKSTEP_REJECT : LOCKSTEP_FATAL;
+    replies->answer(replies, outcome, result, call->reply, call->reply_bytes);
+}
+
+/* No client sees the failure of a timer, and the timer is tried again each second. So the log tells of the first failure. */
+static void managed_log_failure(struct managed *managed, const char *function, int result)
+{
+    const struct managed_call *call = &managed->call;
+    char line[300];
+    if (managed->has_logged_failure) return;
+    managed->has_logged_failure = true;
+    snprintf(line, sizeof line, "%s() was refused with code %d, and is tried again: %.*s", function, result,
+             (int)call->reply_bytes, call->reply);
+    call->face.host->log(call->face.host->context, line);
+}
+
+/* MS6: only the end of the command counts, and a command that does not add to the state always passes. */
+static int managed_run_command(struct managed *managed, struct lockstep_bytes payload)
+{
+    uint64_t before_bytes = managed_usage_bytes(managed);
+    int returned = managed->definition->apply(&managed->call.face, payload);
+    uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
+    if (returned == 0 && bytes > before_bytes && bytes > quota_bytes)
+        managed_call_refuse(&managed->call, LOCKSTEP_OVER_QUOTA,
+                            "the state has %" PRIu64 " bytes, its quota is %" PRIu64
+                            ", and this command would add %" PRIu64
+                            "; see `lockstep state usage`, and delete data or run `lockstep state quota SIZE`",
+                            before_bytes, quota_bytes, bytes - before_bytes);
+    return returned;
+}
+
+static int managed_run_tick(struct managed *managed, struct lockstep_replies *events)
+{
+    struct managed_call *call = &managed->call;
+    const struct lockstep_hash before = tree_totals(call->tree)->hash;
+    int result = managed_call_end(call, managed->definition->tick(&call->face), events);
+    bool has_changed = memcmp(&before, &tree_totals(call->tree)->hash, sizeof before) != 0;
+    managed->busy_tick_ns = has_changed ? call->face.command->time_ns : 0;
+    if (result > 0) managed_log_failure(managed, "tick", result);
+    if (result == 0 && has_changed) managed->has_logged_failure = false;
+    return result;
+}
+
+static int managed_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    struct managed *managed = machine;
+    struct managed_call *call = &managed->call;
+    struct lockstep_replies *events = LOCKSTEP_HAS(replies, event) ? replies : NULL;
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
+        const struct lockstep_bytes payload = {command->payload, command->payload_bytes};
+        int result;
+        (void)managed_call_begin(call, command, true);
+        if (command->kind != LOCKSTEP_FROM_CLIENT)
+            result = managed_run_tick(managed, events);
+        else if (command->entity == LOCKSTEP_ENTITY_OPERATOR)
+            result = managed_call_end(call, managed_operate(managed, payload), events);
+        else
+            result = managed_call_end(call, managed_run_command(managed, payload), events);
+        managed_answer(call, result, replies);
+    }
+    return 0;
+}
+
+static int managed_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
+                         struct lockstep_replies *replies)
+{
+    struct managed *managed = machine;
+    const struct lockstep_bytes payload = {query, query_bytes};
+    const struct lockstep_command asker = {
+        .size = sizeof asker, .entity = entity, .client = LOCKSTEP_HAS(replies, client) ? replies->client : ""};
+    struct lockstep_state *state = managed_call_begin(&managed->call, &asker, false);
+    int returned = 0;
+    if (entity == LOCKSTEP_ENTITY_OPERATOR)
+        returned = managed_operate(managed, payload);
+    else if (managed->definition->query != NULL)
+        returned = managed->definition->query(state, payload);
+    else
+        managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, "this machine has no queries; use `lockstep propose`");
+    managed_answer(&managed->call, managed_call_end(&managed->call, returned, NULL), replies);
+    return 0;
+}
+
+/* A time that is not after the last tick gets only a tick a second. That is right only if the tick has achieved nothing. */
+static uint64_t managed_due_ns(void *machine)
+{
+    struct managed *managed = machine;
+    uint64_t due_ns = managed->definition->due_ns(managed_call_begin(&managed->call, NULL, false));
+    int result = managed_call_end(&managed->call, 0, NULL);
+    if (result != 0) managed_log_failure(managed, "due_ns", result);
+    managed->due_ns = result == 0 ? due_ns : 0;
+    return managed->busy_tick_ns != 0 ? MAX(managed->due_ns, managed->busy_tick_ns + 1) : managed->due_ns;
+}
+
+/* MS4 */
+static struct lockstep_hash managed_hash(void *machine)
+{
+    const struct managed *managed = machine;
+    struct lockstep_hash pairs = tree_totals(managed->call.tree)->hash;
+    XXH128_hash_t quota = XXH3_128bits(&managed->quota_bytes, sizeof managed->quota_bytes);
+    return (struct lockstep_hash){pairs.low + quota.low64, pairs.high + quota.high64};
+}
+
+static void managed_close(void *machine)
+{
+    struct managed *managed = machine;
+    managed_call_close(&managed->call);
+    free(managed);
+}
+
+static int managed_open(const struct lockstep_host *host, void **ret_machine)
+{
+    if (!LOCKSTEP_HAS(host, definition) || !LOCKSTEP_HAS(host, secret)) return LOCKSTEP_EINVAL;
+    struct managed *managed = malloc(sizeof *managed);
+    if (managed == NULL) return LOCKSTEP_ENOMEM;
+    memset(managed, 0, offsetof(struct managed, call));
+    managed->definition = host->definition;
+    managed->due_ns = LOCKSTEP_NEVER;
+    if (!managed_call_open(&managed->call, host)) {
+        managed_close(managed);
+        return LOCKSTEP_ENOMEM;
+    }
+    *ret_machine = managed;
+    return 0;
+}
+
+const char *managed_find_mistake(const struct lockstep_managed *definition)
+{
+    if (definition->apply == NULL) return "it has no apply";
+    if ((definition->due_ns == NULL) != (definition->tick == NULL))
+        return "due_ns and tick come together or not at all";
+    return NULL;
+}
+
+struct lockstep_machine managed_machine(const struct lockstep_managed *definition)
+{
+    return (struct lockstep_machine){
+        .size = sizeof(struct lockstep_machine),
+        .abi = LOCKSTEP_MACHINE_ABI,
+        .name = definition->name,
+        .version = definition->version,
+        .open = managed_open,
+        .close = managed_close,
+        .apply = managed_apply,
+        .query = managed_query,
+        .hash = managed_hash,
+        .snapshot_begin = managed_snapshot_begin,
+        .snapshot_write = managed_snapshot_write,
+        .snapshot_end = managed_snapshot_end,
+        .restore = managed_restore,
+        .due_ns = definition->due_ns != NULL ? managed_due_ns : NULL,
+        .definition = definition,
+    };
+}
+
+const struct lockstep_managed *managed_definition(const struct lockstep_machine *table)
+{
+    return table->open == managed_open ? table->definition : NULL;
+}
+
+void managed_report(const void *machine, struct application *ret)
+{
+    const struct managed *managed = machine;
+    ret->totals = (struct application_totals){
+        .bytes = managed_usage_bytes(managed),
+        .quota_bytes = managed_quota_bytes(managed),
+        .timer_ns = managed->due_ns,
+    };
+}

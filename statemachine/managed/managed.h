@@ -1,0 +1,21 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* managed.h - the built-in machine that runs the functions of lockstep/state.h. To the runner it is a machine like any other.
+ * README.md has its rules. */
+#ifndef LOCKSTEP_STATEMACHINE_MANAGED_MANAGED_H
+#define LOCKSTEP_STATEMACHINE_MANAGED_MANAGED_H
+
+#include "lockstep/state.h"
+#include "statemachine/entities/application.h"
+
+/* The first mistake in an author's table; NULL = there is none. Any thread. */
+const char *managed_find_mistake(const struct lockstep_managed *definition);
+
+/* The machine for a table without a mistake. The table must outlive the machine. */
+struct lockstep_machine managed_machine(const struct lockstep_managed *definition);
+/* The author's table of such a machine; NULL = the machine is of another kind. */
+const struct lockstep_managed *managed_definition(const struct lockstep_machine *table);
+
+/* O8: the figures of this open machine, between two commands. Constant time. */
+void managed_report(const void *machine, struct application *ret);
+
+#endif
