@@ -1,5 +1,4 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "statemachine/entities/entities.h"
 #include "tests/sim/copies.h"
 
 #include <link.h>
@@ -11,6 +10,8 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "statemachine/entities/entities.h"
+#include "statemachine/managed/managed.h"
 
 enum { SEGMENTS_MAX = 8 };
 
@@ -56,9 +57,10 @@ static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
 {
     struct copy *copy = context;
     (void)size;
-    /* The functions of a machine of entities are in this program, and only the behaviours are in the object. */
-    const struct lockstep_entities *behaviours = entities_definition(&copy->plugin.machine);
-    if (!contains(info, behaviours != NULL ? (uintptr_t)behaviours : (uintptr_t)copy->plugin.machine.apply)) return 0;
+    /* The functions of a built-in machine are in this program, and only the author's table is in the object. */
+    const struct lockstep_machine *table = &copy->plugin.machine;
+    bool is_built_in = entities_definition(table) != NULL || managed_definition(table) != NULL;
+    if (!contains(info, is_built_in ? (uintptr_t)table->definition : (uintptr_t)table->apply)) return 0;
     uintptr_t fixed_end = 0;
     for (unsigned i = 0; i < info->dlpi_phnum; i++) {
         const ElfW(Phdr) *header = &info->dlpi_phdr[i];
