@@ -1,31 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* kv.c - the machine `kv`: keys and values, with commands in text.
- *
- *   put K V         set K                                  reply: empty
- *   get K           the value of K; also as a query        reply: the value
- *   del K           remove K                               reply: empty
- *   cas K OLD NEW   set K to NEW if it holds OLD           reply: empty
- *   incr K N        add N to the number in K (absent: 0)   reply: the new number
- *   append K V      add V to the end of K (absent: empty)  reply: the new length in bytes
- *
- * Words are separated by spaces. A bare word does not begin with " and ends at the next space. A quoted word is "...",
- * with the escapes \" \\ \n \t \xHH. An unquoted V of put and append is the whole rest of the line after the space that
- * follows K, including spaces and quotes. A newline at the end of a command is ignored. A key has 1 to 1024 bytes, a
- * value 0 to 1 MiB. Numbers are signed 64-bit decimals.
- *
- * Each change is an event with the key as its name: `put VALUE` (also for cas and incr), `append BYTES`, or `del`.
- *
- * REJECT codes, with the text as reply: 1 no such key, 2 not a number, 3 compare failed, 4 syntax: ..., 5 too long, 6
- * out of range. A rejected command changes nothing. When memory runs out, the answer is FATAL.
- * Thread: the machine's. Owns: the store, and space for three unquoted words. Includes only the public header. */
+/* kv.c - the machine `kv`: keys and values, with commands in text. docs/commands.md describes the commands.
+ * This is a managed machine like a user's own: it includes only the public header, and lockstep keeps its data.
+ * Thread: the machine's. Owns: nothing. */
 #include <inttypes.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
-#include "lockstep/errors.h"
-#include "lockstep/machine.h"
-#include "statemachine/machines/kv_store.h"
+#include "lockstep/state.h"
+
+enum {
+    KEY_BYTES_MAX = LOCKSTEP_EVENT_NAME_BYTES_MAX, /* so that every key can name an event */
+    VALUE_BYTES_MAX = LOCKSTEP_REPLY_BYTES_MAX,    /* so that every value fits into a reply */
+    PAGE_KEYS_DEFAULT = 1000,
+    PAGE_KEYS_MAX = 10000,
+    PAGE_BYTES_MAX = LOCKSTEP_REPLY_BYTES_MAX - 16 * KEY_BYTES_MAX, /* leaves space for the last line */
+};
 
 enum {
     REJECT_NO_SUCH_KEY = 1,
@@ -34,54 +21,28 @@ enum {
     REJECT_SYNTAX = 4,
     REJECT_TOO_LONG = 5,
     REJECT_OUT_OF_RANGE = 6,
+    REJECT_KEY_EXISTS = 7,
 };
 
-struct kv {
-    struct kv_store *store;
-    /* Space for the quoted words of a command after their quotes and escapes are removed: at most a
-     * key and two values. */
-    uint8_t unquoted[KV_KEY_BYTES_MAX + 2 * KV_VALUE_BYTES_MAX];
-    uint8_t event[sizeof "append " + KV_VALUE_BYTES_MAX];
-};
-
-/* The part of a command that is not parsed yet, and the place for its next unquoted word. */
+/* The part of a command that is not parsed yet. */
 struct text {
     const uint8_t *at, *end;
-    uint8_t *unquoted;
+    struct lockstep_state *state;
 };
 
-/* --- answers --- */
-
-static void kv_answer(struct lockstep_replies *replies, const void *bytes, size_t count)
+static bool kv_equal(struct lockstep_bytes a, struct lockstep_bytes b)
 {
-    replies->answer(replies, LOCKSTEP_OK, 0, bytes, count);
+    return a.count == b.count && memcmp(a.at, b.at, a.count) == 0;
 }
 
-/* Tell watchers about a change. If memory then runs out, no watcher sees the event. */
-static inline void kv_event(struct kv *kv, struct lockstep_replies *replies, struct kv_bytes key, const char *verb,
-                            struct kv_bytes value)
+/* The bytes of a, then those of b; empty if memory has run out. */
+static struct lockstep_bytes kv_join(struct lockstep_state *state, struct lockstep_bytes a, struct lockstep_bytes b)
 {
-    if (!LOCKSTEP_HAS(replies, event)) return;
-    size_t verb_bytes = strlen(verb);
-    memcpy(kv->event, verb, verb_bytes);
-    if (value.count > 0) memcpy(kv->event + verb_bytes, value.at, value.count);
-    replies->event(replies, key.at, key.count, kv->event, verb_bytes + value.count);
-}
-
-static void kv_reject(struct lockstep_replies *replies, int32_t code, const char *usage)
-{
-    static const char *const texts[] = {
-        [REJECT_NO_SUCH_KEY] = "no such key",       [REJECT_NOT_A_NUMBER] = "not a number",
-        [REJECT_COMPARE_FAILED] = "compare failed", [REJECT_TOO_LONG] = "too long",
-        [REJECT_OUT_OF_RANGE] = "out of range",
-    };
-    const char *text = code == REJECT_SYNTAX ? usage : texts[code];
-    replies->answer(replies, LOCKSTEP_REJECT, code, text, strlen(text));
-}
-
-static void kv_out_of_memory(struct lockstep_replies *replies)
-{
-    replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, "out of memory", strlen("out of memory"));
+    uint8_t *both = lockstep_scratch(state, a.count + b.count);
+    if (both == NULL) return lockstep_text("");
+    memcpy(both, a.at, a.count);
+    memcpy(both + a.count, b.at, b.count);
+    return (struct lockstep_bytes){both, a.count + b.count};
 }
 
 /* --- words; each function returns 0 or a REJECT code --- */
@@ -117,10 +78,11 @@ static bool read_escape(struct text *text, uint8_t *ret)
 }
 
 /* Read a quoted word; text->at is after the opening quote. A space or the end must follow the closing quote. */
-static int32_t read_quoted(struct text *text, size_t bytes_max, struct kv_bytes *ret)
+static int read_quoted(struct text *text, size_t bytes_max, struct lockstep_bytes *ret)
 {
-    uint8_t *to = text->unquoted;
+    uint8_t *to = lockstep_scratch(text->state, (size_t)(text->end - text->at));
     size_t count = 0;
+    if (to == NULL) return LOCKSTEP_ENOMEM;
     for (;;) {
         if (text->at == text->end) return REJECT_SYNTAX;
         uint8_t c = *text->at++;
@@ -130,8 +92,7 @@ static int32_t read_quoted(struct text *text, size_t bytes_max, struct kv_bytes 
         to[count++] = c;
     }
     if (text->at < text->end && *text->at != ' ') return REJECT_SYNTAX;
-    text->unquoted += count;
-    *ret = (struct kv_bytes){to, count};
+    *ret = (struct lockstep_bytes){to, count};
     return 0;
 }
 
@@ -141,15 +102,14 @@ static void skip_spaces(struct text *text)
 }
 
 /* Read up to the next space or the end. Empty at the end. */
-static struct kv_bytes read_bare(struct text *text)
+static struct lockstep_bytes read_bare(struct text *text)
 {
-    struct kv_bytes word = {text->at, 0};
+    const uint8_t *begin = text->at;
     while (text->at < text->end && *text->at != ' ') text->at++;
-    word.count = (size_t)(text->at - word.at);
-    return word;
+    return (struct lockstep_bytes){begin, (size_t)(text->at - begin)};
 }
 
-static int32_t read_word(struct text *text, size_t bytes_max, struct kv_bytes *ret)
+static int read_word(struct text *text, size_t bytes_max, struct lockstep_bytes *ret)
 {
     skip_spaces(text);
     if (text->at == text->end) return REJECT_SYNTAX;
@@ -161,271 +121,292 @@ static int32_t read_word(struct text *text, size_t bytes_max, struct kv_bytes *r
     return ret->count <= bytes_max ? 0 : REJECT_TOO_LONG;
 }
 
-static int32_t read_key(struct text *text, struct kv_bytes *ret)
+static int read_key(struct text *text, struct lockstep_bytes *ret)
 {
-    int32_t code = read_word(text, KV_KEY_BYTES_MAX, ret);
+    int code = read_word(text, KEY_BYTES_MAX, ret);
     return code == 0 && ret->count == 0 ? REJECT_SYNTAX : code;
 }
 
-static int32_t read_end(struct text *text)
+static int read_end(struct text *text)
 {
     skip_spaces(text);
     return text->at == text->end ? 0 : REJECT_SYNTAX;
 }
 
-/* Read the V of put and append. */
-static int32_t read_rest(struct text *text, struct kv_bytes *ret)
+/* Read the V of put, create and append. */
+static int read_rest(struct text *text, struct lockstep_bytes *ret)
 {
     if (text->at == text->end) return REJECT_SYNTAX;
     text->at++; /* skip the space after K */
     if (text->at < text->end && *text->at == '"') {
         text->at++;
-        int32_t code = read_quoted(text, KV_VALUE_BYTES_MAX, ret);
+        int code = read_quoted(text, VALUE_BYTES_MAX, ret);
         return code != 0 ? code : read_end(text);
     }
-    *ret = (struct kv_bytes){text->at, (size_t)(text->end - text->at)};
+    *ret = (struct lockstep_bytes){text->at, (size_t)(text->end - text->at)};
     text->at = text->end;
-    return ret->count <= KV_VALUE_BYTES_MAX ? 0 : REJECT_TOO_LONG;
+    return ret->count <= VALUE_BYTES_MAX ? 0 : REJECT_TOO_LONG;
 }
 
 /* Parse a decimal number with an optional '-'. */
-static int32_t kv_parse_number(struct kv_bytes digits, int64_t *ret)
+static int kv_parse_number(struct lockstep_bytes word, int64_t *ret)
 {
-    bool negative = digits.count > 0 && digits.at[0] == '-';
+    const uint8_t *digits = word.at;
+    bool negative = word.count > 0 && digits[0] == '-';
     size_t i = negative ? 1 : 0;
-    if (i == digits.count) return REJECT_NOT_A_NUMBER;
+    if (i == word.count) return REJECT_NOT_A_NUMBER;
     int64_t value = 0; /* parsed as a negative number, because the negative range is larger by 1 */
     bool in_range = true;
-    for (; i < digits.count; i++) {
-        if (digits.at[i] < '0' || digits.at[i] > '9') return REJECT_NOT_A_NUMBER;
+    for (; i < word.count; i++) {
+        if (digits[i] < '0' || digits[i] > '9') return REJECT_NOT_A_NUMBER;
         int64_t lower = 0;
         in_range = in_range && !__builtin_mul_overflow(value, 10, &lower) &&
-                   !__builtin_sub_overflow(lower, digits.at[i] - '0', &value);
+                   !__builtin_sub_overflow(lower, digits[i] - '0', &value);
     }
     if (!in_range || (!negative && value == INT64_MIN)) return REJECT_OUT_OF_RANGE;
     *ret = negative ? value : -value;
     return 0;
 }
 
-/* --- the commands; each function answers and returns 0, or returns a REJECT code --- */
-
-static int32_t do_put(struct kv *kv, struct text *text, struct lockstep_replies *replies)
+/* Write bytes as a word that read_word() reads back. The word "..." is quoted, because it begins the last line of a page. */
+static struct lockstep_bytes kv_quote(struct lockstep_state *state, struct lockstep_bytes word)
 {
-    struct kv_bytes key, value;
-    int32_t code;
+    const uint8_t *bytes = word.at;
+    bool is_bare = word.count > 0 && bytes[0] != '"' && !kv_equal(word, lockstep_text("..."));
+    for (size_t i = 0; is_bare && i < word.count; i++) is_bare = bytes[i] > ' ' && bytes[i] != 0x7f;
+    uint8_t *quoted = is_bare ? NULL : lockstep_scratch(state, 4 * word.count + 2), *to = quoted;
+    if (quoted == NULL) return word;
+    *to++ = '"';
+    for (size_t i = 0; i < word.count; i++) {
+        uint8_t c = bytes[i];
+        if (c < ' ' || c == 0x7f || c == '"' || c == '\\') *to++ = '\\';
+        if (c == '\n' || c == '\t') {
+            c = c == '\n' ? 'n' : 't';
+        } else if (c < ' ' || c == 0x7f) {
+            *to++ = 'x';
+            *to++ = (uint8_t)('0' + (c >> 4));
+            c = (uint8_t) "0123456789abcdef"[c & 15];
+        }
+        *to++ = c;
+    }
+    *to++ = '"';
+    return (struct lockstep_bytes){quoted, (size_t)(to - quoted)};
+}
+
+/* --- the commands; each function returns 0 or a REJECT code --- */
+
+static int kv_set(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+{
+    lockstep_put(state, key, value);
+    lockstep_emit(state, key, kv_join(state, lockstep_text("put "), value));
+    return 0;
+}
+
+static int kv_put(struct lockstep_state *state, struct text *text)
+{
+    struct lockstep_bytes key, value;
+    int code;
     if ((code = read_key(text, &key)) != 0 || (code = read_rest(text, &value)) != 0) return code;
-    kv_event(kv, replies, key, "put ", value);
-    if (kv_store_put(kv->store, key, value))
-        kv_answer(replies, NULL, 0);
-    else
-        kv_out_of_memory(replies);
-    return 0;
+    return kv_set(state, key, value);
 }
 
-static int32_t do_get(struct kv *kv, struct text *text, struct lockstep_replies *replies)
+static int kv_create(struct lockstep_state *state, struct text *text)
 {
-    struct kv_bytes key, value;
-    int32_t code;
+    struct lockstep_bytes key, value;
+    int code;
+    if ((code = read_key(text, &key)) != 0 || (code = read_rest(text, &value)) != 0) return code;
+    return lockstep_get(state, key, NULL) ? REJECT_KEY_EXISTS : kv_set(state, key, value);
+}
+
+static int kv_get(struct lockstep_state *state, struct text *text)
+{
+    struct lockstep_bytes key, value;
+    int code;
     if ((code = read_key(text, &key)) != 0 || (code = read_end(text)) != 0) return code;
-    if (!kv_store_get(kv->store, key, &value)) return REJECT_NO_SUCH_KEY;
-    kv_answer(replies, value.at, value.count);
-    return 0;
+    return lockstep_get(state, key, &value) ? lockstep_reply(state, value) : REJECT_NO_SUCH_KEY;
 }
 
-static int32_t do_del(struct kv *kv, struct text *text, struct lockstep_replies *replies)
+static int kv_del(struct lockstep_state *state, struct text *text)
 {
-    struct kv_bytes key;
-    int32_t code;
+    struct lockstep_bytes key;
+    int code;
     if ((code = read_key(text, &key)) != 0 || (code = read_end(text)) != 0) return code;
-    int deleted = kv_store_delete(kv->store, key);
-    if (deleted == 0) return REJECT_NO_SUCH_KEY;
-    kv_event(kv, replies, key, "del", (struct kv_bytes){NULL, 0});
-    if (deleted > 0)
-        kv_answer(replies, NULL, 0);
-    else
-        kv_out_of_memory(replies);
+    if (!lockstep_delete(state, key)) return REJECT_NO_SUCH_KEY;
+    lockstep_emit(state, key, lockstep_text("del"));
     return 0;
 }
 
-static int32_t do_cas(struct kv *kv, struct text *text, struct lockstep_replies *replies)
+static int kv_cas(struct lockstep_state *state, struct text *text)
 {
-    struct kv_bytes key, expected, value, present;
-    int32_t code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_word(text, KV_VALUE_BYTES_MAX, &expected)) != 0 ||
-        (code = read_word(text, KV_VALUE_BYTES_MAX, &value)) != 0 || (code = read_end(text)) != 0)
+    struct lockstep_bytes key, expected, value, present;
+    int code;
+    if ((code = read_key(text, &key)) != 0 || (code = read_word(text, VALUE_BYTES_MAX, &expected)) != 0 ||
+        (code = read_word(text, VALUE_BYTES_MAX, &value)) != 0 || (code = read_end(text)) != 0)
         return code;
-    if (!kv_store_get(kv->store, key, &present)) return REJECT_NO_SUCH_KEY;
-    if (present.count != expected.count || memcmp(present.at, expected.at, present.count) != 0)
-        return REJECT_COMPARE_FAILED;
-    kv_event(kv, replies, key, "put ", value);
-    if (kv_store_put(kv->store, key, value))
-        kv_answer(replies, NULL, 0);
-    else
-        kv_out_of_memory(replies);
-    return 0;
+    if (!lockstep_get(state, key, &present)) return REJECT_NO_SUCH_KEY;
+    return kv_equal(present, expected) ? kv_set(state, key, value) : REJECT_COMPARE_FAILED;
 }
 
-static int32_t do_incr(struct kv *kv, struct text *text, struct lockstep_replies *replies)
+static int kv_incr(struct lockstep_state *state, struct text *text)
 {
-    struct kv_bytes key, digits, present;
+    struct lockstep_bytes key, digits, present;
     int64_t number = 0, amount = 0;
-    int32_t code;
-    if ((code = read_key(text, &key)) != 0 || (code = read_word(text, KV_VALUE_BYTES_MAX, &digits)) != 0 ||
+    int code;
+    if ((code = read_key(text, &key)) != 0 || (code = read_word(text, VALUE_BYTES_MAX, &digits)) != 0 ||
         (code = read_end(text)) != 0 || (code = kv_parse_number(digits, &amount)) != 0)
         return code;
-    if (kv_store_get(kv->store, key, &present) && (code = kv_parse_number(present, &number)) != 0) return code;
+    if (lockstep_get(state, key, &present) && (code = kv_parse_number(present, &number)) != 0) return code;
     if (__builtin_add_overflow(number, amount, &number)) return REJECT_OUT_OF_RANGE;
-    char sum[24];
-    int count = snprintf(sum, sizeof sum, "%" PRId64, number);
-    const struct kv_bytes value = {(const uint8_t *)sum, (size_t)count};
-    kv_event(kv, replies, key, "put ", value);
-    if (kv_store_put(kv->store, key, value))
-        kv_answer(replies, sum, (size_t)count);
-    else
-        kv_out_of_memory(replies);
-    return 0;
+    struct lockstep_bytes sum = lockstep_format(state, "%" PRId64, number);
+    (void)lockstep_reply(state, sum);
+    return kv_set(state, key, sum);
 }
 
-static int32_t do_append(struct kv *kv, struct text *text, struct lockstep_replies *replies)
+static int kv_append(struct lockstep_state *state, struct text *text)
 {
-    struct kv_bytes key, bytes, present = {NULL, 0};
-    int32_t code;
+    struct lockstep_bytes key, bytes, present = lockstep_text(""); /* an absent key counts as empty */
+    int code;
     if ((code = read_key(text, &key)) != 0 || (code = read_rest(text, &bytes)) != 0) return code;
-    (void)kv_store_get(kv->store, key, &present); /* an absent key counts as empty */
-    if (bytes.count > KV_VALUE_BYTES_MAX - present.count) return REJECT_TOO_LONG;
-    char length[24];
-    int count = snprintf(length, sizeof length, "%zu", present.count + bytes.count);
-    kv_event(kv, replies, key, "append ", bytes);
-    if (kv_store_append(kv->store, key, bytes))
-        kv_answer(replies, length, (size_t)count);
-    else
-        kv_out_of_memory(replies);
-    return 0;
+    (void)lockstep_get(state, key, &present);
+    if (bytes.count > VALUE_BYTES_MAX - present.count) return REJECT_TOO_LONG;
+    lockstep_put(state, key, kv_join(state, present, bytes));
+    lockstep_emit(state, key, kv_join(state, lockstep_text("append "), bytes));
+    return lockstep_printf(state, "%zu", present.count + bytes.count);
+}
+
+/* No prefix means all keys. */
+static int read_prefix(struct text *text, struct lockstep_bytes *ret)
+{
+    *ret = lockstep_text("");
+    return read_end(text) == 0 ? 0 : read_word(text, KEY_BYTES_MAX, ret);
+}
+
+static int kv_count(struct lockstep_state *state, struct text *text)
+{
+    struct lockstep_range range = {0};
+    int code;
+    if ((code = read_prefix(text, &range.prefix)) != 0 || (code = read_end(text)) != 0) return code;
+    return lockstep_printf(state, "%" PRIu64, lockstep_count(state, &range));
+}
+
+struct kv_page {
+    struct lockstep_range range;
+    int64_t limit;
+    bool has_values;
+};
+
+static int read_page(struct text *text, struct kv_page *ret)
+{
+    *ret = (struct kv_page){.limit = PAGE_KEYS_DEFAULT};
+    int code = read_prefix(text, &ret->range.prefix);
+    while (code == 0 && read_end(text) != 0) {
+        struct lockstep_bytes option = read_bare(text), digits;
+        if (kv_equal(option, lockstep_text("values")))
+            ret->has_values = true;
+        else if (kv_equal(option, lockstep_text("after")))
+            code = read_key(text, &ret->range.key);
+        else if (!kv_equal(option, lockstep_text("limit")))
+            code = REJECT_SYNTAX;
+        else if ((code = read_word(text, KEY_BYTES_MAX, &digits)) == 0)
+            code = kv_parse_number(digits, &ret->limit);
+    }
+    return code == 0 && (ret->limit < 1 || ret->limit > PAGE_KEYS_MAX) ? REJECT_OUT_OF_RANGE : code;
+}
+
+/* If keys are left, the last line has the query for the next page. */
+static int kv_end_page(struct lockstep_state *state, const struct kv_page *page)
+{
+    uint64_t left = lockstep_count(state, &page->range);
+    if (left == 0) return 0;
+    (void)lockstep_printf(state, "\n... %" PRIu64 " more: list ", left);
+    (void)lockstep_reply(state, kv_quote(state, page->range.prefix));
+    (void)lockstep_printf(state, " after ");
+    (void)lockstep_reply(state, kv_quote(state, page->range.key));
+    if (page->limit != PAGE_KEYS_DEFAULT) (void)lockstep_printf(state, " limit %" PRId64, page->limit);
+    return page->has_values ? lockstep_printf(state, " values") : 0;
+}
+
+/* A line for each key. A value that does not fit even at the top of a page is left out. */
+static int kv_list(struct lockstep_state *state, struct text *text)
+{
+    struct kv_page page;
+    int code = read_page(text, &page);
+    if (code != 0) return code;
+    size_t page_bytes = 0;
+    struct lockstep_range next = page.range;
+    for (int64_t lines = 0; lines < page.limit && lockstep_next(state, &next); lines++) {
+        struct lockstep_bytes key = kv_quote(state, next.key);
+        struct lockstep_bytes value = page.has_values ? kv_quote(state, next.value) : lockstep_text("");
+        page_bytes += key.count + value.count + 2;
+        if (page_bytes > PAGE_BYTES_MAX && lines > 0) break;
+        if (lines > 0) (void)lockstep_reply(state, lockstep_text("\n"));
+        (void)lockstep_reply(state, key);
+        if (page.has_values && page_bytes <= PAGE_BYTES_MAX)
+            (void)lockstep_reply(state, kv_join(state, lockstep_text(" "), value));
+        page.range = next;
+    }
+    return kv_end_page(state, &page);
 }
 
 static const struct verb {
     const char *name;
-    int32_t (*run)(struct kv *kv, struct text *text, struct lockstep_replies *replies);
+    int (*run)(struct lockstep_state *state, struct text *text);
+    bool is_query;
     const char *usage;
 } verbs[] = {
-    {"put", do_put, "syntax: put K V"},    {"get", do_get, "syntax: get K"},
-    {"del", do_del, "syntax: del K"},      {"cas", do_cas, "syntax: cas K OLD NEW"},
-    {"incr", do_incr, "syntax: incr K N"}, {"append", do_append, "syntax: append K V"},
+    {"put", kv_put, false, "syntax: put K V"},
+    {"get", kv_get, true, "syntax: get K"},
+    {"del", kv_del, false, "syntax: del K"},
+    {"create", kv_create, false, "syntax: create K V"},
+    {"cas", kv_cas, false, "syntax: cas K OLD NEW"},
+    {"incr", kv_incr, false, "syntax: incr K N"},
+    {"append", kv_append, false, "syntax: append K V"},
+    {"list", kv_list, true, "syntax: list [PREFIX [after K] [limit N] [values]]"},
+    {"count", kv_count, true, "syntax: count [PREFIX]"},
 };
+
+/* --- the machine --- */
 
 /* Find the command by its first word, which must not be quoted. */
 static const struct verb *read_verb(struct text *text)
 {
     skip_spaces(text);
-    struct kv_bytes name = read_bare(text);
+    struct lockstep_bytes name = read_bare(text);
     for (size_t i = 0; i < sizeof verbs / sizeof verbs[0]; i++)
-        if (name.count == strlen(verbs[i].name) && memcmp(name.at, verbs[i].name, name.count) == 0) return &verbs[i];
+        if (kv_equal(name, lockstep_text(verbs[i].name))) return &verbs[i];
     return NULL;
 }
 
-static struct text kv_text_of(struct kv *kv, const uint8_t *bytes, size_t count)
+static int kv_run(struct lockstep_state *state, struct lockstep_bytes request, bool is_query)
 {
-    if (count > 0 && bytes[count - 1] == '\n') count--;
-    return (struct text){bytes, bytes + count, kv->unquoted};
-}
-
-/* --- the machine --- */
-
-static int kv_open(const struct lockstep_host *host, void **ret_machine)
-{
-    (void)host;
-    struct kv *kv = malloc(sizeof *kv);
-    if (kv == NULL) return -1;
-    kv->store = kv_store_open();
-    if (kv->store == NULL) {
-        free(kv);
-        return -1;
-    }
-    *ret_machine = kv;
-    return 0;
-}
-
-static void kv_close(void *machine)
-{
-    struct kv *kv = machine;
-    kv_store_close(kv->store);
-    free(kv);
-}
-
-static void apply_one(struct kv *kv, const struct lockstep_command *command, struct lockstep_replies *replies)
-{
-    struct text text = kv_text_of(kv, command->payload, command->payload_bytes);
+    static const char *const reasons[] = {
+        [REJECT_NO_SUCH_KEY] = "no such key",       [REJECT_NOT_A_NUMBER] = "not a number",
+        [REJECT_COMPARE_FAILED] = "compare failed", [REJECT_TOO_LONG] = "too long",
+        [REJECT_OUT_OF_RANGE] = "out of range",     [REJECT_KEY_EXISTS] = "the key exists",
+    };
+    const uint8_t *bytes = request.count > 0 ? request.at : "";
+    if (request.count > 0 && bytes[request.count - 1] == '\n') request.count--;
+    struct text text = {bytes, bytes + request.count, state};
     const struct verb *verb = read_verb(&text);
-    if (verb == NULL) {
-        kv_reject(replies, REJECT_SYNTAX, "syntax: put K V | get K | del K | cas K OLD NEW | incr K N | append K V");
-        return;
-    }
-    int32_t code = verb->run(kv, &text, replies);
-    if (code != 0) kv_reject(replies, code, verb->usage);
+    if (is_query && (verb == NULL || !verb->is_query))
+        return lockstep_reject(state, REJECT_SYNTAX,
+                               "syntax: get K | list [PREFIX] | count [PREFIX] (only these are queries)");
+    if (verb == NULL)
+        return lockstep_reject(state, REJECT_SYNTAX,
+                               "syntax: put K V | get K | del K | create K V | cas K OLD NEW | incr K N | append K V | "
+                               "list [PREFIX] | count [PREFIX]");
+    int code = verb->run(state, &text);
+    return code <= 0 ? code : lockstep_reject(state, code, code == REJECT_SYNTAX ? verb->usage : reasons[code]);
 }
 
-static int kv_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+static int kv_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
-    const struct lockstep_command *command;
-    while ((command = batch->next(batch)) != NULL) apply_one(machine, command, replies);
-    return 0;
+    return kv_run(state, command, false);
 }
 
-static int kv_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                    struct lockstep_replies *replies)
+static int kv_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
-    (void)entity;
-    struct kv *kv = machine;
-    struct text text = kv_text_of(kv, query, query_bytes);
-    const struct verb *verb = read_verb(&text);
-    int32_t code = verb != NULL && verb->run == do_get ? do_get(kv, &text, replies) : REJECT_SYNTAX;
-    if (code != 0) kv_reject(replies, code, "syntax: get K (only get is a query)");
-    return 0;
+    return kv_run(state, query, true);
 }
 
-static struct lockstep_hash kv_hash(void *machine)
-{
-    const struct kv *kv = machine;
-    return kv_store_hash(kv->store);
-}
-
-static int kv_snapshot_begin(void *machine, void **ret_snapshot)
-{
-    const struct kv *kv = machine;
-    *ret_snapshot = kv_store_freeze(kv->store);
-    return *ret_snapshot != NULL ? 0 : -1;
-}
-
-static int kv_write(void *machine, void *snapshot, struct lockstep_writer *writer)
-{
-    (void)machine;
-    return kv_snapshot_write(snapshot, writer);
-}
-
-static void kv_snapshot_end(void *machine, void *snapshot)
-{
-    const struct kv *kv = machine;
-    kv_store_thaw(kv->store, snapshot);
-}
-
-static int kv_restore(void *machine, struct lockstep_reader *reader)
-{
-    const struct kv *kv = machine;
-    return kv_snapshot_restore(kv->store, reader);
-}
-
-const struct lockstep_machine lockstep_machine = {
-    .size = sizeof(struct lockstep_machine),
-    .abi = LOCKSTEP_MACHINE_ABI,
-    .name = "kv",
-    .version = "1",
-    .open = kv_open,
-    .close = kv_close,
-    .apply = kv_apply,
-    .query = kv_query,
-    .hash = kv_hash,
-    .snapshot_begin = kv_snapshot_begin,
-    .snapshot_write = kv_write,
-    .snapshot_end = kv_snapshot_end,
-    .restore = kv_restore,
-};
+const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("kv", "1"), .apply = kv_apply, .query = kv_query};

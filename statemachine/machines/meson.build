@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 machine_sources = {
   'counter': files('counter.c'),
-  'kv': files('kv.c', 'kv_snapshot.c', 'kv_store.c'),
+  'kv': files('kv.c'),
 }

@@ -8,7 +8,7 @@
 #include <time.h>
 
 #include "base/random.h"
-#include "lockstep/machine.h"
+#include "tests/support/kv_inside.h"
 
 enum { BATCH = 1000, TEXT_BYTES = 128 };
 
@@ -66,7 +66,7 @@ static void measure(void *machine, struct feed *feed, const char *name, uint64_t
         }
         feed->next = 0;
         double start = now_s();
-        if (lockstep_machine.apply(machine, &feed->face, &replies) != 0) abort();
+        if (kv_machine().apply(machine, &feed->face, &replies) != 0) abort();
         double took = now_s() - start;
         seconds += took;
         if (took > slowest) slowest = took;
@@ -126,11 +126,11 @@ static void measure_snapshot(void *machine)
     struct lockstep_writer writer = {.size = sizeof writer, .write = swallow};
     void *snapshot;
     double start = now_s();
-    if (lockstep_machine.snapshot_begin(machine, &snapshot) != 0) abort();
+    if (kv_machine().snapshot_begin(machine, &snapshot) != 0) abort();
     double begun = now_s();
-    if (lockstep_machine.snapshot_write(machine, snapshot, &writer) != 0) abort();
+    if (kv_machine().snapshot_write(machine, snapshot, &writer) != 0) abort();
     double end = now_s();
-    lockstep_machine.snapshot_end(machine, snapshot);
+    kv_machine().snapshot_end(machine, snapshot);
     printf("snapshot of %.0f MiB          begin (in the machine's turn) %.0f ms, write (beside it) %.0f ms\n",
            (double)written / (1 << 20), (begun - start) * 1e3, (end - begun) * 1e3);
 }
@@ -142,13 +142,17 @@ int main(int argc, char **argv)
     if (keys < BATCH || value_bytes > sizeof value) return 2;
     memset(value, 'v', sizeof value);
     random_seed(&source, 1);
-    struct lockstep_host host = {.size = sizeof host, .abi = LOCKSTEP_MACHINE_ABI};
+    struct lockstep_host host = {.size = sizeof host,
+                                 .abi = LOCKSTEP_MACHINE_ABI,
+                                 .definition = &lockstep_managed,
+                                 .first_quota_bytes = UINT64_MAX,
+                                 .secret = (const uint8_t *)value};
     void *machine;
     struct feed feed = {.face = {.size = sizeof feed.face, .next = next},
                         .command = {.size = sizeof feed.command},
                         .texts = malloc(BATCH * (size_t)(TEXT_BYTES + value_bytes)),
                         .lengths = malloc(BATCH * sizeof(size_t))};
-    if (feed.texts == NULL || feed.lengths == NULL || lockstep_machine.open(&host, &machine) != 0) return 1;
+    if (feed.texts == NULL || feed.lengths == NULL || kv_machine().open(&host, &machine) != 0) return 1;
     printf("%" PRIu64 " keys, %u bytes a value\n", keys, value_bytes);
     measure(machine, &feed, "put, new keys", keys / BATCH, put_new);
     measure(machine, &feed, "put, existing keys", keys / BATCH, put_again);
@@ -157,7 +161,7 @@ int main(int argc, char **argv)
     measure(machine, &feed, "incr, 1,000 keys", keys / BATCH, incr_few);
     measure(machine, &feed, "append, to half a MiB", 200, append_one);
     measure(machine, &feed, "del, all keys", keys / BATCH, delete_all);
-    lockstep_machine.close(machine);
+    kv_machine().close(machine);
     free(feed.texts);
     free(feed.lengths);
     return 0;

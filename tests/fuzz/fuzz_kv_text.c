@@ -3,6 +3,7 @@
  * nothing, and any quoted bytes must be read back unchanged. direct.c checks the contract of answers. */
 #include "base/assert.h"
 #include "tests/support/direct.h"
+#include "tests/support/kv_inside.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -12,6 +13,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 /* Opening a machine is expensive, so the machines serve many inputs. They are then closed to expose leaks. */
 enum { INPUTS_PER_MACHINE = 512 };
 
+static struct lockstep_machine kv;
 static struct direct one, other;
 static unsigned inputs;
 
@@ -86,8 +88,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (inputs++ % INPUTS_PER_MACHINE == 0) {
         if (inputs > 1) direct_close(&one);
         if (inputs > 1) direct_close(&other);
-        direct_open(&one, &lockstep_machine);
-        direct_open(&other, &lockstep_machine);
+        kv = kv_machine();
+        direct_open(&one, &kv);
+        direct_open(&other, &kv);
     }
     const uint8_t *end = bytes + count;
     for (const uint8_t *line = bytes; line < end;) {

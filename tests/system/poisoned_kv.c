@@ -1,17 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* poisoned_kv.c - the machine kv, whose process ends at a command that begins with "put poison". test_backups.py compiles it. */
+/* poisoned_kv.c - the machine kv, whose process ends when it puts a key that begins with "poison". test_backups.py compiles it. */
 #include <stdlib.h>
-#include <string.h>
 
-#include "lockstep/machine.h"
+#include "lockstep/state.h"
 
-static const struct lockstep_command *poisoned_next(struct lockstep_batch *batch)
+static void poisoned_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
 {
-    const struct lockstep_command *command = batch->next(batch);
-    if (command != NULL && command->payload_bytes >= 10 && memcmp(command->payload, "put poison", 10) == 0) abort();
-    return command;
+    if (key.count >= 6 && memcmp(key.at, "poison", 6) == 0) abort();
+    lockstep_put(state, key, value);
 }
 
-/* Turns `batch->next(batch)` into a call of the function above. */
-#define next(batch) size == 0 ? NULL : poisoned_next(batch)
+#define lockstep_put poisoned_put
 #include "statemachine/machines/kv.c"

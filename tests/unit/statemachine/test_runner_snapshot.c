@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_runner_snapshot.c - when snapshots are taken, their contents, and how they are restored. The machine is
  * kv, which is linked in. */
+#include "tests/support/kv_inside.h"
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -22,7 +23,7 @@ static struct taken {
 static void setup(void)
 {
     rig_open(&rig);
-    rig.machine = lockstep_machine;
+    rig.machine = kv_machine();
 }
 
 static void teardown(void)
@@ -289,12 +290,12 @@ static unsigned snapshot_begins;
 
 static int begin_fails_first(void *machine, void **ret_snapshot)
 {
-    return ++snapshot_begins == 1 ? -1 : lockstep_machine.snapshot_begin(machine, ret_snapshot);
+    return ++snapshot_begins == 1 ? -1 : kv_machine().snapshot_begin(machine, ret_snapshot);
 }
 
 static int write_fails_second(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
-    return snapshot_begins == 2 ? -1 : lockstep_machine.snapshot_write(machine, snapshot, writer);
+    return snapshot_begins == 2 ? -1 : kv_machine().snapshot_write(machine, snapshot, writer);
 }
 
 START_TEST(an_error_of_a_snapshot_call_ends_only_that_snapshot)
@@ -562,7 +563,7 @@ END_TEST
 static int restore_only_from_old(void *machine, struct lockstep_reader *reader)
 {
     ck_assert_uint_eq(reader->size, sizeof *reader);
-    return strcmp(reader->version, "old") == 0 ? lockstep_machine.restore(machine, reader) : -5;
+    return strcmp(reader->version, "old") == 0 ? kv_machine().restore(machine, reader) : -5;
 }
 
 START_TEST(restore_learns_which_version_wrote_the_state_and_may_refuse)
@@ -582,7 +583,7 @@ END_TEST
 
 static struct lockstep_hash hash_of_next_version(void *machine)
 {
-    struct lockstep_hash hash = lockstep_machine.hash(machine);
+    struct lockstep_hash hash = kv_machine().hash(machine);
     hash.low++;
     return hash;
 }

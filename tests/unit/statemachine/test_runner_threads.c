@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_runner_threads.c - node, machine and writer on real threads: answers and hashes, a machine that hangs (M4), and a
  * snapshot that is larger than the mailboxes. A lost wake-up hangs a test until its time is over. Meant for TSan too. */
+#include "tests/support/kv_inside.h"
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -237,7 +238,7 @@ START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_ano
 {
     rig_open(&rig);
     rig_open(&successor);
-    rig.machine = successor.machine = lockstep_machine; /* kv */
+    rig.machine = successor.machine = kv_machine();
     successor.setup.restores = true;
     rig_start(&rig);
     rig_start(&successor);

@@ -1,0 +1,13 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* kv_inside.h - the machine kv, for a test that links dep_kv_inside and loads no plugin. */
+#ifndef LOCKSTEP_TESTS_SUPPORT_KV_INSIDE_H
+#define LOCKSTEP_TESTS_SUPPORT_KV_INSIDE_H
+
+#include "statemachine/managed/managed.h"
+
+static inline struct lockstep_machine kv_machine(void)
+{
+    return managed_machine(&lockstep_managed);
+}
+
+#endif
