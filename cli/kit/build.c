@@ -62,8 +62,7 @@ static int build_compile(const struct cli *cli, const char *folder)
 {
     char script[PATH_BYTES];
     snprintf(script, sizeof script, "%s/sandbox/build.sh", folder);
-    const char *argv[5 + SOURCES_MAX + 1] = {"sh", script, folder,
-                                             cli->values[FLAG_NATIVE] != NULL ? "native" : "sandbox",
+    const char *argv[5 + SOURCES_MAX + 1] = {"sh", script, folder, cli->values[FLAG_NATIVE] != NULL ? "native" : "auto",
                                              cli->values[FLAG_FLAGS] != NULL ? cli->values[FLAG_FLAGS] : ""};
     memcpy(argv + 5, cli->words, (size_t)cli->word_count * sizeof *argv);
     pid_t pid;
@@ -75,10 +74,9 @@ static int build_compile(const struct cli *cli, const char *folder)
     return status == 0 ? EXIT_OK : build_explain(cli, folder, status);
 }
 
-static void build_print(const struct cli *cli, const char *out, const struct plugin_file *plugin)
+static void build_print(const struct cli *cli, const char *out, const struct plugin_file *plugin, bool is_sandboxed)
 {
     struct version_hex id = version_hex(&plugin->file.id);
-    bool is_sandboxed = cli->values[FLAG_NATIVE] == NULL;
     if (!cli->json) {
         printf("built %s: %s %s (%.12s), %s\n", out, plugin->name, plugin->version, id.text,
                is_sandboxed ? "in the sandbox" : "native");
@@ -105,10 +103,12 @@ static int build_deliver(const struct cli *cli, const char *folder, const char *
         return BUILD_FAIL(cli, EXIT_USAGE, "%s%s", named != NULL ? out : "",
                           named != NULL ? named + strlen(path) : why);
     }
+    snprintf(path, sizeof path, "%s/guest.wasm", folder);
+    bool is_sandboxed = access(path, F_OK) == 0;
     int code = EXIT_OK;
     snprintf(path, sizeof path, "%s.%d", out, (int)getpid());
     if (build_write(path, plugin.file.bytes, plugin.file.count) && rename(path, out) == 0) {
-        build_print(cli, out, &plugin);
+        build_print(cli, out, &plugin, is_sandboxed);
     } else {
         code = BUILD_FAIL(cli, EXIT_FAILED, "%s cannot be written: %s; name another file with --out", out,
                           strerror(errno));
@@ -137,7 +137,7 @@ static int machine_build_run(struct cli *cli)
 }
 
 static const struct cli_flag build_flags[] = {
-    [FLAG_NATIVE] = {"native", NULL, "build without the sandbox: for a debugger, and for a machine of machine.h"},
+    [FLAG_NATIVE] = {"native", NULL, "build entities without the sandbox, as for a debugger"},
     [FLAG_OUT] = {"out", "FILE.so", "the result (default: the first source's name with .so, in this folder)"},
     [FLAG_FLAGS] = {"flags", "TEXT", "more flags for the compiler, such as \"-Iinclude -DLIMIT=5\""},
     {0},
@@ -148,12 +148,14 @@ const struct command command_machine_build = {
     .words = "SOURCE...",
     .words_min = 1,
     .words_max = SOURCES_MAX,
-    .text = "compile entities or a machine to a .so file",
-    .details = "Sources are C (.c), C++ (.cpp, .cc) or Rust (.rs). lockstep's headers are part of this program.\n"
-               "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one "
-               "message.\n"
-               "Builds are reproducible with the same sources and compilers. Nodes need no compiler to run the "
-               "result.\n",
+    .text = "compile a machine or entities to a .so file",
+    .details =
+        "Sources are C (.c) or C++ (.cpp, .cc); entities may also be in Rust (.rs). lockstep's headers are part\n"
+        "of this program. A managed or plain machine is built natively, and needs only cc or c++.\n"
+        "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one "
+        "message.\n"
+        "Builds are reproducible with the same sources and compilers. Nodes need no compiler to run the "
+        "result.\n",
     .flags = build_flags,
     .run = machine_build_run,
 };

@@ -8,7 +8,7 @@
 #include "cli/kit/embedded.h"
 #include "cli/kit/message.h"
 
-enum { FLAG_PLAIN };
+enum { FLAG_ENTITIES, FLAG_PLAIN };
 enum { STARTER_FILES_MAX = 2, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
 
 struct starter {
@@ -18,6 +18,18 @@ struct starter {
         const char *command, *comment;
     } steps[STARTER_STEPS];
 };
+
+static const struct starter starter_managed = {
+    2,
+    {"managed.c", "managed.txt"},
+    {
+        {"machine build NAME.c", "makes NAME.so"},
+        {"machine run NAME.so", "a prompt: try `hold 7 for ada`, `? list`, `+ 10s`"},
+        {"machine test NAME.so NAME.txt", "searches for mistakes"},
+        {"local --dir NAME-data --machine ./NAME.so", "three nodes; continue in a second terminal"},
+        {"propose hold 7 for ada", "sends a command"},
+        {"query list", "the seat is free again after ten seconds"},
+    }};
 
 static const struct starter starter_entities = {
     1,
@@ -35,7 +47,7 @@ static const struct starter starter_plain = {
     2,
     {"plain.c", "plain.txt"},
     {
-        {"machine build --native NAME.c", "makes NAME.so"},
+        {"machine build NAME.c", "makes NAME.so"},
         {"machine run NAME.so", "a prompt: try `add 5`, `+ 10s`, `? get`"},
         {"machine test NAME.so NAME.txt", "searches for mistakes"},
         {"local --dir NAME-data --machine ./NAME.so", "three nodes; continue in a second terminal"},
@@ -105,12 +117,14 @@ static void starter_print_json(const struct cli *cli, const struct starter *star
 
 static int starter_run(struct cli *cli)
 {
-    const struct starter *starter = cli->values[FLAG_PLAIN] != NULL ? &starter_plain : &starter_entities;
+    bool has_entities = cli->values[FLAG_ENTITIES] != NULL, is_plain = cli->values[FLAG_PLAIN] != NULL;
+    const struct starter *starter = has_entities ? &starter_entities : is_plain ? &starter_plain : &starter_managed;
     const char *name = cli->words[0];
     char paths[STARTER_FILES_MAX][FILE_NAME_BYTES];
+    if (has_entities && is_plain)
+        return cli_fail(cli, EXIT_USAGE, "machine new", "choose one", "--entities and --plain exclude each other");
     if (!name_is_valid(name) || strpbrk(name, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != NULL)
-        return cli_fail(cli, EXIT_USAGE, "machine new", "use 1 to 31 of a-z 0-9 _",
-                        "'%.60s' cannot name both a machine and a type", name);
+        return cli_fail(cli, EXIT_USAGE, "machine new", "use 1 to 31 of a-z 0-9 _", "'%.60s' cannot be the name", name);
     for (size_t i = 0; i < starter->file_count; i++) {
         snprintf(paths[i], sizeof paths[i], "%s%s", name, strchr(starter->templates[i], '.'));
         int error = starter_write(starter->templates[i], paths[i], name);
@@ -124,7 +138,8 @@ static int starter_run(struct cli *cli)
 }
 
 static const struct cli_flag starter_flags[] = {
-    [FLAG_PLAIN] = {"plain", NULL, "a machine with its own commands and snapshots, and NAME.txt to test it"},
+    [FLAG_ENTITIES] = {"entities", NULL, "instead, a type of entities: records with phases, messages and timers"},
+    [FLAG_PLAIN] = {"plain", NULL, "instead, a plain machine, which has its own memory and snapshots"},
     {0},
 };
 
@@ -134,7 +149,9 @@ const struct command command_machine_new = {
     .words_min = 1,
     .words_max = 1,
     .text = "create NAME.c, a template for your own state machine",
-    .details = "The file defines an entity type with a timer, and runs without changes. No file is overwritten.\n",
+    .details =
+        "NAME.c is a managed machine: you write apply(), and lockstep keeps the data. It has a command, a query\n"
+        "and a timer, and runs without changes. NAME.txt has lines to test it. No file is overwritten.\n",
     .flags = starter_flags,
     .run = starter_run,
 };

@@ -1,11 +1,11 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# build.sh FOLDER native|sandbox FLAGS SOURCE... - the compilers' part of `lockstep machine build`.
+# build.sh FOLDER auto|native FLAGS SOURCE... - the compilers' part of `lockstep machine build`.
 # FOLDER has the headers in lockstep/ and this folder's files in sandbox/. The result is FOLDER/machine.so, or a sentence
 # for the user in FOLDER/why. Neither FOLDER's name nor the current folder's name may get into the result.
 # shellcheck disable=SC2086 # lists of flags are split into words on purpose
 set -eu
-work=$(cd "$1" && pwd) mode=$2 flags=$3
+work=$(cd "$1" && pwd) wanted=$2 flags=$3
 shift 3
 exec >&2
 
@@ -81,7 +81,7 @@ compile_guest() {
 
 compile_native_c() { compile cc $shared -g -Werror=implicit-function-declaration "$@"; }
 compile_native_cxx() { compile c++ $shared -g -std=gnu++20 "$@"; }
-compile_native_rust() { refuse "Rust is built only for the sandbox; leave out --native"; }
+compile_native_rust() { refuse "this command builds Rust only as entities in the sandbox; build a managed machine with cargo"; }
 compile_sandbox_c() { compile_guest -Werror=implicit-function-declaration "$@"; }
 compile_sandbox_cxx() { compile_guest --driver-mode=g++ -std=gnu++20 -fno-exceptions -fno-c++-static-destructors "$@"; }
 
@@ -96,6 +96,9 @@ compile_sandbox_rust() {
 # ---- link_MODE ----
 
 link_native() {
+    if [ "$wanted" = auto ] && nm "$work"/*.o | grep -q ' [DR] lockstep_entities$'; then
+        refuse "LOCKSTEP_ENTITIES is in an included file; for the sandbox, move it to a source, or else add --native"
+    fi
     if uses cxx; then linker=c++; else linker=cc; fi
     $linker -shared "$work"/*.o -o "$work/machine.so" -Wl,--as-needed $flags -lm
 }
@@ -112,7 +115,7 @@ link_guest() {
 
 check_guest() {
     grep -q '^ *(export "lockstep_entities"' guest.wat ||
-        refuse "the sandbox is for entities, and no source has LOCKSTEP_ENTITIES; for a machine of machine.h, add --native"
+        refuse "a source mentions LOCKSTEP_ENTITIES, but defines no entities; for another kind of machine, add --native"
     outside=$(awk -F '"' '/^ *\(import / && $2 != "lockstep" { print $4 }' guest.wat | sort | paste -sd ' ')
     [ -z "$outside" ] || refuse "the code needs the operating system ($outside); a handler has no clock, files, printf()," \
         "environment or exit(): use turn->time_ns for the time, and a job for the world outside"
@@ -144,6 +147,9 @@ for source; do
     [ -f "$source" ] || refuse "there is no file $source"
     languages="$languages $(language_of "$source")"
 done
+# Only entities can run in the sandbox.
+mode=native
+if [ "$wanted" = auto ] && grep -Eiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi
 check_tools
 for source; do
     count=$((count + 1))

@@ -172,7 +172,8 @@ class Commands(KitCase):
         self.build("machine")
         self.file("taken.txt").touch()
         for words, lines, sentence in [
-                ("new Big", "", "use 1 to 31"), ("new taken --plain", "", "taken.txt: File exists"),
+                ("new Big", "", "use 1 to 31"), ("new taken", "", "taken.txt: File exists"),
+                ("new both --plain --entities", "", "exclude each other"),
                 ("run machine.c", "", "machine build"), ("check none.so", "", "No such file"),
                 ("run machine.so", "% 6\n", "line 1: after %"), ("graph machine.so", "", "only entities"),
                 ("test machine.so", "", "name a file"), ("test machine.so -", "\n+ soon\n", "line 2: after +"),
@@ -245,8 +246,14 @@ class Starters(KitCase):
         self.assertIn("1 seeds, 0 failed", out)
         return self.machine(run, lines=lines)
 
+    def test_a_new_managed_machine_builds_passes_and_runs(self):
+        self.assertEqual(self.follow("hall", "hold 7 for ada\nhold 7 for bob\n? list\n+ 10s\n? list\n"),
+                         "> hold 7 for ada\nada has seat 7 for ten seconds\n  * seat/7  held\n"
+                         "> hold 7 for bob\nrefused (code 2): the seat is taken\n> ? list\n1 held\nseat/7 ada\n"
+                         "> + 10s\ntick at 10s\n  * seat/7  free\n> ? list\n0 held\n")
+
     def test_new_entities_build_pass_and_run(self):
-        self.assertIn("tick at 10s\n  * tally/1  closed  total=5", self.follow("tally", "tally/1 add amount=5\n+ 10s\n"))
+        self.assertIn("tick at 10s\n  * tally/1  closed  total=5", self.follow("tally --entities", "tally/1 add amount=5\n+ 10s\n"))
 
     def test_a_new_plain_machine_builds_passes_and_runs(self):
         self.assertEqual(self.follow("sum --plain", "add 5\n+ 10s\n? get\n"),

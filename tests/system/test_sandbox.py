@@ -54,7 +54,7 @@ class Build(MachineCase):
             self.assertEqual(first["sha256"], sha256(self.directory / "a/one.so"))
 
     def test_mistakes_are_named_and_leave_the_old_file(self):
-        self.assertIn("built one.so: bank", self.build({"one.c": BANK.read_text()}, "--native"))
+        self.assertRegex(self.build({"one.c": BANK.read_text()}), "built one.so: bank .*, native")
         before = sha256(self.directory / "project/one.so")
         for name, text, code, expected in [
             ("one.c", source(result="time(NULL)"), 2, "needs the operating system (clock_time_get)"),
@@ -63,7 +63,10 @@ class Build(MachineCase):
             ("one.c", source(result="__TIME__[0]"), 1, "not reproducible"),
             ("one.c", source(next_phase="1"), 2, "one.so: type one: rule 1: it names an unknown phase"),
             ("one.c", source() + "__attribute__((constructor)) void early(void) { for (;;); }", 2, "cannot start: more than"),
-            ("one.c", BANK.read_text(), 2, "add --native"),
+            ("one.c", "/* no LOCKSTEP_ENTITIES */", 2, "add --native"),
+            ("one.c", "int one;", 2, "one.so: it exports no table"),
+            ("one.c", f'#include "{settings.SOURCE}/examples/shop/order.c"', 2, "LOCKSTEP_ENTITIES is in an included file"),
+            ("one.rs", "", 2, "build a managed machine with cargo"),
             ("one.cpp", source(field="uint32_t *n"), 1, "a field must be an integer"),
             ("one.go", "", 2, "one.go is no source"),
         ]:
@@ -75,6 +78,7 @@ class Build(MachineCase):
         self.assertEqual(sha256(self.directory / "project/one.so"), before)
 
     def test_missing_tools_are_named_with_the_command_that_installs_them(self):
+        (self.directory / "grep").symlink_to(shutil.which("grep"))
         for tool, packages in [("cc", "clang lld wabt wasi-libc libclang-rt-dev-wasm32"), ("clang", "lld wabt")]:
             (self.directory / tool).symlink_to(shutil.which(tool))
             self.assertIn(f"sudo apt install {packages}\n", self.build({"one.c": source()}, code=2, PATH=str(self.directory)))
