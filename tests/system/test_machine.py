@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The lifecycle of a machine, with real processes. The author of examples/own-machine/bank.c ships a second version;
+"""The lifecycle of a machine, with real processes. The author of examples/bank/bank.c ships a second version;
 faulty.c breaks in every way that docs/machine.md names."""
 import contextlib
 import hashlib
@@ -26,7 +26,7 @@ from harness.api import CALL_SECONDS, pb, trailers
 from harness.case import Case, main, say
 from harness.cluster import Cluster, until
 
-BANK, FAULTY = settings.SOURCE / "examples/own-machine/bank.c", settings.SOURCE / "tests/system/faulty.c"
+BANK, FAULTY = settings.SOURCE / "examples/bank/bank.c", settings.SOURCE / "tests/system/faulty.c"
 SEGV = "ended with signal 11"
 HALTED = 'problem{code="machine_halted"}'
 
@@ -552,7 +552,7 @@ class Versions(BankCase):
             self.check_replicas("2", b"30")
             self.assertEqual(self.nodes.leader().read(b"overdrafts").reply, b"1")
 
-        self.assertIn("restore() returned -2", self.lockstep("machine", "upgrade", self.first, code=5))
+        self.assertIn("an account is overdrawn", self.lockstep("machine", "upgrade", self.first, code=5))
         self.lockstep("propose", "deposit alice 30")
         self.lockstep("machine", "upgrade", self.first)
         self.check_replicas("1", b"30")

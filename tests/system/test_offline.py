@@ -16,7 +16,7 @@ from harness.cluster import until
 FLIPS = settings.by_length(4, 12, 1000)
 KILLS = settings.by_length(2, 5, 200)
 PUTS = settings.by_length(300, 1000, 20000)
-LACK_OF_FUNDS = 'reject(replies, REJECT_LACK_OF_FUNDS, "lack of funds");'
+LACK_OF_FUNDS = 'return lockstep_reject(state, LACK_OF_FUNDS, "lack of funds");'
 
 
 def lockstep(*words, stdin=b""):
@@ -282,7 +282,7 @@ class Epochs(Offline):
 
     def bank(self, name, refusal):
         """Build the bank with this code for a lack of funds. Return the file and its SHA-256."""
-        source = (settings.SOURCE / "examples/own-machine/bank.c").read_text().replace(LACK_OF_FUNDS, refusal)
+        source = (settings.SOURCE / "examples/bank/bank.c").read_text().replace(LACK_OF_FUNDS, refusal)
         file = pathlib.Path(self.directory) / name
         subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "include", "-x", "c", "-", "-o", file],
                        input=source.encode(), check=True)

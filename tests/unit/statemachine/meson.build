@@ -34,8 +34,8 @@ foreach name : ['runner', 'runner_sessions', 'runner_snapshot', 'runner_threads'
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 
-test('statemachine_own_machine', python3,
-  args: [files('test_own_machine.py'), meson.project_source_root(), meson.project_build_root(),
+test('statemachine_bank', python3,
+  args: [files('test_bank.py'), meson.project_source_root(), meson.project_build_root(),
     executable('run_machine', '../../support/run_machine.c', dependencies: [dep_statemachine, dep_direct]),
     find_program('meson').full_path()],
   suite: 'unit', env: {'PYTHONDONTWRITEBYTECODE': '1'}, timeout: 120)

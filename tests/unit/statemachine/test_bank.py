@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A user's machine: examples/own-machine is built by the very line of its README, from the source tree and from what is
-installed, and runs; and machine.h is C11 and C++ to the strictest compilers at hand.
+"""A user's machine: examples/bank is built by the very line of its README, from the source tree and from what is
+installed, and runs; and the headers are C11 and C++ to the strictest compilers at hand.
 
 Arguments: the source folder, the build folder, the program run_machine, the command meson.
 """
@@ -14,29 +14,29 @@ import tempfile
 import unittest
 
 SOURCE, BUILD, RUN_MACHINE, MESON = [os.path.abspath(a) for a in sys.argv[1:4]] + [sys.argv[4]]
-EXAMPLE = os.path.join(SOURCE, "examples", "own-machine")
+EXAMPLE = os.path.join(SOURCE, "examples", "bank")
 
+USAGE = "REJECT 1 open ACCOUNT | deposit ACCOUNT N | transfer FROM TO N | balance ACCOUNT"
 CONVERSATION = [
     ("open alice", "OK "),
     ("open alice", "REJECT 3 the account exists"),
-    ("transfer alice bob 30", "REJECT 2 no such account"),
-    ("open bob", "OK "),
-    ("transfer alice bob 30", "REJECT 4 lack of funds"),
     ("deposit alice 100", "OK 100"),
+    ("transfer alice bob 30", "REJECT 2 no such account"),
+    ("? balance alice", "OK 100"),
+    ("open bob", "OK "),
     ("transfer alice bob 30", "OK 70"),
     ("transfer bob alice 31", "REJECT 4 lack of funds"),
     ("transfer bob bob 30", "OK 30"),
+    ("transfer bob bob 31", "REJECT 4 lack of funds"),
     ("? balance bob", "OK 30"),
     ("balance alice", "OK 70"),
     ("? balance nobody", "REJECT 2 no such account"),
-    ("? deposit alice 1", "REJECT 1 balance ACCOUNT"),
-    ("deposit alice 0", "REJECT 1 deposit ACCOUNT N"),
-    ("deposit alice -5", "REJECT 1 deposit ACCOUNT N"),
-    ("deposit alice 1000000000001", "REJECT 1 deposit ACCOUNT N"),
-    ("open " + "x" * 32, "REJECT 1 open ACCOUNT"),
-    ("open a/b", "REJECT 1 open ACCOUNT"),
-    ("give me all", "REJECT 1 open | deposit | transfer | balance"),
-    ("", "REJECT 1 open | deposit | transfer | balance"),
+    ("? deposit alice 1", "REJECT 1008 only a command may call lockstep_put(); use `lockstep propose`"),
+    ("open " + "x" * 31, "OK "),
+    (f"deposit {'x' * 31} 1000000000000", "OK 1000000000000"),
+    *((line, USAGE) for line in (
+        "deposit alice 0", "deposit alice -5", "deposit alice 5x", "deposit alice 1000000000001", f"deposit alice {2**64 + 1}",
+        "transfer alice bob 1 2", "open " + "x" * 32, "balance " + "x" * 5000, "openbob", "give me all", "")),
 ]
 
 A_MACHINE_IN_CPP = """
@@ -78,9 +78,9 @@ def converse(file, name, lines):
     return run([RUN_MACHINE, file, name], input=given).splitlines()
 
 
-class OwnMachine(unittest.TestCase):
+class Bank(unittest.TestCase):
     def setUp(self):
-        self.folder = tempfile.mkdtemp(prefix="lockstep-own-machine-")
+        self.folder = tempfile.mkdtemp(prefix="lockstep-bank-")
         self.addCleanup(shutil.rmtree, self.folder)
 
     def build_example(self, where, environment):
@@ -99,7 +99,7 @@ class OwnMachine(unittest.TestCase):
     def test_the_line_of_the_readme_builds_from_the_source_tree(self):
         shutil.copytree(os.path.join(SOURCE, "include"), os.path.join(self.folder, "include"))
         environment = dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere", PKG_CONFIG_PATH="")
-        self.check(self.build_example(os.path.join(self.folder, "examples", "own-machine"), environment))
+        self.check(self.build_example(os.path.join(self.folder, "examples", "bank"), environment))
 
     def test_the_line_of_the_readme_builds_in_a_copy_with_the_header(self):
         shutil.copytree(os.path.join(SOURCE, "include"), os.path.join(self.folder, "bank", "include"))
@@ -120,7 +120,7 @@ class OwnMachine(unittest.TestCase):
 
     def test_two_replicas_that_end_alike_have_one_hash(self):
         shutil.copytree(os.path.join(SOURCE, "include"), os.path.join(self.folder, "include"))
-        where = os.path.join(self.folder, "examples", "own-machine")
+        where = os.path.join(self.folder, "examples", "bank")
         self.build_example(where, dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere"))
         file = os.path.join(where, "bank.so")
         one = converse(file, "bank", ["open a", "open b", "deposit a 5", "transfer a b 2"])[-1]
@@ -135,7 +135,7 @@ class OwnMachine(unittest.TestCase):
         compilers = [c for c in ("gcc", "clang", "cc") if shutil.which(c)]
         self.assertTrue(compilers)
         for compiler in compilers:
-            for header in ("machine.h", "errors.h"):
+            for header in ("machine.h", "state.h", "errors.h"):
                 run([compiler, *strict, "-"], input=f"#include <lockstep/{header}>\n#include <lockstep/{header}>\n")
             run([compiler, *strict, os.path.join(EXAMPLE, "bank.c")])
 
