@@ -112,10 +112,11 @@ static int run(struct lockstep_state *state, struct lockstep_bytes request)
                            "open ACCOUNT | deposit ACCOUNT N | transfer FROM TO N | balance ACCOUNT");
 }
 
-/* An upgrade or a rollback hands over the map of another version, whose rules may have allowed more. */
+/* An upgrade or a rollback hands over the map of another version, which may have other formats or rules. */
 static int convert(struct lockstep_state *state, const char *from_version)
 {
-    (void)from_version;
+    if (strcmp(from_version, "1") != 0 && strcmp(from_version, "2") != 0)
+        return lockstep_reject(state, BAD_REQUEST, "its format is unknown");
     for (struct lockstep_range accounts = {.prefix = lockstep_text("account/")}; lockstep_next(state, &accounts);)
         if (load(state, accounts.key) < -OVERDRAFT_MAX)
             return lockstep_reject(state, LACK_OF_FUNDS, "an account is overdrawn");
