@@ -13,7 +13,10 @@ STEP = re.compile(r"^\$ (?:build/)?(.*?)(?: +# .*)?\n((?:(?!\$ |```).*\n)*)", re
 ID = re.compile(r"\d+-\d{13}")  # of a job
 # Ids, hashes, payments and times differ from run to run.
 VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+|failed \w+ ago")
-REFUSAL = re.compile(r"code \d+[):]")
+# So do the kit's seeds, and what an upgrade tells of nodes, their resources and the log.
+VARYING_WITH_UPGRADES = re.compile(VARYING.pattern + r"|(seed|position|command|--from|--cluster-id) \w*\d\w*|n[123]\b|[\d,.]+ (m?s|[KM]iB)\b")
+PROGRESS = re.compile(r"^[\d.]+ m?s: .*\n", re.MULTILINE)  # of an upgrade that takes over a second
+REFUSAL = re.compile(r"code \d+[):]|the dry run failed|was skipped:")
 
 
 def steps(document, heading=None):
@@ -31,7 +34,13 @@ def blurred(text):
     return re.sub(r" The machine can read the node's files, because Landlock [^.]*\.", "", words)  # depends on the host's kernel
 
 
-class Guide(Case):
+def code_blocks(document, language):
+    return re.findall(rf"```{language}\n(.*?)```", (settings.SOURCE / document).read_text(), re.DOTALL)
+
+
+class GuideCase(Case):
+    varying = VARYING
+
     def setUp(self):
         super().setUp()
         self.environment = {"TREE": str(settings.SOURCE), "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
@@ -54,20 +63,24 @@ class Guide(Case):
         return output.read_text()
 
     def follow(self, shown_steps):
-        """Run each command in a shell. In the text, `...` stands for any output."""
+        """Run each command in a shell. In the text, `...` stands for any output, and `> ` begins a line of input."""
         ids = {}  # the real id for each id of the text
         for command, shown in shown_steps:
             command = ID.sub(lambda match: ids.get(match[0], match[0]), command)
             if command.startswith("lockstep local"):
                 code, out = 0, self.start_local(command)
             else:
-                code, out, _ = process.run(["bash", "-c", f"{command} 2>&1"], settings.timeout(60), self.environment, self.directory)
+                typed = "".join(re.findall(r"^> (.*\n)", shown, re.MULTILINE)).encode()
+                code, out, _ = process.run(["bash", "-c", f"{command} 2>&1"], settings.timeout(60), self.environment, self.directory,
+                                           stdin=typed)
             say(f"$ {command}\n{out.rstrip()}")
-            pattern = ".*".join(map(re.escape, VARYING.sub("#", shown.rstrip()).split("...")))
-            self.assertRegex(VARYING.sub("#", out.rstrip()), rf"(?s)\A{pattern}\Z")
-            self.assertEqual(code, 5 if REFUSAL.search(out) else 0, out)
+            pattern = ".*".join(map(re.escape, self.varying.sub("#", shown.rstrip()).split("...")))
+            self.assertRegex(self.varying.sub("#", PROGRESS.sub("", out).rstrip()), rf"(?s)\A{pattern}\Z")
+            self.assertEqual(code, 5 if REFUSAL.search(out) and not typed else 0, out)
             ids.update(zip(ID.findall(shown), ID.findall(out)))
 
+
+class Guide(GuideCase):
     def wait_for_output(self, command, shown):
         """For an output that needs time to become true, such as the status of all members."""
         def output():
@@ -89,15 +102,45 @@ class Guide(Case):
 
     def test_the_guides_show_what_entities_do(self):
         guide = steps("docs/entities.md")
-        self.assertLessEqual(set(steps("README.md")), set(guide))
         self.follow(guide + steps("docs/commands.md", "Entities"))
         self.stop_local()
         sources = "".join(source.read_text() for source in pathlib.Path(self.directory).glob("*.c"))
-        for quoted in re.findall(r"```c\n(.*?)```", (settings.SOURCE / "docs/entities.md").read_text(), re.DOTALL):
+        for quoted in code_blocks("docs/entities.md", "c"):
             self.assertIn(quoted, sources)
 
     def test_the_guide_shows_what_happens_at_a_limit(self):
         self.follow(steps("docs/limits.md"))
+        self.stop_local()
+
+
+class Managed(GuideCase):
+    document, varying = "docs/managed-machine.md", VARYING_WITH_UPGRADES
+
+    def check_code(self, source):
+        """Each block of C is a quotation from the source, or can be compiled after it."""
+        own = "".join(block for block in code_blocks(self.document, "c") if block not in source)
+        code, _, errors = process.run(["cc", "-fsyntax-only", "-Wall", "-Wextra", "-Werror", "-Wno-unused-function",
+                                       "-I", settings.SOURCE / "include", "-x", "c", "-"], stdin=(source + own).encode())
+        self.assertEqual(code, 0, errors)
+
+    def edit(self, file):
+        """Make the changes that the guide shows as a diff."""
+        source = file.read_text()
+        for change in code_blocks(self.document, "diff")[0].split("\n\n"):
+            old, new = ("\n".join(line[1:] for line in change.splitlines() if line[0] == sign) for sign in "-+")
+            self.assertIn(old, source)
+            source = source.replace(old, new)
+        file.write_text(source)
+
+    def test_the_guide_shows_what_a_managed_machine_does(self):
+        guide, seats = steps(self.document), pathlib.Path(self.directory, "seats.c")
+        self.assertLessEqual(set(steps("README.md")), set(guide))
+        edited = next(i for i, (command, _) in enumerate(guide) if "seats-2.so" in command)
+        self.follow(guide[:1])
+        self.check_code(seats.read_text())
+        self.follow(guide[1:edited])
+        self.edit(seats)
+        self.follow(guide[edited:])
         self.stop_local()
 
 

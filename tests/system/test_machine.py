@@ -591,6 +591,14 @@ class Versions(BankCase):
             local.send_signal(signal.SIGINT)
             self.assertEqual(local.wait(settings.timeout(30)), 0)
 
+    def test_the_bank_refuses_a_zero_byte_and_the_map_of_an_unknown_version(self):  # MS7
+        self.start_bank(nodes=1)
+        self.assertEqual(self.nodes["n1"].write(b"open carol\0and more").code, 1)
+        source = pathlib.Path(self.directory, "third.c")
+        source.write_text(BANK.read_text().replace('? "2" : "1"', '? "2" : "3"'))
+        self.lockstep("machine", "upgrade", build(source, f"{self.directory}/third.so"))
+        self.assertIn("version 3: its format is unknown", self.lockstep("machine", "upgrade", self.first, code=5))
+
     def test_upgrade_shows_the_warnings_of_the_check(self):
         self.start_bank(nodes=1)
         source = pathlib.Path(self.directory, "clock.c")

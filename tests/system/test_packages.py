@@ -202,7 +202,7 @@ class Installed(Case):
         (self.debian.root / "srv/ask.c").write_text(CLIENT)
         self.assertEqual(self.sh("cd /srv; cc ask.c -o ask $(pkg-config --cflags --libs lockstep-client); ./ask"), "")
         self.assertEqual(self.sh("lockstep query get from"), "C")
-        self.sh("cd /srv; cp /usr/share/doc/liblockstep-dev/examples/bank/* .; grep '^cc ' README.md | sh -e; "
+        self.sh("cd /srv; cp -r /usr/share/doc/liblockstep-dev/examples/bank/* .; grep '^cc ' README.md | sh -e; "
                 "lockstep-sim --machine ./bank.so --seeds 2")
 
     def reboot(self):
