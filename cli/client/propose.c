@@ -329,6 +329,7 @@ const struct command command_propose = {
                "single argument is sent unchanged. With the machine kv, these two do the same:\n"
                "  lockstep propose put \"my colour\" blue\n"
                "  lockstep propose 'put \"my colour\" blue'\n"
+               "'lockstep help kv' lists the commands of kv.\n"
                "For entities use 'lockstep ask', or give the command as a single argument.\n"
                "With - as the command, commands are read from standard input, one per line, and applied in that "
                "order. Sending stops at the first line that is not applied, and the error names that line.\n"

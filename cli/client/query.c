@@ -54,6 +54,10 @@ static void query_ended(void *context, const struct lockstep_result *result)
         fputc('\n', stderr);
         return;
     }
+    if (result->reply_bytes == 0) { /* an empty list has no line */
+        if (cli->terminal) fputs("the reply is empty\n", stderr);
+        return;
+    }
     show_reply(stdout, cli->terminal, result->reply, result->reply_bytes);
     fputc('\n', stdout);
 }
@@ -146,6 +150,7 @@ const struct command command_query = {
                "kv:\n"
                "  lockstep query get colour\n"
                "  lockstep query --consistency bounded-stale --max-staleness 500ms get colour\n"
+               "'lockstep help kv' lists the queries of kv.\n"
                "Exit: 5 if the machine refuses.\n",
     .talks = true,
     .flags = flags,

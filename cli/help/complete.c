@@ -74,6 +74,14 @@ static void complete_commands(const struct completion *c)
     }
 }
 
+static void complete_topics(const struct completion *c)
+{
+    complete_commands(c);
+    if (c->count > 0) return;
+    completion_offer(c, "", "kv");
+    completion_offer(c, "", "settings");
+}
+
 static void complete_codes(const struct completion *c)
 {
     struct explanation e;
@@ -132,9 +140,14 @@ static const struct {
     const char *command;
     void (*complete)(const struct completion *c);
 } arguments[] = {
-    {"help", complete_commands},           {"explain", complete_codes},          {"cert node", complete_nodes_of_file},
-    {"leader transfer", complete_members}, {"member promote", complete_members}, {"member remove", complete_members},
-    {"member replace", complete_members},  {"member move", complete_members},
+    {"help", complete_topics},
+    {"explain", complete_codes},
+    {"cert node", complete_nodes_of_file},
+    {"leader transfer", complete_members},
+    {"member promote", complete_members},
+    {"member remove", complete_members},
+    {"member replace", complete_members},
+    {"member move", complete_members},
 };
 
 /* --- the line --- */

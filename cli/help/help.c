@@ -15,6 +15,34 @@
 
 enum { COMMAND_TEXT_COLUMN = 20, FLAG_TEXT_COLUMN = 26 };
 
+const char help_kv[] = "kv, the default machine, maps keys of 1 to 1,024 bytes to values of up to 1 MiB, and "
+                       "keeps the keys in order. Send its commands with 'lockstep propose':\n"
+                       "  put KEY VALUE       set the value\n"
+                       "  create KEY VALUE    set the value if the key is absent\n"
+                       "  cas KEY OLD NEW     set the value to NEW if it is OLD\n"
+                       "  incr KEY NUMBER     add to the value, and reply with the sum\n"
+                       "  append KEY VALUE    add to the end, and reply with the new length\n"
+                       "  del KEY             remove the key\n"
+                       "Send its queries with 'lockstep query':\n"
+                       "  get KEY             the value\n"
+                       "  count [PREFIX]      the number of keys that begin with PREFIX\n"
+                       "  list [PREFIX [after KEY] [limit N] [values]]\n"
+                       "                      those keys, a line each; with 'values', also their values\n"
+                       "A page of list has 1,000 keys, or up to 10,000 with limit. If keys are left, its last line has "
+                       "the query for the next page. The prefix \"\" means all keys.\n"
+                       "  lockstep propose put colour/sky dark blue\n"
+                       "  lockstep query get colour/sky\n"
+                       "  lockstep query list colour/ values\n"
+                       "  lockstep query 'list \"\" limit 10'\n"
+                       "Spaces separate the words, but the VALUE is the whole rest of the command. A word in double "
+                       "quotes may have spaces, and the escapes \\xHH, \\n, \\t, \\\" and \\\\.\n"
+                       "A refused command changes nothing. The codes are:\n"
+                       "  1 no such key      4 syntax           7 the key exists\n"
+                       "  2 not a number     5 too long      1007 the quota is reached\n"
+                       "  3 compare failed   6 out of range\n"
+                       "'lockstep watch' prints changes, 'lockstep state list' prints all keys without pages, and "
+                       "'lockstep state usage' shows the size and the quota.\n";
+
 const struct cli_flag *help_flags(const struct command *command)
 {
     static char timeout[128];
@@ -91,6 +119,7 @@ static void help_all(void)
     printf("\n"
            "To try a cluster on this host: lockstep local\n"
            "Every command takes -o json. 'lockstep help COMMAND' says more.\n"
+           "Other topics: 'lockstep help kv' and 'lockstep help settings'.\n"
            "Exit: 0 ok, 1 failed, 2 usage, 3 not ready, 4 unreachable, 5 refused,\n"
            "6 outcome unknown, 7 corruption or divergence.\n");
 }
@@ -182,6 +211,12 @@ static int help_run(struct cli *cli)
         manual_print_settings(false);
         return EXIT_OK;
     }
+    if (cli->word_count == 1 && strcmp(cli->words[0], "kv") == 0) {
+        if (cli->json) return cli_fail(cli, EXIT_USAGE, "help", "omit -o json", "the help for kv is not JSON");
+        puts("kv - the commands and queries of the key-value machine");
+        prose_print(help_kv);
+        return EXIT_OK;
+    }
     if (cli->word_count == 1 && cli_help_group(cli, cli->words[0])) return EXIT_OK;
     char name[128];
     snprintf(name, sizeof name, "%.60s%s%.60s", cli->words[0], cli->word_count > 1 ? " " : "",
@@ -216,11 +251,12 @@ static int version_run(struct cli *cli)
 
 const struct command command_help = {
     .name = "help",
-    .words = "[COMMAND]",
+    .words = "[COMMAND|kv|settings]",
     .words_max = 2,
     .text = "list all commands, or explain one",
     .details = "  lockstep help member\n"
                "  lockstep help member add\n"
+               "  lockstep help kv\n"
                "  lockstep help settings\n"
                "  lockstep help --man lockstep.toml | man -l -\n",
     .flags = own_flags,

@@ -8,6 +8,9 @@
 /* All flags of a command: its own, then the common flags. The list is valid until the next call. */
 const struct cli_flag *help_flags(const struct command *command);
 
+/* The commands and queries of kv, as paragraphs (prose.h). */
+extern const char help_kv[];
+
 /* Print lockstep(1) and lockstep.toml(5) in roff. */
 void manual_print_program(void);
 void manual_print_file(void);

@@ -120,6 +120,7 @@ void manual_print_program(void)
     manual_flags(help_flags(&(struct command){.talks = true}));
     roff_section("COMMANDS", NULL);
     for (int i = 0; cli_commands[i] != NULL; i++) manual_command(cli_commands[i]);
+    roff_section("THE MACHINE KV", help_kv);
     roff_section("EXIT STATUS", NULL);
     manual_explanations(EXPLAIN_EXIT);
     roff_section("PROBLEMS", "'lockstep status', the page and the metrics name problems by these codes.");

@@ -95,7 +95,8 @@ static void print_first_commands(const struct cli *cli, const struct local_clust
     struct plugin_file plugin;
     char why[CLUSTER_WHY_BYTES_MAX];
     if (strcmp(cluster->machine, "kv") == 0)
-        printf("  %s propose put colour blue\n  %s query get colour\n", cli->program, cli->program);
+        printf("  %s propose put colour blue\n  %s query get colour\n  %s help kv\n", cli->program, cli->program,
+               cli->program);
     fflush(stdout); /* plugin_describe() copies this process */
     if (cluster->machine[0] != '/' ||
         plugin_describe(cluster->machine, confinement_is_wanted(), &plugin, why, sizeof why) != 0)

@@ -361,7 +361,7 @@ static const struct verb {
     {"cas", kv_cas, false, "syntax: cas K OLD NEW"},
     {"incr", kv_incr, false, "syntax: incr K N"},
     {"append", kv_append, false, "syntax: append K V"},
-    {"list", kv_list, true, "syntax: list [PREFIX [after K] [limit N] [values]]"},
+    {"list", kv_list, true, "syntax: list [PREFIX [after K] [limit N] [values]]; the PREFIX \"\" means all keys"},
     {"count", kv_count, true, "syntax: count [PREFIX]"},
 };
 
@@ -394,7 +394,7 @@ static int kv_run(struct lockstep_state *state, struct lockstep_bytes request, b
     if (verb == NULL)
         return lockstep_reject(state, REJECT_SYNTAX,
                                "syntax: put K V | get K | del K | create K V | cas K OLD NEW | incr K N | append K V | "
-                               "list [PREFIX] | count [PREFIX]");
+                               "list [PREFIX] | count [PREFIX]; see `lockstep help kv`");
     int code = verb->run(state, &text);
     return code <= 0 ? code : lockstep_reject(state, code, code == REJECT_SYNTAX ? verb->usage : reasons[code]);
 }

@@ -137,7 +137,7 @@ class WithCluster(SharedCase):
     def test_the_machine_sees_the_words_that_the_shell_saw(self):
         for value in ("light blue", 'say "hi"', "a\\ b", "two\nlines", "", "-1"):
             self.assertEqual(self.run_to("propose", "put", "my key", value)[:2], (0, "ok\n"), value)
-            self.assertEqual(self.run_to("query", "get", "my key")[:2], (0, value + "\n"), value)
+            self.assertEqual(self.run_to("query", "get", "my key")[:2], (0, value + "\n" if value else ""), value)
         self.assertEqual(self.run_to("propose", 'put whole a "b')[0], 0)  # a single word is sent unchanged
         self.assertEqual(self.run_to("query", "get whole")[:2], (0, 'a "b\n'))
 

@@ -47,6 +47,13 @@ class Manual(Terminal):
             for text in ("{code} {meaning}", "{by_itself} What to do: {to_do}"):
                 self.assertIn(text.format(**code), page)
 
+    def test_the_help_for_kv_has_every_command_of_kv_and_is_in_the_page(self):
+        text = self.lockstep("help", "kv")
+        verbs = re.findall(r'\{"(\w+)", kv_', (settings.SOURCE / "statemachine/machines/kv.c").read_text())
+        self.assertCountEqual(re.findall(r"(?m)^  (\w+) [K[]", text), verbs)
+        self.assertLessEqual(max(map(len, text.splitlines())), 80, text)
+        self.assertIn("create KEY VALUE", self.page("lockstep"))
+
     def test_the_file_s_page_has_defaults_ranges_and_an_example_that_works(self):
         page = self.page("lockstep.toml")
         self.assertRegex(page, r'(?s)\[limits\].*ring = "64MiB".*Values: 8MiB to 256GiB.*\[storage\]')
@@ -75,7 +82,7 @@ class Completion(Terminal):
     def test_each_kind_of_word_is_offered(self):
         to = self.cluster(nodes=1).start().settled().client_endpoint
         for line, wanted in [("me", "member"), ("explain disk_f", "disk_full"),
-                             ("member re", "remove replace"), ("help log ", "inspect verify"),
+                             ("member re", "remove replace"), ("help log ", "inspect verify"), ("help k", "kv"),
                              ("status --t", "--to --timeout"), ("status -o ", "json table"), ("serve --limits.r", "--limits.ring"),
                              ("serve --node ", "n1"), ("serve --config ", ""), ("log inspect ", ""), ("no such thing ", ""),
                              ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", ""),
