@@ -37,8 +37,9 @@ static void json_put_string(struct json *json, const uint8_t *bytes, size_t coun
             json_put(json, text, text_utf8_write(text, 0xfffd));
         else if (bytes[i] == '"' || bytes[i] == '\\' || bytes[i] == '\n')
             json_put(json, text, (size_t)snprintf(text, sizeof text, "\\%c", bytes[i] == '\n' ? 'n' : bytes[i]));
-        else if (bytes[i] < 0x20 || bytes[i] == 0x7f)
-            json_put(json, text, (size_t)snprintf(text, sizeof text, "\\u%04x", bytes[i]));
+        else if (bytes[i] < 0x20 || bytes[i] == 0x7f ||
+                 (bytes[i] == 0xc2 && bytes[i + 1] < 0xa0)) /* control characters */
+            json_put(json, text, (size_t)snprintf(text, sizeof text, "\\u%04x", bytes[i + size - 1]));
         else
             json_put(json, bytes + i, size);
         i += size > 0 ? size : 1;

@@ -2,6 +2,7 @@
 /* text.c - see text.h. */
 #include "base/text.h"
 
+#include <ctype.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -133,6 +134,27 @@ struct text_bytes text_about_duration(uint64_t ms)
     while (i + 1 < sizeof spans / sizeof spans[0] && ms < 2 * spans[i].ms) i++;
     text_append(ret.text, sizeof ret.text, "%" PRIu64 " %s", ms / spans[i].ms, spans[i].name);
     return ret;
+}
+
+char *text_write_hex(char *to, const void *bytes, size_t count)
+{
+    for (size_t i = 0; i < count; i++) {
+        uint8_t byte = ((const uint8_t *)bytes)[i];
+        *to++ = "0123456789abcdef"[byte >> 4];
+        *to++ = "0123456789abcdef"[byte & 15];
+    }
+    return to;
+}
+
+bool text_parse_hex(const char *text, size_t digits, uint8_t *to)
+{
+    if (digits % 2 != 0) return false;
+    for (size_t i = 0; i < digits; i++) {
+        if (!isxdigit((unsigned char)text[i])) return false;
+        int digit = text[i] <= '9' ? text[i] - '0' : (text[i] | 0x20) - 'a' + 10;
+        to[i / 2] = (uint8_t)(i % 2 == 0 ? digit << 4 : to[i / 2] | digit);
+    }
+    return true;
 }
 
 bool text_is_name(const char *text)

@@ -32,6 +32,11 @@ struct text_bytes text_write_duration(uint64_t ns);
  * required. ret_ns  since 1970 */
 bool text_parse_time(const char *text, uint64_t *ret_ns);
 
+/* Two hex digits for each byte, without a final 0. Returns the end of the text. */
+char *text_write_hex(char *to, const void *bytes, size_t count);
+/* Read `digits` hex digits into half as many bytes. On failure, a part of `to` may have been written. */
+bool text_parse_hex(const char *text, size_t digits, uint8_t *to);
+
 /* For sentences, and not to be read back: "48,211", "1.2 GiB", "95 s", "9 days". */
 struct text_bytes text_write_count(uint64_t count);
 struct text_bytes text_about_bytes(uint64_t bytes);

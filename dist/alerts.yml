@@ -137,7 +137,7 @@ groups:
         {{ $code := $labels.code }}
         {{- if eq $code "quota_near" -}} Remove data, or raise the quota with `lockstep state quota SIZE`.
         {{- else if eq $code "messages_stuck" -}} Raise the quota if it is reached. Otherwise lower the load.
-        {{- else if eq $code "timers_late" -}} Lower the load, or give the timers longer periods.
+        {{- else if eq $code "timers_late" -}} Look for failed timers in the node's log, or lower the load.
         {{- else if eq $code "dead_letters" -}} Read the reasons, then deliver each dead letter again, or drop it.
         {{- else if eq $code "entities_stopped" -}} Fix the machine, then send each entity .resume, .restart or .end.
         {{- end }} See `lockstep explain {{ $code }}`.

@@ -16,7 +16,7 @@
 
 #include "base/reply.h"
 #include "proto/entry.h"
-#include "statemachine/entities/application.h"
+#include "statemachine/application.h"
 #include "statemachine/mailbox.h"
 #include "statemachine/metrics.h"
 #include "statemachine/sessions.h"

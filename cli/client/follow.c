@@ -120,19 +120,9 @@ void follow_print_bytes(const void *text, size_t count)
     }
 }
 
-/* Whether the output may still have a reader. A reader that has left is no error, as in `lockstep tail | head`. */
-static bool is_read(bool left)
-{
-    if (!left && !ferror(stdout)) return true;
-    left = left || errno == EPIPE;
-    /* Drop the unwritten output; otherwise the end of the program would report an error. */
-    if (left && freopen("/dev/null", "w", stdout) == NULL) clearerr(stdout);
-    return false;
-}
-
 void follow_count(struct follow *follow)
 {
-    follow->left = is_read(false) ? follow->left - 1 : 0;
+    follow->left = output_is_read(false) ? follow->left - 1 : 0;
     follow->said[0] = 0;
 }
 
@@ -147,7 +137,7 @@ void follow_wait(struct follow *follow, const char *trouble, int fd, int timeout
     if (timeout_ms >= 0 && wait_ns > (uint64_t)timeout_ms * 1000000) wait_ns = (uint64_t)timeout_ms * 1000000;
     const struct timespec timeout = {.tv_sec = (time_t)(wait_ns / 1000000000), .tv_nsec = (long)(wait_ns % 1000000000)};
     if (fflush(stdout) == 0) (void)wait_unless_ended(fds, 2, &timeout);
-    if (!is_read((fds[1].revents & (POLLERR | POLLHUP)) != 0)) follow->left = 0;
+    if (!output_is_read((fds[1].revents & (POLLERR | POLLHUP)) != 0)) follow->left = 0;
 }
 
 int follow_timeout(const struct follow *follow)

@@ -28,7 +28,9 @@ const char *status_role(const Lockstep__V1__NodeView *node);
 /* Print the table of positions and hashes. */
 void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE *to);
 
-/* Print quota, entities and queues, if the machine has them. */
+/* The size of the state and its quota, in sentences. Valid until the next call. */
+const char *status_usage(const Lockstep__V1__Application *application);
+/* Print quota, keys, entities and queues, if the machine has them. */
 void status_print_application(const Lockstep__V1__OverviewResponse *overview, bool is_wide);
 
 #endif

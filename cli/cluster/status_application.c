@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* status_application.c - the part of `lockstep status` that shows the application: quota, entities and queues. */
+/* status_application.c - the part of `lockstep status` that shows the application: quota, keys, entities and queues. */
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
@@ -15,19 +15,22 @@ static void status_print_left_out(size_t count, const char *noun, const char *wh
     if (count > 0) printf("   and %s more %s%s%s\n", text_write_count(count).text, noun, count == 1 ? "" : "s", where);
 }
 
-static void status_print_usage(const Lockstep__V1__Application *application)
+const char *status_usage(const Lockstep__V1__Application *application)
 {
-    char text[256] = "";
-    text_append(text, sizeof text, "The state uses %s, %.0f%% of its quota of %s.",
-                text_about_bytes(application->bytes).text,
-                100 * (double)application->bytes / (double)MAX(application->quota_bytes, 1),
-                text_about_bytes(application->quota_bytes).text);
+    static char text[256];
+    char keys[64] = "";
+    if (application->managed)
+        snprintf(keys, sizeof keys, "has %s key%s and ", text_write_count(application->keys).text,
+                 application->keys == 1 ? "" : "s");
+    snprintf(text, sizeof text, "The state %suses %s, %.0f%% of its quota of %s.", keys,
+             text_about_bytes(application->bytes).text,
+             100 * (double)application->bytes / (double)MAX(application->quota_bytes, 1),
+             text_about_bytes(application->quota_bytes).text);
     if (application->dead_letters > 0)
         text_append(text, sizeof text, " Dead letters: %s.", text_write_count(application->dead_letters).text);
     if (application->waiting_messages > 0)
         text_append(text, sizeof text, " Waiting messages: %s.", text_write_count(application->waiting_messages).text);
-    putchar('\n');
-    prose_print_beside("", 0, text);
+    return text;
 }
 
 /* The phases continue below their heading, so these rows are no struct table. */
@@ -78,7 +81,8 @@ static void status_print_queues(const Lockstep__V1__OverviewResponse *overview, 
 void status_print_application(const Lockstep__V1__OverviewResponse *overview, bool is_wide)
 {
     if (overview->application == NULL) return;
-    status_print_usage(overview->application);
+    putchar('\n');
+    prose_print_beside("", 0, status_usage(overview->application));
     status_print_types(overview->application, is_wide);
     status_print_queues(overview, is_wide);
 }

@@ -139,6 +139,7 @@ static void top_draw_cluster(const struct top *top, FILE *to)
 {
     const Lockstep__V1__OverviewResponse *overview = top->overview;
     top_draw_nodes(top, to);
+    if (overview->application != NULL) fprintf(to, "\n%s\n", status_usage(overview->application));
     for (size_t i = 0; i < overview->n_problems; i++)
         fprintf(to, "%s%-4s  %s\n", i == 0 ? "\n" : "", overview->problems[i]->level, overview->problems[i]->text);
     top_draw_charts(top, to);

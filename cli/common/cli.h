@@ -79,6 +79,7 @@ struct command {
     X(command_jobs)                                                                                                    \
     X(command_dead_letters)                                                                                            \
     X(command_work)                                                                                                    \
+    X(command_state_list)                                                                                              \
     X(command_state_usage)                                                                                             \
     X(command_state_quota)                                                                                             \
     X(command_state_limits)                                                                                            \

@@ -2,6 +2,7 @@
 /* output.c - see output.h. */
 #include "cli/common/output.h"
 
+#include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <string.h>
@@ -214,4 +215,37 @@ void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)
         if (at < end) fprintf(to, "\\x%02x", *at++);
         bytes = at;
     }
+}
+
+void show_word(FILE *to, const uint8_t *bytes, size_t count)
+{
+    static const char specials[] = "\"\\\n\t", escapes[] = "\"\\nt";
+    const uint8_t *at = bytes, *end = bytes + count;
+    for (size_t n; at<end && * at> ' ' && strchr(specials, *at) == NULL && (n = plain_bytes(at, end)) > 0;) at += n;
+    if (at == end && count > 0) {
+        fwrite(bytes, 1, count, to);
+        return;
+    }
+    fputc('"', to);
+    for (at = bytes; at < end;) {
+        const char *special = memchr(specials, *at, strlen(specials));
+        size_t n = plain_bytes(at, end);
+        if (special != NULL)
+            fprintf(to, "\\%c", escapes[special - specials]);
+        else if (n == 0)
+            fprintf(to, "\\x%02x", *at);
+        else
+            fwrite(at, 1, n, to);
+        at += MAX(n, 1);
+    }
+    fputc('"', to);
+}
+
+bool output_is_read(bool left)
+{
+    if (!left && !ferror(stdout)) return true;
+    left = left || errno == EPIPE;
+    /* Drop the unwritten output; otherwise the end of the program would report an error. */
+    if (left && freopen("/dev/null", "w", stdout) == NULL) clearerr(stdout);
+    return false;
 }

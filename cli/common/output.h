@@ -49,5 +49,12 @@ const char *show_command_kind(uint32_t kind);
 
 /* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);
+/* Print bytes as one word. A word that is empty, or has a space, a quote, a backslash, a control character or invalid UTF-8,
+ * is quoted, with the escapes \" \\ \n \t and \xHH. */
+void show_word(FILE *to, const uint8_t *bytes, size_t count);
+
+/* Whether standard output may still have a reader. Call this right after writing. A reader that has left is no error, as in
+ * `lockstep tail | head`. left: the caller knows that the reader has left. */
+bool output_is_read(bool left);
 
 #endif

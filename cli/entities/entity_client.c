@@ -128,8 +128,10 @@ static int entity_client_check(struct entity_client *entities)
     int rc = entity_call(entities, ENTITY_QUERY, NULL, ".engine");
     if (entities->result.error != 0) return entity_fail_call(entities, what);
     if (rc == EXIT_OK && word_is(entities->reply, "entities")) return EXIT_OK;
-    return cli_fail(entities->cli, EXIT_REFUSED, what, "use 'lockstep propose' and 'lockstep query'",
-                    "the machine of this cluster has no entities");
+    return cli_fail(
+        entities->cli, EXIT_REFUSED, what,
+        "use 'lockstep propose' and 'lockstep query', or 'lockstep state list' for the keys of a managed machine",
+        "the machine of this cluster has no entities");
 }
 
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities, void *context), void *context)

@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* state.c - `lockstep state usage`, `state quota` and `state limits`: the size of the machine's state, and its limits.
- * These commands talk to the operator's entity. Any machine that answers `.usage` with bytes and a quota can serve them. */
+/* state.c - `lockstep state list`, `usage`, `quota` and `limits`: the machine's state, its size, and its limits.
+ * These commands talk to the operator's entity. Any machine that answers `.usage` with bytes and a quota can serve them.
+ * If that answer also counts keys, the machine is a managed machine. */
 #include <inttypes.h>
 
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
-#include "lockstep/machine.h"
+#include "statemachine/managed/managed.h"
 
-/* A state may reach twice its quota, and a snapshot may double its memory. */
-enum { STATE_MEMORY_PER_QUOTA = 4 };
+/* A snapshot may double the memory of a state. Entities may also reach twice their quota. */
+enum { MANAGED_MEMORY_PER_QUOTA = 2, ENTITIES_MEMORY_PER_QUOTA = 4 };
 #define STATE_QUOTA_BYTES_MAX (UINT64_C(64) << 40)
 
 enum { MESSAGES, TURNS };
@@ -23,6 +24,7 @@ static const struct cli_flag limits_flags[] = {
 static const struct {
     const char *field, *label;
 } state_counts[] = {
+    {"keys", "keys"},
     {"entities", "entities"},
     {"jobs", "open jobs"},
     {"failed_jobs", "failed jobs"},
@@ -34,10 +36,13 @@ static const struct {
 
 struct state_usage {
     uint64_t bytes, quota_bytes;
+    bool is_managed;
 };
 
 static bool state_usage_read(struct word reply, struct state_usage *ret)
 {
+    uint64_t keys;
+    ret->is_managed = entity_text_read_number(reply, "keys", &keys);
     return entity_text_read_number(reply, "bytes", &ret->bytes) &&
            entity_text_read_number(reply, "quota", &ret->quota_bytes) && ret->quota_bytes > 0;
 }
@@ -68,20 +73,32 @@ static void state_usage_print(struct word reply, const struct state_usage *usage
         puts("The state is above its quota: commands that make it grow are refused.");
 }
 
+/* Connect, and read the usage. This query comes first, so that a machine of the wrong kind never gets a command. */
+static int state_open(const struct cli *cli, struct entity_client *ret, struct state_usage *ret_usage)
+{
+    *ret = (struct entity_client){.cli = cli, .entity = LOCKSTEP_ENTITY_OPERATOR};
+    int rc = cli_connect(cli, &ret->client);
+    if (rc != EXIT_OK) return rc;
+    rc = entity_call(ret, ENTITY_QUERY, NULL, ".usage");
+    if (ret->result.error != 0 && ret->result.error != LOCKSTEP_EINVAL)
+        return cli_fail_result(cli, cli->command->name, &ret->result);
+    if (rc == EXIT_OK && state_usage_read(ret->reply, ret_usage)) return EXIT_OK;
+    return cli_fail(cli, EXIT_REFUSED, cli->command->name,
+                    "read its state with 'lockstep query', and limit its memory with runner.memory",
+                    "this cluster has a plain machine, which keeps its own state and has no quota");
+}
+
 /* change  the fields of `.limits`; NULL = only show the usage */
-static int state_call(struct entity_client *entities, const char *change)
+static int state_call(struct entity_client *entities, const struct state_usage *before, const char *change)
 {
     const struct cli *cli = entities->cli;
-    const char *what = cli->command->name;
-    struct state_usage before, usage;
-    /* The query comes first, so that a machine without a quota never gets the command. */
-    int rc = entity_call(entities, ENTITY_QUERY, NULL, ".usage");
-    if (entities->result.error != 0 && entities->result.error != LOCKSTEP_EINVAL)
-        return cli_fail_result(cli, what, &entities->result);
-    if (rc != EXIT_OK || !state_usage_read(entities->reply, &before))
-        return cli_fail(cli, EXIT_REFUSED, what, "a plain machine limits its own state; see also runner.memory",
-                        "the machine of this cluster has no quota");
-    if (change != NULL) rc = entity_call(entities, ENTITY_COMMAND, what, ".limits {%s}", change);
+    struct state_usage usage;
+    if (before->is_managed && cli->command == &command_state_limits)
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name,
+                        "'lockstep state quota SIZE' sets the only limit of a managed machine",
+                        "the machine of this cluster has no entities");
+    int rc =
+        change != NULL ? entity_call(entities, ENTITY_COMMAND, cli->command->name, ".limits {%s}", change) : EXIT_OK;
     if (rc != EXIT_OK) return rc;
     if (!state_usage_read(entities->reply, &usage)) return entity_fail_reply(entities);
     if (cli->json) {
@@ -89,17 +106,19 @@ static int state_call(struct entity_client *entities, const char *change)
         return EXIT_OK;
     }
     state_usage_print(entities->reply, &usage);
-    if (usage.quota_bytes > before.quota_bytes)
+    uint64_t factor = usage.is_managed ? MANAGED_MEMORY_PER_QUOTA : ENTITIES_MEMORY_PER_QUOTA;
+    if (usage.quota_bytes > before->quota_bytes)
         printf("Each member's machine may now need %s: check the hosts and runner.memory.\n",
-               show_bytes(STATE_MEMORY_PER_QUOTA * usage.quota_bytes));
+               show_bytes(factor * usage.quota_bytes));
     return EXIT_OK;
 }
 
 static int state_connect_and_call(const struct cli *cli, const char *change)
 {
-    struct entity_client entities = {.cli = cli, .entity = LOCKSTEP_ENTITY_OPERATOR};
-    int rc = cli_connect(cli, &entities.client);
-    if (rc == EXIT_OK) rc = state_call(&entities, change);
+    struct entity_client entities;
+    struct state_usage before = {0};
+    int rc = state_open(cli, &entities, &before);
+    if (rc == EXIT_OK) rc = state_call(&entities, &before, change);
     lockstep_client_close(entities.client);
     return rc;
 }
@@ -131,13 +150,147 @@ static int state_limits_run(struct cli *cli)
     return state_connect_and_call(cli, messages != 0 || turns != 0 ? change : NULL);
 }
 
-#define STATE_EXIT "Exit: 5 if the machine has no quota, or the client lacks the permission `operate`.\n"
+/* --- state list --- */
+
+enum { LIMIT };
+static const struct cli_flag list_flags[] = {
+    [LIMIT] = {"limit", "N", "list at most N keys"},
+    {NULL, NULL, NULL},
+};
+
+struct state_pair {
+    uint8_t key[LOCKSTEP_STATE_KEY_BYTES_MAX], value[MANAGED_LISTED_BYTES_MAX];
+    size_t key_bytes, listed_bytes; /* of the two arrays */
+    uint64_t value_bytes;           /* of the whole value */
+};
+
+/* Undo the escapes of show_word(), and write the bytes in hex. false = an escape is wrong, or the prefix is too long. */
+static bool state_prefix_read(const char *text, char ret_hex[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 1])
+{
+    for (size_t count = 0; *text != 0; count++) {
+        uint8_t byte = (uint8_t)*text++;
+        if (count == LOCKSTEP_STATE_KEY_BYTES_MAX) return false;
+        if (byte == '\\' && *text == 'x') {
+            if (!text_parse_hex(text + 1, 2, &byte)) return false;
+            text += 3;
+        } else if (byte == '\\') {
+            if (*text == 0 || strchr("\"\\nt", *text) == NULL) return false;
+            byte = (uint8_t)(*text == 'n' ? '\n' : *text == 't' ? '\t' : *text);
+            text++;
+        }
+        ret_hex = text_write_hex(ret_hex, &byte, 1);
+    }
+    *ret_hex = 0;
+    return true;
+}
+
+/* The line is: KEY SIZE VALUE. Returns false if the line has another form. */
+static bool state_pair_read(struct word line, struct state_pair *ret)
+{
+    struct word key = word_split(&line, ' '), size = word_split(&line, ' ');
+    ret->key_bytes = key.bytes / 2;
+    ret->listed_bytes = line.bytes / 2;
+    ret->value_bytes = word_to_number(size);
+    return ret->key_bytes <= sizeof ret->key && ret->listed_bytes <= sizeof ret->value &&
+           text_parse_hex(key.text, key.bytes, ret->key) && text_parse_hex(line.text, line.bytes, ret->value);
+}
+
+static void state_pair_print(const struct cli *cli, const struct state_pair *pair)
+{
+    if (cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_bytes(&json, "key", pair->key, pair->key_bytes);
+        json_bytes(&json, "value", pair->value, pair->listed_bytes);
+        json_number(&json, "value_bytes", pair->value_bytes);
+        json_end(&json);
+        return;
+    }
+    show_word(stdout, pair->key, pair->key_bytes);
+    putchar(' ');
+    show_word(stdout, pair->value, pair->listed_bytes);
+    if (pair->listed_bytes < pair->value_bytes) printf(" ... (%s in all)", show_bytes(pair->value_bytes));
+    putchar('\n');
+}
+
+static int state_list_pages(struct entity_client *entities, const char *prefix_hex, uint64_t limit)
+{
+    const struct cli *cli = entities->cli;
+    struct state_pair pair = {0};
+    char after_hex[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
+    uint64_t count = 0, left;
+    do {
+        struct word line = word_of("");
+        *text_write_hex(after_hex, pair.key, pair.key_bytes) = 0;
+        int rc = entity_call(entities, ENTITY_QUERY, cli->command->name, ".pairs prefix=%s after=%s limit=%" PRIu64,
+                             prefix_hex, after_hex, limit - count);
+        if (rc != EXIT_OK) return rc;
+        for (; entity_text_next_line(&entities->reply, &line) && entities->reply.bytes > 0; count++) {
+            if (!state_pair_read(line, &pair)) return entity_fail_reply(entities);
+            state_pair_print(cli, &pair);
+            if (!output_is_read(false)) return EXIT_OK;
+        }
+        if (!entity_text_read_number(line, "left", &left)) return entity_fail_reply(entities);
+    } while (left > 0 && count < limit);
+    fflush(stdout);
+    if (!output_is_read(false) || cli->json) return EXIT_OK;
+    if (count == 0) fputs(prefix_hex[0] != 0 ? "no key has this prefix\n" : "the state has no keys\n", stderr);
+    if (left > 0) fprintf(stderr, "... and %s more\n", show_count(left));
+    return EXIT_OK;
+}
+
+static int state_list_run(struct cli *cli)
+{
+    struct entity_client entities;
+    struct state_usage usage = {0};
+    char prefix_hex[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
+    uint64_t limit = INT64_MAX;
+    int rc = cli_number(cli, LIMIT, 1, INT64_MAX, &limit);
+    if (rc != EXIT_OK) return rc;
+    if (!state_prefix_read(cli->word_count > 0 ? cli->words[0] : "", prefix_hex))
+        return cli_fail(cli, EXIT_USAGE, "state list",
+                        "give up to 4096 bytes; the escapes are \\xHH, \\n, \\t, \\\" and \\\\",
+                        "'%.60s' is not the beginning of a key", cli->words[0]);
+    rc = state_open(cli, &entities, &usage);
+    if (rc == EXIT_OK && !usage.is_managed)
+        rc = cli_fail(cli, EXIT_REFUSED, "state list", "use 'lockstep list'",
+                      "the machine of this cluster has entities, and no keys");
+    if (rc == EXIT_OK) rc = state_list_pages(&entities, prefix_hex, limit);
+    lockstep_client_close(entities.client);
+    return rc;
+}
+
+/* --- the commands --- */
+
+#define STATE_EXIT(machine) "Exit: 5 for " machine ", or if the client lacks the permission `operate`.\n"
+
+const struct command command_state_list = {
+    .name = "state list",
+    .words = "[PREFIX]",
+    .words_max = 1,
+    .text = "list the keys and values of a managed machine",
+    .details =
+        "  lockstep state list account/ --limit 20\n"
+        "  lockstep state list 'bid/\\x00\\x2a' -o json\n"
+        "Prints a line for each key that begins with PREFIX, in the order of the keys, with the first 256 bytes of its "
+        "value. "
+        "A key or a value with spaces or unprintable bytes is quoted, with the escapes \\xHH, \\n, \\t, \\\" and \\\\. "
+        "PREFIX takes the same escapes. In JSON, bytes that are not UTF-8 are in key_base64 or value_base64, and "
+        "value_bytes is the size of the whole value.\n"
+        "The list is not a snapshot, but a key that exists throughout is listed exactly once.\n" STATE_EXIT(
+            "entities or a plain machine"),
+    .talks = true,
+    .flags = list_flags,
+    .run = state_list_run,
+};
 
 const struct command command_state_usage = {
     .name = "state usage",
     .words = "",
     .text = "show the size of the state, and its quota",
-    .details = "Entities, jobs, dead letters and waiting messages all count towards the quota.\n" STATE_EXIT,
+    .details =
+        "For a managed machine, such as kv, all keys and values count towards the quota, and 64 bytes more for each "
+        "key. For entities, their jobs, dead letters and waiting messages count, too.\n" STATE_EXIT("a plain machine"),
     .talks = true,
     .run = state_usage_run,
 };
@@ -149,10 +302,13 @@ const struct command command_state_quota = {
     .words_max = 1,
     .text = "set how large the state may grow",
     .details = "  lockstep state quota 8GiB\n"
-               "Above the quota, commands that make the state grow are refused. Reads, deletions and the answers of "
-               "workers are always accepted. Above twice the quota, timers and waiting messages are paused. Nothing "
-               "is ever deleted.\n"
-               "Allow each member's machine four times the quota in memory.\n" STATE_EXIT,
+               "When the quota is reached, commands that make the state grow are refused. Reads and deletions are "
+               "always accepted, and lockstep deletes nothing.\n"
+               "A managed machine, such as kv, refuses each command that would take the state above the quota. Its "
+               "timer is never held back. Allow each member's machine twice the quota in memory.\n"
+               "Entities refuse commands once the state is above the quota, but accept the answers of workers. Above "
+               "twice the quota, timers and waiting messages are paused. Allow each member's machine four times the "
+               "quota in memory.\n" STATE_EXIT("a plain machine"),
     .talks = true,
     .run = state_quota_run,
 };
@@ -160,10 +316,10 @@ const struct command command_state_quota = {
 const struct command command_state_limits = {
     .name = "state limits",
     .words = "",
-    .text = "set how much work one command may cause",
+    .text = "set how much work a command may cause among entities",
     .details = "  lockstep state limits --messages 5000000\n"
                "Messages beyond --turns wait in the state, and the next ticks handle them. Messages beyond --messages\n"
-               "become dead letters, which ends a cycle of messages.\n" STATE_EXIT,
+               "become dead letters, which ends a cycle of messages.\n" STATE_EXIT("a machine without entities"),
     .talks = true,
     .flags = limits_flags,
     .run = state_limits_run,

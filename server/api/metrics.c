@@ -212,7 +212,8 @@ static void job_queue_metrics(const struct overview_application *application, st
     }
 }
 
-/* O8: the figures of a built-in machine. Such a machine never calls host->metric, so no name occurs twice. */
+/* O8: the figures of a built-in machine. Only entities get names that begin with app_. They never call host->metric,
+ * so no name occurs twice. */
 static void application_metrics(const struct overview_application *application, struct buffer *to)
 {
     if (application->figures == NULL) return;
@@ -220,6 +221,10 @@ static void application_metrics(const struct overview_application *application, 
     gauge(to, "state_bytes", "Bytes of the state that count for the quota.", totals->bytes);
     gauge(to, "state_quota_bytes", "Above this size of the state, commands that add data are refused.",
           totals->quota_bytes);
+    if (totals->is_managed) {
+        gauge(to, "state_keys", "Keys in the state of a managed machine.", totals->keys);
+        return;
+    }
     gauge(to, "app_jobs", "Open jobs of all queues.", totals->jobs);
     gauge(to, "app_failed_jobs", "Failed jobs of all queues.", totals->failed_jobs);
     gauge(to, "app_dead_letters", "Messages that are dead letters.", totals->dead_letters);

@@ -371,6 +371,8 @@ static void view_application(struct view *view)
     lockstep__v1__application__init(to);
     to->bytes = totals->bytes;
     to->quota_bytes = totals->quota_bytes;
+    to->managed = totals->is_managed != 0;
+    to->keys = totals->keys;
     to->jobs = totals->jobs;
     to->failed_jobs = totals->failed_jobs;
     to->dead_letters = totals->dead_letters;

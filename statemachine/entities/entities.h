@@ -6,7 +6,7 @@
 
 #include "lockstep/entity.h"
 #include "lockstep/machine.h"
-#include "statemachine/entities/application.h"
+#include "statemachine/application.h"
 #include "statemachine/entities/record.h"
 
 /* Whether the behaviours are sound. Otherwise `why`, of WHY_BYTES, names the first mistake. Any thread. */

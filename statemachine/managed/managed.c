@@ -33,13 +33,15 @@ static int managed_run_command(struct managed *managed, struct lockstep_bytes pa
     uint64_t before_bytes = managed_usage_bytes(managed);
     int returned = managed->definition->apply(&managed->call.face, payload);
     uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
-    if (returned == 0 && bytes > before_bytes && bytes > quota_bytes)
+    if (returned != 0 || managed->call.failure != 0 || bytes <= before_bytes) return returned;
+    managed->refused_bytes = bytes > quota_bytes ? bytes - before_bytes : 0;
+    if (bytes > quota_bytes)
         managed_call_refuse(&managed->call, LOCKSTEP_OVER_QUOTA,
                             "the state has %" PRIu64 " bytes, its quota is %" PRIu64
                             ", and this command would add %" PRIu64
                             "; see `lockstep state usage`, and delete data or run `lockstep state quota SIZE`",
                             before_bytes, quota_bytes, bytes - before_bytes);
-    return returned;
+    return 0;
 }
 
 static int managed_run_tick(struct managed *managed, struct lockstep_replies *events)
@@ -62,6 +64,7 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         const struct lockstep_bytes payload = {command->payload, command->payload_bytes};
         int result;
+        managed->time_ns = command->time_ns;
         (void)managed_call_begin(call, command, true);
         if (command->kind != LOCKSTEP_FROM_CLIENT)
             result = managed_run_tick(managed, events);
@@ -100,8 +103,11 @@ static uint64_t managed_due_ns(void *machine)
     uint64_t due_ns = managed->definition->due_ns(managed_call_begin(&managed->call, NULL, false));
     int result = managed_call_end(&managed->call, 0, NULL);
     if (result != 0) managed_log_failure(managed, "due_ns", result);
-    managed->due_ns = result == 0 ? due_ns : 0;
-    return managed->busy_tick_ns != 0 ? MAX(managed->due_ns, managed->busy_tick_ns + 1) : managed->due_ns;
+    if (result != 0) due_ns = 0;
+    /* A machine may name any past time, such as 0, to get a tick now. Such a timer is due since the command that has set it. */
+    uint64_t since_ns = managed->timer_ns != 0 ? MIN(managed->timer_ns, managed->time_ns) : managed->time_ns;
+    managed->timer_ns = MAX(due_ns, since_ns);
+    return managed->busy_tick_ns != 0 ? MAX(due_ns, managed->busy_tick_ns + 1) : due_ns;
 }
 
 /* MS4 */
@@ -127,7 +133,7 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
     if (managed == NULL) return LOCKSTEP_ENOMEM;
     memset(managed, 0, offsetof(struct managed, call));
     managed->definition = host->definition;
-    managed->due_ns = LOCKSTEP_NEVER;
+    managed->timer_ns = LOCKSTEP_NEVER;
     if (!managed_call_open(&managed->call, host)) {
         managed_close(managed);
         return LOCKSTEP_ENOMEM;
@@ -168,14 +174,4 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
 const struct lockstep_managed *managed_definition(const struct lockstep_machine *table)
 {
     return table->open == managed_open ? table->definition : NULL;
-}
-
-void managed_report(const void *machine, struct application *ret)
-{
-    const struct managed *managed = machine;
-    ret->totals = (struct application_totals){
-        .bytes = managed_usage_bytes(managed),
-        .quota_bytes = managed_quota_bytes(managed),
-        .timer_ns = managed->due_ns,
-    };
 }

@@ -5,7 +5,9 @@
 #define LOCKSTEP_STATEMACHINE_MANAGED_MANAGED_H
 
 #include "lockstep/state.h"
-#include "statemachine/entities/application.h"
+#include "statemachine/application.h"
+
+enum { MANAGED_LISTED_BYTES_MAX = 256 }; /* the operator's query .pairs shows so much of a value */
 
 /* The first mistake in an author's table; NULL = there is none. Any thread. */
 const char *managed_find_mistake(const struct lockstep_managed *definition);

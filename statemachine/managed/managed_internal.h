@@ -28,7 +28,9 @@ struct managed {
     uint64_t quota_bytes; /* replicated, like the tree. 0 = no operator has set a quota */
 
     /* These only decide when a tick comes, and what the operator sees. */
-    uint64_t due_ns;          /* as the runner was told last */
+    uint64_t time_ns;         /* of the last command or tick; 0 = none has come since the start */
+    uint64_t timer_ns;        /* when the timer becomes due, or since when it has been due */
+    uint64_t refused_bytes;   /* what the quota has refused to add; 0 = a later command has added something */
     uint64_t busy_tick_ns;    /* the time of the last tick, if that tick has changed the map; else 0 */
     bool has_logged_failure;  /* of tick() or due_ns(), since the last good tick */
     struct managed_call call; /* must be last: it is large, so open does not zero all of it */

@@ -118,7 +118,7 @@ void direct_query(struct direct *direct, const void *query, size_t bytes)
     begin(direct);
     uint8_t *copy = odd_copy(query, bytes, &buffer);
     direct->replies.client = direct->client != NULL ? direct->client : "";
-    int rc = direct->table->query(direct->machine, 0, copy, bytes, &direct->replies);
+    int rc = direct->table->query(direct->machine, direct->entity, copy, bytes, &direct->replies);
     direct->replies.client = NULL;
     free(buffer);
     lk_assert(rc == 0);

@@ -19,7 +19,7 @@ struct direct {
     uint64_t time_ns;  /* of the next commands; 0 = a microsecond for each position */
     uint64_t resumed_ns;
     const char *client; /* of the next commands and queries; NULL = no name */
-    uint64_t entity;    /* of the next commands */
+    uint64_t entity;    /* of the next commands and queries */
 
     /* The last answer. */
     enum lockstep_outcome outcome;

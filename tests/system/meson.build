@@ -27,6 +27,7 @@ if grpc_python_plugin.found()
     'kill_3': ['test_kill.py', ['KillsOfThree'], 300],
     'entities_commands': ['test_entities.py', ['Commands'], 300],
     'entities_status': ['test_entities.py', ['Status'], 300],
+    'managed': ['test_managed.py', [], 300],
     'grpc': ['test_grpc.py', ['Conformance'], 300],
     'hostile': ['test_hostile.py', [], 400],
     'tail_hostile': ['test_tail.py', ['NoEffect'], 300],

@@ -71,6 +71,7 @@ class Status(EntityCase):
         application = self.see("jobs_stuck", "jobs_failed")["application"]
         self.assertEqual((application["jobs"], application["failed_jobs"], len(application["queues"])), (39, 1, 40))
         self.assertEqual(application["types"][0]["phases"][0], {"name": "idle", "entities": 40})
+        self.assertIn("use 'lockstep list'", self.lockstep("state", "list", code=5))
         status, wide = self.lockstep("status"), self.lockstep("status", "--wide")
         self.assertLessEqual(max(map(len, status.splitlines())), 80, status)
         self.assertRegex(status, r"(?s)pump +40 +40 idle\n.*\n! +q00 +1 +1 +\d+ s +0\n.*and 30 more queues.*\$ lockstep jobs q39 --failed")

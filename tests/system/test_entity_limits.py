@@ -145,10 +145,10 @@ class Operator(LimitCase):
         self.assertIn("session open", run(tailer, "tail", "--results", "--from", "1", "--count", "1"))
 
     def test_a_machine_without_a_quota_gets_no_command(self):
-        for machine in ("kv", "counter"):
-            node = self.start(machine=machine, directory=f"{self.directory}/{machine}")
-            self.assertIn("has no quota", self.lockstep("state", "quota", "1GiB", code=5))
-            self.assertEqual(node.status_now().applied_position, 0)
+        node = self.start(machine="counter")
+        for words in (["quota", "1GiB"], ["list"]):
+            self.assertRegex(self.lockstep("state", *words, code=5), "a plain machine, .* has no quota")
+        self.assertEqual(node.status_now().applied_position, 0)
 
 
 class Secret(LimitCase):

@@ -152,6 +152,9 @@ class Views(PageCase):
         self.see(lambda view: "runner.confinement is off on n1." in view.text)
         self.see(lambda view: view.seconds > 2 and view.captions[0] == "Commands per second 0")
         self.assertEqual(self.see_health("one-idle-node").nodes["n1"][:3], ["leader", "up to date", "only replica"])
+        cluster.leader().write(b"put a b")
+        view = self.see(lambda view: "Keys: 1" in view.text and "66 B of a quota" in view.text, "managed")
+        self.assertNotRegex(view.text, "Dead letters|Waiting messages")
 
     def test_queues_and_entities_are_shown_and_stuck_work_is_a_problem(self):  # O8, O9
         node = self.cluster(name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}).start().leader()

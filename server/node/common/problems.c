@@ -541,7 +541,8 @@ const struct problem_kind problem_kinds[] = {
             .advice = "Give NODE more memory, or lower the quota with `lockstep state quota SIZE`.",
             .command = "lockstep state usage",
             .meaning = "The quota is more than half of runner.memory, or of the memory of the node's host or "
-                       "container. Timers and messages may make the state twice as large as the quota.",
+                       "container. A snapshot may double the memory of the state. Timers and messages of entities may "
+                       "also make the state twice as large as the quota.",
             .by_itself = "Nothing happens while the state is small. If it grows, the machine runs out of memory and is "
                          "halted before the quota refuses a command.",
             .to_do = "Raise runner.memory, or give the node more memory. Or lower the quota. A quarter of the memory "
@@ -555,24 +556,27 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The state has reached 80 % of its quota.",
             .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
             .command = "lockstep state usage",
-            .meaning = "Entities, jobs, dead letters and waiting messages together take 80 % of the quota, or more.",
+            .meaning = "The state takes 80 % of the quota, or more. Keys and values count for the quota, and so do "
+                       "entities, jobs, dead letters and waiting messages.",
             .by_itself = "All commands are accepted until the quota is reached.",
-            .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
-                     "every member has the memory.",
+            .to_do = "Delete keys, or end entities and let workers finish the jobs. Or raise the quota, if every "
+                     "member has the memory.",
         },
     [PROBLEM_QUOTA_REACHED] =
         {
             .code = "quota_reached",
             .level = LEVEL_BAD,
             .cell = "quota reached",
-            .sentence = "The state is larger than its quota.",
+            .sentence = "The state has reached its quota.",
             .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
             .command = "lockstep state usage",
-            .meaning = "Commands of clients that would make the state grow are refused with the code 1007.",
+            .meaning = "Commands of clients that would make the state grow are refused with the code 1007. For a "
+                       "managed machine, this problem begins when the quota has refused a command, or the free space "
+                       "is less than 1 % of the quota or than an average key with its value.",
             .by_itself =
                 "Queries, commands that add no data, timers and the answers of workers continue. No data is removed.",
-            .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
-                     "every member has the memory.",
+            .to_do = "Delete keys, or end entities and let workers finish the jobs. Or raise the quota, if every "
+                     "member has the memory.",
         },
     [PROBLEM_QUOTA_FAR_EXCEEDED] =
         {
@@ -636,12 +640,15 @@ const struct problem_kind problem_kinds[] = {
             .code = "timers_late",
             .level = LEVEL_WARN,
             .cell = "timers late",
-            .sentence = "Timers of entities fire late.",
-            .advice = "Lower the load, or give the timers longer periods.",
+            .sentence = "The machine's timers are late.",
+            .advice = "Look for failed timers in the node's log, or lower the load.",
             .meaning = "A timer has been due for longer than runner.stuck_after (5 min). Timers become due faster than "
-                       "the cluster runs them, or the cluster is catching up after an outage.",
-            .by_itself = "The timers run in the order in which they became due. Missed periods count once.",
-            .to_do = "Fix the other problems first. Then look for timers with short periods or slow handlers.",
+                       "the cluster runs them, or the cluster is catching up after an outage. Or the tick() of a "
+                       "managed machine is refused, or leaves the timer due.",
+            .by_itself = "The timers run in the order in which they became due. Missed periods count once. A tick() "
+                         "that has changed nothing is tried again each second.",
+            .to_do = "Fix the other problems first. Then look for timers with short periods or slow handlers. The "
+                     "node's log has the reason for a refused tick(); upgrade to a fixed machine.",
         },
     [PROBLEM_DEAD_LETTERS] =
         {

@@ -386,15 +386,17 @@ static bool alerts_is_above(const struct health *health, enum problem_code code,
 static void alerts_quota(struct health *health, const struct application_totals *totals)
 {
     const struct text_bytes used = text_about_bytes(totals->bytes), quota = text_about_bytes(totals->quota_bytes);
-    if (alerts_is_above(health, PROBLEM_QUOTA_FAR_EXCEEDED, totals->bytes / 2, totals->quota_bytes))
+    if (!totals->is_managed &&
+        alerts_is_above(health, PROBLEM_QUOTA_FAR_EXCEEDED, totals->bytes / 2, totals->quota_bytes))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_FAR_EXCEEDED, 0,
                      "The state uses %s, and its quota is %s. Above twice the quota, timers and messages wait, and "
                      "commands that add data are refused",
                      used.text, quota.text);
-    else if (alerts_is_above(health, PROBLEM_QUOTA_REACHED, totals->bytes, totals->quota_bytes))
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0,
-                     "The state uses %s, and its quota is %s. Above the quota, commands that add data are refused",
-                     used.text, quota.text);
+    else if (alerts_is_above(health, PROBLEM_QUOTA_REACHED, totals->bytes + totals->margin_bytes, totals->quota_bytes))
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0, "The state uses %s, and its quota is %s. %s",
+                     used.text, quota.text,
+                     totals->is_managed ? "Commands whose data does not fit are refused"
+                                        : "Above the quota, commands that add data are refused");
     else if (alerts_is_above(health, PROBLEM_QUOTA_NEAR, totals->bytes,
                              totals->quota_bytes - totals->quota_bytes / 5 - 1))
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_QUOTA_NEAR, 0, "The state uses %s, and its quota is %s",
@@ -413,7 +415,10 @@ static void alerts_application(struct health *health, const struct overview_appl
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
                      alerts_amount(totals->dead_letters, "message is a dead letter", "messages are dead letters").text);
     if (application->timers.is_stuck)
-        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers fire %s late",
+        alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0,
+                     totals->is_managed
+                         ? "The machine's timer has been due for %s, and tick() has not finished the work"
+                         : "Timers fire %s late",
                      text_about_duration(application->timers.age_ms).text);
     if (application->messages.is_stuck)
         alerts_raise(health, OVERVIEW_NOBODY, PROBLEM_MESSAGES_STUCK, 0, "%s, the oldest for %s",

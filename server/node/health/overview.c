@@ -31,7 +31,7 @@ struct node_overview {
     uint64_t row_count;
 };
 
-/* --- O8: the application's figures: entities, queues, dead letters and quota --- */
+/* --- O8: the application's figures: quota, keys, entities, queues and dead letters --- */
 
 /* The machine that could be asked now; NULL = none. A replay would show work that was finished long ago. */
 static struct child *application_child(const struct health *health)
@@ -103,17 +103,17 @@ static void application_describe(const struct health *health, struct overview_ap
         ret->queues[i] = application_wait(health, now_ns, figures->queues[i].oldest_ns);
 }
 
-/* Timers and messages may make the state twice as large as its quota. */
+/* A snapshot may double the memory of a state. The timers and messages of entities may double the state itself. */
 static void application_status(const struct health *health, struct node_status *ret)
 {
-    uint64_t quota_bytes = health->overview->application.figures.totals.quota_bytes;
+    const struct application_totals *totals = &health->overview->application.figures.totals;
     uint64_t host_bytes = health->host.memory_bytes_max, bytes = health->options.memory_bytes;
     bool is_host = host_bytes != 0 && (bytes == 0 || host_bytes < bytes);
     if (is_host) bytes = host_bytes;
-    if (bytes != 0 && quota_bytes > bytes / 2)
-        node_warn(ret, PROBLEM_QUOTA_TOO_HIGH, "this node has %s %s, and the state may grow to twice its quota of %s",
+    if (bytes != 0 && totals->quota_bytes > bytes / 2)
+        node_warn(ret, PROBLEM_QUOTA_TOO_HIGH, "this node has %s %s, and the state may %s twice its quota of %s",
                   text_about_bytes(bytes).text, is_host ? "of memory" : "as runner.memory",
-                  text_about_bytes(quota_bytes).text);
+                  totals->is_managed ? "need" : "grow to", text_about_bytes(totals->quota_bytes).text);
 }
 
 /* --- the history --- */

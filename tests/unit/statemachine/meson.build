@@ -17,6 +17,10 @@ test('statemachine_session_buckets', executable('test_statemachine_session_bucke
     dependencies: [dep_statemachine, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 
+test('statemachine_managed_operator', executable('test_statemachine_managed_operator', 'test_managed_operator.c',
+    dependencies: [dep_statemachine, dep_direct, dep_unit]),
+  suite: 'unit', env: test_env, timeout: 120)
+
 subdir('plugins')
 test('statemachine_plugin', executable('test_statemachine_plugin', 'test_plugin.c',
     dependencies: [dep_statemachine, dep_unit]),

@@ -626,6 +626,25 @@ START_TEST(state_that_moves_around_its_quota_is_one_problem)
 }
 END_TEST
 
+START_TEST(managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits) /* MS10 */
+{
+    static const struct {
+        uint64_t mib;
+        enum problem_code code;
+    } steps[] = {
+        {95, PROBLEM_QUOTA_NEAR}, {96, PROBLEM_QUOTA_REACHED}, {300, PROBLEM_QUOTA_REACHED}, {93, PROBLEM_QUOTA_NEAR}};
+    begin();
+    for (int i = 0; i < ROWS(steps); i++) {
+        struct application_totals *totals = &figures_begin()->totals;
+        totals->is_managed = true;
+        totals->bytes = steps[i].mib << 20;
+        totals->margin_bytes = 5 << 20;
+        figures_publish();
+        ck_assert_ptr_nonnull(shown(other, steps[i].code));
+    }
+}
+END_TEST
+
 START_TEST(overwritten_figures_show_no_wrong_name_and_no_impossible_count) /* X1 */
 {
     begin();
@@ -647,6 +666,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, every_problem_is_shown_and_ends, 0, PROBLEM_CODES);
     tcase_add_test(tests, stuck_work_leaves_every_node_ready);
     tcase_add_test(tests, state_that_moves_around_its_quota_is_one_problem);
+    tcase_add_test(tests, managed_state_reaches_its_quota_within_the_margin_and_no_timer_waits);
     tcase_add_loop_test(tests, overwritten_figures_show_no_wrong_name_and_no_impossible_count, 0, 2);
 }
 

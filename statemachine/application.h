@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* application.h - the figures of a built-in machine that `status`, the page and /metrics show. They are no state.
  * A machine fills the struct when its node asks (O8), so a command pays nothing for them. Times are log time. */
-#ifndef LOCKSTEP_STATEMACHINE_ENTITIES_APPLICATION_H
-#define LOCKSTEP_STATEMACHINE_ENTITIES_APPLICATION_H
+#ifndef LOCKSTEP_STATEMACHINE_APPLICATION_H
+#define LOCKSTEP_STATEMACHINE_APPLICATION_H
 
 #include <stdint.h>
 
@@ -34,10 +34,15 @@ struct application {
         uint64_t time_ns;            /* of the last log entry that was applied; set by the runner */
         uint64_t spent_ns;           /* on filling this struct; set by the runner */
         uint64_t bytes, quota_bytes; /* quota 0 = the machine has no figures */
-        uint64_t jobs, failed_jobs;  /* also of the queues that are left out */
+        uint64_t timer_ns;   /* of the next timer that the quota does not hold back; UINT64_MAX = there is none */
+        uint64_t is_managed; /* 0 = entities. No bool, because the machine may write any bits here (X1) */
+        /* Only for a managed machine: */
+        uint64_t keys;
+        uint64_t margin_bytes; /* with less free space than this, the quota counts as reached */
+        /* Only for entities: */
+        uint64_t jobs, failed_jobs; /* also of the queues that are left out */
         uint64_t dead_letters, waiting_messages;
         uint64_t oldest_message_ns; /* since when the first of those messages waits; 0 = none does */
-        uint64_t timer_ns; /* of the next timer that the quota does not hold back; UINT64_MAX = there is none */
         uint64_t type_count, queue_count, queues_left_out;
     } totals;
     /* By name. If queues are left out, the list has the most urgent of the 4,096 oldest queues. */

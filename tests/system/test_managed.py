@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Managed machines as an operator meets them: the quota, `lockstep state`, the figures, and the mistakes of careless.c."""
+import base64
+import json
+import subprocess
+
+from harness import settings
+from harness.case import main, say
+from test_machine import MachineCase, build, metric, metric_lines
+
+OVER_QUOTA = 1007
+
+
+def quoted(data):
+    return b'"' + b"".join(b"\\x%02x" % byte for byte in data) + b'"'
+
+
+class ManagedCase(MachineCase):
+    def start(self, nodes=1, **options):
+        self.nodes = self.cluster(nodes=nodes, **options)
+        return self.nodes.start().settled()
+
+    def see(self, *codes):
+        """Wait until every node shows exactly these problems."""
+        def shown():
+            return [sorted(p["code"] for p in json.loads(node.get("/status.json")[1])["problems"]) for node in self.nodes.nodes]
+        self.wait(lambda: shown() == [sorted(codes)] * len(self.nodes.nodes))
+
+    def see_metrics(self, **values):
+        self.wait(lambda: all(metric(node, name) == value for node in self.nodes.nodes for name, value in values.items()))
+
+
+class Quota(ManagedCase):
+    def put(self, number):
+        """Each pair counts 1,000 bytes."""
+        return self.nodes.leader().write(b"put key%03d " % number + b"v" * 930).code
+
+    def test_a_full_state_refuses_only_growth_also_after_a_restart(self):  # MS6, MS10
+        self.start(nodes=3)
+        self.assertRegex(self.lockstep("state", "quota", "20500B"), r"\Astate +0 B of 20.0 KiB \(0 %\)\nkeys +0\n\Z")
+        self.assertEqual([self.put(number) for number in range(22)], [0] * 20 + [OVER_QUOTA] * 2)
+        self.see("quota_reached")
+        self.assertIn("The state has 20 keys and uses 20 KiB, 98% of its quota of 20 KiB.", self.lockstep("status"))
+        self.assertIn("The state has 20 keys", self.lockstep("top", "--count", 1))
+        self.assertEqual(self.lockstep("query", "count"), "20\n")
+
+        self.nodes.stop()
+        self.nodes.start().settled()
+        self.see("quota_reached")
+        self.assertEqual(self.json("state", "usage"), {"bytes": 20000, "quota": 20500, "keys": 20})
+        self.assertEqual((self.put(0), self.put(20)), (0, OVER_QUOTA))
+
+        self.lockstep("propose", "del", "key000")
+        self.see("quota_near")
+        self.assertEqual((self.put(20), self.put(21)), (0, OVER_QUOTA))
+        self.see("quota_reached")
+        self.assertIn("may now need 2.00 MiB", self.lockstep("state", "quota", "1MiB"))
+        self.see()
+        self.assertEqual(self.put(21), 0)
+        self.see_metrics(state_keys=21, state_bytes=21000, state_quota_bytes=1 << 20)
+        self.wait_level()
+
+
+class Listing(ManagedCase):
+    def test_all_pages_are_listed_and_no_byte_of_a_key_is_lost(self):  # MS8
+        self.start()
+        self.assertEqual(self.lockstep("state", "list"), "the state has no keys\n")
+        keys = sorted(self.random.randbytes(1000) for _ in range(1200))  # three pages
+        self.lockstep("propose", "-", stdin=b"\n".join(b"put %s v" % quoted(key) for key in keys))
+
+        def listed(*words):
+            pairs = map(json.loads, self.lockstep("state", "list", *words, "-o", "json").splitlines())
+            return [base64.b64decode(pair["key_base64"]) for pair in pairs]
+        self.assertEqual(listed(), keys)
+        self.assertEqual(listed("--limit", 700), keys[:700])
+        self.assertEqual(listed(quoted(keys[900][:500])[1:-1].decode()), [keys[900]])
+        self.assertRegex(self.lockstep("state", "list", "--limit", 2), r'\A(".*" v\n){2}\.\.\. and 1,198 more\n\Z')
+
+        lister = self.background(self.command("state", "list"), stderr=subprocess.PIPE)
+        lister.stdout.readline()
+        lister.stdout.close()
+        self.assertEqual((lister.wait(settings.timeout(30)), lister.stderr.read()), (0, ""))
+
+    def test_unprintable_bytes_are_escaped_and_long_values_are_shortened(self):
+        node = self.start()
+        for key, value in {b"a": b"", "a/é".encode(): b"x" * 2048, b"b c": b'\x1b[2J\n"\\', b"b\x00\xff": b"\xc2\x9b"}.items():
+            node.write(b"put %s %s" % (quoted(key), quoted(value)))
+        self.assertEqual(self.lockstep("state", "list").splitlines(),
+                         ['a ""', f"a/é {'x' * 256} ... (2.00 KiB in all)", r'"b\x00\xff" "\xc2\x9b"', r'"b c" "\x1b[2J\n\"\\"'])
+        self.assertEqual(self.json("state", "list", "a/"), {"key": "a/é", "value": "x" * 256, "value_bytes": 2048})
+        self.assertIn(r'"value": "\u009b"', self.lockstep("state", "list", r"b\x00", "-o", "json"))
+        self.assertEqual(self.lockstep("state", "list", r"b\n"), "no key has this prefix\n")
+        for prefix in ("a\\", r"\x4", r"\q", "a" * 4097):
+            self.assertIn("the escapes are", self.lockstep("state", "list", prefix, code=2))
+        self.assertEqual(self.lockstep("query", "list", "none"), "")
+
+    def test_commands_for_entities_say_what_to_use_and_propose_nothing(self):
+        node = self.start()
+        for words in (["state", "limits", "--turns", 5], ["ask", "a/1", "b"], ["show", "a/1"], ["list"], ["jobs"]):
+            self.assertRegex(self.lockstep(*words, code=5), "has no entities\n.*'lockstep state ")
+        self.assertEqual(node.status_now().applied_position, 0)
+
+    def test_listing_needs_the_permissions_read_and_operate(self):  # MS8
+        self.nodes = self.cluster(nodes=1, tls=True)
+        clients = {name: self.nodes.grant(name, permissions) for name, permissions in
+                   {"user": ["read", "write"], "mover": ["operate"], "operator": ["read", "operate"]}.items()}
+        self.nodes.start().settled().write(b"put a secret")
+        for name, lacks in (("user", "operate"), ("mover", "read")):
+            self.assertIn(f'lacks the permission "{lacks}"', self.lockstep("state", "list", *clients[name].flags(), code=5))
+        self.assertEqual(self.lockstep("state", "list", *clients["operator"].flags()), "a secret\n")
+
+
+class Mistakes(ManagedCase):
+    def start_careless(self, **sections):
+        return self.start(machine=build(settings.SOURCE / "tests/system/careless.c", f"{self.directory}/careless.so"), sections=sections)
+
+    def test_a_refused_tick_is_a_problem_and_the_machine_s_metric_stands_alone(self):  # O8, O9
+        node = self.start_careless(runner={"stuck_after": "1s"})
+        node.write(b"timer")
+        self.see("timers_late")
+        self.assertIn("tick() was refused with code 1, and is tried again: not repaired", node.tail())
+        self.assertEqual([line for line in metric_lines(node) if line.startswith("lockstep_app_")], ["lockstep_app_jobs 1"])
+        node.write(b"repaired")
+        self.see()
+
+    def test_a_machine_that_writes_into_the_map_gets_no_snapshot_and_the_log_is_kept(self):  # MS5, X8
+        node = self.start_careless(storage={"snapshot_after": "64KiB"})
+        self.nodes.machine_may_fail = True
+        node.write(b"scribble")
+        self.lockstep("propose", "-", stdin=b"\n".join(b"%04d" % number * 250 for number in range(100)))
+        self.see("machine_degraded")
+        say(self.lockstep("status"))
+        self.assertIn("must not write to the bytes that lockstep_get()", node.tail(200))
+        node.write(b"later")
+        self.assertEqual(metric(node, "snapshot_bytes"), 0)
+        self.assertIn("scribble", self.lockstep("tail", "--from", 1, "--count", 1))
+        self.see_metrics(state_keys=102)
+
+
+if __name__ == "__main__":
+    main()
