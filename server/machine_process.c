@@ -20,6 +20,7 @@
 #include "server/processes.h"
 #include "server/system.h"
 #include "statemachine/confinement.h"
+#include "statemachine/managed/managed.h"
 #include "statemachine/plugin.h"
 
 static struct machine_page *page;
@@ -217,6 +218,7 @@ void machine_process_main(int argc, char **argv)
     channel_protect(board);
     if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     machine_process_load(board, argv[2], &plugin);
+    if (managed_definition(&plugin.machine) != NULL) managed_tune_malloc();
     int rc = runner_open(board, &plugin.machine, &env, &runner);
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
     if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");

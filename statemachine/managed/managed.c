@@ -2,6 +2,7 @@
 /* managed.c - the machine's table: hands each command, tick and query to the author's function, as a call.
  * Thread: the machine's. Owns: struct managed. */
 #include <inttypes.h>
+#include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -174,4 +175,11 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
 const struct lockstep_managed *managed_definition(const struct lockstep_machine *table)
 {
     return table->open == managed_open ? table->definition : NULL;
+}
+
+void managed_tune_malloc(void)
+{
+    (void)mallopt(M_MXFAST, 0); /* or millions of deleted pairs would be merged in a single pause */
+    (void)mallopt(M_MMAP_THRESHOLD, 2 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
+    (void)mallopt(M_TRIM_THRESHOLD, 4 * LOCKSTEP_STATE_VALUE_BYTES_MAX);
 }

@@ -17,6 +17,9 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
 /* The author's table of such a machine; NULL = the machine is of another kind. */
 const struct lockstep_managed *managed_definition(const struct lockstep_machine *table);
 
+/* Set this process's malloc up for a map: short pauses, and no system call for a large value. Call this before threads start. */
+void managed_tune_malloc(void);
+
 /* O8: the figures of this open machine, between two commands. Constant time. */
 void managed_report(const void *machine, struct application *ret);
 

@@ -30,7 +30,8 @@ struct tree_node {
     uint8_t count, prefix_bytes;
     bool is_leaf;
     uint8_t prefix[PREFIX_BYTES_MAX];
-    uint64_t heads[SLOTS_MAX]; /* the 8 bytes after the prefix as a big-endian number, filled up with zeros */
+    /* The 8 bytes after the prefix as a big-endian number, filled up with zeros. UINT64_MAX in an unused slot. */
+    uint64_t heads[SLOTS_MAX];
     struct pair *pairs[SLOTS_MAX];
     struct tree_node *children[]; /* a leaf has none */
 };
@@ -78,39 +79,51 @@ static void tree_totals_subtract(struct tree_totals *totals, const struct pair *
     totals->hash.high -= one.hash.high;
 }
 
-static uint64_t key_head(struct lockstep_bytes key, size_t prefix_bytes)
+/* The 8 bytes from `offset` on as a big-endian number, filled up with zeros. offset <= key.count */
+static inline uint64_t key_head(struct lockstep_bytes key, size_t offset)
 {
     const uint8_t *bytes = key.at;
     uint64_t head = 0;
-    if (key.count >= prefix_bytes + sizeof head) {
-        memcpy(&head, bytes + prefix_bytes, sizeof head);
-        return be64toh(head);
+    if (key.count >= sizeof head && offset < key.count) { /* near the key's end, read its last 8 bytes and shift */
+        size_t start = MIN(offset, key.count - sizeof head);
+        memcpy(&head, bytes + start, sizeof head);
+        return be64toh(head) << 8 * (offset - start);
     }
-    for (size_t i = prefix_bytes; i < key.count; i++) head |= (uint64_t)bytes[i] << (56 - 8 * (i - prefix_bytes));
+    for (size_t i = offset; i < key.count; i++) head |= (uint64_t)bytes[i] << (56 - 8 * (i - offset));
     return head;
 }
 
 /* --- searching --- */
 
 /* Below 0 = the key comes before all keys with the node's prefix; 0 = the key has the prefix. */
-static int tree_node_compare_prefix(const struct tree_node *node, struct lockstep_bytes key)
+static inline int tree_node_compare_prefix(const struct tree_node *node, struct lockstep_bytes key)
 {
     return tree_compare_keys((struct lockstep_bytes){key.at, MIN(key.count, node->prefix_bytes)},
                              (struct lockstep_bytes){node->prefix, node->prefix_bytes});
 }
 
-/* The number of the node's keys that come before `key`. *ret_is_equal: the key in the next slot is `key`. */
-static unsigned tree_node_search(const struct tree_node *node, struct lockstep_bytes key, bool *ret_is_equal)
+/* The number of heads below `head`. Two rounds without a branch: first the group of four, then the slot. */
+static inline unsigned tree_node_rank_head(const struct tree_node *node, uint64_t head)
 {
+    const uint64_t *heads = node->heads;
+    unsigned groups = 0;
+#pragma GCC unroll 8
+    for (unsigned last = 3; last < SLOTS_MAX - 4; last += 4) groups += heads[last] < head;
+    heads += 4 * groups;
+    return 4 * groups + (heads[0] < head) + (heads[1] < head) + (heads[2] < head) + (heads[3] < head);
+}
+
+/* The number of the node's keys that come before `key`. *ret_is_equal: the key in the next slot is `key`. */
+static inline unsigned tree_node_search(const struct tree_node *node, struct lockstep_bytes key, bool *ret_is_equal)
+{
+#pragma GCC unroll 16
     for (size_t at = CACHE_LINE_BYTES; at < sizeof *node; at += CACHE_LINE_BYTES)
         __builtin_prefetch((const char *)node + at);
     *ret_is_equal = false;
     int order = tree_node_compare_prefix(node, key);
     if (order != 0) return order < 0 ? 0 : node->count;
     uint64_t head = key_head(key, node->prefix_bytes);
-    unsigned low = 0;
-    for (unsigned i = 0; i < node->count; i++) low += node->heads[i] < head;
-    unsigned high = low;
+    unsigned low = tree_node_rank_head(node, head), high = low;
     while (high < node->count && node->heads[high] == head) high++;
     while (low < high) { /* only the whole keys tell equal heads apart */
         unsigned middle = (low + high) / 2;
@@ -251,7 +264,9 @@ static size_t tree_node_bytes(bool is_leaf)
 static struct tree_node *tree_node_allocate(const struct tree *tree, bool is_leaf)
 {
     struct tree_node *node = malloc(tree_node_bytes(is_leaf));
-    if (node != NULL) *node = (struct tree_node){.epoch = tree->epoch, .is_leaf = is_leaf};
+    if (node == NULL) return NULL;
+    *node = (struct tree_node){.epoch = tree->epoch, .is_leaf = is_leaf};
+    memset(node->heads, 0xff, sizeof node->heads);
     return node;
 }
 
@@ -275,11 +290,9 @@ static void tree_free_retired(struct tree *tree, size_t count)
     buffer_open(&tree->retired, SIZE_MAX / 4);
 }
 
-/* Make *link point to a node that may be written, and return that node. NULL = out of memory. */
-static struct tree_node *tree_node_own(struct tree *tree, struct tree_node **link)
+static struct tree_node *tree_node_copy(struct tree *tree, struct tree_node **link)
 {
     struct tree_node *node = *link;
-    if (tree->frozen == NULL || node->epoch == tree->epoch) return node;
     struct tree_node *copy = malloc(tree_node_bytes(node->is_leaf));
     if (copy == NULL || !tree_retire(tree, node)) {
         free(copy);
@@ -288,6 +301,12 @@ static struct tree_node *tree_node_own(struct tree *tree, struct tree_node **lin
     memcpy(copy, node, tree_node_bytes(node->is_leaf));
     copy->epoch = tree->epoch;
     return *link = copy;
+}
+
+/* Make *link point to a node that may be written, and return that node. NULL = out of memory. */
+static inline struct tree_node *tree_node_own(struct tree *tree, struct tree_node **link)
+{
+    return tree->frozen == NULL || (*link)->epoch == tree->epoch ? *link : tree_node_copy(tree, link);
 }
 
 bool tree_release(struct tree *tree, struct pair *pair)
@@ -308,7 +327,8 @@ static void tree_node_index(struct tree_node *node)
     while (shared < most && first->bytes[shared] == last->bytes[shared]) shared++;
     memcpy(node->prefix, first->bytes, shared);
     node->prefix_bytes = (uint8_t)shared;
-    for (unsigned i = 0; i < node->count; i++) node->heads[i] = key_head(pair_key(node->pairs[i]), shared);
+    for (unsigned i = 0; i < SLOTS_MAX; i++)
+        node->heads[i] = i < node->count ? key_head(pair_key(node->pairs[i]), shared) : UINT64_MAX;
 }
 
 static void tree_node_set(struct tree_node *node, unsigned slot, struct pair *pair)
@@ -339,6 +359,7 @@ static void tree_slot_insert(struct tree_node *node, unsigned slot, struct pair 
 static void tree_slot_remove(struct tree_node *node, unsigned slot)
 {
     tree_slots_copy(node, slot, node, slot + 1, --node->count - slot);
+    node->heads[node->count] = UINT64_MAX;
 }
 
 static uint64_t tree_node_sum(const struct tree_node *node)
@@ -579,6 +600,7 @@ static unsigned tree_node_check(const struct tree_node *node, unsigned count_min
     lk_assert(node->count >= count_min);
     lk_assert(node->count <= SLOTS_MAX);
     lk_assert(node->total == tree_node_sum(node));
+    for (unsigned i = node->count; i < SLOTS_MAX; i++) lk_assert(node->heads[i] == UINT64_MAX);
     for (unsigned i = 0; i < node->count; i++) {
         struct lockstep_bytes key = pair_key(node->pairs[i]);
         lk_assert(tree_node_compare_prefix(node, key) == 0);
