@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 executable('bench_grpc_codec', 'grpc_codec.c', dependencies: dep_proto)
-executable('bench_kv', 'kv.c', dependencies: [dep_base, dep_kv_inside])
 executable('bench_storage', 'storage.c', dependencies: [dep_storage, dep_entries, dep_workers])
 executable('bench_log', 'log.c', dependencies: [dep_storage, dep_entries, dep_workers])
 executable('bench_ring', 'ring.c', dependencies: dep_storage)

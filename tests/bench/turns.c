@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* turns.c - memory and speed of entities or of kv in one process, without a runner. tests/bench/entities makes the table.
- * bench_turns FILE.so meter|panel|kv COUNT prints lines "NAME VALUE". Events are computed, and then dropped. */
+/* turns.c - memory and speed of entities or of kv in one process, without a runner. tests/bench/{entities,managed} make the tables.
+ * bench_turns FILE.so meter|panel|kv|kv64 COUNT prints lines "NAME VALUE". Times are processor times. Events are computed, and
+ * then dropped. kv has short, rising keys and values of 24 bytes; kv64 has scattered keys of 16 bytes and values of 64. */
 #include <inttypes.h>
 #include <pthread.h>
 #include <stdatomic.h>
@@ -12,10 +13,11 @@
 
 #include "base/assert.h"
 #include "base/random.h"
+#include "statemachine/managed/managed.h"
 #include "statemachine/plugin.h"
 
 enum { BATCH = 1000, MEASURED = 1000000 };
-enum load { CREATE, CHANGE, PASS, ARM, GAUGE };
+enum load { CREATE, CHANGE, PASS, ARM, GAUGE, GET, APPEND, DELETE };
 
 static struct plugin plugin;
 static void *machine;
@@ -26,7 +28,7 @@ static struct random source;
 static double seconds(void)
 {
     struct timespec now;
-    clock_gettime(CLOCK_MONOTONIC, &now);
+    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
     return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
 }
 
@@ -93,19 +95,23 @@ static double apply_s(size_t first)
 static int command_text(char *to, enum load load, uint64_t key)
 {
     if (strcmp(type, "kv") == 0) return sprintf(to, "put %" PRIu64 " %024" PRIu64, key, command.position);
+    uint64_t scattered = key * UINT64_C(0x9e3779b97f4a7c15);
+    if (load == GET || load == DELETE) return sprintf(to, "%s %016" PRIx64, load == GET ? "get" : "del", scattered);
+    if (load == APPEND) return sprintf(to, "append log %064" PRIu64, command.position);
+    if (strcmp(type, "kv64") == 0) return sprintf(to, "put %016" PRIx64 " %064" PRIu64, scattered, command.position);
     if (load == PASS)
         return sprintf(to, "%s/%" PRIu64 " pass {\"to\":%" PRIu64 "}", type, key, random_below(&source, count));
     return sprintf(to, "%s/%" PRIu64 " %s", type, key, load == ARM ? "arm" : load == GAUGE ? "gauge" : "add {\"n\":1}");
 }
 
-/* Microseconds a command. CREATE and ARM take each key once; the other loads draw from the first `keys` keys. */
+/* Microseconds a command. CREATE, ARM and DELETE take each key once; the other loads draw from the first `keys` keys. */
 static double run_us(enum load load, uint64_t commands, uint64_t keys)
 {
-    static char texts[BATCH][64];
+    static char texts[BATCH][96];
     double took = 0;
     for (uint64_t done = 0; done < commands; done += BATCH) {
         for (size_t i = 0; i < BATCH; i++) {
-            uint64_t key = load == CREATE || load == ARM ? done + i : random_below(&source, keys);
+            uint64_t key = load == CREATE || load == ARM || load == DELETE ? done + i : random_below(&source, keys);
             payloads[i] = (struct lockstep_payload){(uint8_t *)texts[i], (size_t)command_text(texts[i], load, key)};
         }
         took += apply_s(0);
@@ -222,7 +228,7 @@ static void measure_restore(void)
 
 int main(int argc, char **argv)
 {
-    char why[1024] = "usage: bench_turns FILE.so meter|panel|kv COUNT, with a multiple of 1000 as COUNT";
+    char why[1024] = "usage: bench_turns FILE.so meter|panel|kv|kv64 COUNT, with a multiple of 1000 as COUNT";
     struct version_file file;
     count = argc == 4 ? strtoull(argv[3], NULL, 10) : 0;
     if (count == 0 || count % BATCH != 0 || plugin_read(argv[1], &file, why, sizeof why) != 0 ||
@@ -230,6 +236,7 @@ int main(int argc, char **argv)
         fprintf(stderr, "%s\n", why);
         return 2;
     }
+    if (managed_definition(&plugin.machine) != NULL) managed_tune_malloc();
     type = argv[2];
     random_seed(&source, 1);
     open_machine();
@@ -253,5 +260,11 @@ int main(int argc, char **argv)
     measure_snapshot("beside_first", turn_us);
     measure_snapshot("beside", turn_us);
     measure_restore();
+    if (strcmp(type, "kv64") != 0) return 0;
+    printf("get_us %f\n", run_us(GET, MEASURED, count));
+    printf("append_us %f\n", run_us(APPEND, 16 * BATCH, count));
+    slowest_s = 0;
+    printf("delete_us %f\n", run_us(DELETE, count, count));
+    printf("slowest_delete_ms %f\n", slowest_s * 1e3);
     return 0;
 }
