@@ -295,11 +295,13 @@ struct kv_page {
     bool has_values;
 };
 
+/* There are three options. The limit on their number also limits the scratch memory for quoted words. */
 static int read_page(struct text *text, struct kv_page *ret)
 {
     *ret = (struct kv_page){.limit = PAGE_KEYS_DEFAULT};
     int code = read_prefix(text, &ret->range.prefix);
-    while (code == 0 && read_end(text) != 0) {
+    for (int options = 0; code == 0 && read_end(text) != 0; options++) {
+        if (options == 3) return REJECT_SYNTAX;
         struct lockstep_bytes option = read_bare(text), digits;
         if (kv_equal(option, lockstep_text("values")))
             ret->has_values = true;

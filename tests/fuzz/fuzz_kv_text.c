@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_kv_text.c - two kv machines apply each input line as a command and must agree. A rejected command must change
- * nothing, and any quoted bytes must be read back unchanged. direct.c checks the contract of answers. */
+ * nothing, and any quoted bytes must be read back unchanged, also from a list. direct.c checks the contract of answers. */
 #include "base/assert.h"
 #include "tests/support/direct.h"
 #include "tests/support/kv_inside.h"
@@ -34,7 +34,8 @@ static void apply_line(const uint8_t *line, size_t count)
     lk_assert(memcmp(one.reply, other.reply, one.reply_bytes) == 0);
     struct lockstep_hash after = direct_hash(&one);
     lk_assert(hashes_equal(after, direct_hash(&other)));
-    direct_query(&one, line, count); /* a query must never change the state */
+    lk_assert(one.code < LOCKSTEP_NO_RULE); /* kv keeps within the limits of a managed machine */
+    direct_query(&one, line, count);        /* a query must never change the state */
     lk_assert(hashes_equal(after, direct_hash(&one)));
 }
 
@@ -83,6 +84,24 @@ static void put_and_get(const uint8_t *bytes, size_t count)
     free(text);
 }
 
+/* A key is the first key with itself as the prefix. Its line in the list, after "put ", must change nothing. */
+static void list_and_put(const uint8_t *bytes, size_t count)
+{
+    static const char options[] = " limit 1 values";
+    static char text[LOCKSTEP_REPLY_BYTES_MAX + 4];
+    memcpy(text, "list ", 5);
+    size_t at = 5 + quote(text + 5, bytes, count < 1024 ? count : 1024);
+    memcpy(text + at, options, sizeof options);
+    direct_query(&one, text, at + strlen(options));
+    lk_assert(one.code == 0);
+    at = strcspn((const char *)one.reply, "\n");
+    memcpy(text, "put ", 4);
+    memcpy(text + 4, one.reply, at);
+    direct_apply(&one, text, 4 + at);
+    lk_assert(one.code == 0);
+    lk_assert(hashes_equal(direct_hash(&one), direct_hash(&other)));
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
     if (inputs++ % INPUTS_PER_MACHINE == 0) {
@@ -100,5 +119,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         line = next;
     }
     if (count <= LOCKSTEP_REPLY_BYTES_MAX) put_and_get(bytes, count);
+    if (count > 0 && count <= LOCKSTEP_REPLY_BYTES_MAX / 8) list_and_put(bytes, count);
     return 0;
 }

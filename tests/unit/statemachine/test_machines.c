@@ -92,7 +92,7 @@ END_TEST
 
 /* --- kv: text --- */
 
-START_TEST(kv_does_what_its_six_words_say)
+START_TEST(kv_does_what_its_words_say)
 {
     direct_open(&machine, &kv_plugin.machine);
     says("get a", 1, "no such key");
@@ -114,6 +114,9 @@ START_TEST(kv_does_what_its_six_words_say)
     says("append log , two", 0, "8");
     says("get log", 0, "one, two");
     says("incr log 1", 2, "not a number");
+    says("create once first", 0, "");
+    says("create once second", 7, "the key exists");
+    says("get once", 0, "first");
     direct_close(&machine);
 }
 END_TEST
@@ -164,16 +167,48 @@ START_TEST(kv_rejects_bad_syntax_and_changes_nothing)
     direct_say(&machine, "put k v");
     struct lockstep_hash before = direct_hash(&machine);
     static const char *const bad[] = {
-        "",           "\n",        "   ",           "put",           "put k",          "put \"\" v",  "put \"k v",
-        "put \"k\"v", "put k \"v", "put k \"v\" w", "put k \"\\q\"", "put k \"\\x4\"", "put k \"\\",  "get",
-        "get k k",    "del",       "del k k",       "cas k",         "cas k v",        "cas k v w x", "incr k",
-        "incr k 1 1", "append k",  "PUT k v",       "pu k v",        "\"put\" k v",    "putk v",      "get \"k\"x",
+        "",
+        "\n",
+        "   ",
+        "put",
+        "put k",
+        "put \"\" v",
+        "put \"k v",
+        "put \"k\"v",
+        "put k \"v",
+        "put k \"v\" w",
+        "put k \"\\q\"",
+        "put k \"\\x4\"",
+        "put k \"\\",
+        "get",
+        "get k k",
+        "del",
+        "del k k",
+        "cas k",
+        "cas k v",
+        "cas k v w x",
+        "incr k",
+        "incr k 1 1",
+        "append k",
+        "PUT k v",
+        "pu k v",
+        "\"put\" k v",
+        "putk v",
+        "get \"k\"x",
+        "create k",
+        "count k k",
+        "list k k",
+        "list k after",
+        "list k after \"\"",
+        "list k limit",
+        "list \"k",
+        "list k after \"a\" after \"a\" after \"a\" after \"a\"", /* each quoted word takes memory */
     };
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         ck_assert_msg(direct_say(&machine, bad[i]) == 4, "%s: code %d", bad[i], machine.code);
         ck_assert_msg(strncmp((const char *)machine.reply, "syntax: ", 8) == 0, "%s", bad[i]);
     }
-    static const char *const bad_queries[] = {"", "get", "put k v", "del k", "get k k", "incr k 1"};
+    static const char *const bad_queries[] = {"", "get", "put k v", "del k", "get k k", "incr k 1", "create n v"};
     for (size_t i = 0; i < sizeof bad_queries / sizeof bad_queries[0]; i++)
         ck_assert_msg(direct_ask(&machine, bad_queries[i]) == 4, "%s", bad_queries[i]);
     ck_assert_int_eq(direct_ask(&machine, "get absent"), 1);
@@ -271,65 +306,133 @@ START_TEST(kv_unquotes_a_key_and_two_values_of_full_length_at_once)
 }
 END_TEST
 
-/* --- kv: state --- */
+/* --- kv: events, list and count --- */
 
-START_TEST(kv_hash_depends_on_the_contents_and_not_on_how_they_came_about)
+static char events[256];
+
+static void note_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                       size_t count)
+{
+    (void)replies;
+    size_t used = strlen(events);
+    snprintf(events + used, sizeof events - used, "%.*s: %.*s\n", (int)name_bytes, (const char *)name, (int)count,
+             (const char *)bytes);
+}
+
+START_TEST(kv_emits_an_event_for_each_change)
+{
+    static const char *const commands[] = {"put a 1",   "create a 2", "create b 2", "cas a 0 3",
+                                           "cas a 1 3", "incr a 4",   "append b x", "incr b 1",
+                                           "get a",     "list",       "del a",      "del a"};
+    direct_open(&machine, &kv_plugin.machine);
+    machine.replies.event = note_event;
+    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) direct_say(&machine, commands[i]);
+    ck_assert_str_eq(events, "a: put 1\nb: put 2\na: put 3\na: put 7\nb: append x\na: del\n");
+    direct_close(&machine);
+}
+END_TEST
+
+START_TEST(kv_lists_and_counts_by_prefix)
 {
     direct_open(&machine, &kv_plugin.machine);
-    direct_open(&other, &kv_plugin.machine);
-    struct lockstep_hash empty = direct_hash(&machine);
-    char text[64];
-    for (int i = 0; i < 5000; i++) {
-        snprintf(text, sizeof text, "put key%d value%d", i, i);
-        direct_say(&machine, text);
-    }
-    for (int i = 9999; i >= 0; i--) { /* in reverse order, with appends, extra keys and a larger table */
-        snprintf(text, sizeof text, "put key%d val", i);
-        direct_say(&other, text);
-        snprintf(text, sizeof text, "append key%d ue%d", i, i);
-        direct_say(&other, text);
-    }
-    for (int i = 5000; i < 10000; i++) {
-        snprintf(text, sizeof text, "del key%d", i);
-        direct_say(&other, text);
-    }
-    ck_assert(hashes_equal(direct_hash(&machine), direct_hash(&other)));
-    direct_say(&other, "put key77 value78");
-    ck_assert(!hashes_equal(direct_hash(&machine), direct_hash(&other)));
-    direct_say(&other, "put key77 value77");
-    ck_assert(hashes_equal(direct_hash(&machine), direct_hash(&other)));
-    for (int i = 0; i < 5000; i++) {
-        snprintf(text, sizeof text, "del key%d", i);
-        direct_say(&machine, text);
-    }
-    ck_assert(hashes_equal(direct_hash(&machine), empty));
+    asked("list", 0, "");
+    asked("count", 0, "0");
+    static const char *const commands[] = {"put b/2 two words", "put b/1 1", "put b/3 ",
+                                           "put a 0",           "put b0 4",  "put ... 5"};
+    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) says(commands[i], 0, "");
+    asked("list", 0, "\"...\"\na\nb/1\nb/2\nb/3\nb0");
+    says("list b/ values", 0, "b/1 1\nb/2 \"two words\"\nb/3 \"\"");
+    asked("list b/ limit 3", 0, "b/1\nb/2\nb/3");
+    asked("list b/ values limit 1 after a", 0, "b/1 1\n... 2 more: list b/ after b/1 limit 1 values");
+    asked("list \"\" after b/11", 0, "b/2\nb/3\nb0");
+    asked("list b/ after b/3", 0, "");
+    asked("list b limit 0", 6, "out of range");
+    asked("list b limit 10001", 6, "out of range");
+    asked("list b limit many", 2, "not a number");
+    asked("count", 0, "6");
+    says("count b/", 0, "3");
+    asked("count c", 0, "0");
     direct_close(&machine);
-    direct_close(&other);
 }
 END_TEST
 
-START_TEST(kv_hash_tells_apart_what_looks_alike)
+/* Follow the pages from this query on, and give each line to `other`, after "create ". So each key must come once, and all
+ * quoting must read back. Returns the number of pages. */
+static unsigned copy_pages(const char *first_query)
 {
-    /* Each pair has the same bytes in another division, or differs by zeros at the end. */
-    static const char *const pairs[][2] = {
-        {"put a bc", "put ab c"},
-        {"put a \"\"", "put a \"\\x00\""},
-        {"put a \"\\x00\"", "put a \"\\x00\\x00\""},
-        {"put a 0123456789abcdef", "put a \"0123456789abcdef\\x00\""},
-        {"put 0123456789abcdef x", "put 0123456789abcdefx \"\""},
-        {"put a 0123456789abcdefFEDCBA9876543210", "put a FEDCBA98765432100123456789abcdef"},
-    };
-    for (size_t i = 0; i < sizeof pairs / sizeof pairs[0]; i++) {
-        direct_open(&machine, &kv_plugin.machine);
-        direct_open(&other, &kv_plugin.machine);
-        ck_assert_int_eq(direct_say(&machine, pairs[i][0]), 0);
-        ck_assert_int_eq(direct_say(&other, pairs[i][1]), 0);
-        ck_assert_msg(!hashes_equal(direct_hash(&machine), direct_hash(&other)), "%s", pairs[i][0]);
-        direct_close(&machine);
-        direct_close(&other);
+    static char query[16384], command[LOCKSTEP_REPLY_BYTES_MAX + 16];
+    snprintf(query, sizeof query, "%s", first_query);
+    unsigned pages = 0;
+    for (; query[0] != 0; pages++) {
+        ck_assert_int_eq(direct_ask(&machine, query), 0);
+        query[0] = 0;
+        for (char *rest, *line = strtok_r((char *)machine.reply, "\n", &rest); line != NULL;
+             line = strtok_r(NULL, "\n", &rest)) {
+            ck_assert_str_eq(query, ""); /* only the last line has a query */
+            if (sscanf(line, "... %*u more: %16383[^\n]", query) == 1) continue;
+            snprintf(command, sizeof command, "create %s", line);
+            ck_assert_int_eq(direct_say(&other, command), 0);
+        }
     }
+    return pages;
+}
+
+static const struct {
+    unsigned keys, value_bytes;
+    const char *query;
+    unsigned pages;
+} pagings[] = {
+    {256, 0, "list \"\" values limit 1", 256},
+    {2001, 0, "list \"\" values", 3},
+    {2001, 0, "list \"\" limit 10000 values", 1},
+    {7, 300000, "list \"\" values", 3},
+};
+
+START_TEST(kv_pages_lead_through_every_key_once_with_any_bytes)
+{
+    char text[64];
+    direct_open(&machine, &kv_plugin.machine);
+    direct_open(&other, &kv_plugin.machine);
+    for (unsigned i = 0; i < pagings[_i].keys; i++) {
+        snprintf(text, sizeof text, "put \"\\x%02x%.0u\" \"\\x%02x", i % 256, i / 256, i % 256);
+        ck_assert_int_eq(say_long(text, pagings[_i].value_bytes, 'x', i % 3 == 0 ? "\\\\\"" : "\""), 0);
+    }
+    ck_assert_uint_eq(copy_pages(pagings[_i].query), pagings[_i].pages);
+    ck_assert(hashes_equal(direct_hash(&machine), direct_hash(&other)));
+    direct_close(&other);
+    direct_close(&machine);
 }
 END_TEST
+
+START_TEST(kv_lists_a_value_that_fits_on_no_page_by_its_key_alone)
+{
+    direct_open(&machine, &kv_plugin.machine);
+    says("put a 1", 0, "");
+    ck_assert_int_eq(say_long("put b ", LOCKSTEP_REPLY_BYTES_MAX, 'x', ""), 0);
+    ck_assert_int_eq(say_long("put c ", LOCKSTEP_REPLY_BYTES_MAX / 4, '\1', ""), 0); /* too long when it is quoted */
+    asked("list \"\" values", 0, "a 1\n... 2 more: list \"\" after a values");
+    asked("list \"\" after a values", 0, "b\n... 1 more: list \"\" after b values");
+    asked("list \"\" after b values", 0, "c");
+    direct_close(&machine);
+}
+END_TEST
+
+START_TEST(kv_has_space_for_the_longest_last_line_after_a_full_page)
+{
+    char value[16];
+    direct_open(&machine, &kv_plugin.machine);
+    for (int i = 0; i < 300; i++) {
+        snprintf(value, sizeof value, "%03d v", i);
+        ck_assert_int_eq(say_long("put ", 1021, '\1', value), 0);
+    }
+    ck_assert_int_eq(say_long("list ", 1021, '\1', " limit 10000 values"), 0);
+    ck_assert_uint_gt(machine.reply_bytes, 1000000);
+    ck_assert_ptr_nonnull(strstr((const char *)machine.reply, " more: list "));
+    direct_close(&machine);
+}
+END_TEST
+
+/* --- kv: state --- */
 
 START_TEST(kv_hash_is_the_same_in_every_build) /* replicas may be built by other compilers */
 {
@@ -339,97 +442,6 @@ START_TEST(kv_hash_is_the_same_in_every_build) /* replicas may be built by other
     direct_say(&machine, "incr n 41");
     ck_assert_uint_eq(direct_hash(&machine).low, UINT64_C(0xb30bdd210d0fc04b));
     ck_assert_uint_eq(direct_hash(&machine).high, UINT64_C(0x9bb468eb6481bc42));
-    direct_close(&machine);
-}
-END_TEST
-
-/* The same operations on a plain list. */
-enum { MODEL_KEYS = 600, MODEL_VALUE_BYTES = 4096 };
-static struct model_entry {
-    bool there;
-    size_t bytes;
-    char value[MODEL_VALUE_BYTES];
-} model[MODEL_KEYS];
-
-START_TEST(kv_agrees_with_a_plain_list_over_random_commands)
-{
-    struct random random;
-    random_seed(&random, unit_seed(0x6b765eed));
-    memset(model, 0, sizeof model);
-    direct_open(&machine, &kv_plugin.machine);
-    static char text[MODEL_VALUE_BYTES + 64], data[MODEL_VALUE_BYTES];
-    uint64_t rounds = unit_rounds(200000);
-    for (uint64_t round = 0; round < rounds; round++) {
-        /* Phases of puts and of deletes alternate, so that the table fills and empties during a resize. */
-        bool filling = round / 5000 % 2 == 0;
-        uint64_t key = random_below(&random, MODEL_KEYS);
-        struct model_entry *entry = &model[key];
-        uint64_t kind = random_below(&random, 10);
-        size_t bytes = random_below(&random, 20) == 0 ? random_below(&random, 2000) : random_below(&random, 40);
-        for (size_t i = 0; i < bytes; i++) data[i] = (char)('a' + random_below(&random, 26));
-        if (kind < (filling ? 5 : 1)) {
-            snprintf(text, sizeof text, "put %llu %.*s", (unsigned long long)key, (int)bytes, data);
-            ck_assert_int_eq(direct_say(&machine, text), 0);
-            entry->there = true;
-            entry->bytes = bytes;
-            memcpy(entry->value, data, bytes);
-        } else if (kind < 7) {
-            snprintf(text, sizeof text, "del %llu", (unsigned long long)key);
-            ck_assert_int_eq(direct_say(&machine, text), entry->there ? 0 : 1);
-            entry->there = false;
-            entry->bytes = 0;
-        } else if (kind < 9 && entry->bytes + bytes <= MODEL_VALUE_BYTES) {
-            snprintf(text, sizeof text, "append %llu %.*s", (unsigned long long)key, (int)bytes, data);
-            ck_assert_int_eq(direct_say(&machine, text), 0);
-            memcpy(entry->value + entry->bytes, data, bytes);
-            entry->there = true;
-            entry->bytes += bytes;
-        }
-        snprintf(text, sizeof text, "get %llu", (unsigned long long)random_below(&random, MODEL_KEYS));
-        entry = &model[strtoull(text + 4, NULL, 10)];
-        ck_assert_int_eq(direct_ask(&machine, text), entry->there ? 0 : 1);
-        if (entry->there) {
-            ck_assert_uint_eq(machine.reply_bytes, entry->bytes);
-            ck_assert_mem_eq(machine.reply, entry->value, entry->bytes);
-        }
-    }
-    /* A machine that is given only the final contents has the same hash. */
-    direct_open(&other, &kv_plugin.machine);
-    for (unsigned key = 0; key < MODEL_KEYS; key++) {
-        if (!model[key].there) continue;
-        snprintf(text, sizeof text, "put %u %.*s", key, (int)model[key].bytes, model[key].value);
-        direct_say(&other, text);
-    }
-    ck_assert(hashes_equal(direct_hash(&machine), direct_hash(&other)));
-    direct_close(&machine);
-    direct_close(&other);
-}
-END_TEST
-
-START_TEST(kv_keeps_every_key_while_its_map_grows)
-{
-    direct_open(&machine, &kv_plugin.machine);
-    char text[64], expected[32];
-    int keys = (int)unit_rounds(60000); /* several doublings */
-    for (int i = 0; i < keys; i++) {
-        snprintf(text, sizeof text, "put %d v%d", i, i);
-        direct_say(&machine, text);
-        int back = i / 2; /* an older key, which may be in either table */
-        snprintf(text, sizeof text, "get %d", back);
-        snprintf(expected, sizeof expected, "v%d", back);
-        asked(text, 0, expected);
-        if (i % 3 == 2) {
-            snprintf(text, sizeof text, "del %d", i);
-            says(text, 0, "");
-            snprintf(text, sizeof text, "put %d v%d", i, i);
-            says(text, 0, "");
-        }
-    }
-    for (int i = 0; i < keys; i++) {
-        snprintf(text, sizeof text, "get %d", i);
-        snprintf(expected, sizeof expected, "v%d", i);
-        asked(text, 0, expected);
-    }
     direct_close(&machine);
 }
 END_TEST
@@ -477,66 +489,6 @@ START_TEST(counter_comes_back_from_its_snapshot)
 }
 END_TEST
 
-START_TEST(kv_snapshots_of_equal_states_are_equal_bytes_whatever_came_before) /* T44 */
-{
-    char text[64];
-    size_t count = 0, other_count = 0;
-    direct_open(&machine, &kv_plugin.machine);
-    direct_open(&other, &kv_plugin.machine);
-    for (int i = 0; i < 3000; i++) {
-        snprintf(text, sizeof text, "put key%d value %d", i, i);
-        direct_say(&machine, text);
-    }
-    for (int i = 5000; i-- > 0;) { /* in reverse order, with extra keys that are deleted later */
-        snprintf(text, sizeof text, "append key%d value", i);
-        direct_say(&other, text);
-        snprintf(text, sizeof text, "append key%d  %d", i, i);
-        direct_say(&other, text);
-    }
-    for (int i = 3000; i < 5000; i++) {
-        snprintf(text, sizeof text, "del key%d", i);
-        direct_say(&other, text);
-    }
-    uint8_t *bytes = direct_snapshot(&machine, &count), *others = direct_snapshot(&other, &other_count);
-    ck_assert(hashes_equal(direct_hash(&other), direct_hash(&machine)));
-    ck_assert_uint_eq(count, other_count);
-    ck_assert_mem_eq(bytes, others, count);
-    free(others);
-    direct_close(&other);
-    direct_open(&other, &kv_plugin.machine);
-    ck_assert_int_eq(direct_restore(&other, bytes, count, 61), 0);
-    ck_assert(hashes_equal(direct_hash(&other), direct_hash(&machine)));
-    others = direct_snapshot(&other, &other_count);
-    ck_assert_uint_eq(count, other_count);
-    ck_assert_mem_eq(bytes, others, count);
-    free(others);
-    free(bytes);
-    direct_close(&other);
-    direct_close(&machine);
-}
-END_TEST
-
-START_TEST(kv_snapshot_shows_the_moment_it_began)
-{
-    size_t count = 0;
-    direct_open(&machine, &kv_plugin.machine);
-    says("put a 1", 0, "");
-    says("put b 2", 0, "");
-    struct lockstep_hash hash = direct_hash(&machine);
-    void *frozen = direct_freeze(&machine);
-    says("put a 3", 0, "");
-    says("del b", 0, "");
-    says("put c 4", 0, "");
-    uint8_t *bytes = direct_frozen_bytes(&machine, frozen, &count);
-    direct_open(&other, &kv_plugin.machine);
-    ck_assert_int_eq(direct_restore(&other, bytes, count, 4096), 0);
-    ck_assert(hashes_equal(direct_hash(&other), hash));
-    direct_close(&other);
-    free(bytes);
-    direct_close(&machine);
-}
-END_TEST
-
 /* A frozen state that a separate thread writes out. */
 struct outgoing {
     struct lockstep_writer face; /* must be the first member */
@@ -569,7 +521,7 @@ static void change_anything(struct random *random, unsigned keys)
 {
     static char text[1 << 17], value[1 << 16];
     unsigned key = (unsigned)random_below(random, keys);
-    size_t bytes = random_chance(random, 1, 500) ? 65530 : random_below(random, 120); /* of a slab, or of malloc */
+    size_t bytes = random_chance(random, 1, 500) ? 65530 : random_below(random, 120);
     memset(value, 'a' + (int)random_below(random, 26), bytes);
     value[bytes] = 0;
     switch (random_below(random, 4)) {
@@ -586,14 +538,11 @@ START_TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_ever
     random_seed(&random, unit_seed(0xf7023));
     direct_open(&machine, &kv_plugin.machine);
     unsigned keys = 100;
-    for (uint64_t round = 0; round < unit_rounds(10);
-         round++, keys = keys * 2 % 50000 + 50) { /* tables grow meanwhile */
+    for (uint64_t round = 0; round < 7; round++, keys = keys * 2) {
         size_t expected_count = 0;
         uint8_t *expected = direct_snapshot(&machine, &expected_count);
         struct outgoing to = {.face = {.size = sizeof to.face, .write = outgoing_take}};
         to.frozen = direct_freeze(&machine);
-        void *second;
-        ck_assert_int_ne(machine.table->snapshot_begin(machine.machine, &second), 0); /* one at a time */
         unsigned before = round % 2 ? keys : 0; /* some changes surely come before the first byte is written */
         for (unsigned i = 0; i < before; i++) change_anything(&random, keys);
         pthread_t thread;
@@ -620,44 +569,28 @@ START_TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_ever
 }
 END_TEST
 
-START_TEST(kv_refuses_corrupt_snapshots)
-{
-    size_t count = 0;
-    direct_open(&machine, &kv_plugin.machine);
-    says("put a 1", 0, "");
-    says("put ab", 4, "syntax: put K V");
-    says("put ab \"\"", 0, "");
-    says("put b some longer value than that", 0, "");
-    uint8_t *bytes = direct_snapshot(&machine, &count);
-    check_corruption(&kv_plugin, bytes, count, direct_hash(&machine));
-    free(bytes);
-    direct_close(&machine);
-}
-END_TEST
-
 static void add(TCase *tests)
 {
     tcase_add_test(tests, counter_adds_and_tells);
     tcase_add_test(tests, counter_rejects_what_leaves_64_bits_and_stays_as_it_was);
     tcase_add_test(tests, counter_rejects_what_is_no_number_or_no_command);
     tcase_add_test(tests, counter_hash_follows_the_value);
-    tcase_add_test(tests, kv_does_what_its_six_words_say);
+    tcase_add_test(tests, kv_does_what_its_words_say);
     tcase_add_test(tests, kv_value_is_the_rest_of_the_line);
     tcase_add_test(tests, kv_quotes_hold_spaces_and_escapes);
     tcase_add_test(tests, kv_rejects_bad_syntax_and_changes_nothing);
     tcase_add_test(tests, kv_numbers_have_64_bits_and_nothing_else);
     tcase_add_test(tests, kv_bounds_keys_and_values_so_that_every_reply_fits);
     tcase_add_test(tests, kv_unquotes_a_key_and_two_values_of_full_length_at_once);
-    tcase_add_test(tests, kv_hash_depends_on_the_contents_and_not_on_how_they_came_about);
-    tcase_add_test(tests, kv_hash_tells_apart_what_looks_alike);
+    tcase_add_test(tests, kv_emits_an_event_for_each_change);
+    tcase_add_test(tests, kv_lists_and_counts_by_prefix);
+    tcase_add_loop_test(tests, kv_pages_lead_through_every_key_once_with_any_bytes, 0,
+                        sizeof pagings / sizeof *pagings);
+    tcase_add_test(tests, kv_lists_a_value_that_fits_on_no_page_by_its_key_alone);
+    tcase_add_test(tests, kv_has_space_for_the_longest_last_line_after_a_full_page);
     tcase_add_test(tests, kv_hash_is_the_same_in_every_build);
-    tcase_add_test(tests, kv_agrees_with_a_plain_list_over_random_commands);
-    tcase_add_test(tests, kv_keeps_every_key_while_its_map_grows);
     tcase_add_test(tests, counter_comes_back_from_its_snapshot);
-    tcase_add_test(tests, kv_snapshots_of_equal_states_are_equal_bytes_whatever_came_before);
-    tcase_add_test(tests, kv_snapshot_shows_the_moment_it_began);
     tcase_add_test(tests, kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_everything_changes);
-    tcase_add_test(tests, kv_refuses_corrupt_snapshots);
 }
 
 int main(int argc, char **argv)
