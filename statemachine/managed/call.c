@@ -3,6 +3,7 @@
  * Thread: the machine's. Owns: the tree, and a call's reply, events, scratch memory and replaced pairs.
  * A change goes into the tree at once. The pair that it replaces is kept until the call ends, for the undo and for the author.
  * Rules, worded in README.md: MS2 all-or-nothing; MS3 valid-for-the-call; MS9 fixed-behaviour (the texts here are replicated). */
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/param.h>
@@ -168,12 +169,13 @@ __attribute__((format(printf, 2, 0))) static struct lockstep_bytes managed_forma
     va_copy(again, arguments);
     int result = vsnprintf(first_try, sizeof first_try, format, arguments);
     size_t count = (size_t)MAX(result, 0);
-    if (result < 0) managed_call_refuse(managed_call_of(state), LOCKSTEP_BAD_SIZE, "printf cannot format this text");
     char *text = result >= 0 ? managed_scratch(state, count + 1) : NULL;
     if (text != NULL && count < sizeof first_try) memcpy(text, first_try, count + 1);
-    if (text != NULL && count >= sizeof first_try) (void)vsnprintf(text, count + 1, format, again);
+    if (text != NULL && count >= sizeof first_try) result = vsnprintf(text, count + 1, format, again);
     va_end(again);
-    return text != NULL ? (struct lockstep_bytes){text, count} : lockstep_text("");
+    if (result < 0 && errno == ENOMEM) managed_call_lacks_memory(managed_call_of(state)); /* printf may allocate */
+    if (result < 0) managed_call_refuse(managed_call_of(state), LOCKSTEP_BAD_SIZE, "printf cannot format this text");
+    return text != NULL && result >= 0 ? (struct lockstep_bytes){text, count} : lockstep_text("");
 }
 
 /* --- replies and events --- */

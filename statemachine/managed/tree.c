@@ -20,7 +20,8 @@ enum {
     SLOTS_MAX = 32,
     SLOTS_MIN = SLOTS_MAX / 4, /* of every node but the root */
     PREFIX_BYTES_MAX = 64,
-    FREES_PER_CHANGE = 16, /* more than a change can retire */
+    FREES_PER_CHANGE = 16,     /* more than a change can retire */
+    ALLOCATION_BYTES_MIN = 32, /* of malloc */
     CACHE_LINE_BYTES = 64,
 };
 
@@ -469,7 +470,8 @@ static bool tree_grow(struct tree *tree, struct lockstep_bytes key)
 
 bool tree_put(struct tree *tree, struct pair *pair, struct pair **ret_old)
 {
-    tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE));
+    /* Free at least as many bytes as the pair takes, so that the remains of several frozen states cannot pile up. */
+    tree_free_retired(tree, MIN(tree->thawed_count, FREES_PER_CHANGE + pair_bytes(pair) / ALLOCATION_BYTES_MIN));
     if (tree_node_own(tree, &tree->root) == NULL) return false;
     if (tree->root->count == SLOTS_MAX && !tree_grow(tree, pair_key(pair))) return false;
     if (!tree_node_put(tree, tree->root, pair, ret_old)) return false;

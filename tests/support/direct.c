@@ -210,7 +210,10 @@ static void source_explain(struct lockstep_reader *reader, const char *why)
 
 int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t chunk)
 {
-    struct source source = {.face = {.size = sizeof source.face, .read = source_read, .explain = source_explain},
+    struct source source = {.face = {.size = sizeof source.face,
+                                     .read = source_read,
+                                     .version = direct->written_by,
+                                     .explain = source_explain},
                             .direct = direct,
                             .at = bytes,
                             .left = count,

@@ -18,8 +18,9 @@ struct direct {
     uint64_t position; /* of the last command; one entry a command */
     uint64_t time_ns;  /* of the next commands; 0 = a microsecond for each position */
     uint64_t resumed_ns;
-    const char *client; /* of the next commands and queries; NULL = no name */
-    uint64_t entity;    /* of the next commands and queries */
+    const char *client;     /* of the next commands and queries; NULL = no name */
+    uint64_t entity;        /* of the next commands and queries */
+    const char *written_by; /* the version that wrote the next snapshot to restore; NULL = unknown */
 
     /* The last answer. */
     enum lockstep_outcome outcome;

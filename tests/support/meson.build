@@ -30,6 +30,8 @@ dep_kv_inside = declare_dependency(include_directories: inc, dependencies: dep_s
   link_with: static_library('kv_inside', machine_sources['kv'], include_directories: inc))
 dep_direct = declare_dependency(include_directories: inc, dependencies: dep_base,
   link_with: static_library('direct', 'direct.c', dependencies: dep_base, include_directories: inc))
+dep_heap = declare_dependency(include_directories: inc, link_args: '-Wl,--wrap=malloc,--wrap=calloc,--wrap=realloc,--wrap=free',
+  link_whole: static_library('heap', 'heap.c', include_directories: inc))
 dep_store = declare_dependency(include_directories: inc, dependencies: [dep_storage, dep_entries, dep_unit],
   link_with: static_library('store', 'store.c', 'archive.c', dependencies: [dep_storage, dep_entries, dep_check],
     include_directories: inc))

@@ -31,6 +31,10 @@ test('statemachine_machines', executable('test_statemachine_machines', 'test_mac
     dependencies: [dep_statemachine, dep_direct, dep_threads, dep_unit]),
   args: [machine_counter, machine_kv], suite: 'unit', env: test_env, timeout: 120)
 
+test('statemachine_managed', executable('test_statemachine_managed', 'test_managed.c',
+    dependencies: [dep_statemachine, dep_direct, dep_heap, dep_unit]),
+  suite: 'unit', env: test_env, timeout: 120)
+
 lib_runner_rig = static_library('runner_rig', 'runner_rig.c', dependencies: dep_statemachine)
 foreach name : ['runner', 'runner_sessions', 'runner_snapshot', 'runner_threads']
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',

@@ -55,6 +55,10 @@ static const struct refusal {
     {"no_version", LOCKSTEP_EINVAL, {"its version is not"}},
     {"bad_version", LOCKSTEP_EINVAL, {"its version is not"}},
     {"half_snapshot", LOCKSTEP_EINVAL, {"come together or not at all"}},
+    {"managed_no_head", LOCKSTEP_EABI, {"`lockstep_managed` is not of ABI 1", "begin the table with LOCKSTEP_MANAGED"}},
+    {"managed_no_apply", LOCKSTEP_EINVAL, {"it has no apply", "lockstep/state.h"}},
+    {"managed_half_timer", LOCKSTEP_EINVAL, {"due_ns and tick come together or not at all"}},
+    {"managed_bad_name", LOCKSTEP_EINVAL, {"its name is not 1 to 63 of a-z"}},
     {"unresolved", LOCKSTEP_EINVAL, {"cannot be loaded", "defined_nowhere"}}, /* RTLD_NOW: here, and not in apply */
 };
 

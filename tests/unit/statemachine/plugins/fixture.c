@@ -17,6 +17,22 @@ int lockstep_machine(void)
 __attribute__((visibility("default"))) extern const uint32_t lockstep_machine;
 const uint32_t lockstep_machine = 4;
 
+#elif defined(FIXTURE_MANAGED)
+
+#include "lockstep/state.h"
+
+__attribute__((unused)) static int fixture_tick(struct lockstep_state *state)
+{
+    return lockstep_reply(state, lockstep_text(""));
+}
+
+__attribute__((unused)) static int fixture_apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    return lockstep_reply(state, command);
+}
+
+const struct lockstep_managed lockstep_managed = {FIXTURE_MANAGED};
+
 #else
 
 #include "lockstep/machine.h"

@@ -25,6 +25,10 @@ fixtures = {
   'crashes': ['-DFIXTURE_CONSTRUCTOR=raise(SIGKILL)'],   # leaves neither a core file nor a sanitizer's report
   'exits': ['-DFIXTURE_CONSTRUCTOR=_exit(0)'],
   'foreign': [],
+  'managed_no_head': ['-DFIXTURE_MANAGED=.apply=fixture_apply'],
+  'managed_no_apply': ['-DFIXTURE_MANAGED=LOCKSTEP_MANAGED("fixture","1")'],
+  'managed_half_timer': ['-DFIXTURE_MANAGED=LOCKSTEP_MANAGED("fixture","1"),.apply=fixture_apply,.tick=fixture_tick'],
+  'managed_bad_name': ['-DFIXTURE_MANAGED=LOCKSTEP_MANAGED("Bank","1"),.apply=fixture_apply'],
 }
 fixture_modules = []
 foreach name, arguments : fixtures
