@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* driver.c - runs a fuzz target as a normal test, without libFuzzer: the corpus files, all their prefixes,
- * mutations of them and random bytes, from a seed. Argument: the corpus folder, which may be missing.
+ * mutations of them and random bytes, from a seed. Arguments: the corpus folder, which may be missing, and a number
+ * that divides the number of mutations.
  * LOCKSTEP_SEED changes the mutations. With LOCKSTEP_FUZZ_FILE set, runs that file alone, to examine a finding. */
 #include "base/random.h"
 
@@ -123,6 +124,7 @@ int main(int argc, char **argv)
             run(inputs[i].bytes, length);
     }
     uint64_t rounds = getenv("LOCKSTEP_FULL") != NULL ? 200000 : getenv("LOCKSTEP_SHORT") != NULL ? 5000 : 20000;
+    if (argc > 2) rounds /= strtoull(argv[2], NULL, 10);
     static uint8_t bytes[INPUT_BYTES_MAX];
     for (uint64_t round = 0; round < rounds; round++) {
         size_t count = 0;

@@ -15,6 +15,8 @@ fuzz_targets = {
   'backup': [dep_storage],
   'archive': [dep_storage, dep_sim],
   'kv_text': [dep_kv_inside, dep_direct],
+  'managed': [dep_statemachine, dep_direct, dep_heap],
+  'managed_restore': [dep_kv_inside, dep_direct, dep_heap],
   'entity_text': [dep_zoo],
   'entity_state': [dep_zoo],
   'raft': [dep_raft],
@@ -35,9 +37,14 @@ fuzz_link_args = {
 fuzz_env = {
   'entity_text': environment({'MALLOC_PERTURB_': '0'}),
   'entity_state': environment({'MALLOC_PERTURB_': '0'}),
+  'managed': environment({'MALLOC_PERTURB_': '0'}),
+  'managed_restore': environment({'MALLOC_PERTURB_': '0'}),
   'tail': environment({'MALLOC_PERTURB_': '0', 'LOCKSTEP_SHORT': '1'}),
   'observer': environment({'MALLOC_PERTURB_': '165', 'LOCKSTEP_SHORT': '1'}),
 }
+
+# An input of these targets is a long run, so they get only one in so many mutations.
+fuzz_thinning = {'managed': '40'}
 
 foreach name, deps : fuzz_targets
   source = 'fuzz_' + name + '.c'
@@ -50,7 +57,7 @@ foreach name, deps : fuzz_targets
   else
     test('fuzz_' + name, executable('fuzz_' + name, source, 'driver.c', dependencies: [dep_base, dep_one_thread] + deps,
         link_args: link_args),
-      args: meson.current_source_dir() / 'corpus' / name,
+      args: [meson.current_source_dir() / 'corpus' / name, fuzz_thinning.get(name, '1')],
       suite: 'fuzz', env: fuzz_env.get(name, test_env), timeout: 120)
   endif
 endforeach

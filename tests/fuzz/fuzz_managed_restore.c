@@ -1,0 +1,80 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* fuzz_managed_restore.c - feeds the restore() of a managed machine. The first three bytes of the input choose a fault, and each
+ * line KEY=VALUE after them is a pair. The head gets the right totals, so that the hash does not hide the other checks.
+ * A sound snapshot must be taken, and a snapshot that is taken must be written again byte for byte. */
+#include <stdlib.h>
+
+#include "base/assert.h"
+#include "statemachine/managed/managed_internal.h"
+#include "tests/fuzz/input.h"
+#include "tests/support/direct.h"
+#include "tests/support/heap.h"
+#include "tests/support/kv_inside.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
+
+enum { HEAD_BYTES = 48 };
+enum fault { FAULT_NONE, FAULT_BYTE, FAULT_SHORTER, FAULT_LONGER, FAULT_MEMORY, FAULTS = 8 };
+
+/* Returns whether the pairs obey the rules. */
+static bool snapshot_make(struct input input, struct buffer *to)
+{
+    static const uint8_t head[HEAD_BYTES] = "LSMS\1";
+    struct tree_totals totals = {0};
+    struct lockstep_bytes last = {0};
+    bool is_sound = true;
+    lk_assert(buffer_append(to, head, sizeof head));
+    for (const uint8_t *end; input.left > 0 && (end = memchr(input.at, '\n', input.left)) != NULL;) {
+        size_t count = (size_t)(end - input.at);
+        const uint8_t *equals = memchr(input.at, '=', count);
+        struct lockstep_bytes key = {input.at, equals != NULL ? (size_t)(equals - input.at) : count};
+        struct pair *pair = pair_allocate(key.count, count - key.count);
+        memcpy(pair->bytes, input.at, count);
+        tree_totals_add(&totals, pair);
+        lk_assert(buffer_append(to, pair, pair_bytes(pair)));
+        free(pair);
+        is_sound = is_sound && key.count <= LOCKSTEP_STATE_KEY_BYTES_MAX && tree_compare_keys(last, key) < 0;
+        last = key;
+        input = (struct input){end + 1, input.left - count - 1};
+    }
+    memcpy(to->memory + HEAD_BYTES - sizeof totals, &totals, sizeof totals);
+    return is_sound;
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
+{
+    static struct direct machine;
+    const struct lockstep_machine table = kv_machine();
+    const int64_t before_bytes = heap_bytes;
+    struct input input = {bytes, count};
+    const uint8_t fault = input_byte(&input) % FAULTS, place = input_byte(&input), bits = input_byte(&input) | 1;
+    struct buffer snapshot;
+    buffer_open(&snapshot, SIZE_MAX / 4);
+    bool is_sound = snapshot_make(input, &snapshot);
+    size_t at = place % buffer_count(&snapshot);
+    if (fault == FAULT_BYTE) snapshot.memory[at] ^= bits;
+    if (fault == FAULT_SHORTER) buffer_truncate(&snapshot, at);
+    if (fault == FAULT_LONGER) lk_assert(buffer_append(&snapshot, &bits, 1));
+    /* Any quota is sound. The runner notices a changed quota, because the state's hash covers it. */
+    if (fault == FAULT_SHORTER || fault == FAULT_LONGER || (fault == FAULT_BYTE && at / 8 != 1)) is_sound = false;
+
+    direct_open(&machine, &table);
+    heap_countdown = fault == FAULT_MEMORY ? 1u + place % 32 : 0;
+    int rc = direct_restore(&machine, snapshot.memory, buffer_count(&snapshot), bits);
+    bool lacks_memory = fault == FAULT_MEMORY && heap_countdown == 0;
+    heap_countdown = 0;
+    lk_assert((rc == LOCKSTEP_ENOMEM) == lacks_memory);
+    lk_assert((rc == 0) == (is_sound && !lacks_memory));
+    lk_assert(rc == 0 || lacks_memory || machine.reply[0] != 0); /* the operator gets a reason */
+    tree_check(((struct managed *)machine.machine)->call.tree);
+    if (rc == 0) {
+        uint8_t *again = direct_snapshot(&machine, &count);
+        lk_assert(count == buffer_count(&snapshot));
+        lk_assert(memcmp(again, snapshot.memory, count) == 0);
+        free(again);
+    }
+    direct_close(&machine);
+    buffer_close(&snapshot);
+    lk_assert(heap_bytes == before_bytes);
+    return 0;
+}
