@@ -229,7 +229,6 @@ static void audit_count(const struct audit *audit, const struct audit_usage *aft
     struct world *world = audit->m->world;
     uint64_t *counts = world->counts;
     counts[COUNT_WAITED] += after->waiting > c->usage.waiting;
-    counts[COUNT_OVER_QUOTA] += c->code == LOCKSTEP_OVER_QUOTA;
     counts[COUNT_PASSED_QUOTA] += c->kind == AUDIT_ANSWER && c->code == 0 && c->usage.bytes > c->usage.quota;
     counts[COUNT_HELD_TICKS] += c->kind == AUDIT_TICK && after->bytes / 2 > after->quota;
     counts[COUNT_FAILED_JOBS] += after->failed_jobs > c->usage.failed_jobs;

@@ -256,6 +256,7 @@ static void end(struct world *world, struct client *client, bool known, bool non
             memcpy(&client->session, c->reply, sizeof client->session);
             client->seq = 0;
         }
+        world->counts[COUNT_OVER_QUOTA] += c->code == LOCKSTEP_OVER_QUOTA;
         workload_understand(world->workload, &operation->what, c->code, c->reply, c->reply_bytes);
         /* Each incarnation has its own keys, and histories are judged by key. So an operation that began in an older
          * incarnation and ended in this one enters no history as known. */

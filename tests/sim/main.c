@@ -327,7 +327,7 @@ static bool limits_are_idle(void)
     enum { SEEDS_MIN = 40, UPGRADE_SEEDS_MIN = 400 };
     bool idle = false;
     if (!runs_accounts() || options.second == NULL || shared->done < SEEDS_MIN) return false;
-    for (unsigned i = COUNT_WAITED; i < COUNTS; i++)
+    for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++)
         idle |= shared->counts[i] == 0 && (i != COUNT_CONVERTED_WAITING || shared->done >= UPGRADE_SEEDS_MIN);
     if (idle) printf("a count of the accounts is 0: nothing can be said of that case\n");
     return idle;

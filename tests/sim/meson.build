@@ -14,13 +14,18 @@ if not dep_check.found()
 endif
 
 test('sim', find_program('short.sh'), args: ['100', lockstep_sim, '--machine', machine_kv], suite: 'sim', timeout: 300)
-sim_accounts = []
-foreach version : ['1', '2']
-  sim_accounts += shared_module('accounts' + version, 'machines/accounts.c', c_args: '-DVERSION=' + version, name_prefix: '',
-    include_directories: inc, gnu_symbol_visibility: 'hidden')
+# A plain machine; kv is a managed one.
+test('sim_counter', find_program('short.sh'), args: ['10', lockstep_sim, '--machine', machine_counter], suite: 'sim', timeout: 300)
+# Machines in two versions, with the number of their seeds.
+foreach name, seeds : {'accounts': '40', 'locks': '10'}
+  builds = []
+  foreach version : ['1', '2']
+    builds += shared_module(name + version, 'machines/' + name + '.c', c_args: '-DVERSION=' + version, name_prefix: '',
+      include_directories: inc, gnu_symbol_visibility: 'hidden')
+  endforeach
+  test('sim_' + name, find_program('short.sh'),
+    args: [seeds, lockstep_sim, '--machine', builds[0], '--second', builds[1]], suite: 'sim', timeout: 300)
 endforeach
-test('sim_accounts', find_program('short.sh'),
-  args: ['40', lockstep_sim, '--machine', sim_accounts[0], '--second', sim_accounts[1]], suite: 'sim', timeout: 300)
 test('sim_linearizable',
   executable('test_sim_linearizable', 'test_linearizable.c', dependencies: [dep_simulator, dep_one_thread, dep_unit]),
   suite: 'sim', env: test_env, timeout: 60)

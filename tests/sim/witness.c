@@ -3,6 +3,7 @@
  * command with its reply and events, each query, and the state's hash after each batch and each snapshot.
  * The witness also makes versions out of any machine, by adding a state of its own to hash and snapshots. Every other
  * version runs the second file, if there is such a file.
+ * The runner sees a plain machine, whatever the real machine is, so a second process verifies each snapshot (N5).
  * The witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
 #include <stdlib.h>
 #include <string.h>
@@ -10,6 +11,7 @@
 #include "base/assert.h"
 #include "server/node/layers.h"
 #include "statemachine/entities/entities.h"
+#include "statemachine/managed/managed.h"
 #include "tests/sim/audit.h"
 
 enum { AUDIT_EVERY = 16 }; /* positions */
@@ -98,11 +100,17 @@ static int digest_write(struct lockstep_writer *writer, const void *bytes, size_
     return digest->to != NULL ? digest->to->write(digest->to, bytes, count) : 0;
 }
 
-/* Write the real machine's frozen state. Only entities promise equal bytes for equal states (Y23). */
+/* Only the built-in machines promise equal bytes for equal states (Y23, MS5). */
+static bool witness_compares_snapshots(const struct witness *w)
+{
+    return entities_definition(w->inner_table) != NULL || managed_definition(w->inner_table) != NULL;
+}
+
+/* Write the real machine's frozen state. */
 static int witness_write(const struct witness *w, const struct witness_state *state, void *frozen,
                          struct lockstep_writer *to)
 {
-    if (entities_definition(w->inner_table) == NULL) return w->inner_table->snapshot_write(w->inner, frozen, to);
+    if (!witness_compares_snapshots(w)) return w->inner_table->snapshot_write(w->inner, frozen, to);
     struct digest digest = {.face = {.size = sizeof digest.face, .write = digest_write}, .to = to};
     int rc = w->inner_table->snapshot_write(w->inner, frozen, &digest.face);
     if (rc == 0) witness_compare(w, state, "writes its snapshot", 0, digest.hash);
@@ -114,7 +122,7 @@ static int witness_write(const struct witness *w, const struct witness_state *st
 static void witness_audit(const struct witness *w, bool reads_lists)
 {
     void *frozen;
-    if (entities_definition(w->inner_table) == NULL || !witness_counts(w, w->state.position)) return;
+    if (!witness_compares_snapshots(w) || !witness_counts(w, w->state.position)) return;
     if (reads_lists) audit_accounts(&w->audit, w->state.dropped_cents, w->state.conversions != 0);
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
     (void)witness_write(w, &w->state, frozen, NULL);

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "lockstep/errors.h"
 
 enum {
     LINE_BYTES_MAX = 65536,
@@ -78,6 +79,28 @@ static const char *const accounts_queries[] = {
     ".show account/{1..6}", ".list vault",   ".queues", ".jobs statements {\"failed\":{0..1}}",
     ".dead-letters",        ".dead-letters", ".usage",  NULL};
 
+/* Beside the operations with histories, which kv_make() makes. */
+static const char *const kv_commands[] = {"create n{1..99} {id}",
+                                          "create n{1..99} {id}",
+                                          "create n{1..99} {id}",
+                                          "append n{1..99} {id}",
+                                          "del n{1..99}",
+                                          "list n{1..9} values",
+                                          "! .limits {\"quota\":{bytes}}",
+                                          "! .limits {\"quota\":9999999}",
+                                          "! .limits {\"quota\":9999999}",
+                                          NULL};
+static const char *const kv_queries[] = {"list \"\" after k{1..9} limit {1..9}", "list n values", "count n{1..9}",
+                                         NULL};
+
+static const char *const locks_commands[] = {"hold {1..60} {0..9999}",
+                                             "hold {1..60} {0..9999}",
+                                             "hold {1..60} {0..99}",
+                                             "hold {1..60} {0..9}",
+                                             "free {1..60}",
+                                             "! .limits {\"quota\":{1..9999}}",
+                                             NULL};
+
 static void lines_add(struct lines *lines, const char *text)
 {
     if (lines->count == lines->capacity) {
@@ -88,6 +111,11 @@ static void lines_add(struct lines *lines, const char *text)
     lines->list[lines->count] = strdup(text);
     lk_assert(lines->list[lines->count] != NULL);
     lines->count++;
+}
+
+static void lines_add_all(struct lines *lines, const char *const *texts)
+{
+    while (*texts != NULL) lines_add(lines, *texts++);
 }
 
 static bool lines_read(struct lines *lines, const char *path, char *why, size_t why_capacity)
@@ -120,14 +148,19 @@ struct workload *workload_open(const char *machine, const char *commands_path, c
     if (commands_path != NULL || queries_path != NULL) return workload;
     if (strcmp(machine, "kv") == 0) {
         workload->kv = true;
+        lines_add_all(&workload->commands, kv_commands);
+        lines_add_all(&workload->queries, kv_queries);
     } else if (strcmp(machine, "counter") == 0) {
         lines_add(&workload->commands, "add {1..1000}");
         lines_add(&workload->commands, "add -{1..1000}");
         lines_add(&workload->commands, "get");
         lines_add(&workload->queries, "get");
     } else if (strcmp(machine, "sim-accounts") == 0) {
-        for (const char *const *line = accounts_commands; *line != NULL; line++) lines_add(&workload->commands, *line);
-        for (const char *const *line = accounts_queries; *line != NULL; line++) lines_add(&workload->queries, *line);
+        lines_add_all(&workload->commands, accounts_commands);
+        lines_add_all(&workload->queries, accounts_queries);
+    } else if (strcmp(machine, "sim-locks") == 0) {
+        lines_add_all(&workload->commands, locks_commands);
+        lines_add(&workload->queries, "count");
     }
     return workload;
 fail:
@@ -245,6 +278,7 @@ void workload_understand(struct workload *workload, struct workload_operation *o
     memcpy(text, reply, reply_bytes);
     text[reply_bytes] = 0;
     told_remember(workload, text);
+    if (code == LOCKSTEP_OVER_QUOTA) op->has_history = false; /* the command had no effect */
     if (!workload->kv || !op->has_history) return;
     op->seen.done = code == 0;
     op->seen.result = code == 0 ? strtoll(text, NULL, 10) : 0;
@@ -313,7 +347,7 @@ void workload_make(struct workload *workload, struct random *r, const struct sim
     op->query = random_chance(r, plan->query_per_1000, 1000) && workload->only_line == NULL;
     if (!workload->kv && op->query && workload->queries.count == 0 && workload->commands.count > 0) op->query = false;
     if (op->query) read_make(r, op);
-    if (workload->kv)
+    if (workload->kv && !random_chance(r, 1, 8))
         kv_make(workload, r, plan, number, op);
     else
         any_make(workload, r, op->query ? &workload->queries : &workload->commands, number, op);

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* workload.h - the commands and queries that clients send to a machine.
- *   kv        numbers under a few keys: put, get, cas, incr, del, as commands and as queries, with histories
+ *   kv        numbers under a few keys: put, get, cas, incr, del, as commands and as queries, with histories;
+ *             also create, append, list, count and changes of the quota, without histories
  *   counter   add and get
  *   sim-accounts  the messages of machines/accounts.c, and the commands of workers and operators
+ *   sim-locks  the commands of machines/locks.c, and changes of the quota
  *   others    lines of a file (--commands, --queries), or random bytes, which every machine must tolerate
  * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first word
  * of a recent reply that began with a digit, such as the id of a dead letter. If a dash follows the digits, as in the id of a
- * job, {job} stands for that word instead. {bytes} becomes a recent size of the entities' state. A command after "! " is
+ * job, {job} stands for that word instead. {bytes} becomes a recent size of the state. A command after "! " is
  * sent by the client "operator", without a session, for LOCKSTEP_ENTITY_OPERATOR. */
 #ifndef LOCKSTEP_TESTS_SIM_WORKLOAD_H
 #define LOCKSTEP_TESTS_SIM_WORKLOAD_H

@@ -263,10 +263,10 @@ enum count {
     COUNT_WATCHED,
     COUNT_PROMISES,
     COUNT_LAGS,
+    COUNT_OVER_QUOTA,
     /* Only for machines/accounts.c. */
     COUNT_WAITED,
     COUNT_CONVERTED_WAITING,
-    COUNT_OVER_QUOTA,
     COUNT_PASSED_QUOTA,
     COUNT_HELD_TICKS,
     COUNT_FAILED_JOBS,

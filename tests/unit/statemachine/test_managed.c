@@ -47,10 +47,10 @@ static int script_run(struct lockstep_state *state, const char *script)
         STEP("spoil") * (char *)(uintptr_t)held.at ^= 1;
         STEP("list") script_list(state, (struct lockstep_range){.prefix = a});
         STEP("count")
-        (void) lockstep_printf(state, "%d", (int)lockstep_count(state, &(struct lockstep_range){.prefix = a}));
+        (void)lockstep_printf(state, "%d", (int)lockstep_count(state, &(struct lockstep_range){.prefix = a}));
         STEP("drain")
-        for (struct lockstep_range all; all = (struct lockstep_range){0}, lockstep_next(state, &all);)(void)
-            lockstep_delete(state, all.key);
+        for (struct lockstep_range all; all = (struct lockstep_range){0}, lockstep_next(state, &all);)
+            (void)lockstep_delete(state, all.key);
         STEP("fill") for (int i = 0; i < number; i++) lockstep_put(state, lockstep_format(state, "key%d", i), b);
         STEP("reply")(void) lockstep_reply(state, a);
         STEP("pad")(void) lockstep_printf(state, "%*d", number, 7);
