@@ -182,6 +182,16 @@ bool listed_job_read(struct word line, struct listed_job *ret)
     return fields_read(&scan, &ret->job.fields);
 }
 
+bool pair_line_read(struct word line, struct pair_line *ret)
+{
+    struct word key = word_split(&line, ' '), size = word_split(&line, ' ');
+    ret->key_bytes = key.bytes / 2;
+    ret->listed_bytes = line.bytes / 2;
+    ret->value_bytes = word_to_number(size);
+    return ret->key_bytes <= sizeof ret->key && ret->listed_bytes <= sizeof ret->value &&
+           text_parse_hex(key.text, key.bytes, ret->key) && text_parse_hex(line.text, line.bytes, ret->value);
+}
+
 bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields)
 {
     struct scan scan = word_scan(reply);
@@ -249,6 +259,14 @@ void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_
         fprintf(to, "  timer in %s", entity_text_span(entity->due_ns - now_ns).text);
     else if (entity->due_ns != 0)
         fputs("  timer due", to);
+}
+
+void pair_line_print(FILE *to, const struct pair_line *pair)
+{
+    show_word(to, pair->key, pair->key_bytes);
+    fputc(' ', to);
+    show_word(to, pair->value, pair->listed_bytes);
+    if (pair->listed_bytes < pair->value_bytes) fprintf(to, " ... (%s in all)", show_bytes(pair->value_bytes));
 }
 
 void job_line_print(FILE *to, const struct job_line *job)

@@ -10,6 +10,7 @@
 
 #include "cli/common/output.h"
 #include "statemachine/entities/json.h"
+#include "statemachine/managed/managed.h"
 
 #define WORD_WHOLE(word) (int)(word).bytes, (word).text /* for "%.*s" */
 
@@ -48,6 +49,13 @@ struct listed_job {
     uint64_t since_ns;
 };
 
+/* A line of a managed machine's `.pairs`: KEY SIZE VALUE, with the key and the value in hex. */
+struct pair_line {
+    uint8_t key[LOCKSTEP_STATE_KEY_BYTES_MAX], value[MANAGED_LISTED_BYTES_MAX];
+    size_t key_bytes, listed_bytes; /* of the two arrays */
+    uint64_t value_bytes;           /* of the whole value */
+};
+
 /* Split the first line off `rest`, without its newline. Returns false if nothing is left. */
 bool entity_text_next_line(struct word *rest, struct word *ret_line);
 
@@ -57,6 +65,7 @@ bool entity_line_read_event(struct word name, struct word content, struct entity
 bool dead_letter_line_read(struct word line, struct dead_letter_line *ret);
 bool job_line_read(struct word line, struct job_line *ret);
 bool listed_job_read(struct word line, struct listed_job *ret);
+bool pair_line_read(struct word line, struct pair_line *ret);
 /* A word, and perhaps fields: the reply `open {"balance":70}`. Missing fields are read as {}. */
 bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields);
 /* A number in an object such as {"next":7}. */
@@ -79,6 +88,8 @@ void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_
 void job_line_print(FILE *to, const struct job_line *job);
 /* dead letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
 void dead_letter_line_print(FILE *to, const struct dead_letter_line *dead_letter);
+/* colour/sky "dark blue" */
+void pair_line_print(FILE *to, const struct pair_line *pair);
 
 /* These add fields to an open object. */
 void entity_line_json(struct json *json, const struct entity_line *entity);

@@ -6,7 +6,6 @@
 
 #include "base/text.h"
 #include "cli/entities/entity_client.h"
-#include "statemachine/managed/managed.h"
 
 /* A snapshot may double the memory of a state. Entities may also reach twice their quota. */
 enum { MANAGED_MEMORY_PER_QUOTA = 2, ENTITIES_MEMORY_PER_QUOTA = 4 };
@@ -158,12 +157,6 @@ static const struct cli_flag list_flags[] = {
     {NULL, NULL, NULL},
 };
 
-struct state_pair {
-    uint8_t key[LOCKSTEP_STATE_KEY_BYTES_MAX], value[MANAGED_LISTED_BYTES_MAX];
-    size_t key_bytes, listed_bytes; /* of the two arrays */
-    uint64_t value_bytes;           /* of the whole value */
-};
-
 /* Undo the escapes of show_word(), and write the bytes in hex. false = an escape is wrong, or the prefix is too long. */
 static bool state_prefix_read(const char *text, char ret_hex[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 1])
 {
@@ -184,18 +177,7 @@ static bool state_prefix_read(const char *text, char ret_hex[2 * LOCKSTEP_STATE_
     return true;
 }
 
-/* The line is: KEY SIZE VALUE. Returns false if the line has another form. */
-static bool state_pair_read(struct word line, struct state_pair *ret)
-{
-    struct word key = word_split(&line, ' '), size = word_split(&line, ' ');
-    ret->key_bytes = key.bytes / 2;
-    ret->listed_bytes = line.bytes / 2;
-    ret->value_bytes = word_to_number(size);
-    return ret->key_bytes <= sizeof ret->key && ret->listed_bytes <= sizeof ret->value &&
-           text_parse_hex(key.text, key.bytes, ret->key) && text_parse_hex(line.text, line.bytes, ret->value);
-}
-
-static void state_pair_print(const struct cli *cli, const struct state_pair *pair)
+static void state_pair_print(const struct cli *cli, const struct pair_line *pair)
 {
     if (cli->json) {
         struct json json = json_to(stdout);
@@ -206,17 +188,14 @@ static void state_pair_print(const struct cli *cli, const struct state_pair *pai
         json_end(&json);
         return;
     }
-    show_word(stdout, pair->key, pair->key_bytes);
-    putchar(' ');
-    show_word(stdout, pair->value, pair->listed_bytes);
-    if (pair->listed_bytes < pair->value_bytes) printf(" ... (%s in all)", show_bytes(pair->value_bytes));
+    pair_line_print(stdout, pair);
     putchar('\n');
 }
 
 static int state_list_pages(struct entity_client *entities, const char *prefix_hex, uint64_t limit)
 {
     const struct cli *cli = entities->cli;
-    struct state_pair pair = {0};
+    struct pair_line pair = {0};
     char after_hex[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 1];
     uint64_t count = 0, left;
     do {
@@ -226,7 +205,7 @@ static int state_list_pages(struct entity_client *entities, const char *prefix_h
                              prefix_hex, after_hex, limit - count);
         if (rc != EXIT_OK) return rc;
         for (; entity_text_next_line(&entities->reply, &line) && entities->reply.bytes > 0; count++) {
-            if (!state_pair_read(line, &pair)) return entity_fail_reply(entities);
+            if (!pair_line_read(line, &pair)) return entity_fail_reply(entities);
             state_pair_print(cli, &pair);
             if (!output_is_read(false)) return EXIT_OK;
         }

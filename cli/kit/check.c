@@ -200,7 +200,8 @@ unsigned lint_print(const struct machine_under_test *machine, struct json *json)
 
 static int lint_report(const struct cli *cli, const struct machine_under_test *machine)
 {
-    const char *kind = machine->info.type_count == 0        ? "plain machine"
+    const char *kind = machine->info.is_managed             ? "managed machine"
+                       : machine->info.type_count == 0      ? "plain machine"
                        : lint_machine(machine).is_sandboxed ? "entities in the sandbox"
                                                             : "native entities";
     struct json json = json_to(stdout);

@@ -14,12 +14,13 @@
 #include "server/processes.h"
 #include "statemachine/confinement.h"
 #include "statemachine/entities/entities.h"
+#include "statemachine/managed/managed.h"
 
 #define CHILD_MEMORY_BYTES (2ull << 30)
 
 static struct {
     int socket;
-    const struct child_page *page;
+    struct child_page *page;
     struct channel_board *board;
     struct plugin plugin;
     struct lockstep_machine wrapped; /* the plugin's table, with the functions below in between */
@@ -157,6 +158,9 @@ static void child_main_do_load(uint8_t *memory)
     self.wrapped.apply = wrap_apply;
     if (table->query != NULL) self.wrapped.query = wrap_query;
     if (table->restore != NULL) self.wrapped.restore = wrap_restore;
+    if (managed_definition(table) != NULL)
+        self.wrapped.definition =
+            guard_open(managed_definition(table), &self.page->report, self.page->setup.poison_seed != 0);
     /* A machine that allocates without end must not exhaust the author's computer. */
     rlim_t bytes = process_memory_read(getpid()).data_bytes + CHILD_MEMORY_BYTES;
     (void)setrlimit(RLIMIT_DATA, &(struct rlimit){bytes, bytes});
@@ -198,8 +202,12 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
 static void child_main_do_describe(void)
 {
     const struct lockstep_entities *entities = entities_definition(table);
-    struct machine_info info = {
-        .has_query = table->query != NULL, .has_hash = table->hash != NULL, .has_snapshots = table->restore != NULL};
+    const struct lockstep_managed *managed = managed_definition(table);
+    struct machine_info info = {.has_query = table->query != NULL,
+                                .has_hash = table->hash != NULL,
+                                .has_snapshots = table->restore != NULL,
+                                .is_managed = managed != NULL,
+                                .has_convert = managed != NULL && managed->convert != NULL};
     struct buffer rules = {0};
     static_assert(sizeof info < 1 << 20, "the description fits into a record");
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
@@ -226,7 +234,7 @@ void child_main(int argc, char **argv)
                           ? mmap(NULL, (size_t)about.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0)
                           : MAP_FAILED;
     if (memory == MAP_FAILED || read(STDIN_FILENO, &first, 1) != 1) _exit(1);
-    self.page = (const void *)memory;
+    self.page = (void *)memory;
     self.board = (void *)(memory + CHILD_PAGE_BYTES);
     self.socket = dup2(STDIN_FILENO, STDERR_FILENO + 1);
     closefrom(self.socket + 1);

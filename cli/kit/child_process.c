@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
@@ -52,6 +53,22 @@ static bool child_process_fail(struct child_process *child, const char *text)
     return false;
 }
 
+/* The runner knows only lockstep's own table. Name the function of a managed machine instead. */
+static void child_process_name_function(struct child_process *child, struct machine_fault fault, const char *why)
+{
+    char function[sizeof child->page->report.function], text[sizeof child->failure - sizeof function];
+    const char *call = machine_call_text(fault.call), *name = child->page->report.function;
+    text_printable(function, sizeof function, name, strnlen(name, sizeof function));
+    if (function[0] == 0 || fault.call == CALL_SNAPSHOT || strncmp(child->failure, call, strlen(call)) != 0) return;
+    text_printable(text, sizeof text, child->failure + strlen(call), strlen(child->failure + strlen(call)));
+    if (fault.cause == CAUSE_RETURNED)
+        snprintf(child->failure, sizeof child->failure, "%s", why);
+    else if (fault.cause == CAUSE_FATAL)
+        snprintf(child->failure, sizeof child->failure, "%s has a fault: %s", function, why);
+    else
+        snprintf(child->failure, sizeof child->failure, "%s%s", function, text);
+}
+
 /* Describe a fault in the same words as a node. */
 static bool child_process_report_fault(struct child_process *child, enum child_request request, bool is_late)
 {
@@ -71,6 +88,7 @@ static bool child_process_report_fault(struct child_process *child, enum child_r
         snprintf(child->failure, sizeof child->failure, "the snapshot cannot be restored: %s", why);
     else
         snprintf(child->failure, sizeof child->failure, "%s%s%s", fault_text(fault).text, why[0] != 0 ? ": " : "", why);
+    child_process_name_function(child, fault, why);
     return false;
 }
 
@@ -174,7 +192,10 @@ static bool child_process_finish(struct child_process *child, enum child_request
     child->finished = child->output;
     child->output = (struct buffer){0};
     child->answer = word_of_buffer(&child->finished);
-    child->state = (struct child_state){child->status.state_hash, child->status.tick_due_ns, ""};
+    child->state = (struct child_state){child->status.state_hash, child->status.tick_due_ns, "", child->page->report};
+    child->state.report.text[sizeof child->state.report.text - 1] = 0;
+    child->state.report.puts_bytes = MIN(child->state.report.puts_bytes, sizeof child->state.report.puts);
+    child->page->report = (struct guard_report){0};
     if (child->channel.board->application_step != APPLICATION_READY) return true;
     channel_application_take(&child->channel, &figures);
     for (size_t i = figures.totals.type_count; i-- > 0;)
@@ -362,7 +383,7 @@ bool child_process_apply(struct child_process *child)
 }
 
 /* The empty entry after the query makes the runner call hash() again (H3). */
-bool child_process_query_as(struct child_process *child, const char *client, struct word query)
+bool child_process_query_as(struct child_process *child, uint64_t entity, const char *client, struct word query)
 {
     size_t bytes = sizeof(struct query_record) + query.bytes;
     if (bytes > ENTRY_BYTES_MAX) return child_process_fail(child, "the query is too long");
@@ -371,6 +392,7 @@ bool child_process_query_as(struct child_process *child, const char *client, str
     if (place == NULL)
         return child_process_fail(child, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
     memset(place, 0, sizeof(struct query_record));
+    memcpy(place + offsetof(struct query_record, entity), &entity, sizeof entity);
     strcpy((char *)place + offsetof(struct query_record, client), client);
     if (query.bytes > 0) memcpy(place + sizeof(struct query_record), query.text, query.bytes);
     child_process_mark_end(child, place + bytes);
@@ -380,7 +402,7 @@ bool child_process_query_as(struct child_process *child, const char *client, str
 
 bool child_process_query(struct child_process *child, struct word query)
 {
-    return child_process_query_as(child, "", query);
+    return child_process_query_as(child, 0, "", query);
 }
 
 bool child_process_list(struct child_process *child, const char *query, const char *fields, struct buffer *to)

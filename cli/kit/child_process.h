@@ -11,6 +11,7 @@
 #include <sys/types.h>
 
 #include "cli/common/cli.h"
+#include "cli/kit/guard.h"
 #include "cli/kit/message.h"
 #include "lockstep/entity.h"
 #include "statemachine/plugin.h"
@@ -34,7 +35,8 @@ struct rule_info {
 struct machine_info {
     char name[64], version[64], foreign_library[64];
     bool has_query, has_hash, has_snapshots;
-    uint32_t type_count; /* 0 = a plain machine */
+    bool is_managed, has_convert;
+    uint32_t type_count; /* 0 = a managed or a plain machine */
     struct type_info types[LOCKSTEP_TYPES_MAX];
 };
 
@@ -74,6 +76,7 @@ struct child_state {
     struct lockstep_hash hash;
     uint64_t due_ns;
     char faulty_type[LOCKSTEP_WORD_BYTES]; /* a handler of this type has had a fault; "" = none had */
+    struct guard_report report;            /* about a managed machine's calls since the previous state */
 };
 
 #define CHILD_HANGS " hangs" /* the end of a failure's text */
@@ -83,6 +86,7 @@ struct child_page {
     struct child_setup setup;
     char path[PATH_MAX];
     size_t file_at, file_bytes;
+    struct guard_report report;
 };
 enum { CHILD_PAGE_BYTES = 64 << 10 };
 
@@ -141,8 +145,8 @@ bool child_process_add_command(struct child_process *child, int32_t kind, uint64
 bool child_process_apply(struct child_process *child);
 /* Like child_process_work(). A query that the machine does not answer has the code CHILD_UNANSWERED. */
 bool child_process_query(struct child_process *child, struct word query);
-/* The same for a client with a name; "" = no name. */
-bool child_process_query_as(struct child_process *child, const char *client, struct word query);
+/* The same for an entity, and for a client with a name; "" = no name. */
+bool child_process_query_as(struct child_process *child, uint64_t entity, const char *client, struct word query);
 enum { CHILD_UNANSWERED = -1 };
 /* For entities: add the lines of all pages of a list to the buffer. fields: "" or JSON members, each with a comma after it. */
 bool child_process_list(struct child_process *child, const char *query, const char *fields, struct buffer *to);

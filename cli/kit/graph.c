@@ -96,7 +96,8 @@ static int graph_run(struct cli *cli)
     struct machine_under_test machine;
     int rc = machine_under_test_open(&machine, cli, cli->words[0]);
     if (rc == EXIT_OK && machine.info.type_count == 0)
-        rc = cli_fail(cli, EXIT_USAGE, machine.path, "only entities have phases and rules", "this is a plain machine");
+        rc = cli_fail(cli, EXIT_USAGE, machine.path, "only entities have phases and rules", "this is a %s machine",
+                      machine.info.is_managed ? "managed" : "plain");
     if (rc == EXIT_OK) (cli->json ? graph_print_json : graph_print)(&machine);
     machine_under_test_close(&machine);
     return rc;

@@ -7,7 +7,7 @@
 #include "base/crc32c.h"
 #include "base/text.h"
 
-enum { SAMPLES_MAX = 8, FROZEN_EXCHANGES = 16, EXCERPT_BYTES_BEFORE = 60 };
+enum { SAMPLES_MAX = 8, FROZEN_EXCHANGES = 16, EXCERPT_COLUMNS_BEFORE = 60 };
 
 struct exchange_origin {
     size_t line_count;
@@ -67,18 +67,23 @@ static bool rerun_report(struct rerun *r, size_t at, const char *text)
     return false;
 }
 
+static bool excerpt_is_plain(char byte)
+{
+    return byte >= ' ' && byte <= '~';
+}
+
 /* Show a line of the bytes, from a little before the first difference. */
 static void excerpt_write(char *to, size_t capacity, struct word bytes, size_t difference)
 {
     size_t at = difference;
-    while (at > 0 && bytes.text[at - 1] != '\n' && difference - at < EXCERPT_BYTES_BEFORE) at--;
+    for (size_t columns = 0; at > 0 && bytes.text[at - 1] != '\n' && columns < EXCERPT_COLUMNS_BEFORE; at--)
+        columns += excerpt_is_plain(bytes.text[at - 1]) ? 1 : strlen("\\x00");
     text_append(to, capacity, "%s",
                 at == bytes.bytes                      ? "(nothing)"
                 : at > 0 && bytes.text[at - 1] != '\n' ? "..."
                                                        : "");
     for (; at < bytes.bytes && strlen(to) + 1 < capacity && (at <= difference || bytes.text[at] != '\n'); at++) {
-        uint8_t byte = (uint8_t)bytes.text[at];
-        text_append(to, capacity, byte >= ' ' && byte <= '~' ? "%c" : "\\x%02x", byte);
+        text_append(to, capacity, excerpt_is_plain(bytes.text[at]) ? "%c" : "\\x%02x", (uint8_t)bytes.text[at]);
     }
 }
 
@@ -172,15 +177,24 @@ static struct word child_state_format(char to[128], const struct child_state *st
     return word_of(to);
 }
 
+/* If the hashes of a managed machine differ, its puts tell more than the hashes. */
+static bool rerun_expect_state(struct rerun *r, size_t at, const struct child_state *expected)
+{
+    const struct child_state *found = &r->child.state;
+    uint64_t now_ns = r->exchanges[at].stamp.time_ns;
+    char texts[2][128];
+    return (word_equal(BYTES_OF(expected->hash), BYTES_OF(found->hash)) ||
+            rerun_expect(r, at, "a key or a value differs",
+                         (struct word){expected->report.puts, expected->report.puts_bytes},
+                         (struct word){found->report.puts, found->report.puts_bytes})) &&
+           rerun_expect(r, at, "the state differs", child_state_format(texts[0], expected, now_ns),
+                        child_state_format(texts[1], found, now_ns));
+}
+
 /* U3: hashes of different versions are never compared. */
 static bool rerun_compare_state(struct rerun *r, size_t at)
 {
-    const struct exchange *exchange = &r->exchanges[at];
-    char expected[128], found[128];
-    return r->child.machine != r->recorded ||
-           rerun_expect(r, at, "the state differs",
-                        child_state_format(expected, &exchange->state, exchange->stamp.time_ns),
-                        child_state_format(found, &r->child.state, exchange->stamp.time_ns));
+    return r->child.machine != r->recorded || rerun_expect_state(r, at, &r->exchanges[at].state);
 }
 
 /* --- the steps of probes; `at` is the exchange that a violation names --- */
@@ -273,12 +287,35 @@ static bool rerun_report_fault(struct rerun *r, size_t at, const char *type, str
     return rerun_report(r, at, text);
 }
 
+static bool recording_lacks(struct rerun *r, enum guard_mistake mistake)
+{
+    for (size_t at = 0; at < r->count; at++)
+        if (r->exchanges[at].state.report.mistake == mistake)
+            return rerun_report(r, at, r->exchanges[at].state.report.text);
+    return true;
+}
+
 /* --- the probes --- */
 
 static bool probe_crashes(struct rerun *r)
 {
     const struct child_process *child = &r->recording->runner.child;
     return child->pid != 0 || rerun_report(r, r->count, child->failure);
+}
+
+static bool probe_pointers(struct rerun *r)
+{
+    return recording_lacks(r, MISTAKE_POINTER);
+}
+
+static bool probe_read_only(struct rerun *r)
+{
+    return recording_lacks(r, MISTAKE_QUERY);
+}
+
+static bool probe_ticks(struct rerun *r)
+{
+    return recording_lacks(r, MISTAKE_TICK);
 }
 
 static bool probe_faults(struct rerun *r)
@@ -426,6 +463,23 @@ static bool probe_upgrade(struct rerun *r)
     return passes;
 }
 
+/* Two processes convert the last state of the old version. */
+static bool probe_convert_twice(struct rerun *r)
+{
+    if (r->count == 0) return true;
+    size_t at = r->count - 1;
+    bool passes = rerun_start(r, 0, r->recorded);
+    for (size_t i = 0; passes && i < r->count; i++) passes = rerun_send(r, i, i + 1);
+    if (!passes || !rerun_check(r, at, child_process_freeze(&r->child)) || !rerun_move(r, at, true)) return false;
+    const struct child_state first = r->child.state;
+    if (first.report.mistake == MISTAKE_POINTER) return rerun_report(r, at, first.report.text);
+    r->setup.poison_seed = r->origins[at].draw | 1;
+    return rerun_check(r, at,
+                       child_process_load(&r->child, r->machine, r->setup) &&
+                           child_process_restore(&r->child, r->recorded, word_of_buffer(&r->snapshot))) &&
+           rerun_expect_state(r, at, &first);
+}
+
 static bool probe_conversion(struct rerun *r)
 {
     return rerun_with_snapshots(r, 1, 0, true);
@@ -435,6 +489,22 @@ const struct probe probes[] = {
     {"crashes", "one command after the other",
      "In a cluster, such a call holds up all clients while the machine starts again. Refuse wrong input instead.", 0,
      probe_crashes},
+    {"pointers", "the bytes from the map are only read",
+     "The bytes from lockstep_get() and lockstep_next() are read-only. In a cluster, such a write stops all "
+     "snapshots.\n"
+     "Copy the bytes, change the copy, and call lockstep_put().",
+     NEEDS_MANAGED, probe_pointers},
+    {"queries", "query() and due_ns() change nothing",
+     "Only apply(), tick() and convert() may change the map, or emit events. Any other call is refused with code "
+     "1008.\n"
+     "query() must return 0, or a code of 1 to 999.",
+     NEEDS_MANAGED, probe_read_only},
+    {"ticks", "each tick does the work that is due",
+     "In a cluster, such ticks come again without end. tick() must return 0, and must remove or postpone the work "
+     "that\n"
+     "due_ns() reports, including work that is due exactly at time_ns. If so many ticks are intended, add --skip "
+     "ticks.",
+     NEEDS_MANAGED, probe_ticks},
     {"faults", "every turn of a handler",
      "A fault is a mistake of the behaviour. For a wrong message, return lockstep_refuse() with a code of 1 to 999.\n"
      "If the fault is intended, add --skip faults.",
@@ -442,18 +512,26 @@ const struct probe probes[] = {
     {"addresses", "every message between entities", "Check the type and the message in LOCKSTEP_TELL.", NEEDS_ENTITIES,
      probe_addresses},
     {"cycles", "the messages of each command and timer come to an end",
-     "Entities probably answer each other without end. In a cluster, that takes 1,000,000 turns and leaves dead "
+     "Entities probably answer each other without end. In a cluster, that takes 1,000,000 turns and leaves "
      "dead letters.\n"
      "If so many messages are intended, add --skip cycles.",
      NEEDS_ENTITIES, probe_cycles},
     {"processes", "in a second process",
-     "The machine is not deterministic. It probably uses an address, a clock or random numbers.\n"
-     "Take the time from time_ns, and seed random numbers with the position.",
+     "The machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it has "
+     "not\n"
+     "written, such as padding. Take the time from time_ns, seed random numbers with the position, and clear structs.",
      0, probe_again},
     {"processes", "with other bytes in unused memory",
      "The machine probably reads memory that it has not written: a variable without a value, padding, a freed block,\n"
      "or the byte after a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
-     0, probe_poison},
+     NEEDS_PLAIN | NEEDS_ENTITIES, probe_poison},
+    {"processes", "with other bytes in unused memory",
+     "The machine probably uses bytes that it has not written: the padding of a struct (clear the struct with "
+     "memset()), a\n"
+     "variable without a value, or the byte after a command or a value, which have no final 0 (use "
+     "lockstep_string()).\n"
+     "Or it keeps a pointer from an earlier call, or calls rand().",
+     NEEDS_MANAGED, probe_poison},
     {"queries", "with fewer queries",
      "A query changes the state. Each replica gets other queries, so query() must only read.",
      NEEDS_PLAIN | NEEDS_QUERY, probe_queries},
@@ -471,7 +549,12 @@ const struct probe probes[] = {
      "A part of the state lives only in the process: probably in a static variable, or through a pointer in the "
      "snapshot.\n"
      "Keep all state in the record of an entity, or in the machine that open() returns.",
-     NEEDS_SNAPSHOTS, probe_restart},
+     NEEDS_PLAIN | NEEDS_ENTITIES | NEEDS_SNAPSHOTS, probe_restart},
+    {"snapshots", "restored in a new process",
+     "A part of the state is outside the map: probably in a static variable, or behind a pointer from an earlier "
+     "call.\n"
+     "Only the map survives a restart, so keep all state in the map.",
+     NEEDS_MANAGED, probe_restart},
     {"snapshots", "with commands while a snapshot is written",
      "snapshot_begin() does not freeze the state. Commands go on until snapshot_end(), and must not show in the "
      "snapshot.",
@@ -487,18 +570,29 @@ const struct probe probes[] = {
      NEEDS_ENTITIES, probe_limits},
     {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
      NEEDS_OLD | NEEDS_SNAPSHOTS, probe_upgrade},
+    {"upgrade", "converted in two processes",
+     "Every replica runs convert(), and must get the same map. Change the map only with lockstep_put() and\n"
+     "lockstep_delete(), use no clock or random numbers, and clear structs with memset().",
+     NEEDS_OLD | NEEDS_MANAGED, probe_convert_twice},
     {"answers", "in the new version instead of the old version",
      "The versions behave differently. If that is intended, add --skip answers.", NEEDS_OLD, probe_again},
     {"answers", "before and after an upgrade",
      "The upgrade loses or changes a part of the state. Look for a dropped field, or at how restore() reads the old "
      "version.",
-     NEEDS_OLD | NEEDS_SNAPSHOTS, probe_conversion},
+     NEEDS_OLD | NEEDS_PLAIN | NEEDS_ENTITIES | NEEDS_SNAPSHOTS, probe_conversion},
+    {"answers", "before and after an upgrade",
+     "The new version misreads the map of the old version. If keys or values have changed their form, give the new\n"
+     "version another version text, and rewrite them in convert().",
+     NEEDS_OLD | NEEDS_MANAGED, probe_conversion},
     {0},
 };
 
 bool probe_fits(const struct probe *probe, const struct machine_under_test *recorded)
 {
-    unsigned offers = NEEDS_OLD | (recorded->info.type_count > 0 ? NEEDS_ENTITIES : NEEDS_PLAIN);
+    unsigned kind = recorded->info.is_managed       ? NEEDS_MANAGED
+                    : recorded->info.type_count > 0 ? NEEDS_ENTITIES
+                                                    : NEEDS_PLAIN;
+    unsigned offers = NEEDS_OLD | ((probe->needs & kind) != 0 ? NEEDS_KINDS : 0);
     if (recorded->info.has_query) offers |= NEEDS_QUERY;
     if (recorded->info.has_snapshots) offers |= NEEDS_SNAPSHOTS;
     return (probe->needs & ~offers) == 0;

@@ -29,9 +29,12 @@ struct violation {
 enum probe_need {
     NEEDS_QUERY = 1,
     NEEDS_SNAPSHOTS = 2,
-    NEEDS_PLAIN = 4, /* with entities, lockstep's own code would be probed */
-    NEEDS_ENTITIES = 8,
-    NEEDS_OLD = 16 /* the recording is of the old version */
+    NEEDS_OLD = 4, /* the recording is of the old version */
+    /* The machine must be of one of the kinds that a probe names; no kind = any. No probe looks at lockstep's own code. */
+    NEEDS_MANAGED = 8,
+    NEEDS_ENTITIES = 16,
+    NEEDS_PLAIN = 32,
+    NEEDS_KINDS = NEEDS_MANAGED | NEEDS_ENTITIES | NEEDS_PLAIN
 };
 
 struct rerun;

@@ -76,6 +76,20 @@ static void prompt_print_event(struct kit_message event, bool has_entities, uint
     putchar('\n');
 }
 
+/* The reply to `.pairs`, as `state list` prints it. The last line has the number of further pairs. */
+static void prompt_print_pairs(struct word lines)
+{
+    struct pair_line pair;
+    struct word line = NO_BYTES;
+    uint64_t count = 0, left;
+    for (; entity_text_next_line(&lines, &line) && lines.bytes > 0 && pair_line_read(line, &pair); count++) {
+        pair_line_print(stdout, &pair);
+        putchar('\n');
+    }
+    if (count == 0) puts("none");
+    if (entity_text_read_number(line, "left", &left) && left > 0) printf("... and %s more\n", show_count(left));
+}
+
 static bool prompt_is_list_end(struct word line)
 {
     return word_is(line, "{\"next\":0}");
@@ -91,6 +105,9 @@ static void prompt_print_exchange(const struct exchange *exchange, bool has_enti
         puts("the machine does not answer this query");
     } else if (result.number == 0 && result.head.bytes == 0) {
         puts(has_entities && word_is(verb, ".take") ? "no job waits" : "ok");
+    } else if (result.number == 0 && exchange->kind == EXCHANGE_QUERY && exchange->entity != 0 &&
+               word_is(verb, ".pairs")) {
+        prompt_print_pairs(result.head);
     } else if (result.number == 0 && has_entities) {
         if (prompt_is_list_end(result.head)) puts("none");
         for (struct word line; entity_text_next_line(&result.head, &line);)
@@ -138,6 +155,7 @@ static int prompt_run_line(const struct cli *cli, struct script_runner *runner, 
     fflush(stdout); /* errors and the machine's own output come after their line */
     if (!line_check(runner->machine, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
     runner->ticks_left = TICKS_PER_LINE;
+    const char *mistake = NULL;
     bool is_alive = script_runner_run_line(runner, line);
     for (; shown < ITEM_COUNT(struct exchange, runner->history); shown++) {
         const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[shown];
@@ -145,11 +163,15 @@ static int prompt_run_line(const struct cli *cli, struct script_runner *runner, 
             prompt_print_json(exchange, number);
         else
             prompt_print_exchange(exchange, runner->machine->info.type_count > 0);
+        if (mistake == NULL && exchange->state.report.mistake != MISTAKE_NONE) mistake = exchange->state.report.text;
     }
     fflush(stdout);
+    if (is_alive && mistake != NULL)
+        return cli_fail(cli, EXIT_FAILED, where, "'lockstep machine test' explains this mistake", "%s", mistake);
     if (is_alive) return EXIT_OK;
     (void)cli_fail(cli, EXIT_FAILED, where, "the machine starts again without that call", "%s%s",
-                   runner->has_tick_failed ? "in a tick, " : "", runner->child.failure);
+                   runner->has_tick_failed && !runner->machine->info.is_managed ? "in a tick, " : "",
+                   runner->child.failure);
     (void)script_runner_restart(runner);
     return EXIT_FAILED;
 }
@@ -161,8 +183,11 @@ static int prompt_loop(const struct cli *cli, const struct machine_under_test *m
     char *scratch = NULL;
     int rc = EXIT_OK;
     if (script_runner_open(&runner, machine) && is_typed)
-        fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s", machine->info.name,
-                machine->info.version, LINES_HELP);
+        fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s%s", machine->info.name,
+                machine->info.version, LINES_HELP_COMMON,
+                machine->info.is_managed       ? LINES_HELP_MANAGED
+                : machine->info.type_count > 0 ? LINES_HELP_ENTITIES
+                                               : "");
     for (unsigned number = 1; runner.child.pid != 0 && !ferror(stdout); number++) {
         if (is_typed) fputs("> ", stderr);
         const char *line = line_read(input, &scratch);

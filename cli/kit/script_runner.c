@@ -18,7 +18,7 @@ static const char *const line_marks[] = {[LINE_QUERY] = "?",     [LINE_JUMP] = "
 struct line {
     enum line_kind kind;
     char client[COMMAND_CLIENT_BYTES_MAX];
-    uint64_t duration_ns;
+    uint64_t duration_ns, entity;
     struct buffer payload;
 };
 
@@ -47,6 +47,17 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
     return true;
 }
 
+/* MS8: lockstep itself answers these queries for a managed machine. Returns whether the text is such a query. */
+static bool line_parse_inspection(const char *text, struct line *ret)
+{
+    struct word prefix = word_of(text), verb = word_split(&prefix, ' ');
+    if (!word_is(verb, ".list") && !word_is(verb, ".usage")) return false;
+    ret->entity = LOCKSTEP_ENTITY_OPERATOR;
+    kit_print(&ret->payload, "%s", word_is(verb, ".list") ? ".pairs prefix=" : ".usage ");
+    for (size_t i = 0; i < prefix.bytes; i++) kit_print(&ret->payload, "%02x", (uint8_t)prefix.text[i]);
+    return true;
+}
+
 /* The caller closes ret->payload, also after a failure. */
 static bool line_parse(const struct machine_under_test *machine, const char *text, struct line *ret, char *why)
 {
@@ -64,8 +75,10 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     if (ret->kind == LINE_JUMP || ret->kind == LINE_WAIT)
         return text_parse_duration(text, &ret->duration_ns) || why_say(why, "after +, write " TEXT_DURATION_FORM);
     if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the machine has no query()");
+    if (ret->kind == LINE_QUERY && machine->info.is_managed && line_parse_inspection(text, ret)) return true;
+    if (ret->kind == LINE_OPERATOR) ret->entity = LOCKSTEP_ENTITY_OPERATOR;
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
-    if (machine->info.type_count == 0) {
+    if (machine->info.type_count == 0 && !(machine->info.is_managed && ret->kind == LINE_OPERATOR)) {
         kit_append(&ret->payload, word_of(text));
         return ret->kind != LINE_WORK || why_say(why, "only entities have jobs");
     }
@@ -89,7 +102,7 @@ bool line_check(const struct machine_under_test *machine, const char *text, char
 bool exchanges_send(struct child_process *child, const struct exchange *first, size_t count)
 {
     if (first->kind == EXCHANGE_QUERY)
-        return child_process_query_as(child, first->client, word_of_buffer(&first->payload));
+        return child_process_query_as(child, first->entity, first->client, word_of_buffer(&first->payload));
     for (const struct exchange *exchange = first; exchange < first + count; exchange++)
         if (exchange->kind != EXCHANGE_QUERY &&
             !child_process_add_command(child, exchange->kind, exchange->entity, exchange->client, exchange->stamp,
@@ -113,6 +126,18 @@ bool exchange_find_cycle(const struct exchange *exchange, struct dead_letter_lin
     return false;
 }
 
+/* No client sees that the tick of a managed machine is refused. */
+static void exchange_check_tick(struct exchange *exchange)
+{
+    struct kit_message result = exchange_result(exchange);
+    struct guard_report *report = &exchange->state.report;
+    char why[160];
+    if (result.number == 0) return;
+    text_printable(why, sizeof why, result.head.text, result.head.bytes);
+    report->mistake = MISTAKE_TICK;
+    snprintf(report->text, sizeof report->text, "tick() is refused with code %d: %s", result.number, why);
+}
+
 /* --- running lines --- */
 
 static bool script_runner_submit_for(struct script_runner *runner, int32_t kind, uint64_t entity, struct word payload)
@@ -127,6 +152,8 @@ static bool script_runner_submit_for(struct script_runner *runner, int32_t kind,
     }
     kit_append(&exchange.result, runner->child.answer);
     exchange.state = runner->child.state;
+    if (runner->machine->info.is_managed && kind >= LOCKSTEP_TICK) exchange_check_tick(&exchange);
+    if (exchange.state.report.mistake == MISTAKE_TICK) runner->ticks_left = 0; /* such ticks have no end */
     kit_append(&runner->history, BYTES_OF(exchange));
     if (runner->machine->info.type_count > 0 && exchange_find_cycle(&exchange, &(struct dead_letter_line){0})) {
         runner->has_cycle = true;
@@ -213,10 +240,9 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
     if (line_parse(runner->machine, text, &line, why)) {
         struct word payload = word_of_buffer(&line.payload);
         strcpy(runner->client, line.client);
-        if (line.kind == LINE_QUERY) is_alive = script_runner_submit(runner, EXCHANGE_QUERY, payload);
-        if (line.kind == LINE_COMMAND) is_alive = script_runner_submit(runner, LOCKSTEP_FROM_CLIENT, payload);
-        if (line.kind == LINE_OPERATOR)
-            is_alive = script_runner_submit_for(runner, LOCKSTEP_FROM_CLIENT, LOCKSTEP_ENTITY_OPERATOR, payload);
+        if (line.kind == LINE_QUERY) is_alive = script_runner_submit_for(runner, EXCHANGE_QUERY, line.entity, payload);
+        if (line.kind == LINE_COMMAND || line.kind == LINE_OPERATOR)
+            is_alive = script_runner_submit_for(runner, LOCKSTEP_FROM_CLIENT, line.entity, payload);
         if (line.kind == LINE_WORK) is_alive = script_runner_work(runner, payload);
     }
     buffer_close(&line.payload);

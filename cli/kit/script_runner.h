@@ -8,16 +8,25 @@
 
 #include "cli/kit/child_process.h"
 
-#define LINES_HELP                                                                                                     \
-    "  COMMAND            for entities: ADDRESS MESSAGE NAME=VALUE...\n"                                               \
-    "  ! COMMAND          as an operator; for entities: .limits quota=BYTES\n"                                         \
-    "  @NAME LINE         a command or a query of the client with this name\n"                                         \
-    "  ? QUERY            entities: ADDRESS .list .dead-letters .jobs QUEUE .usage\n"                                  \
+#define LINES_HELP_COMMON                                                                                              \
+    "  COMMAND            as with 'lockstep propose'\n"                                                                \
+    "  ? QUERY            as with 'lockstep query'\n"                                                                  \
     "  + 15m              let this time pass; each timer fires at its moment\n"                                        \
     "  ++ 15m             jump over this time, as in an outage; timers fire late\n"                                    \
-    "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"                                          \
+    "  @NAME LINE         a command or a query of the client with this name\n"                                         \
+    "  ! COMMAND          as an operator, such as: ! .limits quota=BYTES\n"                                            \
     "  % 01 ff            bytes in hexadecimal, as a command or after ?\n"                                             \
     "  # a comment\n"
+#define LINES_HELP_MANAGED                                                                                             \
+    "For a managed machine:\n"                                                                                         \
+    "  ? .list [PREFIX]   show the keys and values in the map\n"                                                       \
+    "  ? .usage           show the size of the map, and its quota\n"
+#define LINES_HELP_ENTITIES                                                                                            \
+    "For entities:\n"                                                                                                  \
+    "  ADDRESS MESSAGE NAME=VALUE...\n"                                                                                \
+    "  ? ADDRESS          also .list .dead-letters .jobs QUEUE .usage\n"                                               \
+    "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"
+#define LINES_HELP LINES_HELP_COMMON LINES_HELP_MANAGED LINES_HELP_ENTITIES
 
 #define SCRIPT_START_NS LOCKSTEP_SECONDS(1735689600) /* 2025-01-01 00:00 UTC */
 enum { EXCHANGE_QUERY = -1 };

@@ -11,7 +11,8 @@
 
 enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED };
 #define SKIP_NAMES                                                                                                     \
-    "faults, addresses, cycles, processes, queries, batches, snapshots, order, limits, upgrade, answers, symbols"
+    "pointers, queries, ticks, faults, addresses, cycles, processes, batches, snapshots, order, limits, upgrade, "     \
+    "answers, symbols"
 
 struct machine_test {
     const struct cli *cli;
@@ -61,7 +62,8 @@ static int test_open_old(struct machine_test *test, const char *name)
     const struct machine_info *old = &test->old.info, *new = &test->machine.info;
     int rc = machine_under_test_open(&test->old, test->cli, name);
     test->old.call_timeout_ns = test->machine.call_timeout_ns;
-    if (rc != EXIT_OK || (strcmp(old->name, new->name) == 0 && (old->type_count > 0) == (new->type_count > 0)))
+    if (rc != EXIT_OK || (strcmp(old->name, new->name) == 0 && old->is_managed == new->is_managed &&
+                          (old->type_count > 0) == (new->type_count > 0)))
         return rc;
     return cli_fail(test->cli, EXIT_USAGE, name, "both files must have the same machine's name and kind",
                     "this is no version of `%s`", new->name);
@@ -86,7 +88,7 @@ static int test_open(struct machine_test *test, const struct cli *cli)
     if (rc == EXIT_OK && cli->word_count == 1 && test->machine.info.type_count == 0)
         rc = cli_fail(cli, EXIT_USAGE, cli->words[0],
                       "also name a file with a command on each line, such as 'add {1..9}'",
-                      "the commands of a plain machine cannot be guessed");
+                      "the machine's commands cannot be guessed");
     random_seed(&test->random, test->seed);
     return rc;
 }
@@ -230,6 +232,8 @@ static void test_print_success(const struct machine_test *test)
     printf("%s ticks, %s queries\n", show_count(test->ticks), show_count(test->queries));
     test_print_limits(&test->limits);
     if (test->refusals == test->commands) puts("warning: the machine accepted no command, so this test shows little");
+    if (test->machine.info.has_convert && strcmp(test->old.info.version, test->machine.info.version) == 0)
+        printf("warning: both files have the version %s, so convert() does not run\n", test->old.info.version);
     struct dead_letter_line dead_letter;
     if (dead_letter_line_read(word_of_buffer(&test->first_dead_letter), &dead_letter)) {
         printf("warning: %s dead letters, such as ", show_count(test->dead_letters));

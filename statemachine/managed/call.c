@@ -11,7 +11,6 @@
 #include "statemachine/managed/managed_internal.h"
 
 enum {
-    AUTHOR_CODE_MAX = 999,
     LIST_KEPT_BYTES_MAX = 4 << 20, /* a larger list of changes or events is freed after its call */
 };
 
@@ -304,9 +303,9 @@ static void managed_scratch_free(struct managed_call *call)
 
 int managed_call_end(struct managed_call *call, int returned, struct lockstep_replies *events)
 {
-    if (returned > AUTHOR_CODE_MAX || (returned < 0 && call->reply_bytes == 0))
+    if (returned > MANAGED_CODE_MAX || (returned < 0 && call->reply_bytes == 0))
         managed_call_refuse(call, returned < 0 ? returned : LOCKSTEP_EINVAL,
-                            "it returned %d; return 0, or a code of 1 to %d to refuse", returned, AUTHOR_CODE_MAX);
+                            "it returned %d; return 0, or a code of 1 to %d to refuse", returned, MANAGED_CODE_MAX);
     int result = call->failure != 0 ? call->failure : returned;
     if ((result > 0 && !managed_changes_undo(call)) || !managed_changes_release(call)) {
         managed_call_lacks_memory(call);

@@ -7,7 +7,10 @@
 #include "lockstep/state.h"
 #include "statemachine/application.h"
 
-enum { MANAGED_LISTED_BYTES_MAX = 256 }; /* the operator's query .pairs shows so much of a value */
+enum {
+    MANAGED_CODE_MAX = 999,         /* the highest code with which an author may refuse */
+    MANAGED_LISTED_BYTES_MAX = 256, /* the operator's query .pairs shows so much of a value */
+};
 
 /* The first mistake in an author's table; NULL = there is none. Any thread. */
 const char *managed_find_mistake(const struct lockstep_managed *definition);

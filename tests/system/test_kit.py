@@ -3,18 +3,20 @@
 variable MACHINE_MISTAKE names."""
 import json
 import pathlib
+import shlex
 import struct
 
 from harness import process, settings
 from harness.case import Case, main
 
 LINES = "add {1..9}\nmark\nrecall\n? mark\n"
+MANAGED_LINES = LINES + "+ {1..2}s\n"
 
 
 class KitCase(Case):
     def machine(self, words, code=0, lines="", mistake=""):
         """Run `lockstep machine WORDS`, and return its output followed by its errors."""
-        found, out, err = process.run([settings.PROGRAM, "machine", *words.split()], settings.timeout(60),
+        found, out, err = process.run([settings.PROGRAM, "machine", *shlex.split(words)], settings.timeout(60),
                                       {"MACHINE_MISTAKE": mistake}, self.directory, stdin=lines.encode())
         self.assertEqual(found, code, f"{words}\n{out}{err}")
         return out + err
@@ -24,17 +26,17 @@ class KitCase(Case):
 
     def build(self, kind, name=None, flags="-O0"):
         self.file(f"{kind}.c").write_text((settings.SOURCE / "tests" / "system" / f"mistaken_{kind}.c").read_text())
-        self.machine(f"build --native {kind}.c --out {name or kind}.so --flags={flags}")
+        self.machine(f"build --native {kind}.c --out {name or kind}.so --flags={shlex.quote(flags)}")
 
-    def run_machine_test(self, words, code, mistake="", skip="symbols", seed=None):
+    def run_machine_test(self, words, code, mistake="", skip="symbols", seed=None, lines=LINES):
         """The machines call getenv(), so their symbols are skipped. A diagnosis is only probable, so seeds vary only at full length."""
         seed = seed or (self.seed() if settings.FULL else 1)
         return json.loads(self.machine(f"test --length 40 {words} --skip {skip} --seed {seed} -o json",
-                                       code, LINES, mistake))
+                                       code, lines, mistake))
 
-    def finds(self, words, mistake, probe, sentence, lines_max):
+    def finds(self, words, mistake, probe, sentence, lines_max, lines=LINES, rounds=500):
         with self.subTest(words=words, mistake=mistake):
-            failure = self.run_machine_test(f"{words} --rounds 500", 1, mistake)["failure"]
+            failure = self.run_machine_test(f"{words} --rounds {rounds}", 1, mistake, lines=lines)["failure"]
             self.assertEqual(failure["probe"], probe, failure)
             self.assertIn(sentence, failure["text"] + failure["advice"], failure)
             self.assertLessEqual(len(failure["lines"]), lines_max, failure)
@@ -75,6 +77,17 @@ class Commands(KitCase):
             self.assertIn(part, out)
         out = self.machine("run entities.so", lines="! .limits turns=1 quota=1\npoll/1 start\n? .waiting\n")
         self.assertIn("> ? .waiting\nwaiting: start from poll/1 to voter/1\n", out)
+
+    def test_run_shows_the_map_and_the_mistakes_of_a_managed_machine(self):
+        self.build("managed")
+        out = self.machine("run managed.so", 0, "? .list\nadd 5\nmark\n? .list ma\n! .limits quota=9\nadd 10\n? .usage\n")
+        for part in ["> ? .list\nnone\n", "> ? .list ma\nmark 5\n>", "> add 10\nrefused (code 1007)", '"quota":9,"keys":3}']:
+            self.assertIn(part, out)
+        out = self.machine("run managed.so", 1, "mark\n+ 1h\n", "tick refusal")
+        self.assertIn("line 2: tick() is refused with code 7: not now", out)
+        self.assertEqual(out.count("tick at"), 2, out)
+        self.assertIn("mistaken 1, managed machine: ", self.machine("check managed.so", 1))
+        self.assertIn("this is a managed machine", self.machine("graph managed.so", 2))
 
     def test_a_line_can_name_its_client(self):
         self.build("machine")
@@ -201,6 +214,36 @@ class Mistakes(KitCase):
                     ("overflow", "crashes", "signal 11", 1), ("peek", "batches", "the state differs", 2),
                     ("writes more", "snapshots", "must read exactly", 1), ("no snapshot", "snapshots", "returned an error", 1)]:
             self.finds("machine.so -", *row)
+
+    def test_each_mistake_of_a_managed_machine_is_found_and_named(self):
+        self.build("managed")
+        for row in [("get", "pointers", "apply() writes into the bytes that it has read from the map, at the key total", 2),
+                    ("next key", "pointers", "at the key due", 1), ("query next", "pointers", "() writes into", 2),
+                    ("query put", "queries", "query() calls lockstep_put()", 1),
+                    ("query emit", "queries", "query() calls lockstep_emit()", 1),
+                    ("due delete", "queries", "due_ns() calls lockstep_delete()", 1),
+                    ("code", "crashes", "apply() has a fault: it returned 1000", 1),
+                    ("query code", "queries", "query() returns -1", 1),
+                    ("tick crash", "crashes", "tick() ended with signal 6", 2),
+                    ("tick refusal", "ticks", "tick() is refused with code 7: not now", 2),
+                    ("tick late", "ticks", "tick() changes nothing", 2), ("tick endless", "ticks", "after 500 ticks", 3),
+                    ("clock", "processes", "a clock", 1), ("rand", "processes", "rand()", 1),
+                    ("padded value", "processes", "a key or a value differs", 1), ("padded key", "processes", "padding", 1),
+                    ("scratch", "processes", "has not written", 1), ("unterminated", "processes", "no final 0", 3),
+                    ("static", "snapshots", "outside the map", 3)]:
+            self.finds("managed.so -", *row, lines=MANAGED_LINES, rounds=20)
+        failure = self.run_machine_test("managed.so -", 1, "kept", lines=MANAGED_LINES)["failure"]
+        self.assertIn("pointer from an earlier call", failure["advice"])
+
+    def test_each_mistake_of_a_conversion_is_found_and_named(self):
+        self.build("managed", "old", "-DSPOILS_CONVERT=1")
+        self.build("managed", "new", "-DSPOILS_CONVERT=1 -DVERSION=\"2\"")
+        for row in [("refusal", "upgrade", "convert() refuses the state of version 1: too old", 1),
+                    ("get", "upgrade", "convert() writes into", 1), ("clock", "upgrade", "must get the same map", 1),
+                    ("padded value", "upgrade", "a key or a value differs", 1), ("new key", "answers", "in convert()", 3)]:
+            self.finds("new.so - --from old.so", *row, rounds=4)
+        self.assertNotIn("warning", self.machine("test new.so - --from old.so --rounds 1 --skip symbols", 0, MANAGED_LINES))
+        self.assertIn("convert() does not run", self.machine("test new.so - --from new.so --rounds 1 --skip symbols", 0, LINES))
 
     def test_each_mistake_of_entities_is_found_without_a_file(self):
         self.build("entities")

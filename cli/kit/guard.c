@@ -1,0 +1,272 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* guard.c - see guard.h. During a call, state->calls points to the guard's functions, which call lockstep's. */
+#include "cli/kit/guard.h"
+
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "statemachine/managed/managed.h"
+
+enum {
+    LOANS_BYTES_MAX =
+        64 << 20, /* beyond this, a call gets the map's own bytes: an endless loop must not fill the memory */
+    LOAN_TAIL_BYTES = 2,
+    STUCK_TICKS_MAX = 500, /* in a row, after which due_ns() still returns the same time */
+};
+
+/* Scratch memory that the machine may use until the call ends. */
+struct loan {
+    struct loan *older;
+    const void *original; /* in the map; NULL = the machine may write to the bytes */
+    struct lockstep_bytes key;
+    size_t count;
+    _Alignas(max_align_t) uint8_t bytes[];
+};
+
+static struct {
+    const struct lockstep_managed *author;
+    struct lockstep_managed table;
+    struct guard_report *report;
+    bool is_poisoned;
+    /* The call. */
+    const struct lockstep_state_calls *real;
+    struct lockstep_state_calls calls;
+    bool may_change, has_changed;
+    struct loan *loans;
+    size_t loans_bytes;
+    /* The timer. */
+    uint64_t due_ns, tick_ns; /* tick_ns: 0 = the last call was no tick */
+    unsigned stuck_ticks;
+} guard;
+
+__attribute__((format(printf, 2, 3))) static void guard_complain(enum guard_mistake mistake, const char *format, ...)
+{
+    va_list arguments;
+    if (guard.report->mistake != MISTAKE_NONE) return;
+    guard.report->mistake = mistake;
+    va_start(arguments, format);
+    vsnprintf(guard.report->text, sizeof guard.report->text, format, arguments);
+    va_end(arguments);
+}
+
+/* --- the functions of state.h --- */
+
+/* lockstep's functions leave the same bytes on the stack in every process, which would hide a variable without a value. */
+__attribute__((noinline, no_sanitize_address)) static void guard_fill_stack(void)
+{
+    char below[8 << 10];
+    memset(below, guard.is_poisoned ? 0x5a : 0, sizeof below);
+    __asm__ volatile("" : : "r"(below) : "memory"); /* the compiler must not drop the filling */
+}
+
+/* The filling is a digit, so that it also changes a number that is read beyond its end. */
+static void guard_fill(struct loan *loan)
+{
+    memset(loan->bytes, guard.is_poisoned ? '7' : 0, loan->count + LOAN_TAIL_BYTES - 1);
+    loan->bytes[loan->count + LOAN_TAIL_BYTES - 1] = 0;
+}
+
+/* NULL = use lockstep's own memory. */
+static struct loan *guard_lend(struct lockstep_state *state, size_t count)
+{
+    if (guard.loans_bytes >= LOANS_BYTES_MAX || count >= LOANS_BYTES_MAX) return NULL;
+    struct loan *loan = guard.real->scratch(state, sizeof *loan + count + LOAN_TAIL_BYTES);
+    if (loan == NULL) return NULL;
+    *loan = (struct loan){.older = guard.loans, .count = count};
+    guard.loans = loan;
+    guard.loans_bytes += sizeof *loan + count;
+    guard_fill(loan);
+    return loan;
+}
+
+/* key  names the pair in a complaint; it must stay valid during the call */
+static struct lockstep_bytes guard_copy(struct lockstep_state *state, struct lockstep_bytes key,
+                                        struct lockstep_bytes bytes)
+{
+    struct loan *loan = guard_lend(state, bytes.count);
+    if (loan == NULL) return bytes;
+    loan->original = bytes.at;
+    loan->key = key;
+    return (struct lockstep_bytes){memcpy(loan->bytes, bytes.at, bytes.count), bytes.count};
+}
+
+static void *guard_scratch(struct lockstep_state *state, size_t bytes)
+{
+    struct loan *loan = guard_lend(state, bytes);
+    return loan != NULL ? loan->bytes : guard.real->scratch(state, bytes);
+}
+
+static bool guard_get(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes *ret_value)
+{
+    static struct lockstep_range pair; /* the author's key may not last, so find the map's own key */
+    pair = (struct lockstep_range){.from = key};
+    bool exists = guard.real->get(state, key, ret_value);
+    if (exists && ret_value != NULL && guard.real->next(state, &pair))
+        *ret_value = guard_copy(state, pair.key, pair.value);
+    guard_fill_stack();
+    return exists;
+}
+
+static bool guard_next(struct lockstep_state *state, struct lockstep_range *range)
+{
+    if (!guard.real->next(state, range)) return false;
+    range->value = guard_copy(state, range->key, range->value);
+    range->key = guard_copy(state, range->key, range->key);
+    guard_fill_stack();
+    return true;
+}
+
+__attribute__((format(printf, 2, 0))) static struct lockstep_bytes guard_format(struct lockstep_state *state,
+                                                                                const char *format, va_list arguments)
+{
+    struct lockstep_bytes text = guard.real->format(state, format, arguments);
+    guard_fill_stack();
+    return text;
+}
+
+static void guard_expect_command(const char *name)
+{
+    if (!guard.may_change) guard_complain(MISTAKE_QUERY, "%s calls %s()", guard.report->function, name);
+}
+
+static void guard_put(struct lockstep_state *state, struct lockstep_bytes key, struct lockstep_bytes value)
+{
+    struct guard_report *report = guard.report;
+    const struct lockstep_bytes parts[] = {key, lockstep_text(" = "), value, lockstep_text("\n")};
+    for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) {
+        size_t count = MIN(parts[i].count, sizeof report->puts - report->puts_bytes);
+        if (count > 0) memcpy(report->puts + report->puts_bytes, parts[i].at, count);
+        report->puts_bytes += (uint32_t)count;
+    }
+    guard_expect_command("lockstep_put");
+    guard.has_changed = true;
+    guard.real->put(state, key, value);
+    guard_fill_stack();
+}
+
+static bool guard_remove(struct lockstep_state *state, struct lockstep_bytes key)
+{
+    guard_expect_command("lockstep_delete");
+    bool has_existed = guard.real->remove(state, key);
+    guard.has_changed |= has_existed;
+    return has_existed;
+}
+
+static void guard_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
+{
+    guard_expect_command("lockstep_emit");
+    guard.real->emit(state, name, bytes);
+}
+
+/* --- the author's functions --- */
+
+static void guard_begin(struct lockstep_state *state, const char *function, bool may_change)
+{
+    strcpy(guard.report->function, function);
+    guard.may_change = may_change;
+    guard.has_changed = false;
+    guard.tick_ns = 0;
+    guard.real = state->calls;
+    guard.calls = *guard.real;
+    guard.calls.get = guard_get;
+    guard.calls.put = guard_put;
+    guard.calls.remove = guard_remove;
+    guard.calls.next = guard_next;
+    guard.calls.emit = guard_emit;
+    guard.calls.scratch = guard_scratch;
+    guard.calls.format = guard_format;
+    state->calls = &guard.calls;
+}
+
+/* MS3: the originals are still valid. A pointer that the machine keeps finds only the filling. */
+static void guard_end(struct lockstep_state *state)
+{
+    for (struct loan *loan = guard.loans; loan != NULL; loan = loan->older) {
+        if (loan->original != NULL && memcmp(loan->bytes, loan->original, loan->count) != 0) {
+            char key[64];
+            text_printable(key, sizeof key, loan->key.at, loan->key.count);
+            guard_complain(MISTAKE_POINTER, "%s writes into the bytes that it has read from the map, at the key %s",
+                           guard.report->function, key);
+        }
+        guard_fill(loan);
+    }
+    guard.loans = NULL;
+    guard.loans_bytes = 0;
+    state->calls = guard.real;
+}
+
+static int guard_apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    guard_begin(state, "apply()", true);
+    guard_fill_stack();
+    int returned = guard.author->apply(state, command);
+    guard_end(state);
+    return returned;
+}
+
+static int guard_query(struct lockstep_state *state, struct lockstep_bytes query)
+{
+    guard_begin(state, "query()", false);
+    guard_fill_stack();
+    int returned = guard.author->query(state, query);
+    guard_end(state);
+    if (returned < 0 || returned > MANAGED_CODE_MAX)
+        guard_complain(MISTAKE_QUERY, "query() returns %d, so the client gets no answer", returned);
+    return returned;
+}
+
+static int guard_convert(struct lockstep_state *state, const char *from_version)
+{
+    guard_begin(state, "convert()", true);
+    guard_fill_stack();
+    int returned = guard.author->convert(state, from_version);
+    guard_end(state);
+    return returned;
+}
+
+static int guard_tick(struct lockstep_state *state)
+{
+    guard_begin(state, "tick()", true);
+    guard_fill_stack();
+    int returned = guard.author->tick(state);
+    guard_end(state);
+    guard.tick_ns = state->command->time_ns;
+    return returned;
+}
+
+/* Work may be left after a tick, but the ticks must bring it to an end. */
+static uint64_t guard_due_ns(struct lockstep_state *state)
+{
+    uint64_t tick_ns = guard.tick_ns;
+    bool has_changed = guard.has_changed;
+    guard_begin(state, "due_ns()", false);
+    guard_fill_stack();
+    uint64_t due_ns = guard.author->due_ns(state);
+    guard_end(state);
+    bool is_stuck = tick_ns != 0 && due_ns <= MIN(tick_ns, guard.due_ns);
+    guard.stuck_ticks = is_stuck ? guard.stuck_ticks + 1 : 0;
+    guard.due_ns = due_ns;
+    if (is_stuck && !has_changed)
+        guard_complain(MISTAKE_TICK, "tick() changes nothing, and due_ns() asks for another tick at once");
+    if (guard.stuck_ticks >= STUCK_TICKS_MAX)
+        guard_complain(MISTAKE_TICK, "due_ns() still returns the same time after %d ticks", STUCK_TICKS_MAX);
+    return due_ns;
+}
+
+const struct lockstep_managed *guard_open(const struct lockstep_managed *definition, struct guard_report *report,
+                                          bool is_poisoned)
+{
+    guard.author = definition;
+    guard.report = report;
+    guard.is_poisoned = is_poisoned;
+    guard.table = (struct lockstep_managed){
+        LOCKSTEP_MANAGED(definition->name, definition->version),
+        .apply = guard_apply,
+        .query = definition->query != NULL ? guard_query : NULL,
+        .due_ns = definition->due_ns != NULL ? guard_due_ns : NULL,
+        .tick = definition->tick != NULL ? guard_tick : NULL,
+        .convert = definition->convert != NULL ? guard_convert : NULL,
+    };
+    return &guard.table;
+}

@@ -1,0 +1,132 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* mistaken_managed.c - a managed machine for test_kit.py, with the mistake that the variable MACHINE_MISTAKE names.
+ * `add N` adds, `mark` remembers the total for a second, and `recall` and every query answer the remembered total. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <time.h>
+
+#include "lockstep/state.h"
+
+#ifndef VERSION
+#define VERSION "1"
+#endif
+#ifndef SPOILS_CONVERT /* 1 = the mistakes of spoil() are made only in convert() */
+#define SPOILS_CONVERT 0
+#endif
+
+static long static_mark;
+static const volatile char *kept_mark;
+
+static bool makes(const char *mistake)
+{
+    return getenv("MACHINE_MISTAKE") != NULL && strcmp(getenv("MACHINE_MISTAKE"), mistake) == 0;
+}
+
+static long number_at(struct lockstep_state *state, const char *key)
+{
+    struct lockstep_bytes value = {"0", 1};
+    lockstep_get(state, lockstep_text(key), &value);
+    return atol(makes("unterminated") ? (const char *)value.at : lockstep_string(state, value));
+}
+
+static void number_put(struct lockstep_state *state, const char *key, long number)
+{
+    lockstep_put(state, lockstep_text(key), lockstep_format(state, "%ld", number));
+}
+
+static long nanoseconds(void)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    return now.tv_nsec;
+}
+
+/* Each of these mistakes is possible in every function that changes the map. */
+static void spoil(struct lockstep_state *state)
+{
+    struct {
+        char kind;
+        long number;
+    } padded[24];
+    struct lockstep_range all = {0};
+    struct lockstep_bytes value;
+    for (size_t i = 0; i < sizeof padded / sizeof padded[0]; i++) padded[i].kind = 'p', padded[i].number = 0;
+    if (makes("get") && lockstep_get(state, lockstep_text("total"), &value)) *(char *)value.at = 'x';
+    if (makes("next key") && lockstep_next(state, &all)) *(char *)all.key.at = 'x';
+    if (makes("padded value"))
+        lockstep_put(state, lockstep_text("pad"), (struct lockstep_bytes){padded, sizeof padded});
+    if (makes("padded key")) lockstep_put(state, (struct lockstep_bytes){padded, sizeof padded}, lockstep_text(""));
+    if (makes("scratch"))
+        lockstep_put(state, lockstep_text("new"), (struct lockstep_bytes){lockstep_scratch(state, 4), 4});
+    if (makes("clock")) number_put(state, "noise", nanoseconds());
+    if (makes("rand")) number_put(state, "noise", rand());
+}
+
+static int mistaken_query(struct lockstep_state *state, struct lockstep_bytes query)
+{
+    struct lockstep_range all = {0};
+    (void)query;
+    if (makes("query next") && lockstep_next(state, &all)) *(char *)all.value.at = 'x';
+    if (makes("query put") && state->command->position == 0) number_put(state, "asked", 1);
+    if (makes("query emit") && state->command->position == 0) lockstep_emit(state, lockstep_text("asked"), query);
+    if (makes("query code") && state->command->position == 0) return -1;
+    if (makes("kept") && kept_mark != NULL) return lockstep_printf(state, "%d", *kept_mark);
+    if (makes("new key") && strcmp(VERSION, "1") != 0) return lockstep_printf(state, "%ld", number_at(state, "mark2"));
+    return lockstep_printf(state, "%ld", makes("static") ? static_mark : number_at(state, "mark"));
+}
+
+static int mistaken_apply(struct lockstep_state *state, struct lockstep_bytes command)
+{
+    const char *line = lockstep_string(state, command);
+    struct lockstep_bytes mark;
+    long amount;
+    if (strcmp(line, "recall") == 0) return mistaken_query(state, command);
+    if (sscanf(line, "add %9ld", &amount) == 1) {
+        number_put(state, "total", number_at(state, "total") + amount);
+        return 0;
+    }
+    if (strcmp(line, "mark") != 0) return makes("code") ? 1000 : lockstep_reject(state, 1, "no such command");
+    static_mark = number_at(state, "total");
+    number_put(state, "mark", static_mark);
+    if (makes("new key") && strcmp(VERSION, "1") != 0) number_put(state, "mark2", static_mark);
+    number_put(state, "due", (long)state->command->time_ns + 1000000000);
+    if (lockstep_get(state, lockstep_text("mark"), &mark)) kept_mark = mark.at;
+    if (!SPOILS_CONVERT) spoil(state);
+    return 0;
+}
+
+static uint64_t mistaken_due_ns(struct lockstep_state *state)
+{
+    long due_ns = number_at(state, "due");
+    if (makes("due delete") && due_ns != 0) lockstep_delete(state, lockstep_text("due"));
+    return due_ns != 0 ? (uint64_t)due_ns : LOCKSTEP_NEVER;
+}
+
+static int mistaken_tick(struct lockstep_state *state)
+{
+    if (makes("tick crash")) abort();
+    if (makes("tick refusal")) return lockstep_reject(state, 7, "not now");
+    if (makes("tick late") && (uint64_t)number_at(state, "due") == state->command->time_ns) return 0;
+    /* A tick may leave work for the next tick. */
+    number_put(state, "ticks", number_at(state, "ticks") + 1);
+    if (makes("tick endless") || number_at(state, "ticks") % 3 != 0) return 0;
+    lockstep_delete(state, lockstep_text("due"));
+    lockstep_delete(state, lockstep_text("mark"));
+    lockstep_delete(state, lockstep_text("mark2"));
+    return 0;
+}
+
+/* Refuses unless it is called for an upgrade from version 1. */
+static int mistaken_convert(struct lockstep_state *state, const char *from_version)
+{
+    if (strcmp(from_version, "1") != 0 || makes("refusal")) return lockstep_reject(state, 1, "too old");
+    spoil(state);
+    return 0;
+}
+
+const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("mistaken", VERSION),
+                                                  .apply = mistaken_apply,
+                                                  .query = mistaken_query,
+                                                  .due_ns = mistaken_due_ns,
+                                                  .tick = mistaken_tick,
+                                                  .convert = mistaken_convert};
