@@ -35,8 +35,9 @@ static int open_state(const struct lockstep_host *host, void **ret)
 
 static uint64_t unwritten_number(void)
 {
-    uint64_t *volatile block = malloc(4096);
-    return block[300];
+    /* A smaller block may hold old addresses, which an earlier probe finds. */
+    uint64_t *volatile block = malloc(256 << 10);
+    return block[30000];
 }
 
 static void recall(const struct state *state, struct lockstep_replies *replies)
