@@ -113,26 +113,59 @@ static int write_content(int fd, const struct version_file *content)
     return 0;
 }
 
+/* A number of a loaded file's dynamic section; 0 = the tag is absent. */
+static uintptr_t dynamic_value(const struct link_map *map, int tag)
+{
+    const ElfW(Dyn) *entry = map->l_ld;
+    while (entry->d_tag != DT_NULL && entry->d_tag != tag) entry++;
+    return entry->d_tag == tag ? entry->d_un.d_val : 0;
+}
+
+static const void *dynamic_table(const struct link_map *map, int tag)
+{
+    uintptr_t at = dynamic_value(map, tag);
+    return (const void *)(at < map->l_addr ? at + map->l_addr
+                                           : at); /* the loader does not relocate a read-only section */
+}
+
 /* The first library that the plugin needs and that might change under the same SHA-256. */
 static const char *find_foreign_library(void *handle)
 {
     static const char *const standard[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
                                            "libpthread.so", "libdl.so", "ld-linux"};
     struct link_map *map = NULL;
-    uintptr_t strings = 0;
     if (dlinfo(handle, RTLD_DI_LINKMAP, &map) != 0) return NULL;
-    for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++)
-        if (entry->d_tag == DT_STRTAB) strings = entry->d_un.d_ptr;
-    if (strings < map->l_addr) strings += map->l_addr; /* the loader does not relocate a read-only dynamic section */
+    const char *strings = dynamic_table(map, DT_STRTAB);
     for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++) {
         if (entry->d_tag != DT_NEEDED) continue;
-        const char *name = (const char *)(strings + entry->d_un.d_val);
+        const char *name = strings + entry->d_un.d_val;
         bool is_standard = false;
         for (size_t i = 0; i < sizeof standard / sizeof standard[0]; i++)
             is_standard |= strncmp(name, standard[i], strlen(standard[i])) == 0;
         if (!is_standard) return name;
     }
     return NULL;
+}
+
+/* The loader has written the function's address to the place of each relocation that names the function. */
+void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void))
+{
+    static const struct {
+        int table, bytes;
+    } tags[] = {{DT_RELA, DT_RELASZ}, {DT_JMPREL, DT_PLTRELSZ}};
+    struct link_map *map = NULL;
+    if (dlinfo(plugin->handle, RTLD_DI_LINKMAP, &map) != 0) return;
+    const Elf64_Sym *symbols = dynamic_table(map, DT_SYMTAB);
+    const char *strings = dynamic_table(map, DT_STRTAB);
+    for (size_t t = 0; t < sizeof tags / sizeof tags[0]; t++) {
+        const Elf64_Rela *relocations = dynamic_table(map, tags[t].table);
+        for (size_t i = 0; i < dynamic_value(map, tags[t].bytes) / sizeof *relocations; i++) {
+            if (strcmp(strings + symbols[ELF64_R_SYM(relocations[i].r_info)].st_name, name) != 0) continue;
+            uintptr_t place = map->l_addr + relocations[i].r_offset, page = place - place % (uintptr_t)getpagesize();
+            if (mprotect((void *)page, place + sizeof function - page, PROT_READ | PROT_WRITE) == 0)
+                memcpy((void *)place, &function, sizeof function);
+        }
+    }
 }
 
 /* Find the exported table. *ret_bytes is its size in the plugin's symbol table. */
@@ -302,6 +335,7 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
             "both names the same",
             path, plugin->machine.name, plugin->machine.version, expected_name);
     plugin->foreign_library = find_foreign_library(handle);
+    plugin->handle = handle;
     return 0;
 }
 

@@ -15,6 +15,7 @@ struct plugin {
     struct lockstep_machine machine; /* members beyond the plugin's `size` are NULL */
     /* U6: a library that the file needs besides those of C and C++; NULL = none. Valid until the process ends. */
     const char *foreign_library;
+    void *handle; /* of dlopen() */
 };
 
 /* A machine's file, and the facts that a process may know without loading the file. */
@@ -38,6 +39,9 @@ int plugin_read(const char *path, struct version_file *ret, char *why, size_t wh
  *         object, or its table is not valid; EIO, ENOMEM */
 int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
                 char *why, size_t why_capacity);
+
+/* Let the plugin's own calls of the library function `name` go to `function`. The calls of other files stay as they are. */
+void plugin_redirect(const struct plugin *plugin, const char *name, void (*function)(void));
 
 /* Read a file, and check it in a short-lived copy of this process, so that none of its code runs here (X1). The caller
  * frees ret->file.bytes. Errors as above. Call this before the process starts threads.

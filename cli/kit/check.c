@@ -6,6 +6,7 @@
 
 #include <assert.h>
 #include <elf.h>
+#include <fnmatch.h>
 
 #include "base/text.h"
 
@@ -28,12 +29,13 @@ static const struct {
     const char *name;
     bool is_error;
     const char *text, *advice;
-    const char *functions; /* a * at the end stands for any rest */
+    const char *functions; /* a * stands for any text */
 } hazards[] = {
     [HAZARD_CLOCK] = {"clock", true, "uses a clock", "take the time from time_ns, and wait with a timer",
                       "time times clock clock_gettime gettimeofday timespec_get getrusage sleep usleep nanosleep "
                       "clock_nanosleep _ZNSt6chrono*"},
-    [HAZARD_RANDOM] = {"random", true, "uses the process's random numbers", "compute them from the position",
+    [HAZARD_RANDOM] = {"random", true, "uses the process's random numbers",
+                       "compute them from the position (in Rust, use BTreeMap for HashMap)",
                        "rand random drand48 lrand48 mrand48 getrandom getentropy arc4random* _ZNSt13random_device*"},
     [HAZARD_HOST] =
         {"host", true, "depends on its host", "send settings as commands",
@@ -60,6 +62,23 @@ static const struct {
 };
 static_assert(sizeof hazards / sizeof hazards[0] == HAZARDS, "each hazard has a row");
 
+/* A language's runtime has suspicious symbols of its own. They say nothing about the machine, so they are left out. */
+static const struct {
+    const char *name;
+    const char *mark;                  /* a text that each file with the runtime contains, even if it is stripped */
+    const char *functions, *variables; /* the runtime's own */
+    const char *text, *advice;         /* the uses that no symbol shows any more */
+} runtimes[] = {
+    {"rust", "run with `RUST_BACKTRACE=1` environment variable", "clock_gettime getenv gettid open64 stat64 read write",
+     "*3std* *4core* *6memchr* *10std_detect* _rust_*",
+     "has Rust's standard library, whose symbols hide any use of a clock, the environment, files or output",
+     "'lockstep machine test' finds only the clock"},
+    {"go", "\xff Go buildinf:", "nanosleep pthread_create fprintf vfprintf fwrite", "*",
+     "has Go's runtime, so no symbol shows what its Go code uses",
+     "'lockstep machine test' finds the order of a map, but can miss a clock, goroutines, the environment and files"},
+};
+enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
+
 /* Variables that compilers add. */
 #define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV*"
 /* Only a sandbox has this symbol, and its other symbols are lockstep's own. */
@@ -67,16 +86,27 @@ static_assert(sizeof hazards / sizeof hazards[0] == HAZARDS, "each hazard has a 
 
 struct lint {
     char symbols[HAZARDS][256]; /* "" = no diagnostic */
+    bool has_runtime[RUNTIMES];
     bool is_sandboxed;
 };
 
 static bool symbol_is_among(const char *symbol, const char *patterns)
 {
     for (struct word rest = word_of(patterns); rest.bytes > 0;) {
-        struct word pattern = word_split(&rest, ' ');
-        bool is_prefix = pattern.text[pattern.bytes - 1] == '*';
-        if (is_prefix ? strncmp(symbol, pattern.text, pattern.bytes - 1) == 0 : word_is(pattern, symbol)) return true;
+        struct word word = word_split(&rest, ' ');
+        char pattern[32];
+        snprintf(pattern, sizeof pattern, "%.*s", WORD_WHOLE(word));
+        if (fnmatch(pattern, symbol, 0) == 0) return true;
     }
+    return false;
+}
+
+static bool symbol_is_of_runtime(const struct lint *lint, const char *symbol, bool is_variable)
+{
+    for (size_t i = 0; i < RUNTIMES; i++)
+        if (lint->has_runtime[i] &&
+            symbol_is_among(symbol, is_variable ? runtimes[i].variables : runtimes[i].functions))
+            return true;
     return false;
 }
 
@@ -135,9 +165,10 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
         struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
         lint->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
         if (table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol) &&
-            !symbol_is_among(name.text, COMPILER_VARIABLES))
+            !symbol_is_among(name.text, COMPILER_VARIABLES) && !symbol_is_of_runtime(lint, name.text, true))
             lint_add(lint, HAZARD_STATICS, name.text);
-        if (table.sh_type != SHT_DYNSYM || symbol.st_shndx != SHN_UNDEF) continue;
+        if (table.sh_type != SHT_DYNSYM || symbol.st_shndx != SHN_UNDEF || symbol_is_of_runtime(lint, name.text, false))
+            continue;
         for (enum hazard hazard = 0; hazard < HAZARDS; hazard++)
             if (symbol_is_among(name.text, hazards[hazard].functions)) lint_add(lint, hazard, name.text);
     }
@@ -148,11 +179,13 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
 static struct lint lint_file(const struct version_file *file, bool has_snapshots, bool has_hash)
 {
     struct lint lint = {0};
+    for (size_t i = 0; i < RUNTIMES; i++)
+        lint.has_runtime[i] = memmem(file->bytes, file->count, runtimes[i].mark, strlen(runtimes[i].mark)) != NULL;
     for (uint32_t i = 0; i < elf_head(file).e_shnum; i++) {
         Elf64_Shdr section = elf_section(file, i);
         if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM) lint_read_symbols(&lint, file, section);
     }
-    if (lint.is_sandboxed) memset(lint.symbols, 0, sizeof lint.symbols);
+    if (lint.is_sandboxed) lint = (struct lint){.is_sandboxed = true};
     if (!has_snapshots) lint_add(&lint, HAZARD_SNAPSHOTS, "snapshot_begin, restore");
     if (!has_hash) lint_add(&lint, HAZARD_HASH, "hash");
     return lint;
@@ -173,6 +206,24 @@ void lint_warn(const struct plugin_file *plugin)
             fprintf(stderr, "warning: the machine %s (%s); %s\n", hazards[i].text, lint.symbols[i], hazards[i].advice);
 }
 
+static void lint_print_diagnostic(struct json *json, const char *name, const char *level, const char *symbols,
+                                  const char *text, const char *advice)
+{
+    if (json == NULL) {
+        printf("%s: the machine %s", level, text);
+        if (symbols[0] != 0) printf(" (%s)", symbols);
+        printf("; %s\n", advice);
+        return;
+    }
+    json_object(json, NULL);
+    json_text(json, "name", name);
+    json_text(json, "level", level);
+    json_text(json, "symbols", symbols);
+    json_text(json, "text", text);
+    json_text(json, "advice", advice);
+    json_end(json);
+}
+
 unsigned lint_print(const struct machine_under_test *machine, struct json *json)
 {
     struct lint lint = lint_machine(machine);
@@ -182,18 +233,11 @@ unsigned lint_print(const struct machine_under_test *machine, struct json *json)
         const char *level = hazards[i].is_error ? "error" : "warning";
         if (lint.symbols[i][0] == 0) continue;
         errors += hazards[i].is_error;
-        if (json == NULL) {
-            printf("%s: the machine %s (%s); %s\n", level, hazards[i].text, lint.symbols[i], hazards[i].advice);
-            continue;
-        }
-        json_object(json, NULL);
-        json_text(json, "name", hazards[i].name);
-        json_text(json, "level", level);
-        json_text(json, "symbols", lint.symbols[i]);
-        json_text(json, "text", hazards[i].text);
-        json_text(json, "advice", hazards[i].advice);
-        json_end(json);
+        lint_print_diagnostic(json, hazards[i].name, level, lint.symbols[i], hazards[i].text, hazards[i].advice);
     }
+    for (size_t i = 0; i < RUNTIMES; i++)
+        if (lint.has_runtime[i])
+            lint_print_diagnostic(json, runtimes[i].name, "note", "", runtimes[i].text, runtimes[i].advice);
     if (json != NULL) json_end(json);
     return errors;
 }
@@ -239,6 +283,7 @@ const struct command command_machine_check = {
     .details =
         "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads,\n"
         "files and foreign libraries are errors (exit 1). Output, libm and static variables are warnings.\n"
+        "The symbols of Rust's standard library and of Go's runtime are left out; a note says what they hide.\n"
         "'lockstep machine test' includes this check, and finds mistakes that no symbol shows.\n",
     .run = machine_check_run,
 };

@@ -7,6 +7,7 @@
 #include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "base/random.h"
@@ -53,6 +54,16 @@ static void poison_scatter_heap(void)
         free(*block);
         *block = i < 3 * BLOCKS ? malloc(random_between(&random, 1, 512)) : NULL;
     }
+}
+
+/* Two processes often read the same second, and nearly always the same day. This clock differs in each unit up to the
+ * year, and gains a second at each reading. It matters most for Rust, whose symbols cannot show the use of a clock. */
+static int poison_read_clock(clockid_t clock, struct timespec *ret)
+{
+    static _Atomic time_t ahead_s = ((400 * 24 + 1) * 60 + 1) * 60 + 1;
+    int rc = clock_gettime(clock, ret);
+    if (rc == 0) ret->tv_sec += ahead_s++;
+    return rc;
 }
 
 /* --- between the runner and the machine --- */
@@ -155,6 +166,8 @@ static void child_main_do_load(uint8_t *memory)
     if (rc != 0) child_main_give_up(CAUSE_FILE, rc, why);
     self.wrapped = *table;
     if (self.page->setup.is_unwrapped) return;
+    if (self.page->setup.has_wrong_clock)
+        plugin_redirect(&self.plugin, "clock_gettime", (void (*)(void))poison_read_clock);
     self.wrapped.apply = wrap_apply;
     if (table->query != NULL) self.wrapped.query = wrap_query;
     if (table->restore != NULL) self.wrapped.restore = wrap_restore;

@@ -64,6 +64,7 @@ struct child_setup {
     uint64_t poison_seed;    /* not 0: fill unused memory with other bytes, and scatter the heap */
     uint64_t read_bytes_max; /* of a single read from a snapshot; 0 = no limit */
     uint64_t mix_seed;       /* see entities_mix(); may be changed in the page between calls */
+    bool has_wrong_clock;    /* the machine's clock_gettime() is far ahead, and runs fast */
     bool is_unwrapped;       /* for a real log: none of the above, no limit of memory, and commands keep their index */
 };
 

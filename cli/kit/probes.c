@@ -361,6 +361,12 @@ static bool probe_again(struct rerun *r)
     return rerun_start(r, 0, r->machine) && rerun_singly(r, 0, r->count);
 }
 
+static bool probe_process(struct rerun *r)
+{
+    r->setup.has_wrong_clock = true;
+    return probe_again(r);
+}
+
 static bool probe_poison(struct rerun *r)
 {
     r->setup.poison_seed = r->count > 0 ? r->origins[r->count - 1].draw | 1 : 1;
@@ -520,7 +526,7 @@ const struct probe probes[] = {
      "The machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it has "
      "not\n"
      "written, such as padding. Take the time from time_ns, seed random numbers with the position, and clear structs.",
-     0, probe_again},
+     0, probe_process},
     {"processes", "with other bytes in unused memory",
      "The machine probably reads memory that it has not written: a variable without a value, padding, a freed block,\n"
      "or the byte after a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
