@@ -35,6 +35,13 @@ extern "C" {
 #define LOCKSTEP_MANAGED_ABI    1
 #define LOCKSTEP_MANAGED_SYMBOL "lockstep_managed"
 
+/* Marks a member that an initializer may leave out. Without a default value, g++ would warn. */
+#ifdef __cplusplus
+#define LOCKSTEP_OPTIONAL = {}
+#else
+#define LOCKSTEP_OPTIONAL
+#endif
+
 /* The due_ns() of a machine that wants no tick. */
 #define LOCKSTEP_NEVER UINT64_MAX
 
@@ -52,10 +59,10 @@ struct lockstep_bytes {
 /* The keys that begin with `prefix` and lie in from <= key < to. An empty member sets no limit, so {0} is the whole map.
  * Keys are ordered as by memcmp, and a key comes before the longer keys that begin with it. */
 struct lockstep_range {
-    struct lockstep_bytes prefix, from, to;
-    bool reverse; /* go from the last key to the first */
+    struct lockstep_bytes prefix LOCKSTEP_OPTIONAL, from LOCKSTEP_OPTIONAL, to LOCKSTEP_OPTIONAL;
+    bool reverse LOCKSTEP_OPTIONAL; /* go from the last key to the first */
     /* The pair that lockstep_next() has found last. Begin with an empty key, or with the key after which to go on. */
-    struct lockstep_bytes key, value;
+    struct lockstep_bytes key LOCKSTEP_OPTIONAL, value LOCKSTEP_OPTIONAL;
 };
 
 struct lockstep_state;
@@ -92,17 +99,17 @@ struct lockstep_managed {
     /* Apply a client's command. If the command makes the state grow beyond its quota, lockstep undoes and refuses it. */
     int (*apply)(struct lockstep_state *state, struct lockstep_bytes command);
     /* Answer a query. A query may not change the map, nor emit an event. */
-    int (*query)(struct lockstep_state *state, struct lockstep_bytes query);
+    int (*query)(struct lockstep_state *state, struct lockstep_bytes query) LOCKSTEP_OPTIONAL;
     /* The log time, in ns since 1970, at which the machine wants a tick, or LOCKSTEP_NEVER. Read the time from the map.
      * lockstep asks after every batch of commands. */
-    uint64_t (*due_ns)(struct lockstep_state *state);
+    uint64_t (*due_ns)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
     /* Do the work that is due at state->command->time_ns; there may be none. Commands wait meanwhile, so do a bounded amount:
      * after a tick that has changed the map, the next one comes at once if work is still due. No quota refuses a tick. */
-    int (*tick)(struct lockstep_state *state);
+    int (*tick)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
     /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other call.
      * No quota applies, and events are dropped. To refuse the upgrade, return lockstep_reject(); the operator sees the reason.
      * Without this function, the map is taken as it is. */
-    int (*convert)(struct lockstep_state *state, const char *from_version);
+    int (*convert)(struct lockstep_state *state, const char *from_version) LOCKSTEP_OPTIONAL;
 };
 
 /* The symbol that a plugin exports. Define it like this, outside any namespace:
