@@ -53,6 +53,7 @@ subdir('statemachine')
 subdir('server')
 subdir('client')
 subdir('cli')
+subdir('rust')
 
 # The machines that are shipped, beside the program: build/kv.so. Their files are listed in statemachine/machines. They
 # see the public headers and their own folder alone, and are compiled as a user's machine is.

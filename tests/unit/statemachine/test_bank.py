@@ -115,6 +115,8 @@ class Bank(unittest.TestCase):
         flags = run(["pkg-config", "--cflags", "lockstep-machine"], env=environment)
         self.assertIn("-fvisibility=hidden", build_line())  # not in the flags: lintian forbids that in a .pc file
         self.assertIn("-ffp-contract=off", flags)
+        crate, = (files for folder, _, files in os.walk(root) if folder.endswith("/share/lockstep/rust"))
+        self.assertCountEqual(crate, ["Cargo.toml", *(name for name in os.listdir(os.path.join(SOURCE, "rust")) if name.endswith(".rs"))])
         where = os.path.join(self.folder, "elsewhere", "bank")
         self.check(self.build_example(where, environment))
 

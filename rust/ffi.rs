@@ -1,0 +1,95 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The structs and numbers of lockstep/state.h and lockstep/machine.h, under their names in C. A test compares each with C's.
+#![allow(non_camel_case_types)]
+
+use std::os::raw::{c_char, c_int, c_void};
+
+pub const LOCKSTEP_MANAGED_ABI: u32 = 1;
+pub const LOCKSTEP_NEVER: u64 = u64::MAX;
+pub const LOCKSTEP_TICK_AFTER_SKIP: u32 = 5;
+pub const LOCKSTEP_EINVAL: c_int = -4;
+
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub struct lockstep_bytes {
+    pub at: *const u8,
+    pub count: usize,
+}
+
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub struct lockstep_range {
+    pub prefix: lockstep_bytes,
+    pub from: lockstep_bytes,
+    pub to: lockstep_bytes,
+    pub reverse: bool,
+    pub key: lockstep_bytes,
+    pub value: lockstep_bytes,
+}
+
+#[repr(C)]
+pub struct lockstep_state_calls {
+    pub size: u32,
+    pub reserved: u32,
+    pub get: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, *mut lockstep_bytes) -> bool,
+    pub put: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, lockstep_bytes),
+    pub remove: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> bool,
+    pub next: unsafe extern "C" fn(*mut lockstep_state, *mut lockstep_range) -> bool,
+    pub count: unsafe extern "C" fn(*mut lockstep_state, *const lockstep_range) -> u64,
+    pub reply: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes),
+    pub reject: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes),
+    pub emit: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, lockstep_bytes),
+    pub scratch: *const c_void,
+    pub format: *const c_void,
+}
+
+#[repr(C)]
+pub struct lockstep_command {
+    pub size: u32,
+    pub kind: u32,
+    pub index: u64,
+    pub position: u64,
+    pub term: u64,
+    pub time_ns: u64,
+    pub session: u64,
+    pub seq: u64,
+    pub entity: u64,
+    pub payload: *const u8,
+    pub payload_bytes: usize,
+    pub client: *const c_char,
+    pub resumed_ns: u64,
+}
+
+#[repr(C)]
+pub struct lockstep_host {
+    pub size: u32,
+    pub abi: u32,
+    pub context: *mut c_void,
+    pub log: unsafe extern "C" fn(*mut c_void, *const c_char),
+    pub definition: *const c_void,
+    pub metric: unsafe extern "C" fn(*mut c_void, *const c_char, *const c_char, u64),
+    pub first_quota_bytes: u64,
+    pub secret: *const u8,
+}
+
+#[repr(C)]
+pub struct lockstep_state {
+    pub size: u32,
+    pub reserved: u32,
+    pub calls: *const lockstep_state_calls,
+    pub command: *const lockstep_command,
+    pub host: *const lockstep_host,
+}
+
+#[repr(C)]
+pub struct lockstep_managed {
+    pub size: u32,
+    pub abi: u32,
+    pub name: *const c_char,
+    pub version: *const c_char,
+    pub apply: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int,
+    pub query: Option<unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes) -> c_int>,
+    pub due_ns: Option<unsafe extern "C" fn(*mut lockstep_state) -> u64>,
+    pub tick: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
+    pub convert: Option<unsafe extern "C" fn(*mut lockstep_state, *const c_char) -> c_int>,
+}

@@ -1,0 +1,303 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Managed machines for lockstep: you write `apply`, and lockstep keeps the data in an ordered map.
+//!
+//! ```
+//! use lockstep_state::{Refusal, Result, State, View};
+//!
+//! fn claim(state: &State, name: &[u8]) -> Result {
+//!     if state.get(name).is_some() {
+//!         return Err(Refusal::new(1, "the name is taken"));
+//!     }
+//!     state.put(name, state.client());
+//!     Ok(())
+//! }
+//!
+//! fn owner(view: &View, name: &[u8]) -> Result {
+//!     view.reply(view.get(name).ok_or(Refusal::new(2, "the name is free"))?)
+//! }
+//!
+//! lockstep_state::machine! { name: "names", version: "1", apply: claim, query: owner }
+//! ```
+//!
+//! Build the machine as a `cdylib`. A *call* is one run of one of its functions. A call reads its own writes. If it returns
+//! `Ok`, its changes and events take effect together. If it returns a [`Refusal`], they are undone. An operation that exceeds
+//! a limit of `lockstep/state.h` does nothing, and lockstep then refuses the call, whatever the call returns.
+//!
+//! A call must decide only by its arguments and the map. Use no static variables, clock, environment, files or threads, and
+//! no `HashMap` or `HashSet`, whose order is random.
+//!
+//! A panic is a fault: the replica starts again, and a command that keeps failing is skipped. If memory runs out, the replica
+//! waits for more, and nothing is skipped. For that, this crate sets the global allocator.
+#![warn(missing_docs)]
+
+mod ffi;
+#[doc(hidden)]
+pub mod table;
+
+use ffi::{lockstep_bytes, lockstep_command, lockstep_range, lockstep_state, lockstep_state_calls};
+use std::borrow::Cow;
+use std::ffi::{CStr, CString};
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::os::raw::c_char;
+
+/// The result of a call, and of the functions that it uses with `?`.
+pub type Result<T = ()> = std::result::Result<T, Refusal>;
+
+/// The reason to undo a call. The client gets the code and the text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    code: u16,
+    why: Cow<'static, str>,
+}
+
+impl Refusal {
+    /// A refusal with a code of your choice. Panics unless the code is 1 to 999.
+    #[track_caller]
+    pub fn new(code: u16, why: impl Into<Cow<'static, str>>) -> Self {
+        assert!((1..=999).contains(&code), "the code of a refusal must be 1 to 999, but is {code}");
+        Self { code, why: why.into() }
+    }
+}
+
+/// The functions that every call has. None of them changes the map.
+///
+/// A call only borrows its view, so neither the view nor bytes from the map can outlive the call.
+pub struct View {
+    // Only table.rs makes a view, from the argument of a running call. So this pointer, the pointers in its struct, and all bytes
+    // that lockstep returns are valid while the view exists. A raw pointer also keeps the view on the call's thread.
+    raw: *mut lockstep_state,
+}
+
+impl View {
+    /// The value of a key. The bytes stay as they are, even if the key is overwritten or deleted meanwhile.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&[u8]> {
+        let mut value = NO_BYTES;
+        unsafe { (self.calls().get)(self.raw, lend(key.as_ref()), &mut value).then(|| borrow(value)) }
+    }
+
+    /// All keys with their values, in the order of the keys. The methods of [`Pairs`] narrow the range.
+    pub fn pairs<'bounds>(&self) -> Pairs<'_, 'bounds> {
+        let range =
+            lockstep_range { prefix: NO_BYTES, from: NO_BYTES, to: NO_BYTES, reverse: false, key: NO_BYTES, value: NO_BYTES };
+        Pairs { view: self, range, bounds: PhantomData }
+    }
+
+    /// Add to the reply. Always returns `Ok`, so that a call can end with it.
+    pub fn reply(&self, bytes: impl AsRef<[u8]>) -> Result {
+        unsafe { (self.calls().reply)(self.raw, lend(bytes.as_ref())) };
+        Ok(())
+    }
+
+    /// Add a text to the reply, like [`reply`](Self::reply). Write `write!(state, "{balance}")`.
+    pub fn write_fmt(&self, text: fmt::Arguments) -> Result {
+        self.reply(fmt::format(text))
+    }
+
+    /// The name in the client's certificate. It is empty without TLS, and in a call that no client has caused.
+    pub fn client(&self) -> &str {
+        unsafe { borrow_text(self.command().client) }
+    }
+
+    /// The entity that the client has named; 0 = none.
+    pub fn entity(&self) -> u64 {
+        self.command().entity
+    }
+
+    /// Write a line to the log of each node that makes this call.
+    pub fn log(&self, line: &str) {
+        let host = self.host();
+        unsafe { (host.log)(host.context, c_text(line).as_ptr()) }
+    }
+
+    fn calls(&self) -> &lockstep_state_calls {
+        unsafe { &*(*self.raw).calls }
+    }
+
+    fn command(&self) -> &lockstep_command {
+        unsafe { &*(*self.raw).command }
+    }
+
+    fn host(&self) -> &ffi::lockstep_host {
+        unsafe { &*(*self.raw).host }
+    }
+}
+
+/// A [`View`] that can also change the map. `apply`, `tick` and `convert` get one.
+///
+/// A change needs no `&mut`, because it leaves all borrowed bytes and all [`Pairs`] valid.
+pub struct State(View);
+
+impl Deref for State {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.0
+    }
+}
+
+impl State {
+    /// Set the value of a key. A key has 1 to 4,096 bytes, and a value up to 2 MiB.
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        unsafe { (self.calls().put)(self.raw, lend(key.as_ref()), lend(value.as_ref())) }
+    }
+
+    /// Remove a key, and return whether it has existed.
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> bool {
+        unsafe { (self.calls().remove)(self.raw, lend(key.as_ref())) }
+    }
+
+    /// Tell watchers about an effect of the call, if the call returns `Ok`.
+    pub fn emit(&self, name: impl AsRef<[u8]>, bytes: impl AsRef<[u8]>) {
+        unsafe { (self.calls().emit)(self.raw, lend(name.as_ref()), lend(bytes.as_ref())) }
+    }
+
+    /// The log time of the command or tick, in ns since 1970. It is the same on every replica, and 0 in `convert`.
+    pub fn time_ns(&self) -> u64 {
+        self.command().time_ns
+    }
+
+    /// The log time at which the cluster last began to take commands. Nobody may have been able to renew a lease before then.
+    pub fn resumed_ns(&self) -> u64 {
+        self.command().resumed_ns
+    }
+
+    /// The number of the command or tick in the log, from 1, without gaps. It is 0 in `convert`.
+    pub fn position(&self) -> u64 {
+        self.command().position
+    }
+
+    /// Whether this is a tick, and the previous tick broke the machine and was skipped. The machine may now leave that work out.
+    pub fn is_tick_after_skip(&self) -> bool {
+        self.command().kind == ffi::LOCKSTEP_TICK_AFTER_SKIP
+    }
+
+    /// Set the number that `/metrics` shows as `lockstep_app_NAME{type="KIND"}`. A refusal does not undo this.
+    /// Both texts have up to 31 of `a-z A-Z 0-9 _`, and `kind` may be empty.
+    pub fn metric(&self, name: &str, kind: &str, value: u64) {
+        let host = self.host();
+        unsafe { (host.metric)(host.context, c_text(name).as_ptr(), c_text(kind).as_ptr(), value) }
+    }
+}
+
+/// An iterator over keys with their values, such as `state.pairs().prefix("bid/").rev().take(10)`.
+///
+/// Each step goes on after the last key in the map as it is now, so a loop may put and delete. Each step takes logarithmic time,
+/// and so does `count()` if no adapter comes before it. An empty bound sets no limit.
+#[derive(Clone)]
+#[must_use = "an iterator does nothing unless it is consumed"]
+pub struct Pairs<'call, 'bounds> {
+    view: &'call View,
+    range: lockstep_range, // the keys that are left lie after `key` and before `to`
+    bounds: PhantomData<&'bounds [u8]>,
+}
+
+impl<'call, 'bounds> Pairs<'call, 'bounds> {
+    /// Only the keys that begin with `prefix`.
+    pub fn prefix(mut self, prefix: &'bounds (impl AsRef<[u8]> + ?Sized)) -> Self {
+        self.range.prefix = lend(prefix.as_ref());
+        self
+    }
+
+    /// Only `key` and the keys after it.
+    pub fn from(mut self, key: &'bounds (impl AsRef<[u8]> + ?Sized)) -> Self {
+        self.range.from = lend(key.as_ref());
+        self
+    }
+
+    /// Only the keys after `key`, for example for the next page.
+    pub fn after(mut self, key: &'bounds (impl AsRef<[u8]> + ?Sized)) -> Self {
+        self.range.key = lend(key.as_ref());
+        self
+    }
+
+    /// Only the keys before `key`.
+    pub fn before(mut self, key: &'bounds (impl AsRef<[u8]> + ?Sized)) -> Self {
+        self.range.to = lend(key.as_ref());
+        self
+    }
+
+    fn first_of(&self, mut range: lockstep_range) -> Option<(&'call [u8], &'call [u8])> {
+        unsafe { (self.view.calls().next)(self.view.raw, &mut range).then(|| (borrow(range.key), borrow(range.value))) }
+    }
+}
+
+impl<'call> Iterator for Pairs<'call, '_> {
+    type Item = (&'call [u8], &'call [u8]);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (key, value) = self.first_of(self.range)?;
+        self.range.key = lend(key);
+        Some((key, value))
+    }
+
+    fn count(self) -> usize {
+        unsafe { (self.view.calls().count)(self.view.raw, &self.range) as usize }
+    }
+}
+
+impl DoubleEndedIterator for Pairs<'_, '_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let (key, value) = self.first_of(lockstep_range { reverse: true, key: NO_BYTES, ..self.range })?;
+        self.range.to = lend(key);
+        (key > unsafe { borrow(self.range.key) }).then_some((key, value))
+    }
+}
+
+/// Export a machine. Write this once, outside any function. The members after `apply` are optional, but keep this order.
+///
+/// | member | type | |
+/// |---|---|---|
+/// | `name` | a literal | 1 to 63 of `a-z 0-9 - _` |
+/// | `version` | a literal, or `env!(...)` | 1 to 63 printable characters |
+/// | `apply` | `fn(&State, &[u8]) -> Result` | apply a client's command |
+/// | `query` | `fn(&View, &[u8]) -> Result` | answer a query |
+/// | `due_ns` | `fn(&View) -> Option<u64>` | read from the map the log time at which the machine wants a tick |
+/// | `tick` | `fn(&State) -> Result` | do a bounded amount of the work that is due; comes with `due_ns` |
+/// | `convert` | `fn(&State, &str) -> Result` | adapt the map of the named version; a refusal stops the upgrade |
+#[macro_export]
+macro_rules! machine {
+    (name: $name:expr, version: $version:expr, apply: $apply:expr $(, query: $query:expr)?
+     $(, due_ns: $due_ns:expr, tick: $tick:expr)? $(, convert: $convert:expr)? $(,)?) => {
+        const _: () = {
+            use $crate::table as __table;
+            struct __Machine;
+            impl __table::Functions for __Machine {
+                const NAME: &'static str = concat!($name, "\0");
+                const VERSION: &'static str = concat!($version, "\0");
+                const APPLY: __table::Apply = $apply;
+                $(const QUERY: Option<__table::Query> = Some($query);)?
+                $(const TIMER: Option<(__table::Due, __table::Tick)> = Some(($due_ns, $tick));)?
+                $(const CONVERT: Option<__table::Convert> = Some($convert);)?
+            }
+            #[export_name = "lockstep_managed"]
+            pub static __TABLE: __table::Table = __table::Table::of::<__Machine>();
+        };
+    };
+}
+
+// --- between Rust and C ---
+
+const NO_BYTES: lockstep_bytes = lend(&[]);
+
+const fn lend(bytes: &[u8]) -> lockstep_bytes {
+    lockstep_bytes { at: bytes.as_ptr(), count: bytes.len() }
+}
+
+/// The caller chooses a lifetime for which the bytes stay valid.
+unsafe fn borrow<'a>(bytes: lockstep_bytes) -> &'a [u8] {
+    match bytes.count {
+        0 => &[], // `at` may be NULL
+        count => std::slice::from_raw_parts(bytes.at, count),
+    }
+}
+
+/// The same for a C string. A string that is not UTF-8 counts as empty.
+unsafe fn borrow_text<'a>(text: *const c_char) -> &'a str {
+    CStr::from_ptr(text).to_str().unwrap_or("")
+}
+
+fn c_text(text: &str) -> CString {
+    CString::new(text.replace('\0', "?")).unwrap_or_default()
+}
