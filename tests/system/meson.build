@@ -75,6 +75,8 @@ if grpc_python_plugin.found()
       'kill_loop': ['test_kill.py', ['OneInALoop', 'ThreeInALoop'], 300],
       'machine_faults': ['test_machine.py', ['FaultyCommands', 'BadRelease'], 300],
       'confinement_languages': ['test_confinement.py', ['Languages'], 400],
+      'languages_banks': ['test_languages.py', ['Banks'], 300],
+      'languages_crate': ['test_languages.py', ['Crate', 'Go'], 400],
       'machine_users': ['test_machine.py', ['OtherUsers'], 300],
       'machine_replica': ['test_machine.py', ['OneReplica'], 300],
       'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics', 'Backups'], 300],

@@ -204,6 +204,7 @@ class Installed(Case):
         self.assertEqual(self.sh("lockstep query get from"), "C")
         self.sh("cd /srv; cp -r /usr/share/doc/liblockstep-dev/examples/bank/* .; grep '^cc ' README.md | sh -e; "
                 "lockstep-sim --machine ./bank.so --seeds 2")
+        self.sh("""cd /srv/rust; test -f "$(grep '^lockstep-state' Cargo.toml | cut -d'"' -f2)/lib.rs" """)
 
     def reboot(self):
         self.debian.halt()

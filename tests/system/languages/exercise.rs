@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A machine for test_languages.py that uses all of the crate `lockstep-state`, and makes the mistakes that a command names.
+#![forbid(unsafe_code)]
+
+use lockstep_state::{Refusal, Result, State, View};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+lockstep_state::machine! { name: "exercise", version: env!("VERSION"), apply: apply, query: query, due_ns: due_ns, tick: tick, convert: convert }
+
+fn words(line: &[u8]) -> Vec<&str> {
+    std::str::from_utf8(line).unwrap_or("").split(' ').collect()
+}
+
+fn show<'a>(view: &View, mut pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Result {
+    pairs.try_for_each(|(key, value)| view.reply([key, b"=", value, b";"].concat()))
+}
+
+fn apply(state: &State, command: &[u8]) -> Result {
+    match words(command)[..] {
+        ["put", key, value] => state.put(key, value),
+        ["put", key] => state.put(key, ""),
+        ["delete", key] => write!(state, "{}", state.delete(key))?,
+        ["move", prefix, to] => {
+            for (key, value) in state.pairs().prefix(prefix) {
+                state.delete(key);
+                state.put([to.as_bytes(), key].concat(), value);
+                state.emit(key, value);
+            }
+        }
+        ["refuse", code] => {
+            state.put("refused", "");
+            write!(state, "replaced")?;
+            return Err(Refusal::new(code.parse().unwrap_or(1), format!("with {code}")));
+        }
+        ["stamp"] => {
+            write!(state, "{} {} {} {}", state.client(), state.entity(), state.time_ns(), state.resumed_ns() <= state.time_ns())?
+        }
+        ["alarm"] => state.put("due", (state.time_ns() + 1_000_000_000).to_be_bytes()),
+        ["report"] => {
+            state.log("a zero\0in a line");
+            state.metric("position", "rust", state.position());
+        }
+        ["hold", mebibytes] => {
+            let mut memory = Vec::<u8>::new();
+            memory.try_reserve(mebibytes.parse::<usize>().unwrap_or(0) << 20).map_err(|_| Refusal::new(2, "no memory"))?;
+            state.put("held", (memory.as_ptr() as usize > 4096).to_string());
+        }
+        ["year"] => write!(state, "{}", SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / (365 * 86400))?,
+        #[cfg(careless)]
+        ["shuffle"] => {
+            static CALLS: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
+            state.metric("calls", "", CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed).into());
+            write!(state, "{:?}", (0..20).zip(0..).collect::<std::collections::HashMap<u8, u8>>())?
+        }
+        _ => query(state, command)?,
+    }
+    Ok(())
+}
+
+fn query(view: &View, query: &[u8]) -> Result {
+    match words(query)[..] {
+        ["all"] => show(view, view.pairs()),
+        ["range", from, to] => show(view, view.pairs().from(from).before(to)),
+        ["back", after] => show(view, view.pairs().after(after).rev()),
+        ["ends"] => {
+            let mut pairs = view.pairs();
+            show(view, [pairs.next(), pairs.next_back()].into_iter().flatten())?;
+            write!(view, "{} between;", pairs.clone().count())?;
+            show(view, pairs.rev())
+        }
+        ["panic"] => panic!("on purpose"),
+        ["panic", "long"] => panic!("{}", "long ".repeat(1 << 18)),
+        ["panic", "twice"] => std::panic::panic_any(PanicsWhenDropped),
+        _ => Err(Refusal::new(1, "unknown")),
+    }
+}
+
+struct PanicsWhenDropped;
+
+impl Drop for PanicsWhenDropped {
+    fn drop(&mut self) {
+        panic!("again")
+    }
+}
+
+fn due_ns(view: &View) -> Option<u64> {
+    Some(u64::from_be_bytes(view.get("due")?.try_into().expect("a time has 8 bytes")))
+}
+
+fn tick(state: &State) -> Result {
+    state.delete("due");
+    state.emit("alarm", state.is_tick_after_skip().to_string());
+    Ok(())
+}
+
+fn convert(state: &State, from_version: &str) -> Result {
+    state.put("from", from_version);
+    Ok(())
+}

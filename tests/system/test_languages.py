@@ -1,0 +1,229 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Managed machines in other languages: the banks of examples/bank, the crate in rust/, and what the kit makes of a runtime."""
+import json
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import tempfile
+
+from harness import process, settings
+from harness.case import main
+from test_machine import BANK, MachineCase, build, metric, metric_lines
+
+CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("rust", "include", "tests/system/languages"))
+# Debian's compilers come before those of rustup.
+COMPILERS = {"PATH": f"/usr/bin:{os.environ['PATH']}", "PKG_CONFIG_LIBDIR": "/nowhere", "PKG_CONFIG_PATH": ""}
+
+
+class LanguageCase(MachineCase):
+    """The tests of a class share a folder with their machines."""
+
+    @classmethod
+    def setUpClass(cls):
+        settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
+        cls.folder = pathlib.Path(cls.enterClassContext(tempfile.TemporaryDirectory(prefix="languages-", dir=settings.TEMPORARY)))
+
+    @classmethod
+    def shell(cls, line, code=0, source=""):
+        """Run a compiler, which must not warn. Returns its output."""
+        done = subprocess.run(line, shell=True, cwd=cls.folder, input=source, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+                              env={**COMPILERS, "HOME": str(cls.folder)}, check=False)
+        assert done.returncode == code and (code != 0 or "warning" not in done.stdout), f"{line}\n{done.stdout}"
+        return done.stdout
+
+    def machine(self, words, lines="", code=0):
+        found, out, errors = process.run([settings.PROGRAM, "machine", *words.split()], settings.timeout(60), directory=self.folder,
+                                         stdin=lines.encode())
+        self.assertEqual(found, code, f"{words}\n{out}{errors}")
+        return out
+
+    def diagnostics(self, file, code=0):
+        return {found["name"]: found["level"] for found in json.loads(self.machine(f"check {file} -o json", code=code))["diagnostics"]}
+
+    def failure(self, file, lines):
+        return json.loads(self.machine(f"test {file} - --skip symbols --rounds 1 --seed 1 -o json", lines, 1))["failure"]
+
+    def start(self, file, **options):
+        self.directory = tempfile.mkdtemp(dir=self.directory)
+        self.nodes = self.cluster(nodes=1, machine=str(self.folder / file), **options)
+        return self.nodes.start().settled()
+
+
+class Banks(LanguageCase):
+    FILES = ("bank.so", "bank-rust.so", "bank-cpp.so")
+    CONVERSATION = [
+        b"open alice", b"open alice", b"deposit alice 100", b"transfer alice bob 30", b"open bob", b"transfer alice bob 30",
+        b"transfer bob alice 31", b"transfer bob bob 30", b"transfer bob bob 31", b"transfer carol bob 1", b"transfer alice carol 71",
+        b"balance alice", b"balance carol", b" \tdeposit\nbob\v\f007\r", b"open \xff\xc2\xa0%s", b"deposit \xff\xc2\xa0%s 1000000000000",
+        b"open " + b"x" * 31, b"open " + b"x" * 32, b"balance " + b"x" * 119, b"balance " + b"x" * 120, b"open " + b"x" * 5000,
+        b"open a\0b", b"balance alice\0", b"", b" ", b"open", b"open a b", b"OPEN a", b"overdrafts", b"transfer alice bob 1 2",
+        *(verb + amount for verb in (b"deposit alice ", b"transfer carol bob ")
+          for amount in (b"0", b"-5", b"+5", b"-", b"5x", b"0x5", b"1e3", b"\xff", b"1000000000001", b"0" * 90 + b"1", b"%d" % -2**63,
+                         b"%d" % (2**64 + 1)))]
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        for source in (CRATE, INCLUDE):
+            (cls.folder / source.name).symlink_to(source)
+        cls.folder = shutil.copytree(BANK.parent, cls.folder / "examples/bank", ignore=shutil.ignore_patterns("target", "*.lock", "*.so"))
+        for line in re.findall(r"^(?:cc|c\+\+|cargo) .*", (cls.folder / "README.md").read_text(), re.MULTILINE):
+            cls.shell(line)
+
+    def test_the_header_and_the_bank_are_strict_cpp(self):
+        for compiler in ("g++", "clang++"):
+            self.shell(f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion -I{INCLUDE} -fsyntax-only bank.cpp")
+
+    def test_all_give_the_same_replies_and_pass_the_kit(self):
+        lines = "".join(f"% {line.hex(' ')}\n" for line in self.CONVERSATION) + "? balance bob\n? balance carol\n? hello\n"
+        expected = self.machine("run bank.so", lines)
+        self.assertIn("\n1000000000000\n", expected)
+        for file in self.FILES:
+            with self.subTest(file):
+                self.assertEqual(self.machine(f"run {file}", lines), expected)
+                self.assertEqual(self.diagnostics(file), {"rust": "note"} if "rust" in file else {})
+                self.machine(f"test {file} - --from bank.so --rounds 1", lines)
+
+    def test_a_node_goes_from_c_to_rust_to_cpp_unless_an_account_is_overdrawn(self):
+        build(BANK, self.folder / "second.so", "-DBANK_VERSION=2")
+        node = self.start("bank.so")
+        node.write(b"open alice")
+        node.write(b"open bob")
+        for file, balance in (("bank-rust.so", b"1"), ("bank-cpp.so", b"2"), ("second.so", b"3")):
+            self.assertEqual(node.write(b"deposit bob 1").reply, balance)
+            self.lockstep("machine", "upgrade", self.folder / file)
+        self.assertEqual(node.write(b"transfer bob alice 4").reply, b"-1")
+        for file in self.FILES[1:]:
+            self.assertIn("an account is overdrawn", self.lockstep("machine", "upgrade", self.folder / file, code=5))
+
+    def test_the_conversation_leaves_the_same_hash(self):
+        hashes = set()
+        for file in self.FILES:
+            node = self.start(file)
+            for line in filter(None, self.CONVERSATION):
+                node.write(line)
+            hashes.add(self.nodes.wait_hashes()[0].state_hash)
+            self.nodes.close()
+        self.assertEqual(len(hashes), 1)
+
+
+class Crate(LanguageCase):
+    RUSTC = "rustc --edition 2021 --crate-type cdylib --extern lockstep_state=liblockstep_state.rlib"
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.shell(f"rustc --edition 2021 --crate-type rlib --crate-name lockstep_state {CRATE}/lib.rs")
+        cls.shell(f"VERSION=1 {cls.RUSTC} -C strip=symbols {LANGUAGES}/exercise.rs -o exercise.so")
+        cls.shell(f"VERSION=2 {cls.RUSTC} -C strip=debuginfo --cfg careless {LANGUAGES}/exercise.rs -o careless.so")
+
+    def test_the_structs_and_numbers_are_those_of_the_header(self):
+        ffi = (CRATE / "ffi.rs").read_text()
+        facts = [(name, name) for name in re.findall(r"pub const (\w+)", ffi)]  # in C, in Rust
+        for name, body in re.findall(r"pub struct (\w+) \{(.*?)\n\}", ffi, re.DOTALL):
+            facts.append((f"sizeof(struct {name})", f"std::mem::size_of::<{name}>()"))
+            for member in re.findall(r"pub (\w+):", body):
+                place = f"place(|s: *const {name}| unsafe {{ std::ptr::addr_of!((*s).{member}) }})"
+                facts += [(f"offsetof(struct {name}, {member})", f"{place}.0"), (f"sizeof(((struct {name} *)0)->{member})", f"{place}.1")]
+        self.assertGreater(len(facts), 100)
+        program = ffi + """fn place<S, M>(member: fn(*const S) -> *const M) -> (usize, usize) {
+            let whole = std::mem::MaybeUninit::<S>::uninit();
+            (member(whole.as_ptr()) as usize - whole.as_ptr() as usize, std::mem::size_of::<M>())
+        }
+        fn main() {""" + "".join(f'println!("_Static_assert({c} == {{}}, \\"\\");", {rust} as i64);' for c, rust in facts) + "}"
+        self.shell(f"rustc --edition 2021 - -o facts && ./facts | cc -I{INCLUDE} -include lockstep/state.h -fsyntax-only -xc -", source=program)
+
+    def test_the_example_compiles_but_no_query_that_writes_and_no_bytes_that_outlive_their_call(self):
+        example = re.sub(r"(?m)^//! ?", "", (CRATE / "lib.rs").read_text().split("```")[1])
+        check = f"{self.RUSTC} --emit metadata -"
+        self.shell(check, source=example)
+        for right, wrong, error in (
+                ("view.reply(", 'view.put(name, ""); view.reply(', "no method named `put`"),
+                ("query: owner", "query: claim", "mismatched types"),
+                ("state: &State", "state: &'static State", "mismatched types"),
+                ("Ok(())", "let _kept: Option<&'static [u8]> = state.get(name); Ok(())", "lifetime may not live long enough"),
+                ("Ok(())", "let mut pairs = state.pairs().prefix(&name.to_vec()); pairs.next(); Ok(())", "dropped while borrowed"),
+                ("Ok(())", "std::thread::scope(|s| { s.spawn(|| state.delete(name)); }); Ok(())", "between threads")):
+            self.assertIn(error, self.shell(check, 1, example.replace(right, wrong)))
+
+    def test_the_map_ranges_events_refusals_and_timers(self):
+        script = [
+            ("put a/1 x", "ok"), ("put a/2", "ok"), ("put b y", "ok"), ("put c z", "ok"), ("put d w", "ok"),
+            ("delete d", "true"), ("delete d", "false"),
+            ("? range a/2 c", "a/2=;b=y;"), ("? back a/2", "c=z;b=y;"), ("? ends", "a/1=x;c=z;2 between;b=y;a/2=;"),
+            ("move a/ z", "ok * a/1 x * a/2"), ("refuse 999", "refused (code 999): with 999"), ("? all", "b=y;c=z;za/1=x;za/2=;"),
+            ("@ada stamp", "ada 0 1735689600000000000 true"), ("alarm", "ok"), ("+ 1h", "tick at 1s * alarm false")]
+        out = self.machine("run exercise.so", "".join(f"{line}\n" for line, _ in script))
+        self.assertEqual(" ".join(out.split()), " ".join(f"> {line} {answer}" for line, answer in script))
+
+    def test_a_panic_is_a_fault_with_its_message(self):
+        for line, message in (("panic", "panic: on purpose"), ("panic long", "panic: long long"), ("panic twice", "has a fault: panic"),
+                              ("refuse 0", "must be 1 to 999, but is 0"), ("put due soon", "signal 6")):
+            failure = self.failure("exercise.so", line)
+            self.assertEqual(failure["probe"], "crashes")
+            self.assertIn(message, failure["text"])
+
+    def test_a_node_shows_logs_metrics_and_panics_and_converts(self):
+        node = self.start("exercise.so")
+        position = node.write(b"report").position
+        self.wait(lambda: f'lockstep_app_position{{type="rust"}} {position}' in metric_lines(node))
+        self.wait(lambda: "machine: a zero?in a line" in node.output.read_text())
+        self.assertIn("was skipped", self.lockstep("propose", "panic", "--timeout", "60s", code=5))
+        self.wait(lambda: "saying: panic: on purpose" in node.output.read_text())
+        self.lockstep("machine", "upgrade", self.folder / "careless.so")
+        self.assertEqual(node.read(b"all").reply, b"from=1;")
+        self.background(self.command("propose", "put due soon"), stderr=subprocess.DEVNULL)
+        self.wait(lambda: "machine: panic: a time has 8 bytes" in node.output.read_text())
+
+    def test_a_lack_of_memory_neither_refuses_nor_skips_the_command(self):  # X11
+        node = self.start("exercise.so", sections={"runner": {"memory": "64MiB"}})
+        self.lockstep("state", "quota", "60MiB")
+        for key in range(52):  # with a small state, the command would count as one that allocates without end
+            node.write(b"put %d %s" % (key, b"x" * 1000000))
+        self.background(self.command("propose", "hold 100", "--no-session"), stderr=subprocess.DEVNULL)
+        self.wait(lambda: metric(node, 'problem{code="out_of_memory"}') == 1)
+        self.assertIn("Raise runner.memory, which is 64", self.lockstep("status"))
+        self.nodes.stop()
+        node.environment.update(LOCKSTEP_RUNNER_MEMORY="256MiB")
+        self.assertEqual(self.nodes.start().settled().read(b"range held i").reply, b"held=true;")
+
+    def test_the_standard_library_passes_the_check_but_a_hash_map_and_static_variables_do_not(self):
+        self.assertEqual(self.diagnostics("exercise.so"), {"rust": "note"})
+        self.assertEqual(self.diagnostics("careless.so", 1), {"rust": "note", "random": "error", "statics": "warning"})
+
+    def test_the_probes_find_a_coarse_clock_and_the_order_of_a_hash_map(self):
+        for file, line in (("exercise.so", "year"), ("careless.so", "shuffle")):
+            self.assertEqual(self.failure(file, line)["condition"], "in a second process")
+
+
+class Go(LanguageCase):
+    def test_the_mark_of_the_runtime_excuses_only_the_symbols_of_the_runtime(self):
+        # This file in C stands in for Go, which only the full length has.
+        source = """#include <pthread.h>
+            #include <stdlib.h>
+            #include <time.h>
+            const char mark[] = MARK;
+            int language_work(void) { return (long)pthread_create + (long)nanosleep + (long)rand; }"""
+        for mark, found in (("\\xff Go buildinf:", {"go", "random"}), ("Go", {"clock", "random", "threads", "statics"})):
+            self.shell(f"""cc -shared -fPIC -I{INCLUDE} -DMARK='"{mark}"' {LANGUAGES}/shell.c -xc - -o shell.so""", source=source)
+            self.assertEqual(set(self.diagnostics("shell.so", 1)), found | {"hash", "snapshots"})
+
+    if settings.FULL:
+        def test_a_real_machine_passes_unless_it_depends_on_the_order_of_a_map(self):
+            (self.folder / "order.go").write_text("""package main
+                import "C"
+                //export language_work
+                func language_work() C.int { for key := range map[C.int]int{1: 1, 2: 2, 3: 3, 4: 4} { return key }; return 0 }
+                func main() {}""".replace("    ", ""))
+            self.shell(f"cc -c -fPIC -I{INCLUDE} {LANGUAGES}/shell.c")
+            for source in (LANGUAGES / "work.go", self.folder / "order.go"):
+                self.shell(f"go build -buildmode=c-shared -ldflags -extldflags={self.folder}/shell.o -o {source.stem}.so {source}")
+            self.assertEqual(self.diagnostics("work.so"), {"go": "note", "hash": "warning", "snapshots": "warning"})
+            self.machine("test work.so - --rounds 2 --length 20", "work\n")
+            self.assertEqual(self.failure("order.so", "work\n" * 50)["probe"], "processes")
+
+
+if __name__ == "__main__":
+    main()
