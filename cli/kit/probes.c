@@ -496,20 +496,17 @@ const struct probe probes[] = {
      "In a cluster, such a call holds up all clients while the machine starts again. Refuse wrong input instead.", 0,
      probe_crashes},
     {"pointers", "the bytes from the map are only read",
-     "The bytes from lockstep_get() and lockstep_next() are read-only. In a cluster, such a write stops all "
-     "snapshots.\n"
-     "Copy the bytes, change the copy, and call lockstep_put().",
+     "The bytes from lockstep_get() and lockstep_next() are read-only. In a cluster, such a write stops all\n"
+     "snapshots. Copy the bytes, change the copy, and call lockstep_put().",
      NEEDS_MANAGED, probe_pointers},
     {"queries", "query() and due_ns() change nothing",
-     "Only apply(), tick() and convert() may change the map, or emit events. Any other call is refused with code "
-     "1008.\n"
-     "query() must return 0, or a code of 1 to 999.",
+     "Only apply(), tick() and convert() may change the map, or emit events; other calls are refused with\n"
+     "code 1008. query() must return 0, or a code of 1 to 999.",
      NEEDS_MANAGED, probe_read_only},
     {"ticks", "each tick does the work that is due",
-     "In a cluster, such ticks come again without end. tick() must return 0, and must remove or postpone the work "
-     "that\n"
-     "due_ns() reports, including work that is due exactly at time_ns. If so many ticks are intended, add --skip "
-     "ticks.",
+     "In a cluster, such ticks come again without end. tick() must return 0, and must remove or postpone the\n"
+     "work that due_ns() reports, including work that is due exactly at time_ns.\n"
+     "If so many ticks are intended, add --skip ticks.",
      NEEDS_MANAGED, probe_ticks},
     {"faults", "every turn of a handler",
      "A fault is a mistake of the behaviour. For a wrong message, return lockstep_refuse() with a code of 1 to 999.\n"
@@ -523,20 +520,18 @@ const struct probe probes[] = {
      "If so many messages are intended, add --skip cycles.",
      NEEDS_ENTITIES, probe_cycles},
     {"processes", "in a second process",
-     "The machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it has "
-     "not\n"
-     "written, such as padding. Take the time from time_ns, seed random numbers with the position, and clear structs.",
+     "The machine is not deterministic. It probably uses an address, a clock, random numbers, or bytes that it\n"
+     "has not written, such as a struct's padding.\n"
+     "Take the time from time_ns, seed random numbers with the position, and clear structs with memset().",
      0, probe_process},
     {"processes", "with other bytes in unused memory",
      "The machine probably reads memory that it has not written: a variable without a value, padding, a freed block,\n"
      "or the byte after a payload, which has no final 0. Or it sorts by addresses, or calls rand().",
      NEEDS_PLAIN | NEEDS_ENTITIES, probe_poison},
     {"processes", "with other bytes in unused memory",
-     "The machine probably uses bytes that it has not written: the padding of a struct (clear the struct with "
-     "memset()), a\n"
-     "variable without a value, or the byte after a command or a value, which have no final 0 (use "
-     "lockstep_string()).\n"
-     "Or it keeps a pointer from an earlier call, or calls rand().",
+     "The machine probably uses bytes that it has not written: a struct's padding, the rest of an array, or a\n"
+     "variable without a value. Clear them with memset(). Commands and values have no final 0, so read texts\n"
+     "with lockstep_string(). The machine may also keep a pointer from an earlier call, or call rand().",
      NEEDS_MANAGED, probe_poison},
     {"queries", "with fewer queries",
      "A query changes the state. Each replica gets other queries, so query() must only read.",
@@ -557,9 +552,8 @@ const struct probe probes[] = {
      "Keep all state in the record of an entity, or in the machine that open() returns.",
      NEEDS_PLAIN | NEEDS_ENTITIES | NEEDS_SNAPSHOTS, probe_restart},
     {"snapshots", "restored in a new process",
-     "A part of the state is outside the map: probably in a static variable, or behind a pointer from an earlier "
-     "call.\n"
-     "Only the map survives a restart, so keep all state in the map.",
+     "A part of the state is outside the map: probably in a static variable, or behind\n"
+     "a pointer from an earlier call. Only the map survives a restart, so keep all state in the map.",
      NEEDS_MANAGED, probe_restart},
     {"snapshots", "with commands while a snapshot is written",
      "snapshot_begin() does not freeze the state. Commands go on until snapshot_end(), and must not show in the "

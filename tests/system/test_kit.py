@@ -34,9 +34,9 @@ class KitCase(Case):
         return json.loads(self.machine(f"test --length 40 {words} --skip {skip} --seed {seed} -o json",
                                        code, lines, mistake))
 
-    def finds(self, words, mistake, probe, sentence, lines_max, lines=LINES, rounds=500):
+    def finds(self, words, mistake, probe, sentence, lines_max, rounds=500, **options):
         with self.subTest(words=words, mistake=mistake):
-            failure = self.run_machine_test(f"{words} --rounds {rounds}", 1, mistake, lines=lines)["failure"]
+            failure = self.run_machine_test(f"{words} --rounds {rounds}", 1, mistake, **options)["failure"]
             self.assertEqual(failure["probe"], probe, failure)
             self.assertIn(sentence, failure["text"] + failure["advice"], failure)
             self.assertLessEqual(len(failure["lines"]), lines_max, failure)
@@ -240,8 +240,9 @@ class Mistakes(KitCase):
         self.build("managed", "new", "-DSPOILS_CONVERT=1 -DVERSION=\"2\"")
         for row in [("refusal", "upgrade", "convert() refuses the state of version 1: too old", 1),
                     ("get", "upgrade", "convert() writes into", 1), ("clock", "upgrade", "must get the same map", 1),
-                    ("padded value", "upgrade", "a key or a value differs", 1), ("new key", "answers", "in convert()", 3)]:
-            self.finds("new.so - --from old.so", *row, rounds=4)
+                    ("padded value", "upgrade", "a key or a value differs", 1),
+                    ("new key", "answers", "in convert()", 4)]:  # one line places the snapshot
+            self.finds("new.so - --from old.so", *row, rounds=20, skip="symbols,processes,snapshots")
         self.assertNotIn("warning", self.machine("test new.so - --from old.so --rounds 1 --skip symbols", 0, MANAGED_LINES))
         self.assertIn("convert() does not run", self.machine("test new.so - --from new.so --rounds 1 --skip symbols", 0, LINES))
 
