@@ -97,6 +97,7 @@ enum runner_flag {
     RUNNER_HAS_ENTITIES = 64,      /* the machine is the built-in machine for entities */
     RUNNER_HASH_COMPARED = 128,    /* N4: the snapshot that the runner started from had a hash to compare with */
     RUNNER_CHECKS_SNAPSHOTS = 256, /* N5: a built-in machine, which compares its hash with the bytes that it writes */
+    RUNNER_SPOOLS = 512,           /* N6: the machine writes its snapshots into memory, between two commands */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -148,7 +149,7 @@ enum record_type {
     RECORD_STATE_BEGIN, /* struct state_begin; only in `state` */
     RECORD_STATE,       /* the next bytes of a snapshot */
     RECORD_STATE_END,   /* the snapshot is complete */
-    RECORD_STATE_ABORT, /* the machine could not take the snapshot */
+    RECORD_STATE_ABORT, /* the machine could not take the snapshot; the reason as text */
     RECORD_QUERY,       /* struct query_record, then the query */
     RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
     RECORD_QUERIED,     /* struct answer_record, the reply to the oldest open query, then query_ns if known */
@@ -161,6 +162,7 @@ struct state_begin {
     struct entry_base base; /* the last whole entry in the snapshot */
     uint32_t base_crc;      /* channel_base_crc() from the time when that entry was applied */
     uint32_t purpose;       /* enum state_purpose */
+    uint64_t spool_ns;      /* N6: how long snapshot_write() has taken before this record */
 };
 
 struct query_record {
@@ -261,7 +263,7 @@ struct runner_call {
 };
 
 struct runner_status {
-    bool started, has_state_hash, can_snapshot, checks_snapshots, has_entities, parked, at_end,
+    bool started, has_state_hash, can_snapshot, spools, checks_snapshots, has_entities, parked, at_end,
         failed; /* enum runner_flag */
     raft_index applied_index;
     log_position applied_position;

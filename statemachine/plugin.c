@@ -206,11 +206,14 @@ static const char *find_fault(const struct lockstep_machine *machine)
     if (machine->open == NULL) return "it has no open";
     if (machine->close == NULL) return "it has no close";
     if (machine->apply == NULL) return "it has no apply";
-    bool some = machine->snapshot_begin != NULL || machine->snapshot_write != NULL || machine->snapshot_end != NULL ||
-                machine->restore != NULL;
-    bool all = machine->snapshot_begin != NULL && machine->snapshot_write != NULL && machine->snapshot_end != NULL &&
-               machine->restore != NULL;
-    if (some && !all) return "snapshot_begin, snapshot_write, snapshot_end and restore come together or not at all";
+    if (machine->snapshot_begin != NULL && machine->snapshot_end == NULL)
+        return "it has snapshot_begin, but no snapshot_end";
+    if (machine->snapshot_end != NULL && machine->snapshot_begin == NULL)
+        return "it has snapshot_end, but no snapshot_begin; set both or neither";
+    bool wants_snapshots =
+        machine->snapshot_begin != NULL || machine->snapshot_write != NULL || machine->restore != NULL;
+    if (wants_snapshots && machine->snapshot_write == NULL) return "its snapshots also need snapshot_write";
+    if (wants_snapshots && machine->restore == NULL) return "its snapshots also need restore";
     return NULL;
 }
 
@@ -382,7 +385,7 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
     if (ret->error == 0) {
         snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
         snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
-        ret->about.can_snapshot = plugin.machine.snapshot_begin != NULL;
+        ret->about.can_snapshot = plugin.machine.snapshot_write != NULL;
         ret->about.has_hash = plugin.machine.hash != NULL;
         const struct lockstep_entities *definition = entities_definition(&plugin.machine);
         if (definition != NULL) entities_example(definition, ret->about.example, sizeof ret->about.example);

@@ -651,10 +651,12 @@ static void runner_start(struct runner *runner)
     if (!is_within_entry(runner)) runner_publish_hashes(runner);
     snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
     runner->started = true;
+    bool can_snapshot = runner->table.snapshot_write != NULL;
     bool has_entities = entities_definition(&runner->table) != NULL;
     bool is_built_in = has_entities || managed_definition(&runner->table) != NULL;
     board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
-                           (runner->table.snapshot_begin != NULL ? RUNNER_CAN_SNAPSHOT : 0u) |
+                           (can_snapshot ? RUNNER_CAN_SNAPSHOT : 0u) |
+                           (can_snapshot && runner->table.snapshot_begin == NULL ? RUNNER_SPOOLS : 0u) |
                            (has_entities ? RUNNER_HAS_ENTITIES : 0u) | (is_built_in ? RUNNER_CHECKS_SNAPSHOTS : 0u));
     announce(runner);
 }

@@ -14,6 +14,7 @@
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner.h"
+#include "statemachine/spool.h"
 
 enum {
     HASH_EVERY = 1024,
@@ -106,14 +107,16 @@ struct runner {
     /* In state READY the frozen state belongs to the snapshot writer, otherwise to the machine's thread. */
     _Atomic int frozen; /* enum frozen; release and acquire hand the members below over */
     bool machine_is_frozen;
-    void *frozen_machine;     /* from the machine's snapshot_begin */
-    uint8_t *frozen_sessions; /* NULL in state READY: the snapshot could not be taken */
+    void *frozen_machine; /* from the machine's snapshot_begin */
+    struct spool spool;   /* N6: the frozen state of a machine without snapshot_begin */
+    uint8_t *frozen_sessions;
     uint64_t frozen_sessions_bytes;
     struct {
         struct state_begin begin;
         struct lockstep_hash state_hash, sessions_hash, reply_hash;
         struct runner_configuration configuration;
-        uint64_t bytes; /* size of the snapshot; runner_write() sets it at the end */
+        uint64_t bytes;      /* size of the snapshot; runner_write() sets it at the end */
+        const char *failure; /* why the snapshot cannot be completed; NULL = it can */
     } frozen_is;
 };
 

@@ -11,7 +11,7 @@
  *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
  *
  * Sections consist of runs, because the size of the machine's state is not known in advance.
- * Rules, worded in README.md: N1 when-due; N2 content; N4 checked-input. */
+ * Rules, worded in README.md: N1 when-due; N2 content; N4 checked-input; N6 spooled. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -110,7 +110,7 @@ bool runner_snapshot_after(struct runner *runner, const struct entry_header *hea
         header->type == ENTRY_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
     bool precedes_suspect =
         header->index == runner->setup.snapshot_index && unsaved_ns >= runner->setup.snapshot_worth_ns;
-    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->table.snapshot_begin != NULL &&
+    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->table.snapshot_write != NULL &&
                            runner->frozen == FROZEN_NONE && ((is_due && board->snapshot_allowed) || precedes_suspect);
     return runner->snapshot_due;
 }
@@ -134,6 +134,52 @@ static void frozen_hand_over(struct runner *runner)
     runner->env.wake(runner->env.context, RUNNER_WRITER);
 }
 
+#define SNAPSHOT_WRITE_FAILED "snapshot_write() returned an error"
+
+/* N6: takes the bytes of a machine without snapshot_begin. */
+struct spooler {
+    struct lockstep_writer face; /* must be first: the machine gets a pointer to this member */
+    struct runner *runner;
+    uint64_t bytes;
+    const char *failure; /* why a write has failed; NULL = none has */
+};
+
+static int spooler_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    struct spooler *spooler = (struct spooler *)(void *)writer;
+    struct runner *runner = spooler->runner;
+    if (spooler->failure != NULL) return LOCKSTEP_ENOMEM;
+    if (runner->setup.memory_bytes != 0 && count > runner->setup.memory_bytes - spooler->bytes)
+        spooler->failure = "snapshot_write() writes more than runner.memory; raise that setting, and restart the node";
+    else if (!spool_add(&runner->spool, bytes, count))
+        spooler->failure = "no memory is left for the bytes of snapshot_write(); give the node's host more memory";
+    if (spooler->failure != NULL) return LOCKSTEP_ENOMEM;
+    /* X9: the call is late only when no bytes move. */
+    if (spooler->bytes % RUN_BYTES_MAX + count >= RUN_BYTES_MAX) runner_enter(runner, CALL_SNAPSHOT);
+    spooler->bytes += count;
+    return 0;
+}
+
+/* Returns why the state could not be written into the spool, or NULL. */
+static const char *spool_machine(struct runner *runner)
+{
+    struct spooler spooler = {.face = {.size = sizeof spooler.face, .write = spooler_write}, .runner = runner};
+    uint64_t began_ns = runner_clock_ns(runner);
+    runner->env.wake_node(runner->env.context); /* the answers of the last run need not wait */
+    int rc = runner->table.snapshot_write(runner->machine, NULL, &spooler.face);
+    runner->frozen_is.begin.spool_ns = runner_clock_ns(runner) - began_ns;
+    return spooler.failure == NULL && rc != 0 ? SNAPSHOT_WRITE_FAILED : spooler.failure;
+}
+
+/* Returns why the machine's state could not be frozen, or NULL. */
+static const char *freeze_machine(struct runner *runner)
+{
+    if (runner->table.snapshot_write == NULL) return "the machine has no snapshot_write()";
+    if (runner->table.snapshot_begin == NULL) return spool_machine(runner);
+    runner->machine_is_frozen = runner->table.snapshot_begin(runner->machine, &runner->frozen_machine) == 0;
+    return runner->machine_is_frozen ? NULL : "snapshot_begin() returned an error";
+}
+
 static void freeze(struct runner *runner, enum state_purpose purpose)
 {
     runner->snapshot_due = false;
@@ -144,7 +190,8 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
         if (runner->board->snapshot_pauses || runner->base.index == runner->setup.snapshot_index)
             runner->board->paused_index = runner->base.index;
     }
-    runner->frozen_is.begin = (struct state_begin){runner->base, runner->base_crc, purpose};
+    runner->frozen_is.begin =
+        (struct state_begin){.base = runner->base, .base_crc = runner->base_crc, .purpose = purpose};
     runner->frozen_is.bytes = 0;
     runner->frozen_is.configuration = runner->configuration;
     runner->frozen_is.reply_hash = runner->reply_hash;
@@ -153,15 +200,15 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     if (runner->env.snapshotting != NULL)
         runner->env.snapshotting(runner->env.context, true, sessions_freeze_bytes(runner->sessions));
     runner_enter(runner, CALL_SNAPSHOT);
-    runner->machine_is_frozen = runner->table.snapshot_begin != NULL &&
-                                runner->table.snapshot_begin(runner->machine, &runner->frozen_machine) == 0;
+    const char *failure = freeze_machine(runner);
     runner_enter(runner, CALL_NONE);
-    if (runner->machine_is_frozen && sessions_freeze(runner->sessions) == 0) {
+    if (failure == NULL && sessions_freeze(runner->sessions) != 0) failure = "no memory is left to copy the sessions";
+    runner->frozen_is.failure = failure;
+    if (failure == NULL) {
         runner->frozen = FROZEN_FREEZING;
         return;
     }
-    runner_log(runner, "no snapshot at index %" PRIu64 ": %s", runner->base.index,
-               runner->machine_is_frozen ? "out of memory" : "the machine cannot begin one");
+    runner_log(runner, "no snapshot at index %" PRIu64 ": %s", runner->base.index, failure);
     frozen_hand_over(runner); /* the writer tells the node */
 }
 
@@ -181,6 +228,7 @@ static void let_go(struct runner *runner)
     runner_enter(runner, CALL_SNAPSHOT);
     if (was_frozen) runner->table.snapshot_end(runner->machine, runner->frozen_machine);
     runner_enter(runner, CALL_NONE);
+    spool_drain(&runner->spool, NULL); /* not empty if the snapshot was never written */
     if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
     if (runner->frozen_is.bytes != 0) snapshot_bytes_set(runner, runner->frozen_is.bytes);
     runner->frozen = FROZEN_NONE;
@@ -297,7 +345,10 @@ static int state_write(struct runner *runner, struct sink *sink)
     sink_write(&sink->face, runner->frozen_sessions, runner->frozen_sessions_bytes);
     section_end(sink);
     section_begin(sink, SECTION_MACHINE);
-    int rc = runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face);
+    spool_drain(&runner->spool, &sink->face);
+    int rc = runner->machine_is_frozen
+                 ? runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face)
+                 : 0;
     if (rc != 0) return rc;
     section_end(sink);
     section_begin(sink, SECTION_END);
@@ -312,8 +363,12 @@ void runner_write(struct runner *runner)
     struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}, .runner = runner};
     runner->board->writer_steps++;
     state_put(runner, RECORD_STATE_BEGIN, &runner->frozen_is.begin, sizeof runner->frozen_is.begin);
-    bool whole = runner->frozen_sessions != NULL && state_write(runner, &sink) == 0;
-    state_put(runner, whole ? RECORD_STATE_END : RECORD_STATE_ABORT, NULL, 0);
+    const char *failure = runner->frozen_is.failure;
+    if (failure == NULL && state_write(runner, &sink) != 0) failure = SNAPSHOT_WRITE_FAILED;
+    if (failure == NULL)
+        state_put(runner, RECORD_STATE_END, NULL, 0);
+    else
+        state_put(runner, RECORD_STATE_ABORT, failure, strlen(failure));
     runner->board->writer_steps++;
     free(runner->frozen_sessions);
     runner->frozen_sessions = NULL;

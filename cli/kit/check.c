@@ -186,7 +186,7 @@ static struct lint lint_file(const struct version_file *file, bool has_snapshots
         if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM) lint_read_symbols(&lint, file, section);
     }
     if (lint.is_sandboxed) lint = (struct lint){.is_sandboxed = true};
-    if (!has_snapshots) lint_add(&lint, HAZARD_SNAPSHOTS, "snapshot_begin, restore");
+    if (!has_snapshots) lint_add(&lint, HAZARD_SNAPSHOTS, "snapshot_write, restore");
     if (!has_hash) lint_add(&lint, HAZARD_HASH, "hash");
     return lint;
 }

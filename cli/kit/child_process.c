@@ -134,12 +134,15 @@ static void child_process_take_answer(struct child_process *child, const struct 
 
 static void child_process_take_state(struct child_process *child, struct mailbox_record record)
 {
-    if (record.type == RECORD_STATE_ABORT)
-        (void)child_process_fail(child, "snapshot_begin() or snapshot_write() returned an error");
-    else if (record.type == RECORD_STATE && child->successor != NULL)
+    if (record.type == RECORD_STATE_ABORT) {
+        char reason[CHANNEL_TEXT_BYTES_MAX];
+        text_printable(reason, sizeof reason, record.bytes, record.count);
+        (void)child_process_fail(child, reason);
+    } else if (record.type == RECORD_STATE && child->successor != NULL) {
         (void)child_process_put_state(child->successor, record.bytes, record.count);
-    else if (record.type == RECORD_STATE)
+    } else if (record.type == RECORD_STATE) {
         kit_append(&child->output, (struct word){(const char *)record.bytes, record.count});
+    }
 }
 
 static void child_process_empty_mailboxes(struct child_process *child)

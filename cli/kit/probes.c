@@ -557,7 +557,8 @@ const struct probe probes[] = {
      NEEDS_MANAGED, probe_restart},
     {"snapshots", "with commands while a snapshot is written",
      "snapshot_begin() does not freeze the state. Commands go on until snapshot_end(), and must not show in the "
-     "snapshot.",
+     "snapshot.\n"
+     "Or leave both functions out: then commands wait while snapshot_write() runs.",
      NEEDS_PLAIN | NEEDS_SNAPSHOTS, probe_frozen},
     {"order", "with messages in another order",
      "The result depends on an order that is not promised: only messages between the same two entities keep their "

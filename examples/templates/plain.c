@@ -101,25 +101,11 @@ static struct lockstep_hash state_hash(void *machine)
     return (struct lockstep_hash){state->total, state->reset_ns};
 }
 
-/* Commands go on while another thread writes the snapshot, so that thread gets a copy. */
-static int state_snapshot_begin(void *machine, void **ret_snapshot)
-{
-    struct state *copy = malloc(sizeof *copy);
-    if (copy == NULL) return -1;
-    *ret_snapshot = memcpy(copy, machine, sizeof *copy);
-    return 0;
-}
-
+/* Commands wait while this function writes into lockstep's memory. They do not wait for the disk. */
 static int state_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
-    (void)machine;
-    return writer->write(writer, snapshot, sizeof(struct state));
-}
-
-static void state_snapshot_end(void *machine, void *snapshot)
-{
-    (void)machine;
-    free(snapshot);
+    (void)snapshot;
+    return writer->write(writer, machine, sizeof(struct state));
 }
 
 /* When you change struct state, raise the version below, and convert here if reader->version is older. */
@@ -141,9 +127,7 @@ const struct lockstep_machine lockstep_machine = {
     .apply = state_apply,
     .query = state_query,
     .hash = state_hash,
-    .snapshot_begin = state_snapshot_begin,
     .snapshot_write = state_snapshot_write,
-    .snapshot_end = state_snapshot_end,
     .restore = state_restore,
     .due_ns = state_due_ns,
 };

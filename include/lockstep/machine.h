@@ -25,8 +25,8 @@
  * is skipped, and its client gets an error. A command counts as applied once the machine has asked for the next one,
  * so report a failure before that.
  *
- * Threads. lockstep never makes two calls on a machine at the same time, except snapshot_write, which
- * runs beside apply.
+ * Threads. lockstep never makes two calls on a machine at the same time, with one exception: if the machine has
+ * snapshot_begin, snapshot_write runs beside the other calls.
  *
  * Versions. Every struct begins with `size`, which its creator sets, and new members are added only at the end. Check
  * `size` before you use a member that this header marks as added later: beyond `size` there is nothing. A function that
@@ -218,10 +218,16 @@ struct lockstep_machine {
     /* Hash the state. lockstep calls this often, so keep the hash up to date in apply. May be NULL. */
     struct lockstep_hash (*hash)(void *machine);
 
-    /* Snapshots, in three steps. snapshot_begin freezes the state, in constant time. snapshot_write writes the frozen
-     * state from another thread, while apply continues. snapshot_end frees the frozen state.
-     * Another process restores each snapshot, and compares hash(), before the snapshot replaces the log. A machine
-     * without hash() is paused on most replicas while it writes, and equal states must give equal bytes. */
+    /* Snapshots let lockstep shorten the log, and carry the state to other members and to new versions. There are two ways:
+     *   - Offer only snapshot_write and restore. snapshot_write is called between two commands, with snapshot = NULL, and
+     *     writes the present state without changing it. The bytes go into memory, at most runner.memory of them.
+     *     Commands and queries wait for this call, but not for the disk.
+     *   - If that wait is too long, also offer snapshot_begin and snapshot_end. snapshot_begin freezes the state, in
+     *     constant time. snapshot_write writes the frozen state from another thread, while apply continues. snapshot_end
+     *     frees the frozen state. Without hash(), such a machine is paused on most replicas until the snapshot is written.
+     * snapshot_begin and snapshot_write return 0, or a negative number, which gives up only this snapshot.
+     * Another process restores each snapshot, and compares hash(), before the snapshot replaces the log. Without hash(),
+     * equal states must give equal bytes. */
     int (*snapshot_begin)(void *machine, void **ret_snapshot);
     int (*snapshot_write)(void *machine, void *snapshot, struct lockstep_writer *writer);
     void (*snapshot_end)(void *machine, void *snapshot);

@@ -5,7 +5,7 @@
  * REJECT codes, the same as in kv: 2 "not a number", 4 "syntax: ...", 6 "out of range" (the sum does not fit into 64
  * bits; the number is unchanged). A newline at the end of a command is ignored.
  * A snapshot is the number in 8 bytes, little-endian.
- * Thread: the machine's; snapshot_write runs on another thread. Includes only the public header. */
+ * Thread: the machine's. Includes only the public header. */
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -129,32 +129,13 @@ static struct lockstep_hash counter_hash(void *machine)
     return hash;
 }
 
-struct frozen {
-    uint8_t bytes[8];
-};
-
-static int counter_snapshot_begin(void *machine, void **ret_snapshot)
-{
-    const struct counter *counter = machine;
-    struct frozen *frozen = malloc(sizeof *frozen);
-    if (frozen == NULL) return -1;
-    for (unsigned i = 0; i < sizeof frozen->bytes; i++)
-        frozen->bytes[i] = (uint8_t)((uint64_t)counter->value >> (8 * i));
-    *ret_snapshot = frozen;
-    return 0;
-}
-
 static int counter_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
-    (void)machine;
-    const struct frozen *frozen = snapshot;
-    return writer->write(writer, frozen->bytes, sizeof frozen->bytes);
-}
-
-static void counter_snapshot_end(void *machine, void *snapshot)
-{
-    (void)machine;
-    free(snapshot);
+    (void)snapshot;
+    const struct counter *counter = machine;
+    uint8_t bytes[8];
+    for (unsigned i = 0; i < sizeof bytes; i++) bytes[i] = (uint8_t)((uint64_t)counter->value >> (8 * i));
+    return writer->write(writer, bytes, sizeof bytes);
 }
 
 static int counter_restore(void *machine, struct lockstep_reader *reader)
@@ -184,8 +165,6 @@ const struct lockstep_machine lockstep_machine = {
     .apply = counter_apply,
     .query = counter_query,
     .hash = counter_hash,
-    .snapshot_begin = counter_snapshot_begin,
     .snapshot_write = counter_snapshot_write,
-    .snapshot_end = counter_snapshot_end,
     .restore = counter_restore,
 };

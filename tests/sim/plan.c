@@ -272,6 +272,7 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan->writes_wrong_snapshots = plan->troubles_machine && random_chance(&r, 1, 2);
     plan->hides_hash =
         plan->fault_ns[FAULT_DIVERGENCE] == 0 && random_chance(&r, 1, 5); /* only a hash shows a divergence */
+    if (random_chance(&r, 1, 4)) plan->spools = (unsigned)random_u64(&r);
     random_seed(&r, seed ^ UINT64_C(0x636c6f636b));
     if (random_chance(&r, 1, 2))
         plan->clock_error_ns = (int64_t)(random_between(&r, 1, 48) * 3600 * SIM_S) * (random_chance(&r, 1, 3) ? -1 : 1);

@@ -377,6 +377,24 @@ static void witness_snapshot_end(void *machine, void *snapshot)
     (void)witness_fails(w, CALL_SNAPSHOT);
 }
 
+/* N6: snapshot_write() of a version without snapshot_begin(). The real machine may have that function. */
+static int witness_snapshot_spool(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    struct witness *w = machine;
+    struct frozen frozen = {.state = w->state};
+    struct witness_state state = witness_state_to_write(w, &frozen);
+    bool freezes = w->inner_table->snapshot_begin != NULL;
+    lk_assert(snapshot == NULL);
+    int rc = writer->write(writer, &state, sizeof state);
+    if (rc != 0 || witness_fails(w, CALL_SNAPSHOT)) return -1;
+    witness_audit(w, true);
+    if (freezes && w->inner_table->snapshot_begin(w->inner, &frozen.inner) != 0) return -1;
+    rc = witness_write(w, &w->state, frozen.inner, writer);
+    if (freezes) w->inner_table->snapshot_end(w->inner, frozen.inner);
+    checks_snapshot(w->m, w->state.position, rc);
+    return rc;
+}
+
 static int witness_restore(void *machine, struct lockstep_reader *reader)
 {
     struct witness *w = machine;
@@ -468,13 +486,15 @@ void witness_open(struct world *world)
         .hash = inner->hash != NULL && !world->plan.hides_hash ? witness_hash : NULL,
         .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
     };
-    if (inner->snapshot_begin != NULL && !world->plan.hides_snapshots) {
-        table.snapshot_begin = witness_snapshot_begin;
-        table.snapshot_write = witness_snapshot_write;
-        table.snapshot_end = witness_snapshot_end;
-        table.restore = witness_restore;
-    }
+    if (inner->restore != NULL && !world->plan.hides_snapshots) table.restore = witness_restore;
     for (unsigned version = 0; version < SIM_VERSIONS; version++) {
+        bool spools = copies_fresh(witness_copies(world, version), 0)->snapshot_begin == NULL ||
+                      (world->plan.spools >> version & 1) != 0;
+        if (table.restore != NULL) {
+            table.snapshot_begin = spools ? NULL : witness_snapshot_begin;
+            table.snapshot_write = spools ? witness_snapshot_spool : witness_snapshot_write;
+            table.snapshot_end = spools ? NULL : witness_snapshot_end;
+        }
         table.version = strchr(contents[version], ' ') + 1;
         world->tables[version] = table;
         world->files[version] = sim_plugin_file(contents[version], &table);

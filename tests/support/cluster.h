@@ -35,25 +35,27 @@ struct cluster_options {
     unsigned nodes;
     unsigned listed; /* nodes in every configuration file, 0 = all; a further node is only in its own file */
     uint64_t seed;
-    uint64_t ring_bytes;            /* 0 = 1 MiB */
-    const uint64_t *rings;          /* bytes by node, read at each start; NULL = all have ring_bytes */
-    uint64_t events_bytes;          /* 0 = 64 KiB */
-    uint32_t event_padding_bytes;   /* each command has two events: "rules" with a byte, and "padding" */
-    uint64_t snapshot_after_bytes;  /* 0 = the log is kept */
-    uint64_t snapshot_work_ns;      /* 0 = the time of applying causes no snapshot */
-    uint64_t command_ns;            /* how long the machine needs for a command */
-    uint64_t writer_delay_ns;       /* between snapshot_begin() and snapshot_write() */
-    uint64_t snapshot_look_ns;      /* time between checks of the newest snapshot; 0 = the default */
-    enum durability_level level;    /* 0 = fsync */
-    unsigned lease_reads;           /* bit i: at node i */
-    unsigned longer_timeouts;       /* bit i: node i has an election timeout of 500 ms, and not 300 */
-    uint32_t payload_bytes;         /* of a proposal; at least 8, to hold the proposal's number */
-    struct session_limits sessions; /* 0 = cluster_session_limits() */
-    enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
-    bool bootstraps_at_once;        /* raft.bootstrap_wait is 0, and not 2 s */
-    bool has_no_hash;               /* the machine has no hash() */
-    bool is_not_frozen;             /* snapshot_write() reads the live state */
-    bool stops_on_fault;            /* X5 */
+    uint64_t ring_bytes;              /* 0 = 1 MiB */
+    const uint64_t *rings;            /* bytes by node, read at each start; NULL = all have ring_bytes */
+    uint64_t events_bytes;            /* 0 = 64 KiB */
+    uint32_t event_padding_bytes;     /* each command has two events: "rules" with a byte, and "padding" */
+    uint64_t snapshot_after_bytes;    /* 0 = the log is kept */
+    uint64_t snapshot_work_ns;        /* 0 = the time of applying causes no snapshot */
+    uint64_t command_ns;              /* how long the machine needs for a command */
+    uint64_t writer_delay_ns;         /* between snapshot_begin() and snapshot_write() */
+    uint64_t snapshot_look_ns;        /* time between checks of the newest snapshot; 0 = the default */
+    enum durability_level level;      /* 0 = fsync */
+    unsigned lease_reads;             /* bit i: at node i */
+    unsigned longer_timeouts;         /* bit i: node i has an election timeout of 500 ms, and not 300 */
+    uint32_t payload_bytes;           /* of a proposal; at least 8, to hold the proposal's number */
+    struct session_limits sessions;   /* 0 = cluster_session_limits() */
+    enum cluster_version version;     /* the configured file; 0 = CLUSTER_V1 */
+    bool bootstraps_at_once;          /* raft.bootstrap_wait is 0, and not 2 s */
+    bool has_no_hash;                 /* the machine has no hash() */
+    bool is_not_frozen;               /* snapshot_write() reads the live state */
+    enum cluster_version spools_from; /* N6: this version and later ones have no snapshot_begin(); 0 = all have it */
+    uint64_t spool_ns;                /* how long snapshot_write() of those versions takes */
+    bool stops_on_fault;              /* X5 */
     bool trusts_file_only; /* I4: else raft.trusted_peers names all nodes, in place of files that are kept current */
     bool files_stay;       /* U8: versions' files do not travel */
 };

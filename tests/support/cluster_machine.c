@@ -236,6 +236,15 @@ static void machine_snapshot_end(void *machine, void *snapshot)
     free(snapshot);
 }
 
+static int machine_snapshot_spool(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    const struct replica *replica = machine;
+    (void)snapshot;
+    if (machine_misbehave(replica->member, CALL_SNAPSHOT) != 0) return -1;
+    sim_process_spend(replica->member->cluster->options.spool_ns);
+    return writer->write(writer, replica->numbers, replica->count * sizeof replica->numbers[0]);
+}
+
 static int machine_restore(void *machine, struct lockstep_reader *reader)
 {
     uint8_t bytes[sizeof(uint32_t)];
@@ -275,9 +284,10 @@ void cluster_versions_make(struct cluster *cluster)
                                            .hash = cluster->options.has_no_hash ? NULL : machine_hash,
                                            .due_ns = machine_due_ns};
         if (version != CLUSTER_V1_PLAIN) {
-            table->snapshot_begin = machine_snapshot_begin;
-            table->snapshot_write = machine_snapshot_write;
-            table->snapshot_end = machine_snapshot_end;
+            bool spools = cluster->options.spools_from != 0 && version >= cluster->options.spools_from;
+            table->snapshot_begin = spools ? NULL : machine_snapshot_begin;
+            table->snapshot_write = spools ? machine_snapshot_spool : machine_snapshot_write;
+            table->snapshot_end = spools ? NULL : machine_snapshot_end;
             table->restore = machine_restore;
         }
         cluster->files[version] = sim_plugin_file(version == CLUSTER_V2 ? long_file : texts[version], table);

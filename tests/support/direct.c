@@ -164,7 +164,7 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
 void *direct_freeze(struct direct *direct)
 {
     void *frozen = NULL;
-    int rc = direct->table->snapshot_begin(direct->machine, &frozen);
+    int rc = direct->table->snapshot_begin != NULL ? direct->table->snapshot_begin(direct->machine, &frozen) : 0;
     lk_assert(rc == 0);
     return frozen;
 }
@@ -174,7 +174,7 @@ uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_by
     struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}};
     int rc = direct->table->snapshot_write(direct->machine, frozen, &sink.face);
     lk_assert(rc == 0);
-    direct->table->snapshot_end(direct->machine, frozen);
+    if (direct->table->snapshot_end != NULL) direct->table->snapshot_end(direct->machine, frozen);
     *ret_bytes = sink.count;
     return sink.bytes;
 }

@@ -29,7 +29,7 @@ struct plugin_file sim_plugin_file(const char *content, const struct lockstep_ma
 {
     struct plugin_file ret = {
         .file = {version_id_of(content, strlen(content)), (uint8_t *)(uintptr_t)content, strlen(content)},
-        .can_snapshot = table->snapshot_begin != NULL};
+        .can_snapshot = table->snapshot_write != NULL};
     snprintf(ret.name, sizeof ret.name, "%s", table->name);
     snprintf(ret.version, sizeof ret.version, "%s", table->version);
     return ret;

@@ -378,8 +378,10 @@ struct snapshot_report {
 };
 
 const struct snapshot_report *node_verification_report(const struct apply *apply);
-/* The machine has ended a snapshot for the disk. was_paused: it applied no command while it wrote the snapshot. */
-void node_verification_expect(struct apply *apply, const struct child *writer, bool is_whole, bool was_paused);
+/* The machine has ended a snapshot for the disk.
+ * failure     why the snapshot is incomplete; NULL = it is whole
+ * was_paused  the machine applied no command until the node had the whole snapshot */
+void node_verification_expect(struct apply *apply, const struct child *writer, const char *failure, bool was_paused);
 /* Whether that snapshot is about to come into force, so that a machine should rather start from it a moment later. */
 bool node_verification_is_awaited(const struct apply *apply);
 /* Whether the machine must apply no command while it writes its next snapshot. */

@@ -195,7 +195,8 @@ static void child_blame(struct apply *apply, struct child *child, struct machine
     if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;
     all->faulty = child->version.id;
     /* Earlier faults are forgiven when a snapshot has worked, but snapshot_end() fails after the snapshot is whole. */
-    bool failed_to_release = child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT;
+    bool failed_to_release =
+        child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT && !child->status.spools;
     if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
     all->hash_faults += fault.call == CALL_HASH;
     all->snapshot_faults += fault.call == CALL_SNAPSHOT;
@@ -390,14 +391,16 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
     if (successor != NULL && fits) successor->state_bytes += record->count;
     if (!fits || record->type == RECORD_STATE) return fits;
 
+    char reason[CHANNEL_TEXT_BYTES_MAX / 2], details[CHANNEL_TEXT_BYTES_MAX];
+    text_printable(reason, sizeof reason, (const char *)record->bytes, record->count);
+    snprintf(details, sizeof details, "the running version could not take a snapshot: %s", reason);
     if (successor != NULL && record->type == RECORD_STATE_ABORT)
-        child_give_up(apply, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND,
-                      "the running version could not take a snapshot");
+        child_give_up(apply, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND, details);
     if (successor != NULL) successor->plan.parent = NULL;
     if (record->type == RECORD_STATE_END) c->has_written = true;
     bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
     if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
-        node_verification_expect(apply, &c->child, record->type == RECORD_STATE_END, was_paused);
+        node_verification_expect(apply, &c->child, record->type == RECORD_STATE_END ? NULL : reason, was_paused);
     c->streaming = STATE_UNWANTED;
     c->sink = NULL;
     c->successor = NULL;

@@ -160,7 +160,7 @@ bool node_snapshots_begin(struct apply *apply, const struct state_begin *begin, 
     int step = s->step;
     if (step != TAKING_NONE) return step == TAKING_WRITTEN; /* the machine does not wait for a verification */
     s->step = TAKING_WRITING;
-    s->began_ns = apply->now_ns;
+    s->began_ns = apply->now_ns - begin->spool_ns;
     logged_read_ring(apply, begin->base.index, &s->logged);
     bool fits = mailbox_put(&s->sink, RECORD_STATE_BEGIN, begin, sizeof *begin);
     lk_assert(fits); /* the mailbox is empty between two snapshots */

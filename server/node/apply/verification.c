@@ -9,8 +9,10 @@
  * - Without hash(), a restore cannot show that the state was frozen. Such a snapshot is good only if the machine was
  *   paused while it wrote, here or on a member with the same bytes. So followers pause, and the leader relies on them.
  *   Nor can a restore show that the state is whole, so a snapshot that only contradicts the other members is rejected.
- * - A rejected snapshot is taken again at once with a pause, which gives a good snapshot of a state that is not frozen. */
+ * - A rejected snapshot is taken again at once with a pause, which gives a good snapshot of a state that is not frozen.
+ * - N6: a spooled snapshot was written between two commands. It counts as written with a pause, and needs no other. */
 #include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "server/node/apply/apply.h"
@@ -35,7 +37,7 @@ const struct snapshot_report *node_verification_report(const struct apply *apply
     return &apply->verification->is;
 }
 
-void node_verification_expect(struct apply *apply, const struct child *writer, bool is_whole, bool was_paused)
+void node_verification_expect(struct apply *apply, const struct child *writer, const char *failure, bool was_paused)
 {
     struct node_verification *v = apply->verification;
     v->expected_ns = apply->now_ns;
@@ -43,10 +45,11 @@ void node_verification_expect(struct apply *apply, const struct child *writer, b
     v->version = writer->version.id;
     v->has_hash = writer->status.has_state_hash;
     v->is_checked = writer->status.checks_snapshots;
-    v->was_paused = was_paused;
+    v->was_paused = was_paused || writer->status.spools;
+    v->pauses &= !writer->status.spools; /* an earlier version has needed the pause */
     v->needs_twin = !v->has_hash && !writer->channel.board->setup.without_hash; /* X8: the others write a hash */
     v->has_rival = false;
-    if (!is_whole) strcpy(v->why, "snapshot_begin() or snapshot_write() has returned an error");
+    if (failure != NULL) snprintf(v->why, sizeof v->why, "%s", failure);
 }
 
 static bool verification_is_young(const struct apply *apply)
@@ -64,7 +67,8 @@ bool node_verification_needs_pause(const struct apply *apply)
 {
     bool relies_on_followers =
         raft_is_leader(apply->raft) && node_configuration(&apply->replication)->configuration.member_count > 1;
-    return apply->verification->pauses || (!node_machine_status(apply)->has_state_hash && !relies_on_followers);
+    const struct runner_status *status = node_machine_status(apply);
+    return !status->spools && (apply->verification->pauses || (!status->has_state_hash && !relies_on_followers));
 }
 
 enum snapshot_flaw node_snapshot_flaw(const struct apply *apply)

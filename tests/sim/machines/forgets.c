@@ -28,23 +28,11 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
     return 0;
 }
 
-static int machine_snapshot_begin(void *machine, void **ret_snapshot)
-{
-    *ret_snapshot = machine;
-    return 0;
-}
-
 static int machine_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     (void)machine;
     (void)snapshot;
     return writer->write(writer, "all", 3);
-}
-
-static void machine_snapshot_end(void *machine, void *snapshot)
-{
-    (void)machine;
-    (void)snapshot;
 }
 
 static int machine_restore(void *machine, struct lockstep_reader *reader)
@@ -67,8 +55,6 @@ const struct lockstep_machine lockstep_machine = {
     .open = machine_open,
     .close = machine_close,
     .apply = machine_apply,
-    .snapshot_begin = machine_snapshot_begin,
     .snapshot_write = machine_snapshot_write,
-    .snapshot_end = machine_snapshot_end,
     .restore = machine_restore,
 };

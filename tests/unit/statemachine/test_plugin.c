@@ -54,11 +54,14 @@ static const struct refusal {
     {"long_name", LOCKSTEP_EINVAL, {"its name is not 1 to 63 of a-z"}},
     {"no_version", LOCKSTEP_EINVAL, {"its version is not"}},
     {"bad_version", LOCKSTEP_EINVAL, {"its version is not"}},
-    {"half_snapshot", LOCKSTEP_EINVAL, {"come together or not at all"}},
     {"managed_no_head", LOCKSTEP_EABI, {"`lockstep_managed` is not of ABI 1", "begin the table with LOCKSTEP_MANAGED"}},
     {"managed_no_apply", LOCKSTEP_EINVAL, {"it has no apply", "lockstep/state.h"}},
     {"managed_half_timer", LOCKSTEP_EINVAL, {"due_ns and tick come together or not at all"}},
     {"managed_bad_name", LOCKSTEP_EINVAL, {"its name is not 1 to 63 of a-z"}},
+    {"no_begin", LOCKSTEP_EINVAL, {"snapshot_end, but no snapshot_begin"}},
+    {"no_write", LOCKSTEP_EINVAL, {"also need snapshot_write"}},
+    {"no_end", LOCKSTEP_EINVAL, {"snapshot_begin, but no snapshot_end"}},
+    {"no_restore", LOCKSTEP_EINVAL, {"also need restore"}},
     {"unresolved", LOCKSTEP_EINVAL, {"cannot be loaded", "defined_nowhere"}}, /* RTLD_NOW: here, and not in apply */
 };
 
@@ -186,6 +189,9 @@ START_TEST(a_description_has_the_name_the_version_and_the_id_or_the_loaders_reas
     ck_assert(!about.can_snapshot);
     struct version_id id = version_id_of(about.file.bytes, about.file.count);
     ck_assert(version_same(&about.file.id, &id));
+    free(about.file.bytes);
+    ck_assert_int_eq(plugin_describe(fixture("spools"), true, &about, why, sizeof why), 0);
+    ck_assert(about.can_snapshot);
     free(about.file.bytes);
     ck_assert_int_eq(plugin_describe(fixture("newer_abi"), true, &about, why, sizeof why), LOCKSTEP_EABI);
     ck_assert_ptr_nonnull(strstr(why, "built for ABI 2"));

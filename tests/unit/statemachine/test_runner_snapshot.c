@@ -11,6 +11,7 @@
 
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
+#include "statemachine/spool.h"
 
 static struct runner_rig rig;
 
@@ -18,6 +19,7 @@ static struct taken {
     struct state_begin begin;
     uint8_t at[1 << 16];
     size_t count;
+    char failure[CHANNEL_TEXT_BYTES_MAX];
 } first, second;
 
 static void setup(void)
@@ -76,6 +78,8 @@ static uint32_t collect(struct taken *to)
     runner_write(rig.runner);
     for (to->count = 0; mailbox_peek(&rig.channel.state, &record); mailbox_pass(&rig.channel.state)) {
         if (record.type == RECORD_STATE_BEGIN) memcpy(&to->begin, record.bytes, sizeof to->begin);
+        if (record.type == RECORD_STATE_ABORT)
+            snprintf(to->failure, sizeof to->failure, "%.*s", (int)record.count, (const char *)record.bytes);
         if (record.type != RECORD_STATE) continue;
         ck_assert_uint_le(to->count + record.count, sizeof to->at);
         memcpy(to->at + to->count, record.bytes, record.count);
@@ -276,7 +280,7 @@ START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
 {
     start(1);
     ck_assert(rig_status(&rig).can_snapshot);
-    rig.machine.snapshot_begin = NULL;
+    rig.machine.snapshot_write = NULL;
     start(1);
     fill(1);
     ck_assert(!collect(&first));
@@ -309,6 +313,122 @@ START_TEST(an_error_of_a_snapshot_call_ends_only_that_snapshot)
     }
     fill(3);
     ck_assert_uint_eq(take(&first), 3);
+}
+END_TEST
+
+/* --- N6: a machine without snapshot_begin --- */
+
+static int kv_write_at_once(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    ck_assert_ptr_null(snapshot);
+    ck_assert_int_eq(rig_status(&rig).call.kind, CALL_SNAPSHOT); /* X8: a crash here is no fault of a command */
+    ck_assert_int_eq(kv_machine().snapshot_begin(machine, &snapshot), 0);
+    int rc = kv_machine().snapshot_write(machine, snapshot, writer);
+    kv_machine().snapshot_end(machine, snapshot);
+    return rc;
+}
+
+static void start_spooling(int (*write)(void *machine, void *snapshot, struct lockstep_writer *writer))
+{
+    rig.machine.snapshot_begin = NULL;
+    rig.machine.snapshot_write = write;
+    rig.machine.snapshot_end = NULL;
+    start(0);
+}
+
+START_TEST(commands_go_on_before_a_spooled_snapshot_is_written_and_do_not_show_in_it)
+{
+    start(0);
+    fill(5);
+    take_now();
+    start_spooling(kv_write_at_once);
+    run();
+    want(STATE_FOR_STORAGE);
+    fill(9);
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 9);
+    ck_assert_uint_eq(take(&second), 5);
+    ck_assert_uint_eq(second.count, first.count);
+    ck_assert_mem_eq(second.at, first.at, first.count);
+}
+END_TEST
+
+static int spool_failures;
+
+/* Fails first by itself, then by too many bytes, whose error it ignores, and then works. */
+static int write_fails_twice(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    static const uint8_t bytes[1000];
+    if (++spool_failures > 2) return kv_write_at_once(machine, snapshot, writer);
+    ck_assert_int_eq(writer->write(writer, bytes, sizeof bytes), 0);
+    if (spool_failures == 1) return -1;
+    ck_assert_int_eq(writer->write(writer, bytes, 1), LOCKSTEP_ENOMEM);
+    return 0;
+}
+
+START_TEST(a_spooled_snapshot_that_fails_says_why_and_leaves_no_bytes_for_the_next)
+{
+    static const char *const failures[] = {"snapshot_write() returned an error", "more than runner.memory"};
+    spool_failures = 0;
+    rig.setup.memory_bytes = 1000;
+    start_spooling(write_fails_twice);
+    fill(1);
+    for (unsigned i = 0; i < 2; i++) {
+        want(STATE_FOR_STORAGE);
+        ck_assert_uint_eq(collect(&first), RECORD_STATE_ABORT);
+        ck_assert_ptr_nonnull(strstr(first.failure, failures[i]));
+    }
+    take_now();
+    ck_assert(restore(&first));
+}
+END_TEST
+
+static int write_and_watch_the_board(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    static const uint8_t bytes[1024];
+    (void)machine;
+    (void)snapshot;
+    ck_assert_uint_gt(rig.node_wakes, 0);
+    uint64_t number = rig_status(&rig).call.number;
+    for (unsigned i = 1; i <= 200; i++) {
+        ck_assert_int_eq(writer->write(writer, bytes, sizeof bytes), 0);
+        ck_assert_uint_eq(rig_status(&rig).call.number, number + i / 64);
+    }
+    return 0;
+}
+
+START_TEST(spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib) /* X9 */
+{
+    start_spooling(write_and_watch_the_board);
+    entry(&rig, "put a 1");
+    rig_commit(&rig);
+    rig.node_wakes = 0;
+    want(STATE_FOR_STORAGE);
+    ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
+}
+END_TEST
+
+static uint8_t spooled[2 * SPOOL_CHUNK_BYTES + 100];
+static size_t drained_bytes;
+
+static int compare_with_spooled(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    (void)writer;
+    ck_assert_uint_le(count, sizeof spooled - drained_bytes);
+    ck_assert(memcmp(bytes, spooled + drained_bytes, count) == 0);
+    drained_bytes += count;
+    return 0;
+}
+
+START_TEST(a_spool_keeps_its_bytes_in_order_across_chunks)
+{
+    struct spool spool = {0};
+    for (size_t i = 0; i < sizeof spooled; i += 1021) spooled[i] = (uint8_t)(i / 1021);
+    size_t head_bytes = _i == 0 ? 7 : SPOOL_CHUNK_BYTES;
+    ck_assert(spool_add(&spool, spooled, head_bytes));
+    ck_assert(spool_add(&spool, spooled + head_bytes, sizeof spooled - head_bytes));
+    drained_bytes = 0;
+    spool_drain(&spool, &(struct lockstep_writer){.write = compare_with_spooled});
+    ck_assert_uint_eq(drained_bytes, sizeof spooled);
 }
 END_TEST
 
@@ -616,6 +736,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, slow_commands_hold_a_snapshot_of_many_replies_back_for_one_entry);
     tcase_add_test(tests, a_machine_without_snapshots_takes_none_and_says_so);
     tcase_add_test(tests, an_error_of_a_snapshot_call_ends_only_that_snapshot);
+    tcase_add_test(tests, commands_go_on_before_a_spooled_snapshot_is_written_and_do_not_show_in_it);
+    tcase_add_test(tests, a_spooled_snapshot_that_fails_says_why_and_leaves_no_bytes_for_the_next);
+    tcase_add_test(tests, spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib);
+    tcase_add_loop_test(tests, a_spool_keeps_its_bytes_in_order_across_chunks, 0, 2);
     tcase_add_test(tests, a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all);
     tcase_add_test(tests, no_query_is_answered_before_the_state_is_restored);
     tcase_add_test(tests, a_repeated_command_is_known_after_a_restore);

@@ -90,13 +90,6 @@ UNUSED static int fixture_apply(void *machine, struct lockstep_batch *batch, str
     return 0;
 }
 
-UNUSED static int fixture_begin(void *machine, void **ret_snapshot)
-{
-    (void)machine;
-    (void)ret_snapshot;
-    return -1;
-}
-
 static int fixture_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
                          struct lockstep_replies *replies)
 {
@@ -110,7 +103,8 @@ static int fixture_query(void *machine, uint64_t entity, const uint8_t *query, s
 
 #define FIXTURE_TABLE                                                                                                  \
     .size = (uint32_t)(FIXTURE_SIZE), .abi = FIXTURE_ABI, .name = FIXTURE_NAME, .version = FIXTURE_VERSION,            \
-    .open = FIXTURE_OPEN, .close = FIXTURE_CLOSE, .apply = FIXTURE_APPLY, .snapshot_begin = FIXTURE_BEGIN,             \
+    .open = FIXTURE_OPEN, .close = FIXTURE_CLOSE, .apply = FIXTURE_APPLY, FIXTURE_MEMBER(snapshot_begin, BEGIN),       \
+    FIXTURE_MEMBER(snapshot_write, WRITE), FIXTURE_MEMBER(snapshot_end, END), FIXTURE_MEMBER(restore, RESTORE),        \
     .query = fixture_query
 #ifndef FIXTURE_OPEN
 #define FIXTURE_OPEN fixture_open
@@ -121,9 +115,13 @@ static int fixture_query(void *machine, uint64_t entity, const uint8_t *query, s
 #ifndef FIXTURE_APPLY
 #define FIXTURE_APPLY fixture_apply
 #endif
-#ifndef FIXTURE_BEGIN
-#define FIXTURE_BEGIN NULL
+#ifndef FIXTURE_HAS
+#define FIXTURE_HAS 0
 #endif
+/* The snapshot functions among FIXTURE_HAS are set, but never called. */
+enum { BEGIN = 1, WRITE = 2, END = 4, RESTORE = 8 };
+#define FIXTURE_MEMBER(member, bit)                                                                                    \
+    .member = (__typeof__(((struct lockstep_machine *)0)->member))(size_t)((FIXTURE_HAS) & (bit))
 
 #if defined(FIXTURE_NEWER)
 

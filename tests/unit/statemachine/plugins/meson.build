@@ -20,7 +20,11 @@ fixtures = {
   'long_name': ['-DFIXTURE_NAME="' + fixture_64_characters + '"'],
   'no_version': ['-DFIXTURE_VERSION=""'],
   'bad_version': ['-DFIXTURE_VERSION="é"'],
-  'half_snapshot': ['-DFIXTURE_BEGIN=fixture_begin'],
+  'no_begin': ['-DFIXTURE_HAS=WRITE+END+RESTORE'],
+  'no_write': ['-DFIXTURE_HAS=RESTORE'],
+  'no_end': ['-DFIXTURE_HAS=BEGIN+WRITE+RESTORE'],
+  'no_restore': ['-DFIXTURE_HAS=WRITE'],
+  'spools': ['-DFIXTURE_HAS=WRITE+RESTORE'],
   'unresolved': ['-DFIXTURE_UNRESOLVED'],
   'crashes': ['-DFIXTURE_CONSTRUCTOR=raise(SIGKILL)'],   # leaves neither a core file nor a sanitizer's report
   'exits': ['-DFIXTURE_CONSTRUCTOR=_exit(0)'],

@@ -78,7 +78,8 @@ START_TEST(snapshot_call_that_returns_an_error_is_a_warning)
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_FAILS, .in_writer = _i});
     propose_many(cluster, leader, 200, 1);
     cluster_run(cluster, SECOND);
-    expect_words(warnings_of(leader), "the log grows: snapshot_begin() or snapshot_write() has returned an error");
+    expect_words(warnings_of(leader), _i ? "the log grows: snapshot_write() returned an error"
+                                         : "the log grows: snapshot_begin() returned an error");
     fault_everywhere(no_fault);
     fill_log();
     ck_assert_str_eq(warnings_of(leader), "");
@@ -239,6 +240,71 @@ START_TEST(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused) /*
 }
 END_TEST
 
+/* --- N6 --- */
+
+START_TEST(spooled_snapshot_without_a_hash_needs_no_pause)
+{
+    begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V1, .has_no_hash = true});
+    propose_many(cluster, leader, 200, 1);
+    run_until(snapshot_of(leader) != 0, SECOND);
+    ck_assert(!cluster_node(cluster, leader)->machine->child->channel.board->snapshot_pauses);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(crash_or_hang_in_a_spooled_snapshot_costs_no_command) /* X8, X9 */
+{
+    begin_with((struct cluster_options){.spools_from = CLUSTER_V1});
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = _i == 0 ? CLUSTER_CRASHES : CLUSTER_LOOPS});
+    for (unsigned i = 0; i < 3; i++) {
+        propose_many(cluster, leader, 200, 1);
+        cluster_run(cluster, _i == 0 ? SECOND : 40 * SECOND);
+    }
+    expect_words(warnings_of(leader), "failed twice in a snapshot call");
+    expect_healthy(CLUSTER_V1);
+    for (uint32_t p = 0; p < cluster_proposal_count(cluster); p++)
+        ck_assert_int_eq(outcome_of(p).state, PROPOSAL_APPLIED);
+}
+END_TEST
+
+START_TEST(crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot) /* X8 */
+{
+    begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V1});
+    for (unsigned i = 1; i <= 2; i++) {
+        fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .times = 1});
+        fill_log();
+        fill_log();
+        ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, i);
+    }
+    ck_assert_str_eq(warnings_of(leader), "");
+}
+END_TEST
+
+START_TEST(time_of_spooling_counts_as_the_cost_of_a_snapshot) /* N1 */
+{
+    begin_with((struct cluster_options){
+        .nodes = 1, .spools_from = CLUSTER_V1, .spool_ns = 2 * SECOND, .snapshot_work_ns = 5 * SECOND});
+    propose_many(cluster, leader, 200, 1);
+    run_until(snapshot_of(leader) != 0, MINUTE);
+    ck_assert_uint_ge(node_snapshot_cost_ns(&cluster_node(cluster, leader)->apply), 2 * SECOND);
+}
+END_TEST
+
+START_TEST(upgrade_to_a_version_that_spools_ends_the_pauses_of_a_state_that_is_not_frozen)
+{
+    struct cluster_options options = not_frozen[0];
+    options.spools_from = CLUSTER_V2;
+    begin_with(options);
+    propose_many(cluster, leader, 200, 1);
+    expect_done(upgrade(CLUSTER_V2));
+    fill_log();
+    for (unsigned i = 0; i < node_count; i++) ck_assert_str_eq(warnings_of(i), "");
+    expect_done(upgrade(CLUSTER_V3));
+    expect_healthy(CLUSTER_V3);
+}
+END_TEST
+
 /* --- N1: a command takes 10 ms, and has too few bytes to cause a snapshot --- */
 
 static void begin_slowly(void)
@@ -355,6 +421,11 @@ static void add(TCase *tests)
     tcase_add_test(tests, snapshots_without_a_hash_that_no_member_shares_keep_their_pace);
     tcase_add_test(tests, member_that_writes_later_needs_no_second_process);
     tcase_add_loop_test(tests, upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2);
+    tcase_add_test(tests, spooled_snapshot_without_a_hash_needs_no_pause);
+    tcase_add_loop_test(tests, crash_or_hang_in_a_spooled_snapshot_costs_no_command, 0, 2);
+    tcase_add_test(tests, crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot);
+    tcase_add_test(tests, time_of_spooling_counts_as_the_cost_of_a_snapshot);
+    tcase_add_test(tests, upgrade_to_a_version_that_spools_ends_the_pauses_of_a_state_that_is_not_frozen);
     tcase_add_test(tests, all_replicas_take_a_snapshot_at_the_leaders_marker);
     tcase_add_test(tests, replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue);
     tcase_add_test(tests, crashing_command_costs_one_replay_of_one_interval);
