@@ -76,7 +76,7 @@ class GuideCase(Case):
             say(f"$ {command}\n{out.rstrip()}")
             pattern = ".*".join(map(re.escape, self.varying.sub("#", shown.rstrip()).split("...")))
             self.assertRegex(self.varying.sub("#", PROGRESS.sub("", out).rstrip()), rf"(?s)\A{pattern}\Z")
-            self.assertEqual(code, 5 if REFUSAL.search(out) and not typed else 0, out)
+            self.assertEqual(code, 1 if "\nFAILED  " in shown else 5 if REFUSAL.search(out) and not typed else 0, out)
             ids.update(zip(ID.findall(shown), ID.findall(out)))
 
 
@@ -142,6 +142,16 @@ class Managed(GuideCase):
         self.edit(seats)
         self.follow(guide[edited:])
         self.stop_local()
+
+
+class Plain(GuideCase):
+    document, varying = "docs/plain-machine.md", VARYING_WITH_UPGRADES
+
+    def test_the_guide_shows_what_a_plain_machine_does(self):
+        self.follow(steps(self.document))
+        self.stop_local()
+        for quoted in code_blocks(self.document, "c"):
+            self.assertIn(quoted, pathlib.Path(self.directory, "total.c").read_text())
 
 
 if __name__ == "__main__":

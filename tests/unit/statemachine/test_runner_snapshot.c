@@ -419,13 +419,28 @@ static int compare_with_spooled(struct lockstep_writer *writer, const void *byte
     return 0;
 }
 
-START_TEST(a_spool_keeps_its_bytes_in_order_across_chunks)
+/* The memory that RLIMIT_DATA counts. */
+static uint64_t data_bytes(void)
+{
+    char line[256];
+    unsigned long kib = 0;
+    FILE *status = fopen("/proc/self/status", "re");
+    ck_assert_ptr_nonnull(status);
+    while (fgets(line, sizeof line, status) != NULL && sscanf(line, "VmData: %lu", &kib) != 1) continue;
+    fclose(status);
+    ck_assert_uint_ne(kib, 0);
+    return (uint64_t)kib << 10;
+}
+
+START_TEST(a_spool_keeps_its_bytes_in_order_and_outside_the_machines_memory)
 {
     struct spool spool = {0};
     for (size_t i = 0; i < sizeof spooled; i += 1021) spooled[i] = (uint8_t)(i / 1021);
     size_t head_bytes = _i == 0 ? 7 : SPOOL_CHUNK_BYTES;
+    uint64_t before_bytes = data_bytes();
     ck_assert(spool_add(&spool, spooled, head_bytes));
     ck_assert(spool_add(&spool, spooled + head_bytes, sizeof spooled - head_bytes));
+    ck_assert_uint_lt(data_bytes(), before_bytes + sizeof spooled);
     drained_bytes = 0;
     spool_drain(&spool, &(struct lockstep_writer){.write = compare_with_spooled});
     ck_assert_uint_eq(drained_bytes, sizeof spooled);
@@ -739,7 +754,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, commands_go_on_before_a_spooled_snapshot_is_written_and_do_not_show_in_it);
     tcase_add_test(tests, a_spooled_snapshot_that_fails_says_why_and_leaves_no_bytes_for_the_next);
     tcase_add_test(tests, spooling_wakes_the_node_first_and_shows_progress_for_every_64_kib);
-    tcase_add_loop_test(tests, a_spool_keeps_its_bytes_in_order_across_chunks, 0, 2);
+    tcase_add_loop_test(tests, a_spool_keeps_its_bytes_in_order_and_outside_the_machines_memory, 0, 2);
     tcase_add_test(tests, a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all);
     tcase_add_test(tests, no_query_is_answered_before_the_state_is_restored);
     tcase_add_test(tests, a_repeated_command_is_known_after_a_restore);
