@@ -287,19 +287,23 @@ START_TEST(time_of_spooling_counts_as_the_cost_of_a_snapshot) /* N1 */
         .nodes = 1, .spools_from = CLUSTER_V1, .spool_ns = 2 * SECOND, .snapshot_work_ns = 5 * SECOND});
     propose_many(cluster, leader, 200, 1);
     run_until(snapshot_of(leader) != 0, MINUTE);
-    ck_assert_uint_ge(node_snapshot_cost_ns(&cluster_node(cluster, leader)->apply), 2 * SECOND);
+    /* A simulated host also starts the second process that much later. */
+    ck_assert_uint_ge(node_snapshot_cost_ns(&cluster_node(cluster, leader)->apply), 2 * SECOND + 2 * SECOND);
 }
 END_TEST
 
-START_TEST(upgrade_to_a_version_that_spools_ends_the_pauses_of_a_state_that_is_not_frozen)
+START_TEST(version_that_spools_is_not_blamed_for_a_pause_that_its_predecessor_owes)
 {
-    struct cluster_options options = not_frozen[0];
-    options.spools_from = CLUSTER_V2;
-    begin_with(options);
+    begin_with((struct cluster_options){.nodes = 1, .spools_from = CLUSTER_V2});
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1});
     propose_many(cluster, leader, 200, 1);
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_FAILS, .times = 1});
+    run_until(sum_of(rejected) == 1, MINUTE);
+    cluster_run(cluster, SECOND);
+    ck_assert(node_verification_needs_pause(&cluster_node(cluster, leader)->apply));
     expect_done(upgrade(CLUSTER_V2));
     fill_log();
-    for (unsigned i = 0; i < node_count; i++) ck_assert_str_eq(warnings_of(i), "");
+    ck_assert_str_eq(warnings_of(leader), "");
     expect_done(upgrade(CLUSTER_V3));
     expect_healthy(CLUSTER_V3);
 }
@@ -425,7 +429,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, crash_or_hang_in_a_spooled_snapshot_costs_no_command, 0, 2);
     tcase_add_test(tests, crash_in_a_spooled_snapshot_is_forgiven_after_a_good_snapshot);
     tcase_add_test(tests, time_of_spooling_counts_as_the_cost_of_a_snapshot);
-    tcase_add_test(tests, upgrade_to_a_version_that_spools_ends_the_pauses_of_a_state_that_is_not_frozen);
+    tcase_add_test(tests, version_that_spools_is_not_blamed_for_a_pause_that_its_predecessor_owes);
     tcase_add_test(tests, all_replicas_take_a_snapshot_at_the_leaders_marker);
     tcase_add_test(tests, replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue);
     tcase_add_test(tests, crashing_command_costs_one_replay_of_one_interval);
