@@ -15,7 +15,8 @@ Each finder first runs on the unchanged tree, because a finder that fails there 
 
 A mutant is a patch, NAME.patch, with three header lines: `What:` the bug, `Rule:` the broken rule, `By:` the finders
 (one or more of FINDERS, the quickest first; explore:NAME is one set of the explorer's bounds,
-unit:PROGRAM a unit test, transcript:NAME one of tests/scenario). The copy and its build stay in build/mutants.
+unit:PROGRAM a unit test, fuzz:PROGRAM a fuzz target, transcript:NAME one of tests/scenario).
+The copy and its build stay in build/mutants.
 """
 import argparse
 import os
@@ -98,12 +99,17 @@ def find_by_random_cores(build, seeds, _):
     return f"raft_random seed {int(failed.group(1), 16) - first + 1}: {why.group(0) if why else 'found'}", said
 
 
-def find_by_unit(build, seeds, program):
-    code, said = run([build / program], 300)
+def find_by_unit(build, seeds, program, *arguments):
+    code, said = run([build / program, *arguments], 300)
     if code == 0:
         return None, said
     why = re.search(r"assertion failed: .*|:[FE]:.*", said)
     return f"{program.split('/')[-1]}: {why.group(0).strip(': ') if why else 'hangs' if code == 124 else 'found'}", said
+
+
+def find_by_fuzzing(build, seeds, program):
+    corpus = HERE.parent / "fuzz" / "corpus" / program.split("/fuzz_")[-1]
+    return find_by_unit(build, seeds, program, corpus, "40")  # as few mutations as any target gets in the tests
 
 
 def find_by_transcript(build, seeds, name):
@@ -129,6 +135,7 @@ FINDERS = {
     "powercut": Finder(["tests/powercut/powercut", "tests/powercut/recorder.so"], find_by_power_cuts),
     "transcript": Finder(["tests/scenario/scenario"], find_by_transcript),
     "unit": Finder([], find_by_unit),
+    "fuzz": Finder([], find_by_fuzzing),
     "explore": Finder(["tests/explore/explore"], find_by_exploration),
     "ring": Finder(["tests/explore/ring"], find_by_ring),
     "sim": Finder(["tests/sim/lockstep-sim", "kv.so"], find_by_simulation),
