@@ -84,6 +84,9 @@ struct fault_text fault_text(struct machine_fault fault)
     else if (fault.cause == CAUSE_STATE &&
              fault.detail == LOCKSTEP_ECORRUPT) /* the machine may be to blame, not a disk */
         snprintf(ret.text, sizeof ret.text, "%s", cause->text);
+    else if (fault.cause == CAUSE_RETURNED && fault.call == CALL_RESTORE && fault.detail == LOCKSTEP_EINVAL)
+        snprintf(ret.text, sizeof ret.text,
+                 "the machine does not accept the state"); /* a managed one has no restore() */
     else if (cause->detail == DETAIL_ERROR)
         snprintf(ret.text, sizeof ret.text, "%s: %s", cause->text, lockstep_error_text(fault.detail));
     else if (cause->detail == DETAIL_SIGNAL && signal != NULL)

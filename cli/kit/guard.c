@@ -212,7 +212,7 @@ static int guard_query(struct lockstep_state *state, struct lockstep_bytes query
     int returned = guard.author->query(state, query);
     guard_end(state);
     if (returned < 0 || returned > MANAGED_CODE_MAX)
-        guard_complain(MISTAKE_QUERY, "query() returns %d, so the client gets no answer", returned);
+        guard_complain(MISTAKE_QUERY, "query() returns %d, which is neither 0 nor a code of 1 to 999", returned);
     return returned;
 }
 

@@ -50,7 +50,7 @@ enum lockstep_error {
 enum lockstep_refusal {
     LOCKSTEP_NO_RULE = 1000,    /* the entity does not take this message in its present phase */
     LOCKSTEP_MALFORMED = 1001,  /* the text is wrong, or names an unknown type, message or field */
-    LOCKSTEP_FAULTED = 1002,    /* the handler failed */
+    LOCKSTEP_FAULTED = 1002,    /* the handler or the query failed */
     LOCKSTEP_STOPPED = 1003,    /* the entity was stopped after a fault */
     LOCKSTEP_ABSENT = 1004,     /* there is no such entity, job or dead letter */
     LOCKSTEP_TOO_MANY = 1005,   /* the limit of entities of a type, or of messages, is reached */

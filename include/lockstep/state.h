@@ -7,7 +7,7 @@
  *
  * A call is one run of a function in struct lockstep_managed. A call reads its own writes. Its changes and events take effect
  * together if it returns 0. If it returns a code of 1 to 999, they are undone, and the client gets the code. Any other
- * number is a fault (see "Faults" in machine.h).
+ * number is a fault (see "Faults" in machine.h); a query with a fault is refused with LOCKSTEP_FAULTED.
  *
  * The functions of this header copy their arguments. The bytes that they return are read-only, have no alignment (read numbers
  * with memcpy), and stay valid until the call returns, even if their key is overwritten or deleted meanwhile.
@@ -101,7 +101,7 @@ struct lockstep_managed {
     /* Answer a query. A query may not change the map, nor emit an event. */
     int (*query)(struct lockstep_state *state, struct lockstep_bytes query) LOCKSTEP_OPTIONAL;
     /* The log time, in ns since 1970, at which the machine wants a tick, or LOCKSTEP_NEVER. Read the time from the map.
-     * lockstep asks after every batch of commands. */
+     * lockstep asks after every command and tick. */
     uint64_t (*due_ns)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
     /* Do the work that is due at state->command->time_ns; there may be none. Commands wait meanwhile, so do a bounded amount:
      * after a tick that has changed the map, the next one comes at once if work is still due. No quota refuses a tick. */

@@ -57,6 +57,20 @@ static int managed_run_tick(struct managed *managed, struct lockstep_replies *ev
     return result;
 }
 
+/* A time that is not after the last tick gets only a tick a second. That is right only if the tick has achieved nothing. */
+static void managed_ask_due(struct managed *managed)
+{
+    uint64_t due_ns = managed->definition->due_ns(managed_call_begin(&managed->call, NULL, false));
+    int result = managed_call_end(&managed->call, 0, NULL);
+    if (result != 0) managed_log_failure(managed, "due_ns", result);
+    if (result != 0) due_ns = 0;
+    /* A machine may name any past time, such as 0, to get a tick now. Such a timer is due since the command that has set it. */
+    uint64_t since_ns = managed->timer_ns != 0 ? MIN(managed->timer_ns, managed->time_ns) : managed->time_ns;
+    managed->timer_ns = MAX(due_ns, since_ns);
+    managed->has_asked_due = true;
+    managed->due_ns = managed->busy_tick_ns != 0 ? MAX(due_ns, managed->busy_tick_ns + 1) : due_ns;
+}
+
 static int managed_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     struct managed *managed = machine;
@@ -74,6 +88,8 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
         else
             result = managed_call_end(call, managed_run_command(managed, payload), events);
         managed_answer(call, result, replies);
+        /* H7: no client has seen the answer yet. So a command that makes due_ns() crash can still be skipped. */
+        if (result >= 0 && managed->definition->due_ns != NULL) managed_ask_due(managed);
     }
     return 0;
 }
@@ -93,22 +109,18 @@ static int managed_query(void *machine, uint64_t entity, const uint8_t *query, s
         returned = managed->definition->query(state, payload);
     else
         managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, "this machine has no queries; use `lockstep propose`");
-    managed_answer(&managed->call, managed_call_end(&managed->call, returned, NULL), replies);
+    /* A query has changed nothing, so its fault is only a refusal, with the reason. */
+    int result = managed_call_end(&managed->call, returned, NULL);
+    managed_answer(&managed->call, result < 0 ? LOCKSTEP_FAULTED : result, replies);
     return 0;
 }
 
-/* A time that is not after the last tick gets only a tick a second. That is right only if the tick has achieved nothing. */
 static uint64_t managed_due_ns(void *machine)
 {
     struct managed *managed = machine;
-    uint64_t due_ns = managed->definition->due_ns(managed_call_begin(&managed->call, NULL, false));
-    int result = managed_call_end(&managed->call, 0, NULL);
-    if (result != 0) managed_log_failure(managed, "due_ns", result);
-    if (result != 0) due_ns = 0;
-    /* A machine may name any past time, such as 0, to get a tick now. Such a timer is due since the command that has set it. */
-    uint64_t since_ns = managed->timer_ns != 0 ? MIN(managed->timer_ns, managed->time_ns) : managed->time_ns;
-    managed->timer_ns = MAX(due_ns, since_ns);
-    return managed->busy_tick_ns != 0 ? MAX(due_ns, managed->busy_tick_ns + 1) : due_ns;
+    if (!managed->has_asked_due) managed_ask_due(managed);
+    managed->has_asked_due = false;
+    return managed->due_ns;
 }
 
 /* MS4 */

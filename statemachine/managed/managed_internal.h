@@ -32,6 +32,8 @@ struct managed {
     uint64_t timer_ns;        /* when the timer becomes due, or since when it has been due */
     uint64_t refused_bytes;   /* what the quota has refused to add; 0 = a later command has added something */
     uint64_t busy_tick_ns;    /* the time of the last tick, if that tick has changed the map; else 0 */
+    uint64_t due_ns;          /* for the runner */
+    bool has_asked_due;       /* due_ns was set since the runner has read it last */
     bool has_logged_failure;  /* of tick() or due_ns(), since the last good tick */
     struct managed_call call; /* must be last: it is large, so open does not zero all of it */
 };

@@ -174,7 +174,7 @@ class Crate(LanguageCase):
         self.wait(lambda: "saying: panic: on purpose" in node.output.read_text())
         self.lockstep("machine", "upgrade", self.folder / "careless.so")
         self.assertEqual(node.read(b"all").reply, b"from=1;")
-        self.background(self.command("propose", "put due soon"), stderr=subprocess.DEVNULL)
+        self.assertIn("was skipped", self.lockstep("propose", "put due soon", "--timeout", "60s", code=5))  # due_ns() panics
         self.wait(lambda: "machine: panic: a time has 8 bytes" in node.output.read_text())
 
     def test_a_lack_of_memory_neither_refuses_nor_skips_the_command(self):  # X11

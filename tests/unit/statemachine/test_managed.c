@@ -305,6 +305,7 @@ START_TEST(a_query_changes_nothing)
     asked("emit e", 1008, "only a command may call lockstep_emit(); use `lockstep propose`");
     asked("drain, count", 1008,
           "only a command may call lockstep_delete(); use `lockstep propose`"); /* the loop ends */
+    asked("return -1", 1002, "it returned -1; return 0, or a code of 1 to 999 to refuse");
     asked("list", 0, "a=1 ");
     ck_assert_str_eq(events, "");
 }
@@ -403,10 +404,20 @@ START_TEST(a_refused_tick_is_undone_and_logged_once_until_a_tick_makes_progress)
 }
 END_TEST
 
+START_TEST(due_ns_runs_once_and_before_its_command_is_finished) /* so that a crash there is blamed on the command */
+{
+    due_script = "delete due";
+    says("put due 500", 0, "");
+    ck_assert_ptr_nonnull(strstr(logged, "due_ns()"));
+    due_script = "";
+    ck_assert_uint_eq(due_ns(), 0);
+}
+END_TEST
+
 START_TEST(due_ns_changes_nothing_and_its_failure_is_logged)
 {
-    says("put due 500", 0, "");
     due_script = "delete due";
+    says("put due 500", 0, "");
     ck_assert_uint_eq(due_ns(), 0); /* so the timer is not lost */
     ck_assert_ptr_nonnull(strstr(logged, "due_ns() was refused with code 1008"));
     asked("list", 0, "due=500 ");
@@ -662,6 +673,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_large_call_leaves_no_memory_behind);
     tcase_add_test(tests, a_tick_that_makes_progress_gets_the_next_tick_at_once);
     tcase_add_test(tests, a_refused_tick_is_undone_and_logged_once_until_a_tick_makes_progress);
+    tcase_add_test(tests, due_ns_runs_once_and_before_its_command_is_finished);
     tcase_add_test(tests, due_ns_changes_nothing_and_its_failure_is_logged);
     tcase_add_test(tests, the_quota_refuses_a_command_that_ends_above_it);
     tcase_add_test(tests, above_the_quota_only_growth_by_a_client_is_refused);
