@@ -52,6 +52,11 @@ const char *machine_call_text(unsigned call)
     return texts[call < CALL_KINDS ? call : CALL_NONE];
 }
 
+bool fault_is_refusal(struct machine_fault fault)
+{
+    return fault.cause == CAUSE_RETURNED && fault.call == CALL_RESTORE && fault.detail == LOCKSTEP_EINVAL;
+}
+
 struct fault_text fault_text(struct machine_fault fault)
 {
     static const struct cause_text {
@@ -84,7 +89,7 @@ struct fault_text fault_text(struct machine_fault fault)
     else if (fault.cause == CAUSE_STATE &&
              fault.detail == LOCKSTEP_ECORRUPT) /* the machine may be to blame, not a disk */
         snprintf(ret.text, sizeof ret.text, "%s", cause->text);
-    else if (fault.cause == CAUSE_RETURNED && fault.call == CALL_RESTORE && fault.detail == LOCKSTEP_EINVAL)
+    else if (fault_is_refusal(fault))
         snprintf(ret.text, sizeof ret.text,
                  "the machine does not accept the state"); /* a managed one has no restore() */
     else if (cause->detail == DETAIL_ERROR)

@@ -89,6 +89,8 @@ struct fault_text {
     char text[128];
 };
 struct fault_text fault_text(struct machine_fault fault);
+/* Whether the machine could read a snapshot, but does not want that state; as after a refusal of convert(). */
+bool fault_is_refusal(struct machine_fault fault);
 
 /* Identifies a command, its repetitions, and other commands with the same bytes (X7). */
 struct command_mark {

@@ -242,7 +242,7 @@ static void dry_run_child_ended(struct apply *apply, const struct child *child)
         text_append(prefix, sizeof prefix, "the active version: ");
     else if (child == apply->dry_run->reader)
         text_append(prefix, sizeof prefix, "the file cannot read its own snapshot: ");
-    else if (child->fault.call == CALL_RESTORE)
+    else if (child->fault.call == CALL_RESTORE && !fault_is_refusal(child->fault))
         text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
     if (child->fault.call == CALL_APPLY)
         text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
