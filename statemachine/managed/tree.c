@@ -48,9 +48,13 @@ struct tree {
 
 /* --- pairs and keys --- */
 
+/* There are only 16 sizes between two powers of two. With exact sizes, a value that grows by a few bytes would never fit into
+ * the hole that it has left. Small pairs between such holes would then let the heap grow without end, within any quota. */
 struct pair *pair_allocate(size_t key_bytes, size_t value_bytes)
 {
-    struct pair *pair = malloc(sizeof *pair + key_bytes + value_bytes);
+    size_t bytes = sizeof(struct pair) + key_bytes + value_bytes;
+    size_t step_mask = UINT64_MAX >> __builtin_clzll(bytes) >> 5;
+    struct pair *pair = malloc((bytes + step_mask) & ~step_mask);
     if (pair != NULL) *pair = (struct pair){(uint32_t)key_bytes, (uint32_t)value_bytes};
     return pair;
 }

@@ -653,6 +653,17 @@ START_TEST(few_large_changes_do_not_pile_up_behind_the_many_small_pairs_of_an_ea
 }
 END_TEST
 
+START_TEST(a_value_that_grows_a_little_fits_into_the_memory_that_it_has_left)
+{
+    const int64_t empty_bytes = heap_bytes;
+    says("put a *725000", 0, "");
+    const int64_t state_bytes = heap_bytes - empty_bytes;
+    ck_assert_int_lt(state_bytes, 725000 * 17 / 16);
+    says("put a *750000", 0, "");
+    ck_assert_int_lt(heap_bytes - empty_bytes, state_bytes + 10000);
+}
+END_TEST
+
 #define add_rows(test, rows) tcase_add_loop_test(tests, test, 0, sizeof rows / sizeof *rows)
 
 static void add(TCase *tests)
@@ -688,6 +699,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, convert_refuses_an_upgrade_with_its_reason);
     tcase_add_test(tests, a_freeze_keeps_at_most_the_frozen_state_and_later_changes_free_that);
     tcase_add_test(tests, few_large_changes_do_not_pile_up_behind_the_many_small_pairs_of_an_earlier_freeze);
+    tcase_add_test(tests, a_value_that_grows_a_little_fits_into_the_memory_that_it_has_left);
 }
 
 int main(void)
