@@ -24,6 +24,8 @@ struct rerun {
     struct child_setup setup;
     struct buffer snapshot;
     struct violation *violation;
+    struct upgrade_note upgrade;
+    size_t upgrade_at;          /* the old version's last exchange */
     bool has_other_timer_order; /* from then on the versions may differ with good reason */
 };
 
@@ -64,6 +66,8 @@ static bool rerun_report(struct rerun *r, size_t at, const char *text)
     *r->violation =
         (struct violation){.line_count = at < r->count ? r->origins[at].line_count : r->recording->line_count};
     snprintf(r->violation->text, sizeof r->violation->text, "%s", text);
+    r->violation->upgrade = r->upgrade;
+    if (at == r->upgrade_at) r->violation->upgrade.cause = NULL; /* the upgrade itself has failed */
     return false;
 }
 
@@ -234,6 +238,13 @@ static bool rerun_singly(struct rerun *r, size_t first, size_t end)
     return first == end;
 }
 
+static const char *upgrade_explain(const struct machine_info *old, const struct machine_info *new)
+{
+    if (strcmp(old->version, new->version) == 0)
+        return "both files have the same version text, so convert() does not run";
+    return new->has_convert ? "convert() has changed nothing" : "the new version has no convert()";
+}
+
 /* Write the frozen state, and restore it into an empty machine of the version under test. */
 static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
 {
@@ -241,9 +252,17 @@ static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
     if (!rerun_check(r, at, child_process_write(&r->child, NULL))) return false;
     buffer_clear(&r->snapshot);
     kit_append(&r->snapshot, r->child.answer);
-    return rerun_check(r, at,
-                       (!changes_process || child_process_load(&r->child, r->machine, r->setup)) &&
-                           child_process_restore(&r->child, writer, word_of_buffer(&r->snapshot)));
+    const struct lockstep_hash before = r->child.state.hash;
+    bool has_worked = (!changes_process || child_process_load(&r->child, r->machine, r->setup)) &&
+                      child_process_restore(&r->child, writer, word_of_buffer(&r->snapshot));
+    if (writer != r->machine) {
+        r->upgrade = (struct upgrade_note){.has_happened = true, .line_count = r->origins[at].line_count};
+        r->upgrade_at = at;
+        /* lockstep computes the hash of a managed machine, so here two versions can be compared. */
+        if (writer->info.is_managed && word_equal(BYTES_OF(before), BYTES_OF(r->child.state.hash)))
+            r->upgrade.cause = upgrade_explain(&writer->info, &r->machine->info);
+    }
+    return rerun_check(r, at, has_worked);
 }
 
 /* Snapshots follow the exchanges with the lowest draws. Such an exchange is still among the lowest in a shorter

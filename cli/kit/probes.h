@@ -24,6 +24,11 @@ struct violation {
     size_t line_count; /* the lines up to the difference */
     char text[1024];
     char expected[256], found[256]; /* both are "" if the machine failed instead */
+    struct upgrade_note {
+        bool has_happened;
+        size_t line_count; /* the lines that the old version has run */
+        const char *cause; /* why a managed machine has kept the old version's map; NULL = that is not the cause */
+    } upgrade;
 };
 
 enum probe_need {

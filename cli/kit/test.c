@@ -26,6 +26,7 @@ struct machine_test {
     struct failure failure;
     const char *simulator_failure;
     uint64_t commands, refusals, ticks, queries, dead_letters;
+    uint64_t own_queries, own_answers; /* without the queries that lockstep answers for an operator */
     struct limits_counts limits;
     struct buffer first_dead_letter;
     uint64_t phases_seen[LOCKSTEP_TYPES_MAX]; /* a bit for each phase */
@@ -136,6 +137,10 @@ static void test_count(struct machine_test *test, const struct exchange *exchang
     test->refusals += exchange->kind == LOCKSTEP_FROM_CLIENT && result.number != 0;
     test->ticks += exchange->kind == LOCKSTEP_TICK;
     test->queries += exchange->kind == EXCHANGE_QUERY;
+    if (exchange->kind == EXCHANGE_QUERY && exchange->entity == 0) {
+        test->own_queries++;
+        test->own_answers += result.number == 0;
+    }
     for (struct kit_message event; kit_message_take(&result.body, &event);) {
         if (test_counts_dead_letter(test, event) && test->dead_letters++ == 0)
             kit_append(&test->first_dead_letter, event.body);
@@ -197,16 +202,21 @@ static void test_print_unreached(const struct machine_test *test, struct json *j
 static void test_print_failure(const struct machine_test *test)
 {
     const struct failure *f = &test->failure;
+    const struct upgrade_note *upgrade = &f->violation.upgrade;
     printf("FAILED  %s: %s\n\n", f->probe->name, f->probe->condition);
-    for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++) printf("    %s\n", SCRIPT_LINES(f->lines)[i].text);
+    for (size_t i = 0; i < SCRIPT_COUNT(f->lines); i++)
+        printf("    %s%s\n", SCRIPT_LINES(f->lines)[i].text,
+               i + 1 == upgrade->line_count ? "    <- the upgrade follows this line" : "");
     if (f->violation.line_count == 0)
         printf("At the start, %s\n", f->violation.text);
     else
         printf("\nAt line %zu, %s\n", f->violation.line_count, f->violation.text);
     if (f->violation.expected[0] != 0)
         printf("    expected  %s\n    found     %s\n", f->violation.expected, f->violation.found);
-    printf("%s\n'lockstep machine run' takes these lines. To repeat this test, add --seed %" PRIu64 "\n",
-           f->probe->advice, test->seed);
+    puts(f->probe->advice);
+    if (upgrade->cause != NULL) printf("Likely cause: %s.\n", upgrade->cause);
+    printf("'lockstep machine run' %s. To repeat this test, add --seed %" PRIu64 "\n",
+           upgrade->has_happened ? "makes no upgrade, so it cannot show this" : "takes these lines", test->seed);
 }
 
 static void test_print_limits(const struct limits_counts *c)
@@ -217,6 +227,13 @@ static void test_print_limits(const struct limits_counts *c)
     printf("%s failed jobs, %s dead letters\n", show_count(c->failed_jobs), show_count(c->dead_letters));
     printf("messages waited after %s lines; the quota refused %s commands, which had no effect\n",
            show_count(c->lines_with_waiting), show_count(c->refusals));
+}
+
+static bool test_lets_time_pass(const struct machine_test *test)
+{
+    for (size_t i = 0; i < SCRIPT_COUNT(test->patterns); i++)
+        if (SCRIPT_LINES(test->patterns)[i].text[0] == '+') return true;
+    return false;
 }
 
 static void test_print_success(const struct machine_test *test)
@@ -232,6 +249,10 @@ static void test_print_success(const struct machine_test *test)
     printf("%s ticks, %s queries\n", show_count(test->ticks), show_count(test->queries));
     test_print_limits(&test->limits);
     if (test->refusals == test->commands) puts("warning: the machine accepted no command, so this test shows little");
+    if (test->machine.info.type_count == 0 && test->own_queries > 0 && test->own_answers == 0)
+        puts("warning: the machine answered no query; check that its table has .query");
+    if (test->machine.info.type_count == 0 && test->ticks == 0 && test_lets_time_pass(test))
+        puts("warning: no timer fired; the table lacks .due_ns, or the + lines are too short");
     if (test->machine.info.has_convert && strcmp(test->old.info.version, test->machine.info.version) == 0)
         printf("warning: both files have the version %s, so convert() does not run\n", test->old.info.version);
     struct dead_letter_line dead_letter;
@@ -256,6 +277,8 @@ static void test_json_failure(const struct failure *f, struct json *json)
     json_text(json, "expected", f->violation.expected);
     json_text(json, "found", f->violation.found);
     json_text(json, "advice", f->probe->advice);
+    if (f->violation.upgrade.has_happened) json_number(json, "upgrade_after_line", f->violation.upgrade.line_count);
+    if (f->violation.upgrade.cause != NULL) json_text(json, "cause", f->violation.upgrade.cause);
     json_end(json);
 }
 

@@ -12,6 +12,8 @@ exec >&2
 rustc=/usr/bin/rustc # the objects of a newer rustc, as from rustup, do not fit Debian's linker
 wasm=--target=wasm32-wasi
 shared='-O2 -fPIC -fvisibility=hidden -ffp-contract=off'
+# C++ refuses these mistakes by itself, such as a function with a wrong signature in the machine's table.
+strict_c='-Werror=incompatible-pointer-types -Werror=int-conversion -Werror=implicit-function-declaration'
 
 refuse() {
     printf '%s' "$*" >"$work/why"
@@ -66,8 +68,14 @@ check_tools() {
 
 # ---- compile_MODE_LANGUAGE SOURCE -o OBJECT ----
 
+# The groups of errors also contain warnings that a correct source can have. Each compiler has its own names for those.
 compile() {
-    "$@" -c -Wall -Werror=date-time -I"$work" -ffile-prefix-map="$PWD"=. -ffile-prefix-map="$work"=. $flags
+    case $("$1" --version) in
+    *clang*) harmless=-Wno-error=incompatible-pointer-types-discards-qualifiers ;;
+    *) harmless='-Wno-error=format-truncation -Wno-error=format-overflow -Wno-error=format-zero-length' ;;
+    esac
+    "$@" -c -Wall -Werror=date-time -Werror=return-type -Werror=format $harmless \
+        -I"$work" -ffile-prefix-map="$PWD"=. -ffile-prefix-map="$work"=. $flags
 }
 
 # The optimiser may not remove an endless loop or the use of NULL: both shall be faults.
@@ -79,10 +87,13 @@ compile_guest() {
         -fsanitize=array-bounds,integer-divide-by-zero -fsanitize-minimal-runtime -fno-sanitize-recover=all "$@"
 }
 
-compile_native_c() { compile cc $shared -g -Werror=implicit-function-declaration "$@"; }
+compile_native_c() { compile cc $shared -g $strict_c "$@"; }
 compile_native_cxx() { compile c++ $shared -g -std=gnu++20 "$@"; }
-compile_native_rust() { refuse "this command builds Rust only as entities in the sandbox; build a managed machine with cargo"; }
-compile_sandbox_c() { compile_guest -Werror=implicit-function-declaration "$@"; }
+compile_native_rust() {
+    refuse "this command builds Rust only as entities in the sandbox; for a managed machine, run 'cargo build --release'" \
+        "next to a Cargo.toml like that of examples/bank/rust, and use target/release/libNAME.so"
+}
+compile_sandbox_c() { compile_guest $strict_c "$@"; }
 compile_sandbox_cxx() { compile_guest --driver-mode=g++ -std=gnu++20 -fno-exceptions -fno-c++-static-destructors "$@"; }
 
 compile_sandbox_rust() {

@@ -3,6 +3,7 @@
 variable MACHINE_MISTAKE names."""
 import json
 import pathlib
+import re
 import shlex
 import struct
 
@@ -198,6 +199,14 @@ class Commands(KitCase):
 
 
 class Mistakes(KitCase):
+    def build_tiny(self, name, body, version="1", table="", more="", code=0):
+        """Build a managed machine with this body of apply(), these further members of its table, and more source."""
+        self.file(f"{name}.c").write_text(f"""#include "lockstep/state.h"
+            {more}
+            static int apply(struct lockstep_state *state, struct lockstep_bytes command) {{ {body} }}
+            const struct lockstep_managed lockstep_managed = {{LOCKSTEP_MANAGED("tiny", "{version}"), .apply = apply, {table}}};""")
+        return self.machine(f"build {name}.c --flags=-O0", code)
+
     def test_each_mistake_of_a_plain_machine_is_found_and_named(self):
         self.build("machine")
         self.finds("machine.so - --call-timeout 4s", "hang", "crashes", "apply() hangs", 4)
@@ -245,6 +254,36 @@ class Mistakes(KitCase):
             self.finds("new.so - --from old.so", *row, rounds=20, skip="symbols,processes,snapshots")
         self.assertNotIn("warning", self.machine("test new.so - --from old.so --rounds 1 --skip symbols", 0, MANAGED_LINES))
         self.assertIn("convert() does not run", self.machine("test new.so - --from new.so --rounds 1 --skip symbols", 0, LINES))
+
+    def test_a_failed_upgrade_is_marked_and_its_cause_is_named(self):
+        self.build_tiny("old", 'lockstep_put(state, command, command); return 0;')
+        crash = 'if (lockstep_get(state, command, NULL)) __builtin_trap(); return 0;'
+        nothing = "static int convert(struct lockstep_state *state, const char *from) { %s return 0; }"
+        for version, table, more, cause in [
+                ("1", ".convert = convert", nothing % "", "both files have the same version text, so convert() does not run"),
+                ("2", "", "", "the new version has no convert()"), ("2", ".convert = convert", nothing % "", "convert() has changed nothing"),
+                ("2", ".convert = convert", nothing % 'lockstep_put(state, lockstep_text("b"), lockstep_text(""));', None),
+                ("2", ".convert = convert", nothing % 'return lockstep_reject(state, 1, "no");', None)]:
+            self.build_tiny("new", crash, version, table, more)
+            out = self.machine("test new.so - --from old.so --rounds 4 --length 2 --seed 1", 1, "a\na\n")
+            self.assertIn("\n\n    a    <- the upgrade follows this line\n", out)
+            self.assertIn("'lockstep machine run' makes no upgrade", out)
+            self.assertEqual(re.findall(r"Likely cause: (.*)\.", out), [cause] if cause else [])
+
+    def test_lines_without_effect_give_warnings(self):
+        self.build_tiny("tiny", "return 0;")
+        self.assertNotIn("warning", self.machine("test tiny.so - --rounds 1", 0, "a\n? .list\n"))
+        self.assertRegex(self.machine("test tiny.so - --rounds 1", 0, "a\n? .list\n? a\n+ 1s\n"),
+                         "warning: the machine answered no query.*\nwarning: no timer fired")
+
+    def test_a_warning_that_means_a_bug_fails_the_build(self):
+        for body, table, more, warning in [
+                ("return 0;", ".tick = tick", "static void tick(struct lockstep_state *state) {}", "pointer-types"),
+                ("if (command.count > 0) return 0;", "", "", "return-type"), ("return unknown();", "", "", "implicit-function"),
+                ('return "refused";', "", "", "int-conversion"), ('return lockstep_printf(state, "%s", command);', "", "", "format")]:
+            self.assertRegex(self.build_tiny("tiny", body, "1", table, more, code=1), rf"error: .*\[-W.*{warning}")
+        self.build_tiny("tiny", 'char s[2], *t = (const char *)s; snprintf(t, 2, "%s", state->command->position ? "abc" : "def"); '
+                        'return lockstep_printf(state, "");', more="#include <stdio.h>")
 
     def test_each_mistake_of_entities_is_found_without_a_file(self):
         self.build("entities")
