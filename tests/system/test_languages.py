@@ -4,7 +4,6 @@ import json
 import os
 import pathlib
 import re
-import shutil
 import subprocess
 import tempfile
 
@@ -66,10 +65,10 @@ class Banks(LanguageCase):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        for source in (CRATE, INCLUDE):
-            (cls.folder / source.name).symlink_to(source)
-        cls.folder = shutil.copytree(BANK.parent, cls.folder / "examples/bank", ignore=shutil.ignore_patterns("target", "*.lock", "*.so"))
-        for line in re.findall(r"^(?:cc|c\+\+|cargo) .*", (cls.folder / "README.md").read_text(), re.MULTILINE):
+        readme = (BANK.parent / "README.md").read_text()
+        cls.shell(f"cd {settings.SOURCE} && " + re.search(r"^cp -r examples/.*", readme, re.MULTILINE)[0])
+        cls.folder /= "bank"
+        for line in re.findall(r"^(?:cc|c\+\+|cargo) .*", readme, re.MULTILINE):
             cls.shell(line)
 
     def test_the_header_and_the_bank_are_strict_cpp(self):
