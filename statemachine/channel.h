@@ -59,14 +59,15 @@ struct runner_setup {
 
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
-    raft_index replay_goal; /* D5: publish the hashes after this entry as `replayed`; 0 = none */
-    bool keeps_events;      /* otherwise `events` stays empty */
-    bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
-    bool without_hash;      /* X8: hash() is never called */
-    bool is_dry_run;        /* answers carry the beginning of their command, and every run wakes the node */
-    bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
-    bool checks_libraries;  /* U6 */
-    bool is_unconfined;     /* X12: the process keeps the permissions of the node */
+    raft_index replay_goal;   /* D5: publish the hashes after this entry as `replayed`; 0 = none */
+    bool keeps_events;        /* otherwise `events` stays empty */
+    bool has_reserve;         /* X3: the machine may allocate a quarter more than memory_bytes */
+    bool without_hash;        /* X8: hash() is never called */
+    bool is_dry_run;          /* answers carry the beginning of their command, and every run wakes the node */
+    bool verifies;            /* N5: the runner only restores a snapshot, and no client waits for that */
+    bool checks_libraries;    /* U6 */
+    bool checks_version_text; /* MS7 */
+    bool is_unconfined;       /* X12: the process keeps the permissions of the node */
 };
 
 /* M6: the hashes of a replica after the entry `index`. A state hash of zero = the machine has none. */

@@ -387,6 +387,9 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
         snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
         ret->about.can_snapshot = plugin.machine.snapshot_write != NULL;
         ret->about.has_hash = plugin.machine.hash != NULL;
+        const struct lockstep_managed *managed = managed_definition(&plugin.machine);
+        ret->about.is_managed = managed != NULL;
+        ret->about.has_convert = managed != NULL && managed->convert != NULL;
         const struct lockstep_entities *definition = entities_definition(&plugin.machine);
         if (definition != NULL) entities_example(definition, ret->about.example, sizeof ret->about.example);
     }

@@ -22,7 +22,7 @@ struct plugin {
 struct plugin_file {
     struct version_file file;
     char name[64], version[64];
-    bool can_snapshot, has_hash;
+    bool can_snapshot, has_hash, is_managed, has_convert;
     char example[256]; /* entities_example(); "" for another kind of machine */
 };
 

@@ -19,6 +19,7 @@
 
 #include "base/crc32c.h"
 #include "base/formats.h"
+#include "statemachine/managed/managed.h"
 #include "statemachine/runner_internal.h"
 
 enum {
@@ -527,6 +528,9 @@ static bool read_machine(struct runner *runner, struct source *source)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
     int rc = runner->table.restore(runner->machine, &source->face);
+    if (rc == 0 && runner->setup.checks_version_text && runner->setup.converts &&
+        managed_definition(&runner->table) != NULL)
+        rc = managed_check_version_text(runner->machine, &source->face);
     if (source->error == 0 && rc != 0) {
         runner_stop(runner, CAUSE_RETURNED, rc, source->why);
         source->error = LOCKSTEP_ECORRUPT;

@@ -32,7 +32,8 @@ struct action {
     Lockstep__V1__DescribeMachineResponse *node; /* of the node that is asked first */
     Lockstep__V1__ChangeMachineRequest request;
     Lockstep__V1__ChangeMachineResponse *response; /* the newest */
-    bool may_have_changed;                         /* a leader has begun the action */
+    const char *map;       /* what happens to a managed machine's map, as a word for scripts; NULL = not known */
+    bool may_have_changed; /* a leader has begun the action */
     uint64_t began_ns, progress_ns;
     char progress[512]; /* the line that was shown last */
 };
@@ -216,6 +217,7 @@ static void action_print_result(const struct action *a)
         json_text(&json, "version", a->plugin.version);
         json_text(&json, "sha256", id.text);
     }
+    if (a->map != NULL) json_text(&json, "map", a->map);
     if (a->request.action == ACTION(TRY)) {
         json_text(&json, "node", a->node->name);
         json_number(&json, "commands", r->commands);
@@ -311,6 +313,29 @@ static int action_find_version(struct action *a, const char *prefix)
                     "%.64s is not a file, and %s has no such version", prefix, a->node->name);
 }
 
+/* MS7: say what an upgrade to this file does with the map, before anything changes. Another version text without a
+ * convert() may be a mistake that spoils the data, so a person at a terminal is asked. A script is never asked. */
+static int action_announce_map(struct action *a)
+{
+    const char *old = a->node->active_version, *new = a->plugin.version;
+    if (strcmp(old, new) == 0) {
+        a->map = "same_version";
+        fprintf(stderr,
+                "note: the version text stays \"%s\", so no convert() runs; change the text if the format of keys or "
+                "values has changed\n",
+                old);
+    } else if (a->plugin.has_convert) {
+        a->map = "converted";
+        fprintf(stderr, "note: convert() of version %s gets the map of version %s\n", new, old);
+    } else {
+        a->map = "no_convert";
+        fprintf(stderr, "warning: version %s has no convert(), so it takes the map of version %s as it is\n", new, old);
+        if (a->request.action == ACTION(UPGRADE) && !a->cli->json && a->cli->terminal && isatty(STDIN_FILENO))
+            return cli_confirm(a->cli, CONFIRM, a->node->cluster);
+    }
+    return EXIT_OK;
+}
+
 static int action_prepare(struct action *a, const char *word)
 {
     const struct cli *cli = a->cli;
@@ -335,6 +360,7 @@ static int action_prepare(struct action *a, const char *word)
                         a->node->machine);
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
     if (a->request.action == ACTION(UPGRADE) && path != NULL) lint_warn(&a->plugin);
+    if (a->plugin.is_managed && a->request.action != ACTION(STORE)) return action_announce_map(a);
     return is_id ? action_find_version(a, word) : EXIT_OK;
 }
 
@@ -443,17 +469,19 @@ const struct command command_machine_upgrade = {
     .words = "[FILE.so|SHA256]",
     .words_max = 1,
     .text = "switch all replicas to another version of the machine",
-    .details = "First every reachable member starts the file in a dry run, with the present state. Then all replicas "
-               "switch at one position; commands wait meanwhile. Earlier commands keep their effects and answers. "
-               "To roll back, name the older file, or its SHA-256 from 'lockstep machine versions'. That works even "
-               "if the active version crashes on new commands. If the machine has no snapshots, the new version must "
-               "give the same replies when it replays the log.\n"
-               "With a FILE, the diagnostics of 'lockstep machine check' are shown as warnings; they do not stop the "
-               "upgrade.\n" DETAILS_DEPLOY
-               "The file is uploaded to the leader. Other hosts receive it only over TLS; otherwise run "
-               "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
-               "  lockstep machine upgrade ./bank-2.so\n"
-               "  lockstep machine upgrade --configured     # after a new package or image\n",
+    .details =
+        "First every reachable member starts the file in a dry run, with the present state. Then all replicas "
+        "switch at one position; commands wait meanwhile. Earlier commands keep their effects and answers. "
+        "To roll back, name the older file, or its SHA-256 from 'lockstep machine versions'. That works even "
+        "if the active version crashes on new commands. If the machine has no snapshots, the new version must "
+        "give the same replies when it replays the log.\n"
+        "With a FILE, the diagnostics of 'lockstep machine check' are shown as warnings; they do not stop the "
+        "upgrade. For a managed machine, a line says whether convert() runs; -o json has it as \"map\": converted, "
+        "same_version or no_convert. At a terminal, no_convert needs a confirmation.\n" DETAILS_DEPLOY
+        "The file is uploaded to the leader. Other hosts receive it only over TLS; otherwise run "
+        "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
+        "  lockstep machine upgrade ./bank-2.so\n"
+        "  lockstep machine upgrade --configured     # after a new package or image\n",
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .flags = upgrade_flags,

@@ -108,7 +108,8 @@ struct lockstep_managed {
     int (*tick)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
     /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other call.
      * No quota applies, and events are dropped. To refuse the upgrade, return lockstep_reject(); the operator sees the reason.
-     * Without this function, the map is taken as it is. */
+     * Without this function, the map is taken as it is. To find a forgotten `version` text, a dry run may also call it
+     * read-only, with this file's own text or an unknown one. It must not change the map for its own text. */
     int (*convert)(struct lockstep_state *state, const char *from_version) LOCKSTEP_OPTIONAL;
 };
 

@@ -20,6 +20,10 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
 /* The author's table of such a machine; NULL = the machine is of another kind. */
 const struct lockstep_managed *managed_definition(const struct lockstep_machine *table);
 
+/* MS7: look for a forgotten version text, after the machine has restored the map of another file from `reader`.
+ * Changes nothing. Returns 0, or LOCKSTEP_EINVAL after reader->explain(). */
+int managed_check_version_text(void *machine, struct lockstep_reader *reader);
+
 /* Set this process's malloc up for a map: short pauses, and no system call for a large value. Call this before threads start. */
 void managed_tune_malloc(void);
 

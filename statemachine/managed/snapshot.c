@@ -158,3 +158,25 @@ int managed_restore(void *machine, struct lockstep_reader *reader)
     bool is_foreign = LOCKSTEP_HAS(reader, version) && strcmp(reader->version, definition->version) != 0;
     return rc == 0 && is_foreign && definition->convert != NULL ? managed_convert(managed, reader) : rc;
 }
+
+/* The call may only read, so its first change ends it with a refusal. */
+static bool managed_convert_would_change(struct managed *managed, const char *from_version)
+{
+    int returned = managed->definition->convert(managed_call_begin(&managed->call, NULL, false), from_version);
+    return managed_call_end(&managed->call, returned, NULL) == LOCKSTEP_READ_ONLY;
+}
+
+/* A convert() that also changes the map of an unknown version does not look at the text, and so proves nothing. */
+int managed_check_version_text(void *machine, struct lockstep_reader *reader)
+{
+    struct managed *managed = machine;
+    if (managed->definition->convert == NULL || strcmp(reader->version, managed->definition->version) != 0 ||
+        !managed_convert_would_change(managed, reader->version) || managed_convert_would_change(managed, "unknown"))
+        return 0;
+    char why[256];
+    snprintf(why, sizeof why,
+             "convert() would change the map of version %s, but does not run, because the new file has that version "
+             "text, too. Change the text in the new file",
+             reader->version);
+    return managed_explain(reader, LOCKSTEP_EINVAL, why);
+}

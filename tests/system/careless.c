@@ -27,5 +27,21 @@ static int careless_tick(struct lockstep_state *state)
     return lockstep_get(state, lockstep_text("repaired"), NULL) ? 0 : lockstep_reject(state, 1, "not repaired");
 }
 
-const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("careless", "1"), .apply = careless_apply,
-                                                  .due_ns = careless_due_ns, .tick = careless_tick};
+#ifdef CONVERTS /* the condition under which convert() changes the map */
+static int careless_convert(struct lockstep_state *state, const char *from)
+{
+    (void)from;
+    if (CONVERTS) lockstep_put(state, lockstep_text("converted"), lockstep_text(from));
+    return 0;
+}
+#else
+#define careless_convert NULL
+#endif
+
+#ifndef VERSION
+#define VERSION "1"
+#endif
+
+const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("careless", VERSION), .apply = careless_apply,
+                                                  .due_ns = careless_due_ns, .tick = careless_tick,
+                                                  .convert = careless_convert};

@@ -2,9 +2,10 @@
 """Managed machines as an operator meets them: the quota, `lockstep state`, the figures, and the mistakes of careless.c."""
 import base64
 import json
+import os
 import subprocess
 
-from harness import settings
+from harness import process, settings
 from harness.case import main, say
 from test_machine import MachineCase, build, metric, metric_lines
 
@@ -111,8 +112,34 @@ class Listing(ManagedCase):
 
 
 class Mistakes(ManagedCase):
-    def start_careless(self, **sections):
-        return self.start(machine=build(settings.SOURCE / "tests/system/careless.c", f"{self.directory}/careless.so"), sections=sections)
+    def careless(self, name, *flags):
+        return build(settings.SOURCE / "tests/system/careless.c", f"{self.directory}/{name}.so", *flags)
+
+    def start_careless(self, *flags, **sections):
+        return self.start(machine=self.careless("careless", *flags), sections=sections)
+
+    def test_a_forgotten_version_text_is_refused_but_a_bug_fix_and_its_rollback_pass(self):  # MS7
+        from_1 = '-DCONVERTS=!strcmp(from,"1")'
+        self.start_careless(from_1, "-DNDEBUG", "-s").write(b"a")
+        self.assertIn("Change the text in the new file", self.lockstep("machine", "upgrade", self.careless("forgotten", from_1), code=5))
+        for file in (self.careless("always", "-DCONVERTS=1"), f"{self.directory}/careless.so", self.careless("never", "-DCONVERTS=0")):
+            self.assertEqual(self.json("machine", "upgrade", file)["map"], "same_version")
+        self.assertEqual(self.lockstep("state", "list"), "a value\n")
+        self.assertEqual(self.json("machine", "upgrade", self.careless("second", from_1, '-DVERSION="2"'))["map"], "converted")
+        self.assertEqual(self.lockstep("state", "list"), "a value\nconverted 1\n")
+
+    def test_another_version_text_without_convert_is_asked_about_only_at_a_terminal(self):  # MS7
+        self.start_careless()
+        second = self.careless("second", '-DVERSION="2"')
+        ours, theirs = os.openpty()
+        self.addCleanup(os.close, ours)
+        self.addCleanup(os.close, theirs)
+        os.write(ours, b"no\n")
+        asked = subprocess.run(self.command("machine", "upgrade", second), stdin=theirs, stdout=theirs, stderr=subprocess.PIPE,
+                               text=True, env=process.clean_environment(), timeout=settings.timeout(60))
+        self.assertRegex(asked.stderr, r"version 2 has no convert\(\).*\n.*nothing was changed")
+        for action in ("try", "upgrade"):
+            self.assertEqual(self.json("machine", action, second)["map"], "no_convert")
 
     def test_a_refused_tick_is_a_problem_and_the_machine_s_metric_stands_alone(self):  # O8, O9
         node = self.start_careless(runner={"stuck_after": "1s"})

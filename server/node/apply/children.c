@@ -498,6 +498,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .without_hash = child_fails_hash(apply, child),
         .is_dry_run = child->plan.is_dry_run,
         .checks_libraries = child->plan.runs_candidate,
+        .checks_version_text = child->plan.runs_candidate && !version_same(file, &node_record(apply)->previous.id),
     };
     memcpy(setup.machine, o->plugin->name, sizeof setup.machine);
     memcpy(setup.written_by, c->writer.text, sizeof setup.written_by);
