@@ -83,8 +83,11 @@ static void print_inactive_file(const struct cli *cli, const struct local_cluste
         ProtobufCBinaryData file = d->members[i]->configured_sha256;
         if (strcmp(d->members[i]->name, d->name) != 0 || file.len == 0 || file.len != d->active_sha256.len) continue;
         if (memcmp(file.data, d->active_sha256.data, file.len) == 0) continue;
-        printf("%s is not the active version, %s %s is; 'lockstep machine upgrade --configured' switches to the file\n",
-               cluster->machine, d->machine, d->active_version);
+        printf("%s is not the active version, %s %s is; 'lockstep machine upgrade --configured' %s\n", cluster->machine,
+               d->machine, d->active_version,
+               file.len == d->previous_sha256.len && memcmp(file.data, d->previous_sha256.data, file.len) == 0
+                   ? "would roll back to the file"
+                   : "switches to the file");
     }
     admin_free(d);
 }

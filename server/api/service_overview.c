@@ -170,11 +170,10 @@ static void view_notes(struct view *view)
     const struct transport_observers *observers = &status->observers;
     view->response.notes = view->note_list;
     for (enum confinement gap = CONFINEMENT_OFF; gap < CONFINEMENTS; gap++) view_note_confinement(view, gap);
-    if (status->may_upgrade) { /* U1: no problem, because an upgrade or a rollback may have left that file on purpose */
+    if (status->may_upgrade) { /* U1: no problem, because the file may be older than the active version */
         snprintf(view_note(view), sizeof *view->notes,
-                 "The members' configured file (%.12s) is not the active version. That is normal after an upgrade or a "
-                 "rollback. To activate that file:",
-                 version_hex(&options->plugin->file.id).text);
+                 "The members' configured file, version %s (%.12s), is not active. If that file is the newer one, run:",
+                 options->plugin->version, version_hex(&options->plugin->file.id).text);
         snprintf(view_note(view), sizeof *view->notes, "$ lockstep machine upgrade --configured");
     }
     for (unsigned peer = 0; peer < options->member_count; peer++) {

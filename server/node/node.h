@@ -418,12 +418,12 @@ enum node_holder { NODE_HOLDER_JOURNAL, NODE_HOLDER_LOG, NODE_HOLDER_PEERS, NODE
 
 struct node_status {
     bool operational;
-    bool ready;                     /* /readyz: the cluster serves commands, and this node works and has caught up */
-    const char *not_ready;          /* the reason if ready is false; owned by the node */
-    bool machine_is_slow;           /* X9: a call into the machine has lasted 5 s */
-    bool machine_halted;            /* X4 */
-    bool may_upgrade;               /* U1: all members are configured with one file, which is not the active version */
-    bool state_differs;             /* D2: this replica is stopped, because a majority has other hashes */
+    bool ready;            /* /readyz: the cluster serves commands, and this node works and has caught up */
+    const char *not_ready; /* the reason if ready is false; owned by the node */
+    bool machine_is_slow;  /* X9: a call into the machine has lasted 5 s */
+    bool machine_halted;   /* X4 */
+    bool may_upgrade;      /* U1: all members are configured with one file, which is not known to have been active */
+    bool state_differs;    /* D2: this replica is stopped, because a majority has other hashes */
     struct machine_version version; /* the version that runs; the active version if none runs */
     uint64_t commands_skipped;      /* since the cluster's bootstrap */
     uint32_t format_level;

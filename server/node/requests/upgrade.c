@@ -29,6 +29,7 @@ struct node_upgrade {
     struct log_point confirmed_at; /* where it was halted when the operator confirmed */
     bool replays;                  /* the active version has no snapshots */
     raft_index index; /* DRY_RUN: compare up to this entry before commands are held; SWITCH: the machine change */
+    bool has_used_configured;       /* the configured file has been the active version since this node started */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the dry run, as the beginning of a sentence */
 };
 
@@ -119,6 +120,7 @@ static void upgrade_begin(struct requests *requests, const struct node_machine_r
                                .term = raft_current_term(requests->raft),
                                .halted_at = requests->machine->halt.at,
                                .confirmed_at = u->confirmed_at,
+                               .has_used_configured = u->has_used_configured,
                                .index = newest->active_index};
     if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(requests)) return;
     u->step = UPGRADE_DRY_RUN;
@@ -297,6 +299,7 @@ void node_upgrade_step(struct requests *requests)
         upgrade_collect(requests);
     if (u->step == UPGRADE_APPEND) upgrade_append_change(requests);
     if (u->step == UPGRADE_SWITCH) upgrade_switch(requests);
+    if (node_is_operational(requests)) u->has_used_configured |= upgrade_configured_is_active(requests);
     requests->holds_commands = u->step == UPGRADE_APPEND && u->replays;
 }
 
@@ -348,7 +351,10 @@ static void upgrade_status(const struct requests *requests, struct node_status *
                   "the cluster writes format level %u; when all members will stay on this build, run `lockstep cluster "
                   "finalize-upgrade`",
                   node_format_level(&requests->replication));
-    ret->may_upgrade = !upgrade_configured_is_active(requests) && upgrade_member_without_file(requests) == NULL;
+    bool is_rollback = requests->upgrade->has_used_configured ||
+                       version_same(&requests->options.plugin->file.id, &node_record(&requests->apply)->previous.id);
+    ret->may_upgrade =
+        !is_rollback && !upgrade_configured_is_active(requests) && upgrade_member_without_file(requests) == NULL;
 }
 
 const struct requests_module node_upgrade_module = {NODE_STATE(upgrade), .status = upgrade_status};

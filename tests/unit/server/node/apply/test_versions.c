@@ -361,6 +361,20 @@ static int upgrade_to_configured(void)
                    (struct node_machine_request){.action = NODE_MACHINE_CONFIGURED, .ticket = ++ticket});
 }
 
+START_TEST(configured_file_is_not_advised_after_an_upgrade_has_replaced_it) /* U1 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+    restart_with(0, CLUSTER_V1, false);
+    expect_healthy(CLUSTER_V2);
+    for (unsigned i = 0; i < 3; i++) ck_assert(!status_of(cluster, i).may_upgrade);
+    expect_done(upgrade(CLUSTER_V3));
+    expect_healthy(CLUSTER_V3);
+    ck_assert(!status_of(cluster, 1).may_upgrade);
+}
+END_TEST
+
 START_TEST(configured_file_becomes_active_on_request_when_all_members_have_it) /* U1 */
 {
     begin_with((struct cluster_options){.files_stay = true});
@@ -668,6 +682,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it);
     tcase_add_test(tests, files_that_may_not_travel_are_stored_by_the_operator);
     tcase_add_loop_test(tests, corrupt_file_is_replaced_by_an_intact_copy, 0, 2);
+    tcase_add_test(tests, configured_file_is_not_advised_after_an_upgrade_has_replaced_it);
     tcase_add_test(tests, configured_file_becomes_active_on_request_when_all_members_have_it);
     tcase_add_test(tests, new_member_needs_only_the_configured_file_after_an_upgrade_to_it);
     tcase_add_test(tests, upgrade_does_not_fail_because_a_disk_was_full_earlier);
