@@ -235,6 +235,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .call = {.kind = (enum machine_call)(board->call % CALL_KINDS),
                  .number = board->call_number,
                  .at = {board->call_index, board->call_position},
+                 .is_tick = board->call_is_tick != 0,
                  .batch_position = board->batch_position,
                  .suspect = {board->suspect_session, board->suspect_seq, board->suspect_hash}},
         .writer_steps = board->writer_steps,

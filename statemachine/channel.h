@@ -139,7 +139,7 @@ struct channel_board {
     _Atomic uint32_t out_of_memory; /* X11: the call that has failed could not allocate memory */
     _Atomic uint32_t had_memory;    /* X11: memory was plentiful just before the command setup.suspects_last */
     /* The fields of struct runner_call. */
-    _Atomic uint64_t call, call_number, call_index, call_position, batch_position;
+    _Atomic uint64_t call, call_number, call_index, call_position, call_is_tick, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash;
     _Atomic log_position applied_position; /* stored before the command's answer is published */
     _Atomic uint64_t commands, repeated, skipped;
@@ -259,6 +259,7 @@ struct runner_call {
     enum machine_call kind;
     uint64_t number;             /* rises with each call, and whenever restore() gets more bytes */
     struct log_point at;         /* the command that apply() was given last */
+    bool is_tick;                /* that command is a tick */
     log_position batch_position; /* the first command of that batch */
     struct command_mark suspect; /* the last command that had a batch of its own */
 };

@@ -467,6 +467,7 @@ static bool stage_command(struct runner *runner)
     if (is_suspect(runner)) suspect_publish(runner);
     board_set(&runner->board->call_index, run->command.index);
     board_set(&runner->board->call_position, run->command.position);
+    board_set(&runner->board->call_is_tick, command_is_tick(run->command.kind));
     return true;
 }
 

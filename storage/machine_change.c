@@ -47,6 +47,7 @@ const char *machine_call_text(unsigned call)
         [CALL_QUERY] = "query()",
         [CALL_HASH] = "hash()",
         [CALL_SNAPSHOT] = "a snapshot call",
+        [CALL_TICK] = "a timer's tick",
     };
     static_assert(sizeof texts / sizeof texts[0] == CALL_KINDS, "every call needs a text");
     return texts[call < CALL_KINDS ? call : CALL_NONE];
@@ -68,7 +69,7 @@ struct fault_text fault_text(struct machine_fault fault)
         [CAUSE_EXIT] = {"ended with exit status", DETAIL_NUMBER},
         [CAUSE_CALL_TIMEOUT] = {"did not return within runner.call_timeout", DETAIL_NONE},
         [CAUSE_RETURNED] = {"returned", DETAIL_NUMBER},
-        [CAUSE_FATAL] = {"answered FATAL with code", DETAIL_NUMBER},
+        [CAUSE_FATAL] = {"reported a fault with code", DETAIL_NUMBER},
         [CAUSE_POISON] = {"answered POISON with code", DETAIL_NUMBER},
         [CAUSE_LONG_REPLY] = {"gave a reply longer than LOCKSTEP_REPLY_BYTES_MAX", DETAIL_NONE},
         [CAUSE_BAD_ANSWER] = {"gave an answer that lockstep/machine.h forbids", DETAIL_NONE},

@@ -51,6 +51,7 @@ enum machine_call {
     CALL_QUERY,
     CALL_HASH,
     CALL_SNAPSHOT,
+    CALL_TICK, /* CALL_APPLY for a tick; only in texts and in the record of a skip */
     CALL_KINDS,
 };
 

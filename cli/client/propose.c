@@ -75,7 +75,8 @@ static void propose_ended(void *context, const struct lockstep_result *result)
     } else if (result->error != 0) {
         run->exit_code = cli_fail_result(run->cli, "propose", result);
     } else if (result->code != 0) {
-        fprintf(stderr, "lockstep: propose: the machine refused with code %d: ", result->code);
+        fprintf(stderr, "lockstep: propose: the machine refused with code %d%s", result->code,
+                result->reply_bytes > 0 ? ": " : "");
         show_reply(stderr, true, result->reply, result->reply_bytes);
         fputc('\n', stderr);
     } else {

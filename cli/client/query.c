@@ -49,7 +49,8 @@ static void query_ended(void *context, const struct lockstep_result *result)
         return;
     }
     if (result->code != 0) {
-        fprintf(stderr, "lockstep: query: the machine refused with code %d: ", result->code);
+        fprintf(stderr, "lockstep: query: the machine refused with code %d%s", result->code,
+                result->reply_bytes > 0 ? ": " : "");
         show_reply(stderr, true, result->reply, result->reply_bytes);
         fputc('\n', stderr);
         return;

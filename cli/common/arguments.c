@@ -91,7 +91,7 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EQUARANTINED ||
         result->error == LOCKSTEP_EMACHINE)
-        advice = "repair the machine before you send it again";
+        advice = "repair the machine before you send it again; the node's log may say more";
     if (result->error == LOCKSTEP_EGONE)
         advice = "read the state again and resume from there; limits.events says how much a node keeps";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: check before you send it again";

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* careless.c - a managed machine with two mistakes, for test_managed.py. Each command stores itself as a key.
+/* careless.c - a managed machine with mistakes, for test_managed.py. Each command stores itself as a key.
  *   scribble   writes through the pointer that lockstep_get() has returned
+ *   bomb       makes the next tick() return -1
+ *   fail, deny return -1 and 1, without a reason
  *   timer      sets a timer whose tick() is refused until the key "repaired" exists */
 #include "lockstep/state.h"
 
@@ -8,6 +10,8 @@ static int careless_apply(struct lockstep_state *state, struct lockstep_bytes co
 {
     const struct lockstep_range all = {0};
     struct lockstep_bytes value;
+    if (strcmp(lockstep_string(state, command), "fail") == 0) return -1;
+    if (strcmp(lockstep_string(state, command), "deny") == 0) return 1;
     lockstep_put(state, command, lockstep_text("value"));
     if (strcmp(lockstep_string(state, command), "scribble") == 0 && lockstep_get(state, command, &value))
         *(char *)(uintptr_t)value.at = 'V';
@@ -23,6 +27,7 @@ static uint64_t careless_due_ns(struct lockstep_state *state)
 
 static int careless_tick(struct lockstep_state *state)
 {
+    if (lockstep_get(state, lockstep_text("bomb"), NULL)) return -1;
     (void)lockstep_delete(state, lockstep_text("timer"));
     return lockstep_get(state, lockstep_text("repaired"), NULL) ? 0 : lockstep_reject(state, 1, "not repaired");
 }

@@ -211,7 +211,7 @@ class Mistakes(KitCase):
         self.build("machine")
         self.finds("machine.so - --call-timeout 4s", "hang", "crashes", "apply() hangs", 4)
         for row in [("open", "crashes", "open() returned -3", 0), ("exit", "crashes", "exit status 3", 2),
-                    ("fatal", "crashes", "FATAL with code 9: broken", 2), ("code", "crashes", "REJECT without a code", 2),
+                    ("fatal", "crashes", "a fault with code 9: broken", 2), ("code", "crashes", "REJECT without a code", 2),
                     ("twice", "crashes", "a command twice", 2), ("early", "crashes", "returned before", 1),
                     ("address", "processes", "address", 3), ("clock", "processes", "an event differs", 2),
                     ("rand", "processes", "rand()", 3), ("unwritten", "processes", "has not written", 3),

@@ -141,6 +141,16 @@ class Mistakes(ManagedCase):
         for action in ("try", "upgrade"):
             self.assertEqual(self.json("machine", action, second)["map"], "no_convert")
 
+    def test_a_bare_code_and_the_faults_of_a_command_and_a_tick_are_told_in_plain_words(self):
+        node = self.start_careless()
+        self.nodes.machine_may_fail = True
+        self.assertRegex(self.lockstep("propose", "deny", code=5), r"refused with code 1\n")
+        self.assertIn("apply() reported a fault with code -1", self.lockstep("propose", "fail", "--timeout", "60s", code=5))
+        node.write(b"bomb")
+        node.write(b"timer")
+        self.wait(lambda: ": a timer's tick reported a fault" in self.lockstep("machine", "skipped"))
+        self.assertIn("a timer's tick reported a fault with code -1, saying: it returned -1", node.tail(200))
+
     def test_a_refused_tick_is_a_problem_and_the_machine_s_metric_stands_alone(self):  # O8, O9
         node = self.start_careless(runner={"stuck_after": "1s"})
         node.write(b"timer")

@@ -67,8 +67,8 @@ class Bundle(Case):
         out, files = self.bundle(leader, "-o", "json")
         self.assertEqual([node["files"] for node in json.loads(out)["nodes"]], [FILES, FILES])
         self.assertEqual([name for name, text in files.items() if "NARY" in text], [])
-        self.assertIn("answered FATAL with code 1, saying: ***", files["n1/log.txt"])
-        self.assertIn("answered FATAL with code 1 (the log lines have the details)", files["n1/status.json"])
+        self.assertIn("reported a fault with code 1, saying: ***", files["n1/log.txt"])
+        self.assertIn("reported a fault with code 1 (the log lines have the details)", files["n1/status.json"])
         for path in ("/status.json", "/readyz"):  # strangers may ask for these
             self.assertNotIn("NARY", leader.get(path)[1])
 

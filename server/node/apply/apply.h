@@ -167,6 +167,14 @@ static inline bool child_found_state_wrong(const struct child *child)
     return child->fault.cause == CAUSE_STATE && child->fault.detail == LOCKSTEP_ECORRUPT;
 }
 
+/* The fault for people. To the rules, a tick is a command like any other, but no client has sent it. */
+static inline struct machine_fault child_shown_fault(const struct child *child)
+{
+    struct machine_fault fault = child->fault;
+    if (fault.call == CALL_APPLY && child->status.call.is_tick) fault.call = CALL_TICK;
+    return fault;
+}
+
 /* Begin to start a child. NULL: closed children still occupy all places; try again in a later iteration. */
 struct child *node_child_open(struct apply *apply, const struct child_plan *plan);
 /* Kill the child, and set *child to NULL. Does nothing if *child is NULL. */
@@ -255,8 +263,8 @@ bool node_member_lags(const struct apply *apply, raft_member id);
 
 /* X4: the place that the machine could not pass twice. */
 struct machine_halt {
-    struct log_point at; /* index 0 = the machine is not halted */
-    struct machine_fault fault;
+    struct log_point at;                     /* index 0 = the machine is not halted */
+    struct machine_fault fault, shown_fault; /* see child_shown_fault() */
     enum memory_fault memory_fault;
     struct machine_version version; /* the version that failed */
     struct command_mark mark;       /* of the command, if the fault was in apply() */

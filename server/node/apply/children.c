@@ -139,7 +139,7 @@ static void child_end(struct apply *apply, struct child *child, struct machine_f
     if (child_has_ended(child)) return;
     child->fault = fault;
     bool is_quote = fault.cause == CAUSE_FATAL || fault.cause == CAUSE_POISON || fault.cause == CAUSE_RETURNED;
-    snprintf(child->why, sizeof child->why, "%s", fault_text(fault).text);
+    snprintf(child->why, sizeof child->why, "%s", fault_text(child_shown_fault(child)).text);
     if (details[0] != 0)
         text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
     /* An error is split at a semicolon, and the machine's words must not pass for our advice. */

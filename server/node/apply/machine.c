@@ -120,6 +120,7 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
     bool is_new = log_point_compare(m->halt.at, at) != 0;
     m->halt = (struct machine_halt){.at = at,
                                     .fault = child->fault,
+                                    .shown_fault = child_shown_fault(child),
                                     .memory_fault = child->memory_fault,
                                     .version = child->version,
                                     .mark = child->status.call.suspect};
@@ -133,7 +134,7 @@ static void machine_halt_at(struct apply *apply, const struct child *child, stru
         snprintf(m->advice, sizeof m->advice,
                  "%s is halted at command %" PRIu64 ": %s; if that persists, run `lockstep machine skip %" PRIu64
                  "`, or upgrade to a fixed machine",
-                 apply->identity.name, at.position, fault_text(child->fault).text, at.position);
+                 apply->identity.name, at.position, fault_text(m->halt.shown_fault).text, at.position);
     if (is_new) node_log(apply, NODE_LOG_ERROR, "%s", m->advice);
     node_reports_soon(apply);
 }

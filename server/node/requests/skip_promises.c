@@ -212,7 +212,7 @@ static int skip_append(struct requests *requests)
     /* X7: another version gets its own chance with the same bytes. */
     log_position end =
         record->active_from > halt->at.position ? record->active_from : ring_last(requests->ring).next_position;
-    record->skipped[0] = (struct skipped_command){halt->at.position, halt->mark, halt->fault, end - 1};
+    record->skipped[0] = (struct skipped_command){halt->at.position, halt->mark, halt->shown_fault, end - 1};
     record->skipped_count++;
     return node_propose_configuration(requests, &next);
 }
