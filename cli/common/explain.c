@@ -104,6 +104,32 @@ static const struct error_text {
      "Give --ca, --certificate and --key. 'lockstep cert show' prints the names and dates in a certificate."},
 };
 
+/* enum lockstep_refusal */
+static const struct refusal_text {
+    const char *code, *summary, *meaning, *to_do;
+} refusal_texts[] = {
+    {"1000", "no rule for this message", "The entity does not take this message in its present phase.",
+     "'lockstep show' tells the entity's phase."},
+    {"1001", "malformed request",
+     "The text is wrong, names an unknown type, message or field, or is a query for a machine without queries.",
+     "Correct the request. The reply says what is wrong."},
+    {"1002", "the handler or the query failed", "An entity's handler, or a query of a managed machine, had a fault.",
+     "Repair the machine. The reply has the reason."},
+    {"1003", "the entity is stopped", "The entity was stopped after a fault, and takes no messages.",
+     "Repair the machine. 'lockstep show' tells more about the entity."},
+    {"1004", "no such entity, job or dead letter",
+     "The entity, job or dead letter does not exist, or no longer exists.", "Check the name or the id."},
+    {"1005", "too many entities or messages", "The limit for the entities of a type, or for messages, is reached.",
+     "The reply names the limit. Send less, or raise the limit."},
+    {"1006", "a size is beyond its limits",
+     "A key, a value, a reply or an event is beyond its limits. The call was undone.",
+     "The reply names the limit. Let the machine refuse such input, or split the data."},
+    {"1007", "the quota is reached", "The command would add to a state that has reached its quota. It changed nothing.",
+     "See 'lockstep state usage'. Delete data, or run 'lockstep state quota SIZE'."},
+    {"1008", "a query may only read", "A query has tried to change the state, or to emit an event. It changed nothing.",
+     "Send the request with 'lockstep propose', or repair the machine's query()."},
+};
+
 static const struct exit_text {
     const char *name, *summary, *meaning, *to_do;
 } exit_texts[] = {
@@ -136,7 +162,8 @@ static const struct exit_text {
 enum {
     ERROR_CODES = LOCKSTEP_ERRORS(PLUS_ONE),
     EXIT_CODES = sizeof exit_texts / sizeof *exit_texts,
-    ALL_CODES = PROBLEM_CODES + ERROR_CODES + EXIT_CODES,
+    REFUSAL_CODES = sizeof refusal_texts / sizeof *refusal_texts,
+    ALL_CODES = PROBLEM_CODES + ERROR_CODES + REFUSAL_CODES + EXIT_CODES,
 };
 static_assert(sizeof error_texts / sizeof *error_texts == ERROR_CODES, "a row for each error");
 
@@ -145,6 +172,7 @@ static const struct {
 } kinds[] = {
     [EXPLAIN_PROBLEM] = {"problem", "Problems of a cluster:"},
     [EXPLAIN_ERROR] = {"error", "Errors of a request:"},
+    [EXPLAIN_REFUSAL] = {"refusal", "Codes with which lockstep refuses a request (1 to 999 are the machine's own):"},
     [EXPLAIN_EXIT] = {"exit", "Exit codes:"},
 };
 
@@ -166,8 +194,11 @@ bool explanation_at(int index, struct explanation *ret)
         *ret = (struct explanation){
             EXPLAIN_ERROR, cli_error_name(e->error), "", exit_code, lockstep_error_text(e->error), e->meaning, e->to_do,
             e->by_itself};
+    } else if (index < ALL_CODES - EXIT_CODES) {
+        const struct refusal_text *r = &refusal_texts[index - PROBLEM_CODES - ERROR_CODES];
+        *ret = (struct explanation){EXPLAIN_REFUSAL, r->code, "", EXIT_REFUSED, r->summary, r->meaning, r->to_do, ""};
     } else if (index < ALL_CODES) {
-        int exit_code = index - PROBLEM_CODES - ERROR_CODES;
+        int exit_code = index - (ALL_CODES - EXIT_CODES);
         const struct exit_text *x = &exit_texts[exit_code];
         *ret = (struct explanation){EXPLAIN_EXIT, x->name, "", exit_code, x->summary, x->meaning, x->to_do, ""};
     }
@@ -202,6 +233,7 @@ static void explain_print(const struct explanation *e)
 {
     if (e->kind == EXPLAIN_PROBLEM) printf("%s: a problem of level %s\n", e->code, e->level);
     if (e->kind == EXPLAIN_ERROR) printf("%s: an error, usually with exit code %d\n", e->code, e->exit_code);
+    if (e->kind == EXPLAIN_REFUSAL) printf("%s: a refusal, with exit code %d\n", e->code, e->exit_code);
     if (e->kind == EXPLAIN_EXIT) printf("%s: exit code %d\n", e->code, e->exit_code);
     explain_section("What it means", e->meaning);
     explain_section("What happens automatically", e->by_itself);
@@ -263,8 +295,9 @@ const struct command command_explain = {
     .words = "[CODE]",
     .words_max = 1,
     .text = "say what a problem, error or exit code means",
-    .details = "CODE is a problem such as disk_full, an error such as EFULL, or an exit code such as 3. Without CODE, "
-               "lists all\n"
+    .details = "CODE is a problem such as disk_full, an error such as EFULL, a refusal such as 1007, or an exit code "
+               "such as 3. Without CODE, "
+               "lists all "
                "codes. Needs no cluster.\n",
     .run = explain_run,
 };

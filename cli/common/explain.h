@@ -5,19 +5,19 @@
 
 #include <stdbool.h>
 
-enum explanation_kind { EXPLAIN_PROBLEM, EXPLAIN_ERROR, EXPLAIN_EXIT };
+enum explanation_kind { EXPLAIN_PROBLEM, EXPLAIN_ERROR, EXPLAIN_REFUSAL, EXPLAIN_EXIT };
 
 /* The texts are static and have no line breaks. */
 struct explanation {
     enum explanation_kind kind;
-    const char *code;  /* "disk_full", "EFULL", "not-ready" */
+    const char *code;  /* "disk_full", "EFULL", "1007", "not-ready" */
     const char *level; /* of a problem */
     int exit_code;     /* of the other kinds */
     const char *summary, *meaning, *to_do;
     const char *by_itself; /* "" = nothing happens by itself */
 };
 
-/* Count from 0 to get all problems, then all errors, then all exit codes. ret  false: the index is after the last */
+/* Count from 0 to get all problems, then all errors, all refusals, and all exit codes. ret  false: the index is after the last */
 bool explanation_at(int index, struct explanation *ret);
 /* The stable name of an exit code, for scripts: "not-ready". */
 const char *explain_exit_name(int exit_code);

@@ -127,6 +127,8 @@ void manual_print_program(void)
     manual_explanations(EXPLAIN_PROBLEM);
     roff_section("ERRORS", "With -o json, the error of a request has one of these names.");
     manual_explanations(EXPLAIN_ERROR);
+    roff_section("REFUSALS", "lockstep refuses a command or a query with these codes. A machine's own are 1 to 999.");
+    manual_explanations(EXPLAIN_REFUSAL);
     roff_section("SEE ALSO", "lockstep.toml(5)");
 }
 

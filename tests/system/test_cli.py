@@ -84,13 +84,14 @@ class WithoutCluster(Case):
     def test_explain_knows_every_problem_error_and_exit_code(self):
         everything = lines(run("explain", "-o", "json")[1])
         rows = {row["code"]: row for row in everything}
-        errors = re.findall(r"X\(LOCKSTEP_(\w+),", (settings.SOURCE / "include/lockstep/errors.h").read_text())
+        errors = re.findall(r"X\(LOCKSTEP_(\w+),", header := (settings.SOURCE / "include/lockstep/errors.h").read_text())
+        self.assertEqual([row["code"] for row in everything if row["kind"] == "refusal"], re.findall(r" = (1\d{3})\b", header))
         self.assertLessEqual({"no_leader", "disk_full", "not-ready", *errors}, rows.keys())
         self.assertEqual([row["exit_code"] for row in everything if row["kind"] == "exit"], list(range(8)))
         listed = run("explain")[1]
         for code, row in rows.items():
             self.assertTrue(row["meaning"] and row["to_do"] and f" {code} " in listed, code)
-        for word, code in (("disk_full", "disk_full"), ("efull", "EFULL"), ("LOCKSTEP_EIO", "EIO"), ("3", "not-ready")):
+        for word, code in (("disk_full", "disk_full"), ("efull", "EFULL"), ("LOCKSTEP_EIO", "EIO"), ("3", "not-ready"), ("1007", "1007")):
             out = run("explain", word)[1]
             self.assertIn(rows[code]["to_do"], " ".join(out.split()))
             self.assertLessEqual(max(map(len, (listed + out).splitlines())), 80)
