@@ -67,7 +67,7 @@ int plugin_read(const char *path, struct version_file *ret, char *why, size_t wh
     }
     if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > VERSION_FILE_BYTES_MAX) {
         rc = text_fail(LOCKSTEP_EINVAL, why, why_capacity,
-                       "plugin %s: not a shared object: %s; name the .so file that `cc -shared -fPIC` made", path,
+                       "plugin %s: not a shared object: %s; name the .so file that `lockstep machine build` made", path,
                        S_ISDIR(about.st_mode)    ? "it is a directory"
                        : !S_ISREG(about.st_mode) ? "it is not a regular file"
                        : about.st_size <= 0      ? "it is empty"
@@ -316,7 +316,7 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
             LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: cannot be loaded: %s; %s", path, error,
             strstr(error, "cannot open shared object") != NULL
                 ? "link that library statically, because a confined machine finds only the system's libraries"
-                : "build it with `cc -shared -fPIC`, for this computer");
+                : "name a .so file for this computer, such as `lockstep machine build SOURCE` makes");
     }
     size_t table_bytes = 0;
     const char *sandbox_fault = find_table(handle, "lockstep_sandbox_fault", &table_bytes);

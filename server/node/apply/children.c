@@ -140,7 +140,9 @@ static void child_end(struct apply *apply, struct child *child, struct machine_f
     child->fault = fault;
     bool is_quote = fault.cause == CAUSE_FATAL || fault.cause == CAUSE_POISON || fault.cause == CAUSE_RETURNED;
     snprintf(child->why, sizeof child->why, "%s", fault_text(child_shown_fault(child)).text);
-    if (details[0] != 0)
+    if (fault.cause == CAUSE_STATE && fault.detail == LOCKSTEP_ENOTFOUND && details[0] != 0)
+        snprintf(child->why, sizeof child->why, "%s", details); /* there was no snapshot to restore */
+    else if (details[0] != 0)
         text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
     /* An error is split at a semicolon, and the machine's words must not pass for our advice. */
     for (char *at = child->why; is_quote && (at = strchr(at, ';')) != NULL;) *at = ',';

@@ -137,6 +137,7 @@ START_TEST(what_is_no_shared_object_is_refused)
     ck_assert_int_eq(load_plugin(file, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "cannot be loaded"));
     ck_assert_ptr_null(strstr(why, "cannot be loaded: /"));
+    ck_assert_ptr_nonnull(strstr(why, "lockstep machine build"));
     unlink(file);
 }
 END_TEST

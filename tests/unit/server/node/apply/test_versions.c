@@ -92,7 +92,10 @@ START_TEST(dry_run_that_fails_on_one_member_changes_nothing) /* U6 */
     } rows[] = {
         {{.call = CALL_OPEN}, CLUSTER_V2, false, "open() ended with signal 11"},
         {{.call = CALL_RESTORE, .how = CLUSTER_FAILS}, CLUSTER_V2, false, "restore() returned -1"},
-        {{.call = CALL_SNAPSHOT, .how = CLUSTER_FAILS}, CLUSTER_V2, false, "could not take a snapshot"},
+        {{.call = CALL_SNAPSHOT, .how = CLUSTER_FAILS},
+         CLUSTER_V2,
+         false,
+         "has changed: the running version could not take a snapshot"},
         {{.call = CALL_NONE}, CLUSTER_V1_PLAIN, false, "the machine has no restore"},
         {{.call = CALL_NONE}, CLUSTER_V3, true, "space"},
     };
