@@ -295,11 +295,19 @@ struct kv_page {
     bool has_values;
 };
 
+static bool kv_is_option(struct lockstep_bytes word)
+{
+    return kv_equal(word, lockstep_text("values")) || kv_equal(word, lockstep_text("after")) ||
+           kv_equal(word, lockstep_text("limit"));
+}
+
 /* There are three options. The limit on their number also limits the scratch memory for quoted words. */
 static int read_page(struct text *text, struct kv_page *ret)
 {
-    *ret = (struct kv_page){.limit = PAGE_KEYS_DEFAULT};
-    int code = read_prefix(text, &ret->range.prefix);
+    *ret = (struct kv_page){.range.prefix = lockstep_text(""), .limit = PAGE_KEYS_DEFAULT};
+    skip_spaces(text);
+    struct text ahead = *text;
+    int code = kv_is_option(read_bare(&ahead)) ? 0 : read_prefix(text, &ret->range.prefix);
     for (int options = 0; code == 0 && read_end(text) != 0; options++) {
         if (options == 3) return REJECT_SYNTAX;
         struct lockstep_bytes option = read_bare(text), digits;
@@ -321,7 +329,9 @@ static int kv_end_page(struct lockstep_state *state, const struct kv_page *page)
     uint64_t left = lockstep_count(state, &page->range);
     if (left == 0) return 0;
     (void)lockstep_printf(state, "\n... %" PRIu64 " more: list ", left);
-    (void)lockstep_reply(state, kv_quote(state, page->range.prefix));
+    struct lockstep_bytes prefix = page->range.prefix;
+    (void)lockstep_reply(state, kv_is_option(prefix) ? lockstep_format(state, "\"%s\"", lockstep_string(state, prefix))
+                                                     : kv_quote(state, prefix));
     (void)lockstep_printf(state, " after ");
     (void)lockstep_reply(state, kv_quote(state, page->range.key));
     if (page->limit != PAGE_KEYS_DEFAULT) (void)lockstep_printf(state, " limit %" PRId64, page->limit);
@@ -363,7 +373,7 @@ static const struct verb {
     {"cas", kv_cas, false, "syntax: cas K OLD NEW"},
     {"incr", kv_incr, false, "syntax: incr K N"},
     {"append", kv_append, false, "syntax: append K V"},
-    {"list", kv_list, true, "syntax: list [PREFIX [after K] [limit N] [values]]; the PREFIX \"\" means all keys"},
+    {"list", kv_list, true, "syntax: list [PREFIX] [after K] [limit N] [values]"},
     {"count", kv_count, true, "syntax: count [PREFIX]"},
 };
 

@@ -352,6 +352,12 @@ START_TEST(kv_lists_and_counts_by_prefix)
     asked("count", 0, "6");
     says("count b/", 0, "3");
     asked("count c", 0, "0");
+    asked("list after b/3", 0, "b0");
+    asked("list values after b/3", 0, "b0 4");
+    asked("list  limit 1 after a", 0, "b/1\n... 3 more: list \"\" after b/1 limit 1");
+    says("put values1 1", 0, "");
+    says("put values2 2", 0, "");
+    asked("list \"values\" limit 1", 0, "values1\n... 1 more: list \"values\" after values1 limit 1");
     direct_close(&machine);
 }
 END_TEST
