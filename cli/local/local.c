@@ -104,7 +104,11 @@ static void print_first_commands(const struct cli *cli, const struct local_clust
     if (cluster->machine[0] != '/' ||
         plugin_describe(cluster->machine, confinement_is_wanted(), &plugin, why, sizeof why) != 0)
         return;
-    if (plugin.example[0] != 0) printf("  %s ask %s\n  %s list\n", cli->program, plugin.example, cli->program);
+    if (plugin.example[0] != 0)
+        printf("  %s ask %s\n  %s list\n", cli->program, plugin.example, cli->program);
+    else
+        printf("  %s propose COMMAND\n  %s %s\n", cli->program, cli->program,
+               plugin.is_managed ? "state list" : "query QUERY");
     free(plugin.file.bytes);
 }
 
