@@ -9,6 +9,7 @@
 enum {
     KEY_BYTES_MAX = LOCKSTEP_EVENT_NAME_BYTES_MAX, /* so that every key can name an event */
     VALUE_BYTES_MAX = LOCKSTEP_REPLY_BYTES_MAX,    /* so that every value fits into a reply */
+    NUMBER_BYTES_MAX = 64, /* so that a short command never has to parse a long value */
     PAGE_KEYS_DEFAULT = 1000,
     PAGE_KEYS_MAX = 10000,
     PAGE_BYTES_MAX = LOCKSTEP_REPLY_BYTES_MAX - 16 * KEY_BYTES_MAX, /* leaves space for the last line */
@@ -154,7 +155,7 @@ static int kv_parse_number(struct lockstep_bytes word, int64_t *ret)
     const uint8_t *digits = word.at;
     bool negative = word.count > 0 && digits[0] == '-';
     size_t i = negative ? 1 : 0;
-    if (i == word.count) return REJECT_NOT_A_NUMBER;
+    if (i == word.count || word.count > NUMBER_BYTES_MAX) return REJECT_NOT_A_NUMBER;
     int64_t value = 0; /* parsed as a negative number, because the negative range is larger by 1 */
     bool in_range = true;
     for (; i < word.count; i++) {

@@ -261,6 +261,8 @@ START_TEST(kv_bounds_keys_and_values_so_that_every_reply_fits)
     ck_assert_int_eq(say_long("put ", KEY_MAX + 1, 'k', " v"), 5);
     ck_assert_int_eq(say_long("get \"", KEY_MAX + 1, 'k', "\""), 5);
     ck_assert_int_eq(say_long("get \"", KEY_MAX, 'k', "\""), 0);
+    ck_assert_int_eq(say_long("put v ", 65, '0', ""), 0);
+    ck_assert_int_eq(direct_say(&machine, "incr v 1"), 2);
     ck_assert_int_eq(say_long("put v ", VALUE_MAX, 'x', ""), 0);
     ck_assert_int_eq(direct_say(&machine, "get v"), 0);
     ck_assert_uint_eq(machine.reply_bytes, VALUE_MAX);
