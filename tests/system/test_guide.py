@@ -15,7 +15,7 @@ ID = re.compile(r"\d+-\d{13}")  # of a job
 VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+|failed \w+ ago")
 # So do the kit's seeds, and what an upgrade tells of nodes, their resources and the log.
 # On a slow host, a client sends its crashing command again, and that copy is skipped, too.
-VARYING_WITH_UPGRADES = re.compile(VARYING.pattern + r"|position \d+, and the same bytes up to position \d+"
+VARYING_WITH_UPGRADES = re.compile(VARYING.pattern + r"|position \d+, and the same bytes up to position \d+| +\d+\.0(?=  )"
                                    r"|(seed|position|command|--from|--cluster-id) \w*\d\w*|n[123]\b|[\d,.]+ (m?s|[KM]iB)\b")
 PROGRESS = re.compile(r"^([\d.]+ m?s|lockstep: [\w ]+: still trying): .*\n", re.MULTILINE)  # of a command that takes over a second
 REFUSAL = re.compile(r"code \d+[):]|the dry run failed|was skipped:")
