@@ -284,7 +284,7 @@ const struct command command_state_quota = {
                "When the quota is reached, commands that make the state grow are refused. Reads and deletions are "
                "always accepted, and lockstep deletes nothing.\n"
                "A managed machine, such as kv, refuses each command that would take the state above the quota. Its "
-               "timer is never held back. Allow each member's machine twice the quota in memory.\n"
+               "timer may add data up to twice the quota. Allow each member's machine twice its state in memory.\n"
                "Entities refuse commands once the state is above the quota, but accept the answers of workers. Above "
                "twice the quota, timers and waiting messages are paused. Allow each member's machine four times the "
                "quota in memory.\n" STATE_EXIT("a plain machine"),

@@ -104,7 +104,8 @@ struct lockstep_managed {
      * lockstep asks after every command and tick. */
     uint64_t (*due_ns)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
     /* Do the work that is due at state->command->time_ns; there may be none. Commands wait meanwhile, so do a bounded amount:
-     * after a tick that has changed the map, the next one comes at once if work is still due. No quota refuses a tick. */
+     * after a tick that has changed the map, the next one comes at once if work is still due. A tick that adds to the state
+     * is undone only above twice the quota, and is then tried again each second. */
     int (*tick)(struct lockstep_state *state) LOCKSTEP_OPTIONAL;
     /* Adapt the map of a version with another `version` text. Runs once, at an upgrade or a rollback, before any other call.
      * No quota applies, and events are dropped. To refuse the upgrade, return lockstep_reject(); the operator sees the reason.

@@ -45,11 +45,19 @@ static int managed_run_command(struct managed *managed, struct lockstep_bytes pa
     return 0;
 }
 
+/* MS6: a timer is promised work, so it may exceed the quota. Above twice the quota it waits, rather than use up the memory. */
 static int managed_run_tick(struct managed *managed, struct lockstep_replies *events)
 {
     struct managed_call *call = &managed->call;
     const struct lockstep_hash before = tree_totals(call->tree)->hash;
-    int result = managed_call_end(call, managed->definition->tick(&call->face), events);
+    uint64_t before_bytes = managed_usage_bytes(managed);
+    int returned = managed->definition->tick(&call->face);
+    uint64_t bytes = managed_usage_bytes(managed);
+    if (returned == 0 && bytes > before_bytes && bytes / 2 > managed_quota_bytes(managed))
+        managed_call_refuse(
+            call, LOCKSTEP_OVER_QUOTA,
+            "the state would grow above twice its quota; delete data or run `lockstep state quota SIZE`");
+    int result = managed_call_end(call, returned, events);
     bool has_changed = memcmp(&before, &tree_totals(call->tree)->hash, sizeof before) != 0;
     managed->busy_tick_ns = has_changed ? call->face.command->time_ns : 0;
     if (result > 0) managed_log_failure(managed, "tick", result);

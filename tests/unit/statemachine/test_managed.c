@@ -442,7 +442,7 @@ START_TEST(the_quota_refuses_a_command_that_ends_above_it)
 }
 END_TEST
 
-START_TEST(above_the_quota_only_growth_by_a_client_is_refused)
+START_TEST(above_the_quota_only_growth_is_refused)
 {
     says("put a 11, put b 22, put c 33", 0, "");
     set_quota(1);
@@ -451,9 +451,23 @@ START_TEST(above_the_quota_only_growth_by_a_client_is_refused)
     says("delete b, put d 66", 0, "");
     says("delete c", 0, "");
     ck_assert_int_eq(direct_say(&machine, "put a 55"), 1007);
-    tick_at(1000, "put t 7");
     ck_assert_int_eq(restart(&scripted, "1"), 0);
-    asked("list", 0, "a=5 d=66 from=1 t=7 ");
+    asked("list", 0, "a=5 d=66 from=1 ");
+}
+END_TEST
+
+START_TEST(a_tick_may_add_data_up_to_twice_the_quota)
+{
+    set_quota(66);
+    says("put a 1", 0, "");
+    tick_at(1000, "put b 2");
+    tick_at(2000, "put c 3");
+    ck_assert_ptr_nonnull(
+        strstr(logged, "tick() was refused with code 1007, and is tried again: the state would grow"));
+    asked("list", 0, "a=1 b=2 ");
+    set_quota(1);
+    tick_at(3000, "delete b, put c 3");
+    asked("list", 0, "a=1 c=3 ");
 }
 END_TEST
 
@@ -687,7 +701,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, due_ns_runs_once_and_before_its_command_is_finished);
     tcase_add_test(tests, due_ns_changes_nothing_and_its_failure_is_logged);
     tcase_add_test(tests, the_quota_refuses_a_command_that_ends_above_it);
-    tcase_add_test(tests, above_the_quota_only_growth_by_a_client_is_refused);
+    tcase_add_test(tests, above_the_quota_only_growth_is_refused);
+    tcase_add_test(tests, a_tick_may_add_data_up_to_twice_the_quota);
     tcase_add_test(tests, the_quota_is_in_the_hash_and_in_the_snapshot);
     tcase_add_test(tests, hash_and_snapshot_depend_on_neither_history_nor_build);
     tcase_add_test(tests, the_hash_tells_where_a_key_ends);
