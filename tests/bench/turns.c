@@ -257,6 +257,7 @@ int main(int argc, char **argv)
     }
     state = malloc(100 * count);
     lk_assert(state != NULL);
+    memset(state, 1, 100 * count); /* the page faults of this buffer are not the machine's */
     measure_snapshot("beside_first", turn_us);
     measure_snapshot("beside", turn_us);
     measure_restore();
