@@ -203,6 +203,7 @@ static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
 
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)
 {
+    if (count == 0) return; /* `bytes` may then be NULL */
     if (!terminal) {
         fwrite(bytes, 1, count, to);
         return;
