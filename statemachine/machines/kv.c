@@ -404,10 +404,13 @@ static int kv_run(struct lockstep_state *state, struct lockstep_bytes request, b
     if (is_query && (verb == NULL || !verb->is_query))
         return lockstep_reject(state, REJECT_SYNTAX,
                                "syntax: get K | list [PREFIX] | count [PREFIX] (only these are queries)");
+    /* A page can take milliseconds. Commands get their turn between queries, but would wait for all pages in the log. */
+    if (!is_query && verb != NULL && verb->run == kv_list)
+        return lockstep_reject(state, REJECT_SYNTAX, "syntax: list is a query; use `lockstep query`");
     if (verb == NULL)
         return lockstep_reject(state, REJECT_SYNTAX,
                                "syntax: put K V | get K | del K | create K V | cas K OLD NEW | incr K N | append K V | "
-                               "list [PREFIX] | count [PREFIX]; see `lockstep help kv`");
+                               "count [PREFIX]; see `lockstep help kv`");
     int code = verb->run(state, &text);
     return code <= 0 ? code : lockstep_reject(state, code, code == REJECT_SYNTAX ? verb->usage : reasons[code]);
 }

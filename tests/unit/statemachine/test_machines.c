@@ -167,36 +167,24 @@ START_TEST(kv_rejects_bad_syntax_and_changes_nothing)
     direct_say(&machine, "put k v");
     struct lockstep_hash before = direct_hash(&machine);
     static const char *const bad[] = {
+        "",           "\n",        "   ",           "put",           "put k",          "put \"\" v",  "put \"k v",
+        "put \"k\"v", "put k \"v", "put k \"v\" w", "put k \"\\q\"", "put k \"\\x4\"", "put k \"\\",  "get",
+        "get k k",    "del",       "del k k",       "cas k",         "cas k v",        "cas k v w x", "incr k",
+        "incr k 1 1", "append k",  "PUT k v",       "pu k v",        "\"put\" k v",    "putk v",      "get \"k\"x",
+        "create k",   "count k k", "list", /* only a query */
+    };
+    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+        ck_assert_msg(direct_say(&machine, bad[i]) == 4, "%s: code %d", bad[i], machine.code);
+        ck_assert_msg(strncmp((const char *)machine.reply, "syntax: ", 8) == 0, "%s", bad[i]);
+    }
+    static const char *const bad_queries[] = {
         "",
-        "\n",
-        "   ",
-        "put",
-        "put k",
-        "put \"\" v",
-        "put \"k v",
-        "put \"k\"v",
-        "put k \"v",
-        "put k \"v\" w",
-        "put k \"\\q\"",
-        "put k \"\\x4\"",
-        "put k \"\\",
         "get",
+        "put k v",
+        "del k",
         "get k k",
-        "del",
-        "del k k",
-        "cas k",
-        "cas k v",
-        "cas k v w x",
-        "incr k",
-        "incr k 1 1",
-        "append k",
-        "PUT k v",
-        "pu k v",
-        "\"put\" k v",
-        "putk v",
-        "get \"k\"x",
-        "create k",
-        "count k k",
+        "incr k 1",
+        "create n v",
         "list k k",
         "list k after",
         "list k after \"\"",
@@ -204,11 +192,6 @@ START_TEST(kv_rejects_bad_syntax_and_changes_nothing)
         "list \"k",
         "list k after \"a\" after \"a\" after \"a\" after \"a\"", /* each quoted word takes memory */
     };
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
-        ck_assert_msg(direct_say(&machine, bad[i]) == 4, "%s: code %d", bad[i], machine.code);
-        ck_assert_msg(strncmp((const char *)machine.reply, "syntax: ", 8) == 0, "%s", bad[i]);
-    }
-    static const char *const bad_queries[] = {"", "get", "put k v", "del k", "get k k", "incr k 1", "create n v"};
     for (size_t i = 0; i < sizeof bad_queries / sizeof bad_queries[0]; i++)
         ck_assert_msg(direct_ask(&machine, bad_queries[i]) == 4, "%s", bad_queries[i]);
     ck_assert_int_eq(direct_ask(&machine, "get absent"), 1);
@@ -325,7 +308,7 @@ START_TEST(kv_emits_an_event_for_each_change)
 {
     static const char *const commands[] = {"put a 1",   "create a 2", "create b 2", "cas a 0 3",
                                            "cas a 1 3", "incr a 4",   "append b x", "incr b 1",
-                                           "get a",     "list",       "del a",      "del a"};
+                                           "get a",     "count",      "del a",      "del a"};
     direct_open(&machine, &kv_plugin.machine);
     machine.replies.event = note_event;
     for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) direct_say(&machine, commands[i]);
@@ -343,7 +326,7 @@ START_TEST(kv_lists_and_counts_by_prefix)
                                            "put a 0",           "put b0 4",  "put ... 5"};
     for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) says(commands[i], 0, "");
     asked("list", 0, "\"...\"\na\nb/1\nb/2\nb/3\nb0");
-    says("list b/ values", 0, "b/1 1\nb/2 \"two words\"\nb/3 \"\"");
+    asked("list b/ values", 0, "b/1 1\nb/2 \"two words\"\nb/3 \"\"");
     asked("list b/ limit 3", 0, "b/1\nb/2\nb/3");
     asked("list b/ values limit 1 after a", 0, "b/1 1\n... 2 more: list b/ after b/1 limit 1 values");
     asked("list \"\" after b/11", 0, "b/2\nb/3\nb0");
@@ -433,7 +416,9 @@ START_TEST(kv_has_space_for_the_longest_last_line_after_a_full_page)
         snprintf(value, sizeof value, "%03d v", i);
         ck_assert_int_eq(say_long("put ", 1021, '\1', value), 0);
     }
-    ck_assert_int_eq(say_long("list ", 1021, '\1', " limit 10000 values"), 0);
+    char query[1100] = "list ";
+    strcpy((char *)memset(query + 5, '\1', 1021) + 1021, " limit 10000 values");
+    ck_assert_int_eq(direct_ask(&machine, query), 0);
     ck_assert_uint_gt(machine.reply_bytes, 1000000);
     ck_assert_ptr_nonnull(strstr((const char *)machine.reply, " more: list "));
     direct_close(&machine);
