@@ -46,8 +46,9 @@ static int seats_query(struct lockstep_state *state, struct lockstep_bytes query
 static uint64_t seats_due_ns(struct lockstep_state *state)
 {
     struct lockstep_range due = {.prefix = lockstep_text("due/")};
-    if (!lockstep_next(state, &due)) return LOCKSTEP_NEVER;
-    return strtoull(lockstep_string(state, due.key) + strlen("due/"), NULL, 10);
+    uint64_t due_ns = LOCKSTEP_NEVER;
+    if (lockstep_next(state, &due)) sscanf(lockstep_string(state, due.key), "due/%" SCNu64, &due_ns);
+    return due_ns;
 }
 
 /* Free the seats that are due. Commands wait meanwhile, so free only some; if more are due, the next tick comes at once. */

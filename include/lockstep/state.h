@@ -170,7 +170,8 @@ static inline void *lockstep_scratch(struct lockstep_state *state, size_t bytes)
     return state->calls->scratch(state, bytes);
 }
 
-/* The text that printf would write, followed by a zero that does not count: lockstep_format(state, "bid/%s", name). */
+/* The text that printf would write, followed by a zero that does not count: lockstep_format(state, "bid/%s", name).
+ * Empty if memory has run out. */
 __attribute__((format(printf, 2, 3))) static inline struct lockstep_bytes lockstep_format(struct lockstep_state *state,
                                                                                           const char *format, ...)
 {
@@ -181,7 +182,7 @@ __attribute__((format(printf, 2, 3))) static inline struct lockstep_bytes lockst
     return text;
 }
 
-/* A copy of the bytes as a C string, for example for sscanf. Never NULL. */
+/* A copy of the bytes as a C string, for example for sscanf. Never NULL; "" if memory has run out. */
 static inline const char *lockstep_string(struct lockstep_state *state, struct lockstep_bytes bytes)
 {
     char *copy = (char *)lockstep_scratch(state, bytes.count + 1);
