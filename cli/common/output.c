@@ -222,7 +222,7 @@ void show_word(FILE *to, const uint8_t *bytes, size_t count)
 {
     static const char specials[] = "\"\\\n\t", escapes[] = "\"\\nt";
     const uint8_t *at = bytes, *end = bytes + count;
-    for (size_t n; at<end && * at> ' ' && strchr(specials, *at) == NULL && (n = plain_bytes(at, end)) > 0;) at += n;
+    for (size_t n; at != end && *at > ' ' && strchr(specials, *at) == NULL && (n = plain_bytes(at, end)) > 0;) at += n;
     if (at == end && count > 0) {
         fwrite(bytes, 1, count, to);
         return;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* guard.h - stands between lockstep and the functions of a managed machine, and notices mistakes that a node notices only
+/* guard.h - sits between lockstep and the functions of a managed machine, and notices mistakes that a node notices only
  * much later, or never. The machine gets copies of the map's bytes, which are compared and overwritten when the call ends.
  * Thread: the only one of a child process. A process has a single guard. */
 #ifndef LOCKSTEP_CLI_KIT_GUARD_H

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* NAME.c - a replicated state machine that holds a seat for a guest, and frees the seat after ten seconds.
+/* NAME.c - a replicated state machine that holds a seat for a buyer, and frees the seat after ten seconds.
  *
  * lockstep keeps the whole state in an ordered map. This machine has two kinds of keys:
- *   seat/SEAT        the guest
+ *   seat/SEAT        the buyer
  *   due/TIME/SEAT    the seat. TIME has 20 digits, so the first key is the next that is due
  * Every replica must compute the same. So use only the arguments and the map: no static variables, clocks or files. */
 #include <inttypes.h>
@@ -16,18 +16,18 @@
 /* The changes and events of a command count only if it returns 0. */
 static int seats_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
-    char seat[32], guest[32], extra;
-    if (sscanf(lockstep_string(state, command), "hold %31s for %31s %c", seat, guest, &extra) != 2)
-        return lockstep_reject(state, 1, "the command is: hold SEAT for GUEST");
+    char seat[32], buyer[32], extra;
+    if (sscanf(lockstep_string(state, command), "hold %31s for %31s %c", seat, buyer, &extra) != 2)
+        return lockstep_reject(state, 1, "the command is: hold SEAT for BUYER");
 
     struct lockstep_bytes key = lockstep_format(state, "seat/%s", seat);
     if (lockstep_get(state, key, NULL)) return lockstep_reject(state, 2, "the seat is taken");
 
     uint64_t due_ns = state->command->time_ns + HOLD_NS;
-    lockstep_put(state, key, lockstep_text(guest));
+    lockstep_put(state, key, lockstep_text(buyer));
     lockstep_put(state, lockstep_format(state, "due/%020" PRIu64 "/%s", due_ns, seat), lockstep_text(seat));
     lockstep_emit(state, key, lockstep_text("held"));
-    return lockstep_printf(state, "%s has seat %s for ten seconds", guest, seat);
+    return lockstep_printf(state, "%s has seat %s for ten seconds", buyer, seat);
 }
 
 /* A query only reads. This one lists the first 100 seats that are held. */

@@ -24,8 +24,8 @@ struct held_event {
     uint32_t name_bytes, count;
 };
 
-struct scratch_block {
-    struct scratch_block *older;
+struct scratch_chunk {
+    struct scratch_chunk *older;
     _Alignas(max_align_t) uint8_t bytes[];
 };
 
@@ -150,14 +150,14 @@ static void *managed_scratch(struct lockstep_state *state, size_t bytes)
         call->scratch_used_bytes += roundup(bytes, _Alignof(max_align_t));
         return memory;
     }
-    struct scratch_block *block = malloc(sizeof *block + MIN(bytes, SIZE_MAX / 4));
-    if (block == NULL) {
+    struct scratch_chunk *chunk = malloc(sizeof *chunk + MIN(bytes, SIZE_MAX / 4));
+    if (chunk == NULL) {
         managed_call_lacks_memory(call);
         return NULL;
     }
-    block->older = call->scratch_blocks;
-    call->scratch_blocks = block;
-    return block->bytes;
+    chunk->older = call->scratch_chunks;
+    call->scratch_chunks = chunk;
+    return chunk->bytes;
 }
 
 __attribute__((format(printf, 2, 0))) static struct lockstep_bytes managed_format(struct lockstep_state *state,
@@ -294,10 +294,10 @@ static void managed_list_clear(struct buffer *list)
 static void managed_scratch_free(struct managed_call *call)
 {
     call->scratch_used_bytes = 0;
-    while (call->scratch_blocks != NULL) {
-        struct scratch_block *block = call->scratch_blocks;
-        call->scratch_blocks = block->older;
-        free(block);
+    while (call->scratch_chunks != NULL) {
+        struct scratch_chunk *chunk = call->scratch_chunks;
+        call->scratch_chunks = chunk->older;
+        free(chunk);
     }
 }
 

@@ -17,7 +17,7 @@ struct managed_call {
     /* 0; or lockstep's own result, which overrides the author's: a code of enum lockstep_refusal, or LOCKSTEP_ENOMEM. */
     int failure;
     struct buffer changes, events;
-    struct scratch_block *scratch_blocks; /* from malloc, the newest first */
+    struct scratch_chunk *scratch_chunks; /* from malloc, the newest first */
     size_t scratch_used_bytes, reply_bytes;
     _Alignas(max_align_t) uint8_t scratch[SCRATCH_INLINE_BYTES];
     char reply[LOCKSTEP_REPLY_BYTES_MAX];

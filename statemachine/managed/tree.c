@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tree.c - see tree.h. Owns: the nodes, their pairs, and the memory that a frozen state has left behind.
+/* tree.c - see tree.h. Owns: the nodes, their pairs, and the memory that only a frozen state has needed.
  *
  * - Leaves and inner nodes look alike: a slot of an inner node has a child, and the first pair below that child.
  * - A node has the prefix that its keys share, and the next 8 bytes of each key. So a search seldom reads a pair but the last.
