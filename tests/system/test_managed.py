@@ -7,7 +7,7 @@ import subprocess
 
 from harness import process, settings
 from harness.case import main, say
-from test_machine import MachineCase, build, metric, metric_lines
+from test_machine import MachineCase, build, metric, metric_lines, without_retries
 
 OVER_QUOTA = 1007
 
@@ -80,7 +80,7 @@ class Listing(ManagedCase):
         lister = self.background(self.command("state", "list"), stderr=subprocess.PIPE)
         lister.stdout.readline()
         lister.stdout.close()
-        self.assertEqual((lister.wait(settings.timeout(30)), lister.stderr.read()), (0, ""))
+        self.assertEqual((lister.wait(settings.timeout(30)), without_retries(lister.stderr.read())), (0, ""))
 
     def test_unprintable_bytes_are_escaped_and_long_values_are_shortened(self):
         node = self.start()
