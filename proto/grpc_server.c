@@ -17,6 +17,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include <nghttp2/nghttp2.h>
 
@@ -33,6 +34,8 @@ enum {
      * with a repeated token of 4 KiB stay below this limit. */
     HEADERS_TIMES_MAX = 128,
     HEADERS_AHEAD_BYTES_MAX = 256 << 10,
+    FRAME_HEADER_BYTES = 9, /* 3 bytes length, type, flags, 4 bytes stream */
+    RESET_PAYLOAD_BYTES = 4,
 };
 
 /* Progress of a call's answer. */
@@ -70,6 +73,14 @@ struct grpc_call {
     char encoding[ENCODING_BYTES_MAX];
 };
 
+/* The frame that is being received. The client's preface counts as the first payload. */
+struct incoming_frame {
+    uint8_t header[FRAME_HEADER_BYTES];
+    size_t header_bytes; /* received so far */
+    size_t payload_bytes_left;
+    bool ignored; /* nghttp2 does not get this frame */
+};
+
 struct grpc_conn {
     struct grpc_conn_limits limits;
     struct grpc_conn_ops ops;
@@ -83,6 +94,7 @@ struct grpc_conn {
     uint32_t call_count;      /* calls that are open for the owner */
     size_t queued_bytes;
     size_t headers_bytes_left; /* decompressed headers that may still arrive */
+    struct incoming_frame incoming;
     struct grpc_rest rest;
     bool call_full; /* a call waits for call_writable */
     bool begun;     /* a message may be incomplete */
@@ -571,6 +583,7 @@ int grpc_conn_open(struct pool *pool, const struct grpc_conn_limits *limits, con
         .ops = *ops,
         .owner = owner,
         .headers_bytes_left = HEADERS_AHEAD_BYTES_MAX,
+        .incoming = {.payload_bytes_left = NGHTTP2_CLIENT_MAGIC_LEN},
         .protocol = {.pool = pool, .bytes_max = GRPC_CONN_BYTES + (size_t)limits->calls_max * GRPC_CALL_BYTES},
         .messages = {.pool = pool, .bytes_max = limits->messages_bytes_max}};
     if (server_session_open(conn) != 0) goto fail;
@@ -604,12 +617,48 @@ void grpc_conn_close(struct grpc_conn *conn)
     free(conn);
 }
 
+/* gRPC's C core (Python, C++, Ruby) may reset a call whose headers it never sent, if the call is cancelled or its
+ * deadline passes at once (grpc/grpc#19655). RFC 9113, 6.4 makes that an error of the connection, so nghttp2 would end
+ * all other calls of the client, with unknown outcomes. nghttp2 has no option for this, so the frame is left out. */
+static void incoming_frame_begin(struct grpc_conn *conn)
+{
+    struct incoming_frame *frame = &conn->incoming;
+    const uint8_t *h = frame->header;
+    int32_t stream = (h[5] & 0x7f) << 24 | h[6] << 16 | h[7] << 8 | h[8];
+    frame->header_bytes = 0;
+    frame->payload_bytes_left = (size_t)(h[0] << 16 | h[1] << 8 | h[2]);
+    frame->ignored = h[3] == NGHTTP2_RST_STREAM && frame->payload_bytes_left == RESET_PAYLOAD_BYTES &&
+                     stream > nghttp2_session_get_last_proc_stream_id(conn->session);
+}
+
+/* Pass the bytes to nghttp2, frame by frame. Returns nghttp2's error, or a number that is not negative. */
+static ssize_t incoming_frames_pass(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
+{
+    struct incoming_frame *frame = &conn->incoming;
+    ssize_t rc = 0;
+    for (size_t count; n > 0 && rc >= 0; bytes += count, n -= count) {
+        if (frame->payload_bytes_left > 0) {
+            count = MIN(n, frame->payload_bytes_left);
+            frame->payload_bytes_left -= count;
+            if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session, bytes, count);
+            continue;
+        }
+        count = MIN(n, FRAME_HEADER_BYTES - frame->header_bytes);
+        memcpy(frame->header + frame->header_bytes, bytes, count);
+        frame->header_bytes += count;
+        if (frame->header_bytes < FRAME_HEADER_BYTES) continue;
+        incoming_frame_begin(conn);
+        if (!frame->ignored) rc = nghttp2_session_mem_recv(conn->session, frame->header, FRAME_HEADER_BYTES);
+    }
+    return rc;
+}
+
 int grpc_conn_receive(struct grpc_conn *conn, const uint8_t *bytes, size_t n)
 {
     if (conn->failed) return LOCKSTEP_EPROTO;
     if (conn->headers_bytes_left > HEADERS_AHEAD_BYTES_MAX) conn->headers_bytes_left = HEADERS_AHEAD_BYTES_MAX;
     conn->headers_bytes_left += HEADERS_TIMES_MAX * n;
-    ssize_t rc = nghttp2_session_mem_recv(conn->session, bytes, n);
+    ssize_t rc = incoming_frames_pass(conn, bytes, n);
     if (rc >= 0 && !conn->failed) return 0;
     conn->failed = true;
     return rc == NGHTTP2_ERR_NOMEM || rc == NGHTTP2_ERR_CALLBACK_FAILURE ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;

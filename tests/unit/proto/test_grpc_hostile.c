@@ -11,7 +11,7 @@
 
 static struct pair pair;
 
-enum { DATA = 0, HEADERS = 1, RST_STREAM = 3, SETTINGS = 4, PING = 6, CONTINUATION = 9 };
+enum { DATA = 0, HEADERS = 1, RST_STREAM = 3, SETTINGS = 4, PING = 6, GOAWAY = 7, CONTINUATION = 9 };
 enum { END_STREAM = 1, END_HEADERS = 4 };
 
 static uint8_t out[1 << 20];
@@ -388,6 +388,32 @@ START_TEST(a_rapid_reset_ends_the_connection)
 }
 END_TEST
 
+/* A call is cancelled before its headers were sent, and its reset overtakes the headers of an earlier call. */
+START_TEST(a_reset_of_a_call_that_never_began_disturbs_no_other_call)
+{
+    for (size_t fragment = 0; fragment < 16; fragment++) {
+        set_up();
+        pair.fragment = fragment;
+        request(1, 0, (struct request){0});
+        frame(RST_STREAM, 0, 5, "\0\0\0\x08", 4);
+        request(3, 0, (struct request){0});
+        request(7, 0, (struct request){0});
+        frame(RST_STREAM, 0, 7, "\0\0\0\x08", 4);
+        frame(DATA, END_STREAM, 1, "\0\0\0\0\3abc", 8);
+        frame(DATA, END_STREAM, 3, "\0\0\0\0\3abc", 8);
+        ck_assert_int_eq(feed(), 0);
+        listen_to_server();
+        size_t n;
+        ck_assert_ptr_null(frame_said(GOAWAY, 0, &n));
+        ck_assert_uint_eq(pair.opened, 3);
+        ck_assert_uint_eq(pair.at_server[0].messages, 1);
+        ck_assert_uint_eq(pair.at_server[1].messages, 1);
+        ck_assert_uint_eq(pair.at_server[2].cancels, 1); /* the reset of the newest call still counts */
+        pair_close(&pair);
+    }
+}
+END_TEST
+
 START_TEST(more_calls_than_allowed_are_refused)
 {
     pair_init(&pair);
@@ -524,6 +550,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_message_that_never_ends_ends_its_call);
     tcase_add_test(tests, a_continuation_flood_ends_the_connection);
     tcase_add_test(tests, a_rapid_reset_ends_the_connection);
+    tcase_add_test(tests, a_reset_of_a_call_that_never_began_disturbs_no_other_call);
     tcase_add_test(tests, more_calls_than_allowed_are_refused);
     tcase_add_test(tests, a_deaf_client_is_bounded);
     tcase_add_test(tests, unfinished_messages_are_bounded_by_the_budget);
