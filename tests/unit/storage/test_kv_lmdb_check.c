@@ -13,6 +13,7 @@
 #include "tests/support/unit.h"
 
 enum { TABLES = 3, PAGE = 4096, MAP_BYTES = 64 << 20, FILE_BYTES_MAX = 1 << 20, VALUE_BYTES_MAX = 40000 };
+enum { TRANSACTION_AT = 144 }; /* in a meta page */
 
 static char directory[64], path[128], why[512];
 static uint8_t value_bytes[VALUE_BYTES_MAX];
@@ -101,35 +102,6 @@ static uint8_t whole[FILE_BYTES_MAX];
 static size_t whole_bytes; /* the length of the written part */
 static int fd;
 
-/* Make a small map with a branch, leaves, a large value, names, and free pages of several transactions. */
-static void small_map(void)
-{
-    struct random dice;
-    struct kv_map *map = NULL;
-    struct kv_txn *txn = NULL;
-    const struct kv *kv = kv_lmdb();
-    random_seed(&dice, 7);
-    for (size_t i = 0; i < sizeof value_bytes; i++) value_bytes[i] = (uint8_t)(i * 7);
-    ck_assert_int_eq(open_map(&map), 0);
-    for (int n = 0; n < 4; n++) random_transaction(map, &dice, 60, 300, 50);
-    ck_assert_int_eq(kv->begin_write(map, &txn), 0);
-    ck_assert_int_eq(kv->put(txn, 2, 1000, value_bytes, 5000), 0);
-    ck_assert_int_eq(kv->commit(txn), 0);
-    kv->close(map);
-    fd = open(path, O_RDWR | O_CLOEXEC);
-    ssize_t n = pread(fd, whole, sizeof whole, 0);
-    ck_assert_int_gt(n, 8 * PAGE);
-    whole_bytes = (size_t)n;
-    while (whole[whole_bytes - 1] == 0) whole_bytes--;
-    whole_bytes = (whole_bytes + PAGE - 1) / PAGE * PAGE;
-}
-
-static void restore(void)
-{
-    ck_assert_int_eq(pwrite(fd, whole, whole_bytes, 0), (ssize_t)whole_bytes);
-    ck_assert_int_eq(ftruncate(fd, (off_t)whole_bytes), 0);
-}
-
 struct content {
     uint64_t keys, sum;
 };
@@ -159,6 +131,38 @@ static struct content read_all(struct kv_map *map)
     return content;
 }
 
+static struct content older; /* of the small map, before its last transaction */
+
+/* Make a small map with a branch, leaves, a large value, names, and free pages of several transactions. */
+static void small_map(void)
+{
+    struct random dice;
+    struct kv_map *map = NULL;
+    struct kv_txn *txn = NULL;
+    const struct kv *kv = kv_lmdb();
+    random_seed(&dice, 7);
+    for (size_t i = 0; i < sizeof value_bytes; i++) value_bytes[i] = (uint8_t)(i * 7);
+    ck_assert_int_eq(open_map(&map), 0);
+    for (int n = 0; n < 4; n++) random_transaction(map, &dice, 60, 300, 50);
+    older = read_all(map);
+    ck_assert_int_eq(kv->begin_write(map, &txn), 0);
+    ck_assert_int_eq(kv->put(txn, 2, 1000, value_bytes, 5000), 0);
+    ck_assert_int_eq(kv->commit(txn), 0);
+    kv->close(map);
+    fd = open(path, O_RDWR | O_CLOEXEC);
+    ssize_t n = pread(fd, whole, sizeof whole, 0);
+    ck_assert_int_gt(n, 8 * PAGE);
+    whole_bytes = (size_t)n;
+    while (whole[whole_bytes - 1] == 0) whole_bytes--;
+    whole_bytes = (whole_bytes + PAGE - 1) / PAGE * PAGE;
+}
+
+static void restore(void)
+{
+    ck_assert_int_eq(pwrite(fd, whole, whole_bytes, 0), (ssize_t)whole_bytes);
+    ck_assert_int_eq(ftruncate(fd, (off_t)whole_bytes), 0);
+}
+
 /* Open a corrupt map. Returns false if the corruption is reported; else the map must survive reads and writes. */
 static bool open_corrupt(struct content *ret)
 {
@@ -179,35 +183,50 @@ static bool open_corrupt(struct content *ret)
     return true;
 }
 
+enum flip { FLIP_NAMED, FLIP_HARMLESS, FLIP_IN_CONTENT, FLIP_OLDER_MAP, FLIP_KINDS };
+
+/* The transaction numbers of the two meta pages decide which page is in force. */
+static bool is_in_transaction_number(uint64_t bit)
+{
+    return bit / 8 < 2 * PAGE && bit / 8 % PAGE / sizeof(uint64_t) == TRANSACTION_AT / sizeof(uint64_t);
+}
+
+static enum flip bit_flip(uint64_t bit, struct content good)
+{
+    struct content now;
+    uint8_t byte = (uint8_t)(whole[bit / 8] ^ (1u << bit % 8));
+    ck_assert_int_eq(pwrite(fd, &byte, 1, (off_t)(bit / 8)), 1);
+    if (!open_corrupt(&now)) {
+        ck_assert_int_eq(pwrite(fd, &whole[bit / 8], 1, (off_t)(bit / 8)), 1);
+        return FLIP_NAMED;
+    }
+    restore();
+    /* J3: the journal still has what the last transaction added, see test_storage.c. */
+    if (is_in_transaction_number(bit) && now.keys == older.keys && now.sum == older.sum) return FLIP_OLDER_MAP;
+    /* Count and order of the keys are intact. The map's user checks the contents of keys and values. */
+    ck_assert_msg(now.keys == good.keys, "bit %lu of page %lu", (unsigned long)(bit % (PAGE * 8)),
+                  (unsigned long)(bit / (PAGE * 8)));
+    return now.sum == good.sum ? FLIP_HARMLESS : FLIP_IN_CONTENT;
+}
+
 START_TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
 {
     small_map();
-    struct content good, now;
+    struct content good;
     ck_assert(open_corrupt(&good));
     restore();
     bool full = getenv("LOCKSTEP_FULL") != NULL;
-    uint64_t named = 0, harmless = 0, in_content = 0, step = full ? 1 : 331;
+    unsigned long flips[FLIP_KINDS] = {0};
+    uint64_t step = full ? 1 : 331;
     if (!full && getenv("LOCKSTEP_SHORT") != NULL) step = 3307;
-    for (uint64_t bit = unit_seed(0) % step; bit < whole_bytes * 8; bit += step) {
-        uint8_t byte = (uint8_t)(whole[bit / 8] ^ (1u << bit % 8));
-        ck_assert_int_eq(pwrite(fd, &byte, 1, (off_t)(bit / 8)), 1);
-        if (open_corrupt(&now)) {
-            /* Count and order of the keys are intact. The map's user checks the contents of keys and values. */
-            ck_assert_msg(now.keys == good.keys, "bit %lu of page %lu", (unsigned long)(bit % (PAGE * 8)),
-                          (unsigned long)(bit / (PAGE * 8)));
-            in_content += now.sum != good.sum;
-            harmless += now.sum == good.sum;
-            restore();
-        } else {
-            ck_assert_int_eq(pwrite(fd, &whole[bit / 8], 1, (off_t)(bit / 8)), 1);
-            named++;
-        }
-    }
-    printf("%lu pages: %lu flipped bits named, %lu in keys and values, %lu harmless\n",
-           (unsigned long)(whole_bytes / PAGE), (unsigned long)named, (unsigned long)in_content,
-           (unsigned long)harmless);
-    ck_assert_uint_gt(named, 0);
-    ck_assert_uint_gt(in_content, 0);
+    uint64_t first = unit_seed(0) % step;
+    for (uint64_t bit = 0; bit < whole_bytes * 8; bit++)
+        if (bit % step == first || is_in_transaction_number(bit)) flips[bit_flip(bit, good)]++;
+    printf("%zu pages: %lu flipped bits named, %lu in keys and values, %lu harmless, %lu gave the older map\n",
+           whole_bytes / PAGE, flips[FLIP_NAMED], flips[FLIP_IN_CONTENT], flips[FLIP_HARMLESS], flips[FLIP_OLDER_MAP]);
+    ck_assert_uint_gt(flips[FLIP_NAMED], 0);
+    ck_assert_uint_gt(flips[FLIP_IN_CONTENT], 0);
+    ck_assert_uint_eq(flips[FLIP_OLDER_MAP], 2); /* one bit in each meta page */
     close(fd);
 }
 END_TEST
