@@ -325,6 +325,13 @@ class FaultyCommands(SharedFaulty):
                         break
                 self.wait(lambda: self.leader.status_now().snapshot_index >= index)
 
+    def test_a_leak_that_outruns_the_snapshots_does_not_halt_the_machine_for_ever(self):  # X3
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
+        self.nodes.settled().write(b"grow 40")  # so a snapshot takes longer than the leaks that fill the reserve
+        for _ in range(12):
+            self.lockstep("propose", "leak", "--timeout", "60s")
+        self.assertEqual(self.count(), 13)
+
     def test_the_example_clients_do_not_repeat_a_skipped_command(self):
         to = self.leader.client_endpoint
         python = f"import lockstep_client; lockstep_client.Client(['{to}'], 60).propose(b'null from python')"

@@ -112,6 +112,7 @@ struct child_plan {
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
     log_position suspects_first, suspects_last;
     raft_index suspect_index; /* N1: a snapshot before this entry spares the next start a replay; 0 = none */
+    bool lacked_memory;       /* X3: take that snapshot even if the replay is short */
     /* X3: the child gets a quarter more memory. A replay repeats a leak, so without that reserve the machine could never
      * take the snapshot that leaves the leak behind. */
     bool follows_fault;
@@ -290,6 +291,7 @@ struct node_machine {
     struct log_point fault_at; /* of the newest fault */
     log_position suspects_first, suspects_last;
     raft_index suspect_index;    /* the entry of the suspect command, or the first entry after the suspect query */
+    bool lacked_memory;          /* at the suspect */
     uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
     struct machine_halt halt;
     char advice[NODE_WHY_BYTES_MAX];

@@ -491,7 +491,7 @@ static void child_spawn(struct apply *apply, struct child_private *c, const stru
         .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,
         .snapshot_age_ns = o->snapshot_age_ns,
         .snapshot_index = saves_replay ? before : 0,
-        .snapshot_worth_ns = node_snapshot_worth_ns(apply),
+        .snapshot_worth_ns = child->plan.lacked_memory ? 0 : node_snapshot_worth_ns(apply),
         .verifies = verifies,
         .suspects_first = child->plan.suspects_first,
         .suspects_last = child->plan.suspects_last,

@@ -178,8 +178,10 @@ static void machine_child_ended(struct apply *apply, const struct child *child)
     node_event_log_add(&apply->common, LEVEL_WARN, apply->identity.name, "The machine of %s failed%s: %s.",
                        apply->identity.name, command, child->why);
     apply->counters.machine_faults++;
-    if (child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY)
+    if (child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY) {
         apply->machine->suspect_index = machine_fault_point(child).index;
+        apply->machine->lacked_memory = child->memory_fault != MEMORY_FAULT_NONE;
+    }
     if (child->fault.call != CALL_QUERY || !node_queries_blame(apply, child->fault)) machine_count_fault(apply, child);
 }
 
@@ -205,6 +207,7 @@ static struct child *machine_open_child(struct apply *apply, struct child *paren
                                                        .suspects_first = m->suspects_first,
                                                        .suspects_last = m->suspects_last,
                                                        .suspect_index = m->suspect_index,
+                                                       .lacked_memory = m->lacked_memory,
                                                        .follows_fault = m->faults > 0});
 }
 

@@ -396,6 +396,21 @@ START_TEST(second_crashing_query_costs_no_replay)
 }
 END_TEST
 
+/* _i: 0 = the machine crashes; 1 = an allocation fails; 2 = the process is killed */
+START_TEST(short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory) /* X3 */
+{
+    const struct cluster_fault faults[] = {
+        apply_crashes, {.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY}, {.call = CALL_APPLY, .how = CLUSTER_IS_KILLED}};
+    begin_slowly();
+    work_for(100 * CLUSTER_MS);
+    raft_index before = status_of(cluster, leader).raft.last_index;
+    cluster_machine_fault(cluster, follower, faults[_i]);
+    propose_to(CLUSTER_FAULTY);
+    run_until(snapshot_of(follower) != 0, MINUTE); /* at the latest by a state transfer */
+    ck_assert_uint_eq(snapshot_of(follower), _i == 0 ? before + 1 : before);
+}
+END_TEST
+
 START_TEST(clean_stop_takes_a_snapshot_if_that_spares_a_replay)
 {
     begin_slowly();
@@ -434,6 +449,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue);
     tcase_add_test(tests, crashing_command_costs_one_replay_of_one_interval);
     tcase_add_test(tests, second_crashing_query_costs_no_replay);
+    tcase_add_loop_test(tests, short_replay_is_saved_before_the_suspect_only_after_a_lack_of_memory, 0, 3);
     tcase_add_loop_test(tests, clean_stop_takes_a_snapshot_if_that_spares_a_replay, 0, 2);
 }
 
