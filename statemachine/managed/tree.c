@@ -23,6 +23,7 @@ enum {
     FREES_PER_CHANGE = 16,     /* more than a change can retire */
     ALLOCATION_BYTES_MIN = 32, /* of malloc */
     CACHE_LINE_BYTES = 64,
+    PAIR_PREFETCH_BYTES = 3 * CACHE_LINE_BYTES, /* a pair of 88 bytes can lie on three lines */
 };
 
 struct tree_node {
@@ -537,13 +538,16 @@ void tree_thaw(struct tree *tree)
     tree->thawed_count = buffer_count(&tree->retired) / sizeof(void *);
 }
 
+/* Nearly every pair and leaf is a cache miss, so a node asks for all that lies below it at once. */
 static int tree_node_each(const struct tree_node *node, int (*visit)(void *context, const struct pair *pair),
                           void *context)
 {
     int rc = 0;
-    for (unsigned i = 0; node->is_leaf && i < node->count; i++) {
-        __builtin_prefetch(node->pairs[i]);
-        __builtin_prefetch((const char *)node->pairs[i] + CACHE_LINE_BYTES);
+    for (unsigned i = 0; i < node->count; i++) {
+        const char *below = node->is_leaf ? (const void *)node->pairs[i] : (const void *)node->children[i]->pairs;
+        size_t bytes = node->is_leaf ? PAIR_PREFETCH_BYTES : sizeof node->pairs;
+        if (!node->is_leaf) __builtin_prefetch(node->children[i]);
+        for (size_t at = 0; at < bytes; at += CACHE_LINE_BYTES) __builtin_prefetch(below + at);
     }
     for (unsigned i = 0; rc == 0 && i < node->count; i++)
         rc = node->is_leaf ? visit(context, node->pairs[i]) : tree_node_each(node->children[i], visit, context);
