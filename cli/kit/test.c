@@ -369,8 +369,8 @@ const struct command command_machine_test = {
     .details = "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
                "replies, events and hashes. A failure is shrunk to a few lines (exit 1).\n"
                "Entities need no file LINES: their messages are generated from the rules. The lines of a file are run\n"
-               "in their order, and in random order. {1..9} becomes a number, and {id} an unused number. A line "
-               "is:\n" LINES_HELP,
+               "in their order, and in random order. Some are truncated on purpose, so expect some refusals.\n"
+               "{1..9} becomes a number, and {id} an unused number. A line is:\n" LINES_HELP,
     .flags = test_flags,
     .run = test_run,
 };
