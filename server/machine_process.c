@@ -163,17 +163,16 @@ static void machine_process_limit(const struct memory_limit *memory, unsigned qu
     if (memory->machine_bytes != 0) (void)setrlimit(RLIMIT_DATA, &limit);
 }
 
-/* A state that has outgrown the limit, here or in another process, keeps the reserve. */
+/* A state that has outgrown the limit, here or in another process, keeps the reserve. While commands pause, the state cannot
+ * grow. Such a snapshot gets the most, because it may have to copy the state beside a leak that fills the reserve. */
 static void machine_process_snapshotting(void *context, bool active, uint64_t sessions_bytes)
 {
     struct memory_limit *memory = context;
     if (!active)
         memory->has_reserve |= process_memory_read(getpid()).data_bytes > memory->runner_bytes + memory->machine_bytes;
-    machine_process_limit(memory,
-                          active                ? QUARTERS_SNAPSHOT
-                          : memory->has_reserve ? QUARTERS_RESERVE
-                                                : QUARTERS_RUNNING,
-                          sessions_bytes);
+    unsigned quarters = memory->has_reserve ? QUARTERS_RESERVE : QUARTERS_RUNNING;
+    if (active) quarters = page_board()->paused_index != 0 ? QUARTERS_START : QUARTERS_SNAPSHOT;
+    machine_process_limit(memory, quarters, sessions_bytes);
 }
 
 /* Twice the state is what a table needs to double. The kernel is asked, because it knows all limits that fail a malloc(). It

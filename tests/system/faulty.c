@@ -116,6 +116,8 @@ static struct lockstep_hash faulty_hash(void *machine)
 
 static int faulty_snapshot_begin(void *machine, void **ret_snapshot)
 {
+    const struct faulty *faulty = machine;
+    if (is_on("copy")) free(allocate_or_crash(faulty->head.ballast_bytes + 1)); /* as a copy of the state would */
     *ret_snapshot = memcpy(allocate_or_crash(sizeof(struct faulty)), machine, sizeof(struct faulty));
     return 0;
 }

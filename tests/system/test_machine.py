@@ -327,10 +327,22 @@ class FaultyCommands(SharedFaulty):
 
     def test_a_leak_that_outruns_the_snapshots_does_not_halt_the_machine_for_ever(self):  # X3
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
-        self.nodes.settled().write(b"grow 40")  # so a snapshot takes longer than the leaks that fill the reserve
-        for _ in range(12):
-            self.lockstep("propose", "leak", "--timeout", "60s")
+        node = self.nodes.settled()
+        node.write(b"grow 40")  # so a snapshot takes longer than the leaks that fill the reserve
+        with switched_on("copy", node):
+            for _ in range(12):
+                self.lockstep("propose", "leak", "--timeout", "60s")
         self.assertEqual(self.count(), 13)
+
+    def test_a_snapshot_that_lacked_memory_is_taken_again_with_more(self):  # X3, X8
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so",
+                                               sections={**self.sections, "storage": {"snapshot_age": "1s"}}))
+        node = self.nodes.settled()
+        with switched_on("copy", node):
+            node.write(b"grow 56")  # with its copy: more than 1.5 times the limit, and less than twice
+            for _ in range(3):  # the faults must not add up
+                index = node.write(b"more").index
+                self.wait(lambda: node.write(b"more") and node.status_now().snapshot_index >= index)
 
     def test_the_example_clients_do_not_repeat_a_skipped_command(self):
         to = self.leader.client_endpoint

@@ -191,6 +191,8 @@ void child_want_state(struct child *child, enum state_purpose purpose);
 bool node_child_writes_slowly(const struct apply *apply, const struct child *child);
 /* X8: whether this child's version has failed twice in snapshot calls. */
 bool node_child_fails_snapshots(const struct apply *apply, const struct child *child);
+/* X3: whether a snapshot call has lacked memory, and no snapshot was written since. */
+bool node_snapshot_lacked_memory(const struct apply *apply);
 
 /* Read snapshots and old entries from the disk into the children's inboxes. Thread: NODE_MACHINE. */
 void node_children_work(struct apply *apply);

@@ -68,6 +68,7 @@ struct node_children {
     /* X8: the faults of one version in calls that the node can do without. */
     struct version_id faulty;
     unsigned hash_faults, snapshot_faults;
+    bool snapshot_lacked_memory; /* X3: and no snapshot was written since */
 };
 
 static struct child_private *child_private(struct child *child)
@@ -196,12 +197,19 @@ static void child_blame(struct apply *apply, struct child *child, struct machine
     if (child->plan.is_dry_run) return;
     if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;
     all->faulty = child->version.id;
-    /* Earlier faults are forgiven when a snapshot has worked, but snapshot_end() fails after the snapshot is whole. */
-    bool failed_to_release =
-        child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT && !child->status.spools;
+    /* Earlier faults are forgiven when a snapshot has worked, but snapshot_end() fails after the snapshot is whole.
+     * The board does not tell that call from snapshot_begin(), but only the latter needs memory. */
+    bool failed_to_release = child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT &&
+                             !child->status.spools && child->memory_fault != MEMORY_FAULT_FULL;
     if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
     all->hash_faults += fault.call == CALL_HASH;
     all->snapshot_faults += fault.call == CALL_SNAPSHOT;
+    all->snapshot_lacked_memory |= fault.call == CALL_SNAPSHOT && child->memory_fault != MEMORY_FAULT_NONE;
+}
+
+bool node_snapshot_lacked_memory(const struct apply *apply)
+{
+    return apply->children->snapshot_lacked_memory;
 }
 
 bool child_is_blamed(const struct child *child)
@@ -399,7 +407,10 @@ static bool stream_forward(struct apply *apply, struct child_private *c, const s
     if (successor != NULL && record->type == RECORD_STATE_ABORT)
         child_give_up(apply, successor, CAUSE_STATE, LOCKSTEP_ENOTFOUND, details);
     if (successor != NULL) successor->plan.parent = NULL;
-    if (record->type == RECORD_STATE_END) c->has_written = true;
+    if (record->type == RECORD_STATE_END) {
+        c->has_written = true;
+        apply->children->snapshot_lacked_memory = false;
+    }
     bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
     if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
         node_verification_expect(apply, &c->child, record->type == RECORD_STATE_END ? NULL : reason, was_paused);

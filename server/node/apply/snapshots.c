@@ -121,11 +121,17 @@ bool node_machine_may_snapshot(const struct apply *apply)
            m->child->status.applied_index >= node_machine_change_index(apply); /* X6 */
 }
 
+/* X3: a snapshot for which commands pause may use more memory. */
+static bool snapshots_need_pause(const struct apply *apply)
+{
+    return node_verification_needs_pause(apply) || node_snapshot_lacked_memory(apply);
+}
+
 bool node_snapshot_want(struct apply *apply)
 {
     if (apply->options.snapshot_after_bytes == 0 || !node_machine_may_snapshot(apply) || node_snapshots_busy(apply))
         return false;
-    apply->machine->child->channel.board->snapshot_pauses = node_verification_needs_pause(apply);
+    apply->machine->child->channel.board->snapshot_pauses = snapshots_need_pause(apply);
     child_want_state(apply->machine->child, STATE_FOR_STORAGE);
     return true;
 }
@@ -437,7 +443,7 @@ bool node_snapshots_plan(struct apply *apply, uint64_t kept_bytes, bool is_held)
                   status.log_bytes < kept_bytes + HOLD_MAX * child->status.snapshot_interval;
     bool allowed =
         !needed && !node_snapshots_busy(apply) && !node_install_runs(apply) && node_machine_may_snapshot(apply);
-    bool pauses = node_verification_needs_pause(apply);
+    bool pauses = snapshots_need_pause(apply);
     bool needs_marker = snapshots_schedule(apply, child);
     if (child->channel.board->snapshot_pauses != pauses) child->channel.board->snapshot_pauses = pauses;
     if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
