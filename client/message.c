@@ -7,7 +7,7 @@
 #include "base/assert.h"
 #include "client/internal.h"
 #include "proto/messages.h"
-#include "proto/wire.h"
+#include "lockstep/wire.h"
 
 static struct propose_request request_of(const struct lockstep_proposal *proposal)
 {
@@ -144,7 +144,7 @@ static const char *result_text(struct result_texts *texts, const struct propose_
 int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
                          struct result_texts *texts)
 {
-    struct wire wire = wire_of(bytes, n);
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct propose_result result;
     uint32_t at = 0;
     texts->count = 0;

@@ -50,7 +50,6 @@ proto_sources = files(
   'tls_context.c',
   'tls_socket.c',
   'unpack.c',
-  'wire.c',
 )
 lib_proto = static_library('proto', proto_sources, descriptor_source,
   dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto], include_directories: inc)

@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "base/reply.h"
-#include "proto/wire.h"
+#include "lockstep/wire.h"
 
 /* ProposeRequest */
 struct propose_request {
@@ -25,8 +25,8 @@ size_t propose_request_bytes(const struct propose_request *request);
 uint8_t *propose_request_put(uint8_t *to, const struct propose_request *request);
 
 /* ProposeRequests in a ProposeStreamRequest.
- * ret  1: *ret is the next command; 0: no more commands. wire  start with wire_of(message) */
-int propose_stream_request_next(struct wire *wire, struct propose_request *ret);
+ * ret  1: *ret is the next command; 0: no more commands. wire  start with lockstep_wire_of(message) */
+int propose_stream_request_next(struct lockstep_wire *wire, struct propose_request *ret);
 /* A single command of a ProposeStreamRequest. The message is a sequence of such items. */
 size_t propose_stream_request_item_bytes(const struct propose_request *request);
 uint8_t *propose_stream_request_item_put(uint8_t *to, const struct propose_request *request);
@@ -62,7 +62,7 @@ int propose_result_read(const uint8_t *bytes, size_t count, struct propose_resul
 size_t propose_result_bytes(const struct propose_result *result);
 uint8_t *propose_result_put(uint8_t *to, const struct propose_result *result);
 /* ProposeStreamResponse: used like ProposeStreamRequest. */
-int propose_stream_response_next(struct wire *wire, struct propose_result *ret);
+int propose_stream_response_next(struct lockstep_wire *wire, struct propose_result *ret);
 size_t propose_stream_response_item_bytes(const struct propose_result *result);
 uint8_t *propose_stream_response_item_put(uint8_t *to, const struct propose_result *result);
 

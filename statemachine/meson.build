@@ -2,7 +2,7 @@
 # What a machine's author needs: the headers, and the flags to compile with.
 machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 'machines'
 machine_headers = files('../include/lockstep/machine.h', '../include/lockstep/entity.h', '../include/lockstep/layout.h',
-  '../include/lockstep/state.h', '../include/lockstep/errors.h')
+  '../include/lockstep/state.h', '../include/lockstep/service.h', '../include/lockstep/wire.h', '../include/lockstep/errors.h')
 install_headers(machine_headers, subdir: 'lockstep')
 import('pkgconfig').generate(
   name: 'lockstep-machine',

@@ -30,7 +30,7 @@ NODE_PUBLIC = ["server/node/node.h", "server/node/node_env.h"]
 BELOW_NODE = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"]
 
 # folder: prefixes of what it may include, besides itself. The list of error codes is for everybody.
-FOR_ALL = ["lockstep/errors.h"]
+FOR_ALL = ["lockstep/errors.h", "lockstep/wire.h"]
 BELOW_CLI = ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "client/"]
 FOLDERS = {
     "include/lockstep": [],

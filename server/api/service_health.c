@@ -17,12 +17,12 @@ static bool service_read(struct call *call, const uint8_t *bytes, size_t n, enum
 {
     static const char *const names[] = {
         [HEALTH_PROCESS] = "", [HEALTH_LOCKSTEP] = "lockstep.v1.Lockstep", [HEALTH_LEADER] = "lockstep.leader"};
-    struct wire wire = wire_of(bytes, n);
-    struct wire_field field;
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
+    struct lockstep_wire_field field;
     struct grpc_text name = {"", 0};
     int rc;
-    while ((rc = wire_next(&wire, &field)) == 1)
-        if (field.number == 1 && field.type == WIRE_BYTES)
+    while ((rc = lockstep_wire_next(&wire, &field)) == 1)
+        if (field.number == 1 && field.type == LOCKSTEP_WIRE_BYTES)
             name = (struct grpc_text){(const char *)field.bytes, field.count};
     *ret = HEALTH_UNKNOWN;
     for (int i = 0; i < HEALTH_UNKNOWN; i++)
@@ -43,7 +43,7 @@ static enum serving health_status_of(struct api *api, enum health_service servic
 
 static size_t response_put(uint8_t to[2], enum serving status)
 {
-    return (size_t)(wire_put_uint(to, 1, status) - to);
+    return (size_t)(lockstep_wire_put_uint(to, 1, status) - to);
 }
 
 static void health_check_message(struct call *call, const uint8_t *bytes, size_t n)

@@ -29,7 +29,7 @@ struct span {
     size_t bytes;
 };
 
-static struct span span_of(const struct wire_field *field)
+static struct span span_of(const struct lockstep_wire_field *field)
 {
     return (struct span){field->bytes, field->count};
 }
@@ -40,11 +40,11 @@ static bool same(struct span a, struct span b)
 }
 
 /* The next bytes field with this number. */
-static bool reflection_next_span(struct wire *wire, uint32_t number, struct span *ret)
+static bool reflection_next_span(struct lockstep_wire *wire, uint32_t number, struct span *ret)
 {
-    struct wire_field field;
-    while (wire_next(wire, &field) == 1) {
-        if (field.number != number || field.type != WIRE_BYTES) continue;
+    struct lockstep_wire_field field;
+    while (lockstep_wire_next(wire, &field) == 1) {
+        if (field.number != number || field.type != LOCKSTEP_WIRE_BYTES) continue;
         *ret = span_of(&field);
         return true;
     }
@@ -53,15 +53,15 @@ static bool reflection_next_span(struct wire *wire, uint32_t number, struct span
 
 static struct span first_span(struct span message, uint32_t number)
 {
-    struct wire wire = wire_of(message.at, message.bytes);
+    struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
     struct span found = {(const uint8_t *)"", 0};
     reflection_next_span(&wire, number, &found);
     return found;
 }
 
-static struct wire all_files(void)
+static struct lockstep_wire all_files(void)
 {
-    return wire_of(proto_descriptors, proto_descriptors_bytes);
+    return lockstep_wire_of(proto_descriptors, proto_descriptors_bytes);
 }
 
 /* If `symbol` begins with the whole word `name`, remove the word and the dot after it from `symbol`. ret  whether
@@ -81,7 +81,7 @@ static bool reflection_take_name(struct span *symbol, struct span name)
  * ret  false: there is none */
 static bool descend(struct span message, uint32_t number, struct span *symbol, struct span *ret)
 {
-    struct wire wire = wire_of(message.at, message.bytes);
+    struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
     while (reflection_next_span(&wire, number, ret))
         if (reflection_take_name(symbol, first_span(*ret, 1))) return true;
     return false;
@@ -102,7 +102,7 @@ static bool file_has(struct span file, struct span symbol)
 
 static bool find_file(uint32_t ask, struct span what, struct span *ret)
 {
-    struct wire set = all_files();
+    struct lockstep_wire set = all_files();
     while (reflection_next_span(&set, SET_FILE, ret))
         if (ask == ASK_FILE ? same(first_span(*ret, FILE_NAME), what) : file_has(*ret, what)) return true;
     return false;
@@ -122,8 +122,8 @@ static void reflection_write_bytes(struct writer *w, const void *bytes, size_t n
 
 static void reflection_write_head(struct writer *w, uint32_t number, size_t n)
 {
-    if (w->to != NULL) wire_put_head(w->to + w->bytes, number, n);
-    w->bytes += wire_head_bytes(n);
+    if (w->to != NULL) lockstep_wire_put_head(w->to + w->bytes, number, n);
+    w->bytes += lockstep_wire_head_bytes(n);
 }
 
 static void reflection_write_span(struct writer *w, uint32_t number, struct span span)
@@ -135,21 +135,21 @@ static void reflection_write_span(struct writer *w, uint32_t number, struct span
 /* Write a nested message with a single field 1. */
 static void write_nested(struct writer *w, uint32_t number, struct span span)
 {
-    reflection_write_head(w, number, wire_head_bytes(span.bytes) + span.bytes);
+    reflection_write_head(w, number, lockstep_wire_head_bytes(span.bytes) + span.bytes);
     reflection_write_span(w, 1, span);
 }
 
 static void write_services(struct writer *w)
 {
-    struct wire set = all_files();
+    struct lockstep_wire set = all_files();
     struct span file, service;
     while (reflection_next_span(&set, SET_FILE, &file)) {
         struct span package = first_span(file, FILE_PACKAGE);
-        struct wire wire = wire_of(file.at, file.bytes);
+        struct lockstep_wire wire = lockstep_wire_of(file.at, file.bytes);
         while (reflection_next_span(&wire, FILE_SERVICE, &service)) {
             struct span name = first_span(service, 1);
             size_t full = package.bytes + 1 + name.bytes;
-            reflection_write_head(w, 1, wire_head_bytes(full) + full);
+            reflection_write_head(w, 1, lockstep_wire_head_bytes(full) + full);
             reflection_write_head(w, 1, full);
             reflection_write_bytes(w, package.at, package.bytes);
             reflection_write_bytes(w, ".", 1);
@@ -161,9 +161,9 @@ static void write_services(struct writer *w)
 static void write_error(struct writer *w, enum grpc_status status, const char *text)
 {
     struct span message = {(const uint8_t *)text, strlen(text)};
-    uint8_t code[WIRE_VARINT_BYTES_MAX + 1];
-    size_t code_bytes = (size_t)(wire_put_uint(code, 1, status) - code);
-    reflection_write_head(w, TELL_ERROR, code_bytes + wire_head_bytes(message.bytes) + message.bytes);
+    uint8_t code[LOCKSTEP_WIRE_VARINT_BYTES_MAX + 1];
+    size_t code_bytes = (size_t)(lockstep_wire_put_uint(code, 1, status) - code);
+    reflection_write_head(w, TELL_ERROR, code_bytes + lockstep_wire_head_bytes(message.bytes) + message.bytes);
     reflection_write_bytes(w, code, code_bytes);
     reflection_write_span(w, 2, message);
 }
@@ -207,13 +207,13 @@ static void write_response(struct writer *w, struct span request, uint32_t ask, 
 static void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct span request = {bytes, n}, what = {(const uint8_t *)"", 0};
-    struct wire wire = wire_of(bytes, n);
-    struct wire_field field;
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
+    struct lockstep_wire_field field;
     struct writer w = {0};
     uint32_t ask = 0;
     int rc;
-    while ((rc = wire_next(&wire, &field)) == 1) {
-        if (field.type != WIRE_BYTES || field.number < ASK_FILE || field.number > ASK_SERVICES) continue;
+    while ((rc = lockstep_wire_next(&wire, &field)) == 1) {
+        if (field.type != LOCKSTEP_WIRE_BYTES || field.number < ASK_FILE || field.number > ASK_SERVICES) continue;
         ask = field.number;
         what = span_of(&field);
     }

@@ -129,7 +129,7 @@ static void wait_no_more(struct call *call)
 }
 
 /* Refuse the stream's commands from here on. Their results follow after those of the appended commands. */
-static void refuse_rest(struct batch *batch, struct wire wire, int error)
+static void refuse_rest(struct batch *batch, struct lockstep_wire wire, int error)
 {
     struct propose_request request;
     if (batch->call->ending == 0) batch->call->ending = error;
@@ -226,7 +226,7 @@ static bool stream_waits_for_answers(const struct batch *batch, int error)
 }
 
 /* Keep a copy of the batch's commands that are not proposed yet, and queue the stream. ret  0 or LOCKSTEP_ENOMEM */
-static int batch_postpone(struct batch *batch, struct wire rest)
+static int batch_postpone(struct batch *batch, struct lockstep_wire rest)
 {
     batch->rest_bytes = (size_t)(rest.end - rest.at);
     if (batch->rest == NULL) batch->rest = pool_take(&batch->call->connection->held, batch->rest_bytes);
@@ -238,12 +238,12 @@ static int batch_postpone(struct batch *batch, struct wire rest)
 
 /* Propose as many commands of a batch as the node has space for.
  * ret  0: the batch is complete, or its other commands wait; LOCKSTEP_ENOMEM: the call cannot continue */
-static int stream_propose_batch(struct batch *batch, struct wire wire)
+static int stream_propose_batch(struct batch *batch, struct lockstep_wire wire)
 {
     struct call *call = batch->call;
     struct propose_request request;
     /* Only the end of the message ends the reading: stream_message() has checked the format. */
-    for (struct wire rest = wire; propose_stream_request_next(&wire, &request) == 1; rest = wire) {
+    for (struct lockstep_wire rest = wire; propose_stream_request_next(&wire, &request) == 1; rest = wire) {
         int rc = call->ending != 0 ? call->ending : propose_one(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
         if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest);
@@ -303,7 +303,7 @@ static void stream_answer_due(struct call *call)
 }
 
 /* Count a message's commands. ret  false: the message is malformed */
-static bool count_commands(struct wire wire, uint32_t *ret)
+static bool count_commands(struct lockstep_wire wire, uint32_t *ret)
 {
     struct propose_request request;
     int rc;
@@ -316,7 +316,7 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     if (call->ending != 0) return; /* the error that ends the call also covers this message */
     uint32_t count;
-    const struct wire commands = wire_of(bytes, n);
+    const struct lockstep_wire commands = lockstep_wire_of(bytes, n);
     bool read = count_commands(commands, &count);
     call->too_many = read && count > MESSAGE_COMMANDS_MAX;
     if (!read || call->too_many) {
@@ -405,7 +405,7 @@ static bool propose_waiting_of(struct call *call)
     while (call->unproposed != NULL) {
         struct batch *batch = call->unproposed;
         if (call->ending == 0 && !has_quota(call, batch->message_bytes)) return true;
-        if (stream_propose_batch(batch, wire_of(batch->rest, batch->rest_bytes)) != 0) {
+        if (stream_propose_batch(batch, lockstep_wire_of(batch->rest, batch->rest_bytes)) != 0) {
             no_memory(call);
             return true;
         }

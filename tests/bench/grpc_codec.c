@@ -54,7 +54,7 @@ static void unary_message(struct grpc_call *call, const uint8_t *bytes, size_t n
 
 static void stream_message(struct grpc_call *call, const uint8_t *bytes, size_t n)
 {
-    struct wire wire = wire_of(bytes, n);
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct propose_request request;
     uint8_t *to, *begin;
     lk_assert(grpc_call_claim(call, COMMANDS_A_MESSAGE * 48, &begin) == 0);

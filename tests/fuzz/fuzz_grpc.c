@@ -25,7 +25,7 @@ static void call_open(void *owner, struct grpc_call *call, const struct grpc_req
 static void call_message(void *owner, struct grpc_call *call, const uint8_t *bytes, size_t n)
 {
     (void)owner;
-    struct wire wire = wire_of(bytes, n);
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct propose_request request;
     while (propose_stream_request_next(&wire, &request) == 1) {
     }

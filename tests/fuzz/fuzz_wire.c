@@ -34,7 +34,7 @@ static void result(const struct propose_result *result)
     size_t bytes = propose_stream_response_item_bytes(result);
     uint8_t *to = space_for(bytes);
     struct propose_result again;
-    struct wire wire = wire_of(to, bytes);
+    struct lockstep_wire wire = lockstep_wire_of(to, bytes);
     lk_assert(propose_stream_response_item_put(to, result) == to + bytes);
     lk_assert(propose_stream_response_next(&wire, &again) == 1);
     lk_assert(again.outcome == result->outcome);
@@ -50,9 +50,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     struct propose_result one;
     struct query_request query;
     struct query_response answer;
-    struct wire wire = wire_of(bytes, count);
+    struct lockstep_wire wire = lockstep_wire_of(bytes, count);
     while (propose_stream_request_next(&wire, &request) == 1) propose(&request);
-    wire = wire_of(bytes, count);
+    wire = lockstep_wire_of(bytes, count);
     while (propose_stream_response_next(&wire, &one) == 1) result(&one);
     if (propose_request_read(bytes, count, &request) == 0) propose(&request);
     propose_response_read(bytes, count, &response);

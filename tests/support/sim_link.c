@@ -27,8 +27,8 @@ struct side {
 };
 enum { DIALLED, LISTENED };
 
-struct wire {
-    struct wire *next;
+struct lockstep_wire {
+    struct lockstep_wire *next;
     struct local_handshake handshake;
     struct side sides[2];
     uint32_t news; /* the number of events that wait for either side */
@@ -38,7 +38,7 @@ struct wire {
 struct news {
     struct news *next; /* by due time, then by sending */
     uint64_t due_ns;
-    struct wire *wire;
+    struct lockstep_wire *wire;
     uint8_t to, kind;
     struct local_reply reply;
     struct local_grant grant;
@@ -67,7 +67,7 @@ struct sim_links {
     const uint64_t *now_ns;
     struct sim_link_faults faults;
     struct end ends[RAFT_MEMBERS_MAX];
-    struct wire *wires;
+    struct lockstep_wire *wires;
 };
 
 struct sim_links *sim_links_open(struct random *random, const uint64_t *now_ns)
@@ -96,7 +96,8 @@ static void news_free(struct news *news)
     free(news);
 }
 
-static struct news *news_new(struct wire *wire, unsigned to, enum news_kind kind, const void *bytes, size_t count)
+static struct news *news_new(struct lockstep_wire *wire, unsigned to, enum news_kind kind, const void *bytes,
+                             size_t count)
 {
     struct news *news = calloc(1, sizeof *news + count);
     lk_assert(news != NULL);
@@ -137,8 +138,8 @@ static void news_send(struct news *news)
 
 static void wires_sweep(struct sim_links *links)
 {
-    for (struct wire **at = &links->wires; *at != NULL;) {
-        struct wire *wire = *at;
+    for (struct lockstep_wire **at = &links->wires; *at != NULL;) {
+        struct lockstep_wire *wire = *at;
         if (wire->news > 0 || wire->sides[DIALLED].there || wire->sides[LISTENED].there) {
             at = &wire->next;
             continue;
@@ -149,7 +150,7 @@ static void wires_sweep(struct sim_links *links)
 }
 
 /* Drop all events that are in flight to this side. */
-static void side_deaf(struct side *side, struct wire *wire)
+static void side_deaf(struct side *side, struct lockstep_wire *wire)
 {
     for (struct news **at = &side->end->inbox; *at != NULL;) {
         struct news *news = *at;
@@ -170,7 +171,7 @@ static void side_gone(struct side *side)
 }
 
 /* Tell the side that the connection has ended, after the events that are already in flight. */
-static void side_end(struct wire *wire, unsigned which, const char *why)
+static void side_end(struct lockstep_wire *wire, unsigned which, const char *why)
 {
     struct side *side = &wire->sides[which];
     if (!side->there || side->end_announced) return;
@@ -206,9 +207,9 @@ static void handshakes_lost(struct end *end)
     }
 }
 
-static struct wire *wire_of(struct side *side, unsigned *ret_which)
+static struct lockstep_wire *lockstep_wire_of(struct side *side, unsigned *ret_which)
 {
-    for (struct wire *wire = side->end->links->wires; wire != NULL; wire = wire->next)
+    for (struct lockstep_wire *wire = side->end->links->wires; wire != NULL; wire = wire->next)
         for (unsigned which = DIALLED; which <= LISTENED; which++)
             if (&wire->sides[which] == side) {
                 *ret_which = which;
@@ -221,7 +222,7 @@ static struct wire *wire_of(struct side *side, unsigned *ret_which)
 
 static void handshake_came(struct news *news)
 {
-    struct wire *wire = news->wire;
+    struct lockstep_wire *wire = news->wire;
     struct side *side = &wire->sides[LISTENED];
     struct end *end = side->end;
     struct local_reply reply = {0};
@@ -262,7 +263,7 @@ static void handshake_came(struct news *news)
 
 static void grant_came(struct news *news)
 {
-    struct wire *wire = news->wire;
+    struct lockstep_wire *wire = news->wire;
     struct side *side = &wire->sides[DIALLED];
     struct end *end = side->end;
     struct sim_links *links = end->links;
@@ -290,7 +291,7 @@ static void ended(struct side *side, const char *why)
 
 static void news_came(struct news *news)
 {
-    struct wire *wire = news->wire;
+    struct lockstep_wire *wire = news->wire;
     struct side *side = &wire->sides[news->to];
     struct end *end = side->end;
     if (news->kind == NEWS_HANDSHAKE) {
@@ -399,7 +400,7 @@ static int op_dial(struct local_link *link, const struct local_handshake *handsh
     if (to == NULL || to->away || end->away || end->mute) return LOCKSTEP_EUNREACHABLE;
     if (random_chance(links->random, links->faults.refused_per_1000, 1000))
         return random_chance(links->random, 1, 2) ? LOCKSTEP_EUNREACHABLE : LOCKSTEP_EFULL;
-    struct wire *wire = calloc(1, sizeof *wire);
+    struct lockstep_wire *wire = calloc(1, sizeof *wire);
     lk_assert(wire != NULL);
     wire->handshake = *handshake;
     wire->sides[DIALLED].end = end;
@@ -422,7 +423,7 @@ static bool op_doorbell(struct local_link *link, unsigned connection)
 {
     unsigned which;
     struct side *side = side_of(end_of(link), connection);
-    struct wire *wire = wire_of(side, &which);
+    struct lockstep_wire *wire = lockstep_wire_of(side, &which);
     struct side *to = &wire->sides[1 - which];
     if (side->end->mute || !to->there || to->end_announced || to->doorbell)
         return true; /* one doorbell in flight is enough */
@@ -435,7 +436,7 @@ static int op_send(struct local_link *link, unsigned connection, const void *byt
 {
     unsigned which;
     struct side *side = side_of(end_of(link), connection);
-    struct wire *wire = wire_of(side, &which);
+    struct lockstep_wire *wire = lockstep_wire_of(side, &which);
     struct side *to = &wire->sides[1 - which];
     lk_assert(count > 1 && count <= LOCAL_ANSWER_BYTES_MAX);
     if (side->end->mute || !to->there || to->end_announced) return LOCKSTEP_ECLOSED;
@@ -448,7 +449,7 @@ static int op_send(struct local_link *link, unsigned connection, const void *byt
 static void side_close(struct side *side)
 {
     unsigned which;
-    struct wire *wire = wire_of(side, &which);
+    struct lockstep_wire *wire = lockstep_wire_of(side, &which);
     side_gone(side);
     side_deaf(side, wire);
     side_end(wire, 1 - which, "it closed the connection");
@@ -514,7 +515,7 @@ struct local_link *sim_link_open(struct sim_links *links, unsigned number, unsig
 
 /* --- the world ---------------------------------------------------------------------------------------------------- */
 
-static void wire_fails(struct wire *wire)
+static void wire_fails(struct lockstep_wire *wire)
 {
     side_end(wire, DIALLED, "its connection failed");
     side_end(wire, LISTENED, "its connection failed");
@@ -522,7 +523,7 @@ static void wire_fails(struct wire *wire)
 
 void sim_link_hang_up(struct sim_links *links, unsigned a, unsigned b)
 {
-    for (struct wire *wire = links->wires; wire != NULL; wire = wire->next) {
+    for (struct lockstep_wire *wire = links->wires; wire != NULL; wire = wire->next) {
         const struct end *dialled = wire->sides[DIALLED].end, *listened = wire->sides[LISTENED].end;
         if ((dialled == &links->ends[a] && listened == &links->ends[b]) ||
             (dialled == &links->ends[b] && listened == &links->ends[a]))
@@ -533,7 +534,7 @@ void sim_link_hang_up(struct sim_links *links, unsigned a, unsigned b)
 void sim_link_away(struct sim_links *links, unsigned end, bool away)
 {
     links->ends[end].away = away;
-    for (struct wire *wire = links->wires; wire != NULL && away; wire = wire->next)
+    for (struct lockstep_wire *wire = links->wires; wire != NULL && away; wire = wire->next)
         if (wire->sides[DIALLED].end == &links->ends[end] || wire->sides[LISTENED].end == &links->ends[end])
             wire_fails(wire);
 }

@@ -10,15 +10,15 @@
 #include "proto/unpack.h"
 #include "tests/support/unit.h"
 
-static int next(const char *bytes, size_t n, struct wire_field *ret)
+static int next(const char *bytes, size_t n, struct lockstep_wire_field *ret)
 {
-    struct wire wire = wire_of((const uint8_t *)bytes, n);
-    return wire_next(&wire, ret);
+    struct lockstep_wire wire = lockstep_wire_of((const uint8_t *)bytes, n);
+    return lockstep_wire_next(&wire, ret);
 }
 
 START_TEST(fields_of_every_type_are_read)
 {
-    struct wire_field field;
+    struct lockstep_wire_field field;
     ck_assert_int_eq(next("", 0, &field), 0);
     ck_assert_int_eq(next("\x08\x96\x01", 3, &field), 1);
     ck_assert_uint_eq(field.number, 1);
@@ -58,7 +58,7 @@ START_TEST(malformed_fields_are_refused)
         {"\x0f", 1},
         {"\x80\x80\x80\x80\x10\x01", 6}, /* a field number over 2^29 - 1 */
     };
-    struct wire_field field;
+    struct lockstep_wire_field field;
     for (size_t i = 0; i < sizeof malformed / sizeof malformed[0]; i++)
         ck_assert_msg(next(malformed[i].bytes, malformed[i].n, &field) == LOCKSTEP_EINVAL, "case %zu", i);
 }
@@ -66,12 +66,12 @@ END_TEST
 
 START_TEST(varints_have_the_length_that_is_computed)
 {
-    uint8_t bytes[WIRE_VARINT_BYTES_MAX];
+    uint8_t bytes[LOCKSTEP_WIRE_VARINT_BYTES_MAX];
     for (unsigned bit = 0; bit < 64; bit++) {
         for (uint64_t near = 0; near < 3; near++) {
             uint64_t value = (UINT64_C(1) << bit) - 1 + near;
-            size_t n = (size_t)(wire_put_varint(bytes, value) - bytes);
-            ck_assert_uint_eq(n, wire_varint_bytes(value));
+            size_t n = (size_t)(lockstep_wire_put_varint(bytes, value) - bytes);
+            ck_assert_uint_eq(n, lockstep_wire_varint_bytes(value));
         }
     }
 }
@@ -134,7 +134,7 @@ START_TEST(a_stream_message_carries_many)
     size_t n = (size_t)(to - bytes);
     Lockstep__V1__ProposeStreamRequest *judge = decode(&lockstep__v1__propose_stream_request__descriptor, bytes, n);
     ck_assert_uint_eq(judge->n_commands, 5);
-    struct wire wire = wire_of(bytes, n);
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct propose_request read;
     for (uint64_t i = 0; i < 5; i++) {
         ck_assert_uint_eq(judge->commands[i]->seq, i);
@@ -176,7 +176,7 @@ START_TEST(a_stream_response_carries_outcomes_in_order)
     ck_assert_uint_eq(judge->results[0]->response->cluster_id, 9);
     ck_assert_ptr_nonnull(judge->results[2]->response);
     ck_assert_str_eq(judge->results[1]->error, "full");
-    struct wire wire = wire_of(bytes, n);
+    struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct propose_result read;
     ck_assert_int_eq(propose_stream_response_next(&wire, &read), 1);
     ck_assert_int_eq(read.response.reply.code, -5);
@@ -272,7 +272,7 @@ START_TEST(random_bytes_are_read_or_refused)
         memcpy(exact + 1, bytes, n);
         struct propose_request request;
         struct propose_result result;
-        struct wire wire = wire_of(exact + 1, n);
+        struct lockstep_wire wire = lockstep_wire_of(exact + 1, n);
         propose_request_read(exact + 1, n, &request);
         while (propose_stream_response_next(&wire, &result) == 1) {
         }

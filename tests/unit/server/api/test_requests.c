@@ -498,9 +498,9 @@ END_TEST
 
 static void recover(const char *cluster, uint64_t cluster_id, uint64_t member_id)
 {
-    uint8_t bytes[64], *at = wire_put_bytes(bytes, 1, cluster, strlen(cluster));
-    at = wire_put_fixed64(at, 2, cluster_id);
-    at = wire_put_fixed64(at, 3, member_id);
+    uint8_t bytes[64], *at = lockstep_wire_put_bytes(bytes, 1, cluster, strlen(cluster));
+    at = lockstep_wire_put_fixed64(at, 2, cluster_id);
+    at = lockstep_wire_put_fixed64(at, 3, member_id);
     client_call(client, 0, "/lockstep.v1.Admin/Recover", bytes, (size_t)(at - bytes), false);
     rig_settle(&rig);
 }
@@ -533,7 +533,7 @@ END_TEST
 static int health(const char *service)
 {
     uint8_t bytes[64];
-    size_t n = (size_t)(wire_put_bytes(bytes, 1, service, strlen(service)) - bytes);
+    size_t n = (size_t)(lockstep_wire_put_bytes(bytes, 1, service, strlen(service)) - bytes);
     client_call(client, 9, "/grpc.health.v1.Health/Check", bytes, n, false);
     rig_settle(&rig);
     return seen(9)->status == GRPC_OK ? seen(9)->last[1] : -seen(9)->status;
@@ -613,7 +613,7 @@ START_TEST(reflection_tells_services_and_files)
                                               "lockstep.v1.ProposeRequest", "lockstep.v1.Outcome"};
         for (unsigned s = 0; s < 4; s++) {
             uint8_t bytes[64];
-            size_t n = (size_t)(wire_put_bytes(bytes, 4, symbols[s], strlen(symbols[s])) - bytes);
+            size_t n = (size_t)(lockstep_wire_put_bytes(bytes, 4, symbols[s], strlen(symbols[s])) - bytes);
             ck_assert_int_eq(grpc_client_message(call, bytes, n), 0);
             rig_settle(&rig);
             ck_assert(last_has(0, "lockstep/v1/lockstep.proto"));
@@ -621,13 +621,16 @@ START_TEST(reflection_tells_services_and_files)
         }
         uint8_t bytes[64];
         const char *nested = "grpc.health.v1.HealthCheckResponse.ServingStatus";
-        ck_assert_int_eq(
-            grpc_client_message(call, bytes, (size_t)(wire_put_bytes(bytes, 4, nested, strlen(nested)) - bytes)), 0);
+        ck_assert_int_eq(grpc_client_message(
+                             call, bytes, (size_t)(lockstep_wire_put_bytes(bytes, 4, nested, strlen(nested)) - bytes)),
+                         0);
         rig_settle(&rig);
         ck_assert(last_has(0, "grpc/health/v1/health.proto"));
         const char *missing = "lockstep.v1.Lockstep.Proposes";
         ck_assert_int_eq(
-            grpc_client_message(call, bytes, (size_t)(wire_put_bytes(bytes, 4, missing, strlen(missing)) - bytes)), 0);
+            grpc_client_message(call, bytes,
+                                (size_t)(lockstep_wire_put_bytes(bytes, 4, missing, strlen(missing)) - bytes)),
+            0);
         rig_settle(&rig);
         ck_assert(last_has(0, "no such file or symbol"));
         grpc_client_half_close(call);
@@ -952,7 +955,7 @@ START_TEST(a_deaf_client_is_closed_and_the_others_go_on)
     setsockopt(deaf->fd, SOL_SOCKET, SO_RCVBUF, &small, sizeof small);
     /* The client keeps requesting descriptors of several KB and never reads the answers. */
     uint8_t bytes[64];
-    size_t n = (size_t)(wire_put_bytes(bytes, 4, "lockstep.v1.Lockstep", 20) - bytes);
+    size_t n = (size_t)(lockstep_wire_put_bytes(bytes, 4, "lockstep.v1.Lockstep", 20) - bytes);
     for (unsigned i = 0; i < 500; i++) {
         struct grpc_client_call *call;
         ck_assert_int_eq(grpc_client_start(deaf->grpc, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", 0,

@@ -54,7 +54,7 @@ static const struct client_call *seen(void)
 /* The nth result of the last answer. */
 static struct propose_result result_of(unsigned nth)
 {
-    struct wire wire = wire_of(seen()->last, seen()->last_bytes);
+    struct lockstep_wire wire = lockstep_wire_of(seen()->last, seen()->last_bytes);
     struct propose_result result;
     for (unsigned i = 0; i <= nth; i++) ck_assert_int_eq(propose_stream_response_next(&wire, &result), 1);
     return result;
@@ -62,7 +62,7 @@ static struct propose_result result_of(unsigned nth)
 
 static unsigned result_count(void)
 {
-    struct wire wire = wire_of(seen()->last, seen()->last_bytes);
+    struct lockstep_wire wire = lockstep_wire_of(seen()->last, seen()->last_bytes);
     struct propose_result result;
     unsigned count = 0;
     while (propose_stream_response_next(&wire, &result) == 1) count++;

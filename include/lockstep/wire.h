@@ -1,0 +1,163 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* wire.h - reads and writes protobuf's wire format field by field, without allocating. C11 and C++20; pure; any thread.
+ *
+ * There is no recursion: a nested message is a field whose bytes the caller can read in the same way. So this header suits
+ * recursive messages, for which protobuf-c has no limit of depth, and frequent messages, which protobuf-c would copy.
+ * A writer computes the size first.
+ * Source: the protobuf project's encoding document. */
+#ifndef LOCKSTEP_WIRE_H
+#define LOCKSTEP_WIRE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+
+#include "lockstep/errors.h"
+
+enum lockstep_wire_type {
+    LOCKSTEP_WIRE_VARINT = 0,
+    LOCKSTEP_WIRE_FIXED64 = 1,
+    LOCKSTEP_WIRE_BYTES = 2,
+    LOCKSTEP_WIRE_FIXED32 = 5
+};
+
+/* The part of a message that is not read yet. */
+struct lockstep_wire {
+    const uint8_t *at, *end;
+};
+
+struct lockstep_wire_field {
+    uint32_t number; /* 1..2^29-1 */
+    enum lockstep_wire_type type;
+    uint64_t value;       /* for varint, fixed32 and fixed64 */
+    const uint8_t *bytes; /* for LOCKSTEP_WIRE_BYTES: points into the message */
+    size_t count;
+};
+
+static inline struct lockstep_wire lockstep_wire_of(const void *bytes, size_t count)
+{
+    const uint8_t *at = (const uint8_t *)bytes;
+    struct lockstep_wire wire = {at, count > 0 ? at + count : at};
+    return wire;
+}
+
+/* Read a varint, for example of a packed field. false = truncated, or over 64 bits. */
+static inline bool lockstep_wire_take_varint(struct lockstep_wire *wire, uint64_t *ret)
+{
+    uint64_t value = 0;
+    for (unsigned shift = 0; shift < 70 && wire->at != wire->end; shift += 7) {
+        uint8_t byte = *wire->at++;
+        if (shift == 63 && byte > 1) return false;
+        value |= (uint64_t)(byte & 0x7f) << shift;
+        if (byte >= 0x80) continue;
+        *ret = value;
+        return true;
+    }
+    return false;
+}
+
+/* Read a little-endian number of `count` bytes. false = truncated. */
+static inline bool lockstep_wire_take_fixed(struct lockstep_wire *wire, unsigned count, uint64_t *ret)
+{
+    if ((size_t)(wire->end - wire->at) < count) return false;
+    *ret = 0;
+    for (unsigned i = 0; i < count; i++) *ret |= (uint64_t)*wire->at++ << 8 * i;
+    return true;
+}
+
+/* Read the next field. 1: *ret is filled; 0: end of the message.
+ * Errors  LOCKSTEP_EINVAL: truncated, a varint over 64 bits, field number 0, or a group (not part of proto3) */
+static inline int lockstep_wire_next(struct lockstep_wire *wire, struct lockstep_wire_field *ret)
+{
+    uint64_t tag, count;
+    if (wire->at == wire->end) return 0;
+    if (!lockstep_wire_take_varint(wire, &tag) || tag >> 3 == 0 || tag > UINT32_MAX) return LOCKSTEP_EINVAL;
+    struct lockstep_wire_field field = {(uint32_t)(tag >> 3), (enum lockstep_wire_type)(tag & 7), 0, NULL, 0};
+    bool is_valid = false;
+    if (field.type == LOCKSTEP_WIRE_VARINT) is_valid = lockstep_wire_take_varint(wire, &field.value);
+    if (field.type == LOCKSTEP_WIRE_FIXED64) is_valid = lockstep_wire_take_fixed(wire, 8, &field.value);
+    if (field.type == LOCKSTEP_WIRE_FIXED32) is_valid = lockstep_wire_take_fixed(wire, 4, &field.value);
+    if (field.type == LOCKSTEP_WIRE_BYTES && lockstep_wire_take_varint(wire, &count) &&
+        count <= (size_t)(wire->end - wire->at)) {
+        field.bytes = wire->at;
+        field.count = (size_t)count;
+        wire->at += count;
+        is_valid = true;
+    }
+    if (!is_valid) return LOCKSTEP_EINVAL;
+    *ret = field;
+    return 1;
+}
+
+enum { LOCKSTEP_WIRE_VARINT_BYTES_MAX = 10 };
+
+static inline size_t lockstep_wire_varint_bytes(uint64_t value)
+{
+    return (size_t)(70 - __builtin_clzll(value | 1)) / 7; /* ceil(significant bits / 7) */
+}
+
+static inline uint8_t *lockstep_wire_put_varint(uint8_t *to, uint64_t value)
+{
+    while (value >= 0x80) {
+        *to++ = (uint8_t)(value | 0x80);
+        value >>= 7;
+    }
+    *to++ = (uint8_t)value;
+    return to;
+}
+
+/* The functions below write fields, and return the end of what they wrote. The sizes are those of fields with
+ * numbers up to 15; a field with a number up to 2047 takes a byte more. A field with its default value
+ * (zero, empty) is left out, as in proto3, and its size is 0. */
+static inline size_t lockstep_wire_uint_bytes(uint64_t value)
+{
+    return value == 0 ? 0 : 1 + lockstep_wire_varint_bytes(value);
+}
+
+static inline uint8_t *lockstep_wire_put_uint(uint8_t *to, uint32_t number, uint64_t value)
+{
+    if (value == 0) return to;
+    to = lockstep_wire_put_varint(to, number << 3 | LOCKSTEP_WIRE_VARINT);
+    return lockstep_wire_put_varint(to, value);
+}
+
+static inline size_t lockstep_wire_fixed64_bytes(uint64_t value)
+{
+    return value == 0 ? 0 : 9;
+}
+
+static inline uint8_t *lockstep_wire_put_fixed64(uint8_t *to, uint32_t number, uint64_t value)
+{
+    if (value == 0) return to;
+    to = lockstep_wire_put_varint(to, number << 3 | LOCKSTEP_WIRE_FIXED64);
+    for (int i = 0; i < 8; i++) to[i] = (uint8_t)(value >> 8 * i);
+    return to + 8;
+}
+
+/* Tag and length of a bytes field or nested message. Written even if count is 0. */
+static inline size_t lockstep_wire_head_bytes(size_t count)
+{
+    return 1 + lockstep_wire_varint_bytes(count);
+}
+
+static inline uint8_t *lockstep_wire_put_head(uint8_t *to, uint32_t number, size_t count)
+{
+    to = lockstep_wire_put_varint(to, number << 3 | LOCKSTEP_WIRE_BYTES);
+    return lockstep_wire_put_varint(to, count);
+}
+
+static inline size_t lockstep_wire_bytes_bytes(size_t count)
+{
+    return count == 0 ? 0 : lockstep_wire_head_bytes(count) + count;
+}
+
+static inline uint8_t *lockstep_wire_put_bytes(uint8_t *to, uint32_t number, const void *bytes, size_t count)
+{
+    if (count == 0) return to;
+    to = lockstep_wire_put_head(to, number, count);
+    memcpy(to, bytes, count);
+    return to + count;
+}
+
+#endif
