@@ -71,6 +71,7 @@ enum lockstep_kind {
     LOCKSTEP_TICK = 4, /* do the work that is due at the command's time_ns; there may be none */
     /* The same, but the previous tick broke the machine and was skipped. The machine may now leave that work out. */
     LOCKSTEP_TICK_AFTER_SKIP = 5,
+    LOCKSTEP_CALL = 6, /* a call of a method of the machine's service; the payload is the request message */
 };
 
 /* A command. The struct is valid until the next call of batch->next. The payload is read in place from its log entry:
@@ -98,6 +99,10 @@ struct lockstep_command {
      * rewind. Nobody may have been able to renew a lease before then. So let a lease end only when its whole length has
      * passed since its last renewal and also since this time. Never later than time_ns. */
     uint64_t resumed_ns;
+    /* Added later. The cluster gets another id when it is restored from a backup or recovered, and may then lack commands
+     * that clients have seen. */
+    uint64_t cluster_id;
+    uint64_t method; /* added later; of a LOCKSTEP_CALL: the row in the service's `methods` */
 };
 
 struct lockstep_payload {
@@ -197,6 +202,9 @@ struct lockstep_reader {
     void (*explain)(struct lockstep_reader *reader, const char *why);
 };
 
+struct lockstep_service; /* lockstep/service.h */
+struct lockstep_call;
+
 struct lockstep_machine {
     uint32_t size;       /* sizeof(struct lockstep_machine) when the plugin was compiled */
     uint32_t abi;        /* LOCKSTEP_MACHINE_ABI when the plugin was compiled */
@@ -245,6 +253,11 @@ struct lockstep_machine {
     uint64_t (*due_ns)(void *machine);
     /* Added later. Passed to open() as host->definition, for functions that serve several tables. */
     const void *definition;
+    /* Added later. The machine's own gRPC service. Its commands come to apply(). */
+    const struct lockstep_service *service;
+    /* Added later. Run one step of a query of the service, without changing the state. Returns 0; a negative number
+     * fails only this call. May be NULL if the service has only commands. */
+    int (*serve)(void *machine, struct lockstep_call *call);
 };
 
 /* The symbol that a plugin exports. This declaration makes the symbol visible; define it like this:

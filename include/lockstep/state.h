@@ -86,18 +86,19 @@ struct lockstep_state_calls {
 struct lockstep_state {
     uint32_t size, reserved;
     const struct lockstep_state_calls *calls;
-    /* Never NULL. In apply() and tick(): the command, with its time_ns, position and client. In query(), only `client` and
-     * `entity` are set. In due_ns() and convert(), all numbers are 0. */
+    /* Never NULL. In apply() and tick(): the command, with its time_ns, position and client. In a query, only `client` and
+     * `entity` are set, and for a service also `method` and `cluster_id`. In due_ns() and convert(), all numbers are 0. */
     const struct lockstep_command *command;
     const struct lockstep_host *host; /* for log() and metric() */
+    struct lockstep_call *call;       /* in a query of a service (lockstep/service.h): its step; otherwise NULL */
 };
 
-/* All functions but apply may be NULL; due_ns and tick come together. */
+/* A machine needs apply or a service. All other members may be NULL; due_ns and tick come together. */
 struct lockstep_managed {
     uint32_t size, abi;
     const char *name, *version; /* as in struct lockstep_machine */
     /* Apply a client's command. If the command makes the state grow beyond its quota, lockstep undoes and refuses it. */
-    int (*apply)(struct lockstep_state *state, struct lockstep_bytes command);
+    int (*apply)(struct lockstep_state *state, struct lockstep_bytes command) LOCKSTEP_OPTIONAL;
     /* Answer a query. A query may not change the map, nor emit an event. */
     int (*query)(struct lockstep_state *state, struct lockstep_bytes query) LOCKSTEP_OPTIONAL;
     /* The log time, in ns since 1970, at which the machine wants a tick, or LOCKSTEP_NEVER. Read the time from the map.
@@ -112,6 +113,8 @@ struct lockstep_managed {
      * Without this function, the map is taken as it is. To find a forgotten `version` text, a dry run may also call it
      * read-only, with this file's own text or an unknown one. It must not change the map for its own text. */
     int (*convert)(struct lockstep_state *state, const char *from_version) LOCKSTEP_OPTIONAL;
+    /* The machine's own gRPC service, in which each method has a handler (lockstep/service.h). */
+    const struct lockstep_service *service LOCKSTEP_OPTIONAL;
 };
 
 /* The symbol that a plugin exports. Define it like this, outside any namespace:

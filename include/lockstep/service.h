@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* service.h - a machine's own protobuf service, which every node serves as gRPC and as JSON over HTTP. C11 and C++20.
+ *
+ * A plain or a managed machine sets `service` in its table. lockstep never decodes a message: use protobuf-c, or
+ * lockstep/wire.h. docs/service.md is the guide.
+ *
+ * Commands. A call of a command goes through the log. A managed machine's handler gets the request, and adds the response with
+ * lockstep_reply(), or refuses with lockstep_reject() and a status. A plain machine's apply() gets a command of the kind
+ * LOCKSTEP_CALL, and answers OK with the response, or REJECT with a status and a text. If the method streams in both
+ * directions, each message is one command with one response, and a refusal ends the call.
+ *
+ * Queries. A query runs in steps, at the node that the client has called. A unary query has one step. A streaming query gets
+ * a step for each message of the client, and whenever the previous step has asked for another. The machine keeps nothing
+ * about a stream: a step leaves a cursor, which the next step gets. A step with a request is linearizable, and no step sees an
+ * older state than the previous one. A stream ends after a step that asks for no other, once the client has closed its side.
+ * An upgrade, a restore and the loss of the node end a stream with UNAVAILABLE, so a cursor never meets another version. */
+#ifndef LOCKSTEP_SERVICE_H
+#define LOCKSTEP_SERVICE_H
+
+#include "lockstep/state.h"
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+enum {
+    LOCKSTEP_METHODS_MAX = 256,
+    LOCKSTEP_METHOD_PATH_BYTES_MAX = 128,
+    LOCKSTEP_DESCRIPTORS_BYTES_MAX = 1 << 20,
+    LOCKSTEP_CURSOR_BYTES_MAX = 256 << 10,
+    LOCKSTEP_STEP_BYTES_MAX = 256 << 20 /* of all responses of a step */
+};
+
+/* gRPC's status codes. The client gets the status of a refusal with its text. */
+enum lockstep_status {
+    LOCKSTEP_CANCELLED = 1,
+    LOCKSTEP_UNKNOWN = 2,
+    LOCKSTEP_INVALID_ARGUMENT = 3,
+    LOCKSTEP_DEADLINE_EXCEEDED = 4,
+    LOCKSTEP_NOT_FOUND = 5,
+    LOCKSTEP_ALREADY_EXISTS = 6,
+    LOCKSTEP_PERMISSION_DENIED = 7,
+    LOCKSTEP_RESOURCE_EXHAUSTED = 8,
+    LOCKSTEP_FAILED_PRECONDITION = 9,
+    LOCKSTEP_ABORTED = 10,
+    LOCKSTEP_OUT_OF_RANGE = 11,
+    LOCKSTEP_UNIMPLEMENTED = 12,
+    LOCKSTEP_INTERNAL = 13,
+    LOCKSTEP_UNAVAILABLE = 14,
+    LOCKSTEP_DATA_LOSS = 15,
+    LOCKSTEP_UNAUTHENTICATED = 16
+};
+
+enum lockstep_method_kind {
+    /* May change the state, and needs the permission `write`. Unary, or streaming in both directions. */
+    LOCKSTEP_METHOD_COMMAND = 1,
+    /* Needs the permission `read`. Unary, with a stream of responses, or streaming in both directions. */
+    LOCKSTEP_METHOD_QUERY = 2,
+    /* A unary query about the called node. It runs at once on that node's state, also without a quorum, and gets `node`. */
+    LOCKSTEP_METHOD_NODE_QUERY = 3
+};
+
+struct lockstep_method {
+    const char *path; /* "/bank.v1.Bank/Deposit"; the descriptors say which side streams */
+    uint32_t kind;    /* enum lockstep_method_kind */
+    /* Only for a managed machine: run the command, or a step of the query, as a call of lockstep/state.h. Returns 0 or a
+     * status. `request` is empty in a step without a request. */
+    int (*handler)(struct lockstep_state *state, struct lockstep_bytes request) LOCKSTEP_OPTIONAL;
+    const char *http_paths LOCKSTEP_OPTIONAL; /* further paths for JSON, separated by spaces; may be NULL */
+};
+
+struct lockstep_service {
+    uint32_t size, method_count;
+    const struct lockstep_method *methods;
+    struct lockstep_bytes descriptors; /* the file that protoc --include_imports --descriptor_set_out writes */
+};
+
+/* The service with these two arrays: static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors); */
+#define LOCKSTEP_SERVICE(its_methods, its_descriptors)                                                                 \
+    {                                                                                                                  \
+        sizeof(struct lockstep_service), sizeof(its_methods) / sizeof *(its_methods), (its_methods),                   \
+        {                                                                                                              \
+            (its_descriptors), sizeof(its_descriptors)                                                                 \
+        }                                                                                                              \
+    }
+
+/* One step of a query. Valid until serve() or the handler returns. The bytes have no alignment, and the functions copy
+ * their arguments. A step that breaks a limit or a rule of this header ends its call with INTERNAL. */
+struct lockstep_call {
+    uint32_t size;
+    uint32_t method;  /* the row in `methods` */
+    bool has_request; /* false: no new message has come, and the stream is resumed */
+    struct lockstep_bytes request;
+    struct lockstep_bytes cursor; /* from resume() in the previous step; otherwise empty */
+    struct lockstep_bytes node;   /* for a node query: this node's lockstep.v1.StatusResponse */
+    const char *client;           /* as in struct lockstep_command */
+    uint64_t cluster_id;          /* as in struct lockstep_command */
+    uint64_t age_ns;              /* the time since the stream's first step, by this node's clock */
+
+    /* Add bytes to the present response. In a managed machine, lockstep_reply() does this. */
+    void (*write)(struct lockstep_call *call, const void *bytes, size_t count);
+    /* Complete the present response, even an empty one. The end of a step completes a response that has bytes, and a unary
+     * query's only response. */
+    void (*send)(struct lockstep_call *call);
+    /* End the call with a status and a text, after its complete responses. A managed machine returns lockstep_reject(). */
+    void (*fail)(struct lockstep_call *call, int32_t status, const char *message);
+    /* Ask for another step of a stream: at once if `prefix` is NULL; otherwise after an event whose name begins with the
+     * prefix, or after about a second. A step may come without a reason, but no event is missed. A client that does not read
+     * its responses gets no further step. */
+    void (*resume)(struct lockstep_call *call, struct lockstep_bytes cursor, const struct lockstep_bytes *prefix);
+};
+
+/* --- for a managed machine's streaming query --- */
+
+/* Complete the response that lockstep_reply() has written, so that the step can send another. */
+static inline void lockstep_send(struct lockstep_state *state)
+{
+    state->call->send(state->call);
+}
+
+/* Ask for another step after an event whose name begins with the prefix. Returns 0, for `return lockstep_wait(...)`. */
+static inline int lockstep_wait(struct lockstep_state *state, struct lockstep_bytes cursor,
+                                struct lockstep_bytes prefix)
+{
+    state->call->resume(state->call, cursor, &prefix);
+    return 0;
+}
+
+/* Ask for another step at once. Commands and other queries run between two steps. Returns 0. */
+static inline int lockstep_continue(struct lockstep_state *state, struct lockstep_bytes cursor)
+{
+    state->call->resume(state->call, cursor, NULL);
+    return 0;
+}
+
+#ifdef __cplusplus
+}
+#endif
+
+#endif
