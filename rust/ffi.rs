@@ -58,6 +58,8 @@ pub struct lockstep_command {
     pub payload_bytes: usize,
     pub client: *const c_char,
     pub resumed_ns: u64,
+    pub cluster_id: u64,
+    pub method: u64,
 }
 
 #[repr(C)]
@@ -79,6 +81,7 @@ pub struct lockstep_state {
     pub calls: *const lockstep_state_calls,
     pub command: *const lockstep_command,
     pub host: *const lockstep_host,
+    pub call: *mut c_void,
 }
 
 #[repr(C)]
@@ -92,4 +95,5 @@ pub struct lockstep_managed {
     pub due_ns: Option<unsafe extern "C" fn(*mut lockstep_state) -> u64>,
     pub tick: Option<unsafe extern "C" fn(*mut lockstep_state) -> c_int>,
     pub convert: Option<unsafe extern "C" fn(*mut lockstep_state, *const c_char) -> c_int>,
+    pub service: *const c_void,
 }

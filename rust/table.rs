@@ -42,6 +42,7 @@ impl Table {
             due_ns: if F::TIMER.is_some() { Some(due_ns::<F>) } else { None },
             tick: if F::TIMER.is_some() { Some(tick::<F>) } else { None },
             convert: if F::CONVERT.is_some() { Some(convert::<F>) } else { None },
+            service: std::ptr::null(),
         })
     }
 }
