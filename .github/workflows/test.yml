@@ -62,7 +62,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, seeds, loops, soak, fuzz, packages, debian13]
+        part: [mutants, seeds, loops, soak, fuzz, etcd, packages, debian13]
     container:
       image: debian:12
       options: --privileged --init --volume /dev:/dev

@@ -1,16 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A real Prometheus. Debian's package is unpacked into the build folder, because installing it would start a service."""
-import fcntl
+"""A real Prometheus."""
 import json
-import pathlib
 import re
 import shutil
-import tempfile
-import unittest
 import urllib.parse
 import urllib.request
 
-from harness import process, settings
+from harness import debian, process, settings
 from harness.ports import free_port
 from harness.waiting import until
 
@@ -19,35 +15,8 @@ PACKAGES = "^(prometheus|promtool)$"  # promtool is a separate package since Deb
 
 
 def program(name):
-    """Return the path of prometheus or promtool. The package is fetched once for each build folder."""
-    root = settings.BUILD / "tests" / "system" / "prometheus"
-    root.mkdir(parents=True, exist_ok=True)
-    with open(root / "lock", "w", encoding="utf-8") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # tests run beside each other
-        if not (root / "usr").exists():
-            with tempfile.TemporaryDirectory(dir=root) as folder:
-                unpack(pathlib.Path(folder)).rename(root / "usr")
-    return root / "usr" / "bin" / name
-
-
-def unpack(folder):
-    if not shutil.which("apt-get"):
-        raise unittest.SkipTest("this test fetches Prometheus with apt-get, which this host does not have")
-
-    def run(*command):
-        code, _, errors = process.run(command, seconds=300, directory=folder)
-        assert code == 0, f"Debian's package prometheus cannot be fetched: {errors}"
-
-    try:
-        run("apt-get", "download", PACKAGES)
-    except AssertionError:  # the host's lists of packages are missing or old; private lists need no root
-        (folder / "lists" / "partial").mkdir(parents=True)
-        private = ["-o", f"Dir::State::Lists={folder}/lists", "-o", f"Dir::Cache={folder}"]
-        run("apt-get", *private, "update")
-        run("apt-get", *private, "download", PACKAGES)
-    for package in folder.glob("*.deb"):
-        run("dpkg-deb", "--extract", package, ".")
-    return folder / "usr"
+    """Return the path of prometheus or promtool."""
+    return debian.unpacked("prometheus", PACKAGES) / "bin" / name
 
 
 def promtool(*words, stdin=""):

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A real etcd, and a client of the etcd API for both that etcd and a Cluster(machine="etcd-api")."""
+import functools
+import pathlib
+import queue
+import subprocess
+import sys
+import threading
+
+import grpc
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+
+from harness import api, debian, process, settings
+from harness.ports import free_port
+from harness.waiting import until
+
+PROTOS = settings.SOURCE / "statemachine" / "machines" / "etcd_api"
+RELEASES = {"3.4": "bookworm", "3.5": "trixie"}
+
+
+def program(version=None):
+    """Return the path of etcd. version: a key of RELEASES; None = the version in this host's Debian."""
+    return debian.unpacked(f"etcd-{version or 'host'}", "etcd-server", version and RELEASES[version]) / "bin" / "etcd"
+
+
+class Etcd:
+    """A running etcd cluster that has a leader. The caller must call close()."""
+
+    def __init__(self, directory, version=None, members=1, flags=()):
+        directory = pathlib.Path(directory)
+        directory.mkdir(parents=True, exist_ok=True)
+        peers = {f"e{i + 1}": f"http://127.0.0.1:{free_port()}" for i in range(members)}
+        self.endpoints = [f"127.0.0.1:{free_port()}" for _ in peers]
+        self.endpoint, self.output = self.endpoints[0], directory / "etcd.log"
+        self.popens = [process.start([
+            program(version), f"--name={name}", f"--data-dir={directory / name}", f"--listen-client-urls=http://{endpoint}",
+            f"--advertise-client-urls=http://{endpoint}", f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}",
+            "--initial-cluster=" + ",".join(map("=".join, peers.items())), *flags], self.output)
+            for (name, peer), endpoint in zip(peers.items(), self.endpoints)]
+        until(lambda: self.output.read_text().count("ready to serve client requests") >= members, settings.timeout(30),
+              self.output.read_text)
+
+    def close(self):
+        for popen in self.popens:
+            process.end(popen)
+
+
+@functools.cache
+def _factory():
+    """The messages of the machine's .proto files. They have a pool of their own, because python3-etcd3 uses the same names."""
+    files = subprocess.check_output(["protoc", f"-I{PROTOS}", f"-I{settings.SOURCE}", "--include_imports", "-o/dev/stdout",
+                                     *PROTOS.glob("*.proto")])
+    pool = descriptor_pool.DescriptorPool()
+    for file in descriptor_pb2.FileDescriptorSet.FromString(files).file:
+        pool.Add(file)
+    return message_factory.MessageFactory(pool)
+
+
+@functools.cache
+def types(method):
+    """Return the classes of the request and the response of a method, such as "KV/Range"."""
+    found = _factory().pool.FindMethodByName("etcdserverpb." + method.replace("/", "."))
+    return _factory().GetPrototype(found.input_type), _factory().GetPrototype(found.output_type)
+
+
+class Client:
+    """A blocking client of one endpoint, without retries. A request is given by its fields, with dicts for inner messages."""
+
+    def __init__(self, endpoint, identity=None):
+        options = {**dict(api.OPTIONS), "grpc.max_receive_message_length": -1}
+        self.channel = api.channel(grpc, endpoint, list(options.items()), identity)
+
+    def call(self, method, timeout=api.CALL_SECONDS, **fields):
+        """call("KV/Put", key=b"k", value=b"v") returns the response or raises grpc.RpcError."""
+        request, response = types(method)
+        stub = self.channel.unary_unary(f"/etcdserverpb.{method}", request.SerializeToString, response.FromString)
+        return stub(request(**fields), timeout=timeout, wait_for_ready=True)
+
+    def stream(self, method):
+        return Stream(self.channel, method)
+
+    def close(self):
+        self.channel.close()
+
+
+class Stream:
+    """A call of Watch/Watch or Lease/LeaseKeepAlive. The caller must call close()."""
+
+    def __init__(self, channel, method):
+        self._request, response = types(method)
+        self._requests, self._responses = queue.SimpleQueue(), queue.SimpleQueue()
+        stub = channel.stream_stream(f"/etcdserverpb.{method}", self._request.SerializeToString, response.FromString)
+        self._call = stub(iter(self._requests.get, None), wait_for_ready=True)
+        threading.Thread(target=self._read, name=method, daemon=True).start()
+
+    def _read(self):
+        try:
+            for response in self._call:
+                self._responses.put(response)
+            self._responses.put(EOFError("the server has ended the stream with OK"))
+        except grpc.RpcError as error:
+            self._responses.put(error)
+
+    def send(self, **fields):
+        self._requests.put(self._request(**fields))
+
+    def receive(self, timeout=api.CALL_SECONDS):
+        """Return the next response, or None after the timeout. Raises grpc.RpcError or EOFError at the stream's end."""
+        try:
+            response = self._responses.get(timeout=timeout)
+        except queue.Empty:
+            return None
+        if isinstance(response, Exception):
+            raise response
+        return response
+
+    def close(self):
+        self._requests.put(None)
+        self._call.cancel()
+
+
+if __name__ == "__main__":  # before the tests, so that none of them waits for the network
+    for wanted in sys.argv[1:] or [None]:
+        program(wanted)
