@@ -104,7 +104,7 @@ static const struct setting settings[] = {
     {"raft.trusted_peers", KIND_TEXT, FIELD(node.trusted_peers), 0, 0, "",
      "Comma-separated names of nodes that this node accepts as leader, even if its file does not list them or its log "
      "shows their removal. Set this for one start only, when 'lockstep status' asks for it."},
-    {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX, "1MiB",
+    {"limits.command", KIND_BYTES, FIELD(node.command_bytes_max), KIB, ENTRY_BYTES_MAX, "1600KiB",
      "The largest command. Must fit into a log entry. A member with a small ring can lower this limit for the whole "
      "cluster."},
     {"limits.entry", KIND_BYTES, FIELD(node.entry_bytes_max), 4 * KIB, ENTRY_BYTES_MAX, "2MiB",

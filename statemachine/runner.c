@@ -293,7 +293,7 @@ static void answer_command(struct runner *runner, const struct reply *answer)
 /* Why the machine must not give this answer; NULL = the answer is allowed. */
 static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, const void *bytes, size_t bytes_count)
 {
-    if (bytes_count > LOCKSTEP_REPLY_BYTES_MAX) return "the limit is 1 MiB";
+    if (bytes_count > LOCKSTEP_REPLY_BYTES_MAX) return "the limit is 2 MiB";
     if (bytes == NULL && bytes_count > 0) return "its reply is NULL, but has a length";
     if (outcome == LOCKSTEP_OK && code != 0) return "it answered OK with a code";
     if (outcome == LOCKSTEP_REJECT && code <= 0) return "it answered REJECT without a code above 0";

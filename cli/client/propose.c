@@ -101,7 +101,7 @@ static int propose_words(const struct cli *cli, struct lockstep_client *client, 
 
 /* --- lines of standard input --- */
 
-enum { LINES_COMMANDS_MAX = 256, LINES_MESSAGES_MAX = 16, LINES_BYTES = 1 << 20, LINE_BYTES_MAX = 1 << 20 };
+enum { LINES_COMMANDS_MAX = 256, LINES_MESSAGES_MAX = 16, LINES_BYTES = 2 << 20 };
 
 struct lines {
     const struct cli *cli;

@@ -45,7 +45,7 @@ extern "C" {
 #define LOCKSTEP_MACHINE_SYMBOL "lockstep_machine"
 
 /* The longest reply. This limit is fixed, not a setting: with different limits, nodes could give different replies. */
-#define LOCKSTEP_REPLY_BYTES_MAX      1048576
+#define LOCKSTEP_REPLY_BYTES_MAX      2097152
 #define LOCKSTEP_EVENT_NAME_BYTES_MAX 1024
 #define LOCKSTEP_EVENT_BYTES_MAX      (LOCKSTEP_REPLY_BYTES_MAX + 1024)
 

@@ -41,8 +41,9 @@ enum {
     BARE_RESULT_BYTES_MAX = 192, /* size of a result without a reply */
 };
 static_assert(REFUSED_TEXT_BYTES + 64 <= BARE_RESULT_BYTES_MAX, "a text, five numbers, a code and three heads");
-static_assert(MESSAGE_COMMANDS_MAX * BARE_RESULT_BYTES_MAX + LOCKSTEP_REPLY_BYTES_MAX <= ANSWER_BYTES_MAX,
-              "all outcomes fit, and one reply of any size");
+static_assert(MESSAGE_COMMANDS_MAX * BARE_RESULT_BYTES_MAX <= ANSWER_BYTES_MAX, "all outcomes fit");
+static_assert(MESSAGE_COMMANDS_MAX / 2 * BARE_RESULT_BYTES_MAX + LOCKSTEP_REPLY_BYTES_MAX <= ANSWER_BYTES_MAX,
+              "one reply of any size fits, if the message has at most half as many commands");
 
 struct batch {
     struct batch *next;

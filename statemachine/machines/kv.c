@@ -8,11 +8,11 @@
 
 enum {
     KEY_BYTES_MAX = LOCKSTEP_EVENT_NAME_BYTES_MAX, /* so that every key can name an event */
-    VALUE_BYTES_MAX = LOCKSTEP_REPLY_BYTES_MAX,    /* so that every value fits into a reply */
+    VALUE_BYTES_MAX = 1 << 20,                     /* a put of the longest value fits into the default limits.command */
     NUMBER_BYTES_MAX = 64,                         /* so that a short command never has to parse a long value */
     PAGE_KEYS_DEFAULT = 1000,
     PAGE_KEYS_MAX = 10000,
-    PAGE_BYTES_MAX = LOCKSTEP_REPLY_BYTES_MAX - 16 * KEY_BYTES_MAX, /* leaves space for the last line */
+    PAGE_BYTES_MAX = (1 << 20) - 16 * KEY_BYTES_MAX, /* leaves space for the last line */
 };
 
 enum {

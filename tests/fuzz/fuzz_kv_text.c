@@ -12,6 +12,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
 /* Opening a machine is expensive, so the machines serve many inputs. They are then closed to expose leaks. */
 enum { INPUTS_PER_MACHINE = 512 };
+enum { VALUE_BYTES_MAX = 1 << 20 }; /* as in kv.c */
 
 static struct lockstep_machine kv;
 static struct direct one, other;
@@ -118,7 +119,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         apply_line(line, (size_t)(next - line));
         line = next;
     }
-    if (count <= LOCKSTEP_REPLY_BYTES_MAX) put_and_get(bytes, count);
-    if (count > 0 && count <= LOCKSTEP_REPLY_BYTES_MAX / 8) list_and_put(bytes, count);
+    if (count <= VALUE_BYTES_MAX) put_and_get(bytes, count);
+    if (count > 0 && count <= VALUE_BYTES_MAX / 8) list_and_put(bytes, count);
     return 0;
 }

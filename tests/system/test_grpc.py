@@ -77,8 +77,8 @@ class Conformance(SharedCase):
         self.assertIn("session", error.details())
 
     def test_a_command_of_the_largest_size_passes_and_one_byte_more_does_not(self):
-        head = b"put grpc.large "
-        full = head + b"x" * ((1 << 20) - len(head))
+        head = b'put grpc.large "x"'
+        full = head + b" " * ((1600 << 10) - len(head))
         self.assertEqual(self.leader.client.propose(full, timeout=api.CALL_SECONDS).code, 0)
         for node in (self.leader, self.follower):
             error = self.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, node.client.propose, full + b"x")
@@ -135,7 +135,7 @@ class Conformance(SharedCase):
 
     def test_a_stream_ends_at_the_first_command_that_is_not_appended(self):
         """A refusal by the machine is a normal answer and does not end the stream."""
-        large = b"put grpc.x " + b"x" * (1 << 20)
+        large = b"put grpc.x " + b"x" * (1600 << 10)
         call = self.leader.client.lockstep.ProposeStream(
             iter([self.message(b"put grpc.one x", b"del grpc.absent", large, b"put grpc.two x"),
                   self.message(b"put grpc.three x")]), timeout=api.CALL_SECONDS)

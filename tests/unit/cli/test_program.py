@@ -147,7 +147,7 @@ class Program(unittest.TestCase):
             try:
                 until(lambda: process.is_stopped(node["pid"]), WAIT_SECONDS, "the node is paused")
                 propose.stdin.write(b"put b 2\n")  # The program sends this line before reading more.
-                propose.stdin.write(b"x" * ((1 << 20) + 4096))  # The pipe takes what the program does not read.
+                propose.stdin.write(b"x" * ((2 << 20) + 4096))  # The pipe takes what the program does not read.
                 propose.stdin.flush()
                 self.assertTrue(select.select([propose.stderr], [], [], WAIT_SECONDS)[0], "the long line is not refused")
             finally:

@@ -60,7 +60,7 @@ START_TEST(defaults_are_as_documented)
     ck_assert_uint_eq(options.node.election_timeout_ns, 300000000);
     ck_assert_uint_eq(options.node.bootstrap_wait_ns, 2000000000);
     ck_assert_uint_eq(options.node.heartbeat_ns, 60000000);
-    ck_assert_uint_eq(options.node.command_bytes_max, 1 << 20);
+    ck_assert_uint_eq(options.node.command_bytes_max, 1600 << 10);
     ck_assert_uint_eq(options.node.entry_bytes_max, 2 << 20);
     ck_assert_uint_eq(options.grpc_message_bytes_max, 4 << 20);
     ck_assert_uint_eq(options.node.ring_bytes, 64 << 20);

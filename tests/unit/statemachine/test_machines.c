@@ -236,9 +236,10 @@ static int32_t say_long(const char *prefix, size_t count, char c, const char *su
     return machine.code;
 }
 
-START_TEST(kv_bounds_keys_and_values_so_that_every_reply_fits)
+enum { VALUE_MAX = 1 << 20, KEY_MAX = 1024 };
+
+START_TEST(kv_bounds_keys_and_values)
 {
-    enum { VALUE_MAX = LOCKSTEP_REPLY_BYTES_MAX, KEY_MAX = 1024 };
     direct_open(&machine, &kv_plugin.machine);
     ck_assert_int_eq(say_long("put ", KEY_MAX, 'k', " v"), 0);
     ck_assert_int_eq(say_long("put ", KEY_MAX + 1, 'k', " v"), 5);
@@ -264,7 +265,6 @@ END_TEST
 
 START_TEST(kv_unquotes_a_key_and_two_values_of_full_length_at_once)
 {
-    enum { VALUE_MAX = LOCKSTEP_REPLY_BYTES_MAX, KEY_MAX = 1024 };
     direct_open(&machine, &kv_plugin.machine);
     size_t capacity = KEY_MAX + 2 * (size_t)VALUE_MAX + 64;
     char *text = malloc(capacity);
@@ -399,8 +399,8 @@ START_TEST(kv_lists_a_value_that_fits_on_no_page_by_its_key_alone)
 {
     direct_open(&machine, &kv_plugin.machine);
     says("put a 1", 0, "");
-    ck_assert_int_eq(say_long("put b ", LOCKSTEP_REPLY_BYTES_MAX, 'x', ""), 0);
-    ck_assert_int_eq(say_long("put c ", LOCKSTEP_REPLY_BYTES_MAX / 4, '\1', ""), 0); /* too long when it is quoted */
+    ck_assert_int_eq(say_long("put b ", VALUE_MAX, 'x', ""), 0);
+    ck_assert_int_eq(say_long("put c ", VALUE_MAX / 4, '\1', ""), 0); /* too long when it is quoted */
     asked("list \"\" values", 0, "a 1\n... 2 more: list \"\" after a values");
     asked("list \"\" after a values", 0, "b\n... 1 more: list \"\" after b values");
     asked("list \"\" after b values", 0, "c");
@@ -573,7 +573,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, kv_quotes_hold_spaces_and_escapes);
     tcase_add_test(tests, kv_rejects_bad_syntax_and_changes_nothing);
     tcase_add_test(tests, kv_numbers_have_64_bits_and_nothing_else);
-    tcase_add_test(tests, kv_bounds_keys_and_values_so_that_every_reply_fits);
+    tcase_add_test(tests, kv_bounds_keys_and_values);
     tcase_add_test(tests, kv_unquotes_a_key_and_two_values_of_full_length_at_once);
     tcase_add_test(tests, kv_emits_an_event_for_each_change);
     tcase_add_test(tests, kv_lists_and_counts_by_prefix);

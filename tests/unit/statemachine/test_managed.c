@@ -265,11 +265,11 @@ static const struct {
     {"get *4096", "get *4097", "a key must have 1 to 4096 bytes, but has 4097"},
     {"delete *4096", "delete *4097", "a key must have 1 to 4096 bytes, but has 4097"},
     {"put x *2097152", "put x *2097153", "a value must have 0 to 2097152 bytes, but has 2097153"},
-    {"reply *1048575, reply y", "reply *1048576, reply y", "a reply must have 0 to 1048576 bytes, but has 1048577"},
-    {"pad 1048576", "pad 1048577", "a reply must have 0 to 1048576 bytes, but has 1048577"},
+    {"reply *2097151, reply y", "reply *2097152, reply y", "a reply must have 0 to 2097152 bytes, but has 2097153"},
+    {"pad 2097152", "pad 2097153", "a reply must have 0 to 2097152 bytes, but has 2097153"},
     {"emit x", "emit *0", "the name of an event must have 1 to 1024 bytes, but has 0"},
     {"emit *1024", "emit *1025", "the name of an event must have 1 to 1024 bytes, but has 1025"},
-    {"emit x *1049600", "emit x *1049601", "an event must have 0 to 1049600 bytes, but has 1049601"},
+    {"emit x *2098176", "emit x *2098177", "an event must have 0 to 2098176 bytes, but has 2098177"},
     {"pad 1", "wide", "printf cannot format this text"},
 };
 

@@ -98,7 +98,7 @@ END_TEST
 START_TEST(page_of_the_longest_keys_and_values_fits_into_a_reply)
 {
     char text[2 * LOCKSTEP_STATE_KEY_BYTES_MAX + 32];
-    for (int i = 0; i < 130; i++) {
+    for (int i = 0; i < 250; i++) {
         snprintf(text, sizeof text, "%0*d %d", LOCKSTEP_STATE_KEY_BYTES_MAX, i,
                  i == 0 ? LOCKSTEP_STATE_VALUE_BYTES_MAX : 300);
         ck_assert_int_eq(direct_say(&machine, text), 0);

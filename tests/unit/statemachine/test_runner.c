@@ -260,7 +260,7 @@ START_TEST(commands_of_this_node_are_answered_in_order_and_others_are_not)
 }
 END_TEST
 
-START_TEST(an_answer_carries_index_position_and_up_to_a_mebibyte)
+START_TEST(an_answer_carries_index_position_and_the_longest_reply)
 {
     start_world();
     char text[32];
@@ -334,7 +334,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wa
     rig.channel.board->answer_from = 1;
     /* Each answer is large. The runner pauses when the queue has no space for a reply of the maximum size. */
     entry_begin(&rig);
-    for (unsigned i = 0; i < 9; i++) entry_add(&rig, "b1000000");
+    for (unsigned i = 0; i < 9; i++) entry_add(&rig, "b2000000");
     entry_end(&rig, ENTRY_COMMANDS);
     entry(&rig, "eend");
     rig_commit(&rig);
@@ -356,7 +356,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wa
         while (rig_answer(&rig, &answer)) {
             ck_assert_uint_ne(answer.position, 0); /* no query ran inside the entry */
             ck_assert_uint_eq(answer.position, position);
-            ck_assert_uint_eq(answer.reply.body_bytes, 1000000);
+            ck_assert_uint_eq(answer.reply.body_bytes, 2000000);
             position++;
             if (position > 9) break;
         }
@@ -389,7 +389,7 @@ START_TEST(no_query_runs_inside_an_entry_though_there_is_space_for_its_answer) /
     start_world();
     rig.channel.board->answer_from = 1;
     entry_begin(&rig);
-    for (unsigned i = 0; i < 6; i++) entry_add(&rig, "b1000000");
+    for (unsigned i = 0; i < 6; i++) entry_add(&rig, "b2000000");
     entry_end(&rig, ENTRY_COMMANDS);
     rig_commit(&rig);
     ask(0, "count");
@@ -413,7 +413,7 @@ END_TEST
 START_TEST(a_follower_applies_though_nobody_takes_answers)
 {
     start_world();
-    for (unsigned i = 0; i < 50; i++) entry(&rig, "b1000000");
+    for (unsigned i = 0; i < 50; i++) entry(&rig, "b2000000");
     run();
     ck_assert_uint_eq(rig_status(&rig).applied_index, 50);
     ck_assert_uint_eq(rig.node_wakes, 0);
@@ -590,12 +590,12 @@ static const struct breach {
     {"2", CAUSE_BAD_ANSWER, 0, "it answered a command twice"},
     {"c", CAUSE_BAD_ANSWER, 0, "it answered OK with a code"},
     {"0", CAUSE_BAD_ANSWER, 0, "it answered REJECT without a code above 0"},
-    {"L", CAUSE_LONG_REPLY, 0, "the limit is 1 MiB"},
+    {"L", CAUSE_LONG_REPLY, 0, "the limit is 2 MiB"},
     {"N", CAUSE_BAD_ANSWER, 0, "its reply is NULL, but has a length"},
     {"v0", CAUSE_BAD_ANSWER, 0, "the name of an event must have 1 to 1024 bytes"},
     {"v1025", CAUSE_BAD_ANSWER, 0, "the name of an event must have 1 to 1024 bytes"},
     {"V1", CAUSE_BAD_ANSWER, 0, "its event is NULL, but has a length"},
-    {"V1049601", CAUSE_BAD_ANSWER, 0, "its event is longer than LOCKSTEP_EVENT_BYTES_MAX"},
+    {"V2098177", CAUSE_BAD_ANSWER, 0, "its event is longer than LOCKSTEP_EVENT_BYTES_MAX"},
     {"q", CAUSE_EARLY_RETURN, 0, ""},
 };
 
@@ -1060,7 +1060,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_run_takes_no_further_entry_after_a_mebibyte);
     tcase_add_test(tests, a_missing_repeated_or_overwritten_entry_stops_the_machine);
     tcase_add_test(tests, commands_of_this_node_are_answered_in_order_and_others_are_not);
-    tcase_add_test(tests, an_answer_carries_index_position_and_up_to_a_mebibyte);
+    tcase_add_test(tests, an_answer_carries_index_position_and_the_longest_reply);
     tcase_add_test(tests, in_a_dry_run_an_answer_carries_the_beginning_of_its_command);
     tcase_add_test(tests, an_answer_is_published_only_when_the_machine_asks_for_the_next_command);
     tcase_add_test(tests, a_full_answer_queue_stops_the_machine_inside_an_entry_and_the_node_wakes_it);

@@ -324,7 +324,7 @@ START_TEST(a_run_that_ends_inside_an_entry_judges_no_command_twice)
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     entry_begin(&rig);
     rig.session = session;
-    for (rig.seq = 1; rig.seq <= 8; rig.seq++) entry_add(&rig, "b1000000"); /* fills the queue of answers */
+    for (rig.seq = 1; rig.seq <= 8; rig.seq++) entry_add(&rig, "b2000000"); /* fills the queue of answers */
     entry_end(&rig, ENTRY_COMMANDS);
     rig_commit(&rig);
     unsigned answers = 0;

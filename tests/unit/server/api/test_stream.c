@@ -393,7 +393,7 @@ START_TEST(an_answer_stays_below_what_clients_take_and_says_which_replies_are_le
     fake_answer(&rig.node, 6, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 1);
-    ck_assert_uint_gt(seen()->bytes, 3 * LOCKSTEP_REPLY_BYTES_MAX);
+    ck_assert_uint_gt(seen()->bytes, LOCKSTEP_REPLY_BYTES_MAX);
     ck_assert_uint_le(seen()->bytes, 4 << 20);
     ck_assert_ptr_nonnull(memmem(seen()->tail, sizeof seen()->tail, "left out", 8));
     free(reply);
