@@ -6,6 +6,7 @@
 #ifndef LOCKSTEP_PROTO_OWN_SOCKET_H
 #define LOCKSTEP_PROTO_OWN_SOCKET_H
 
+#include <stdint.h>
 #include <sys/socket.h>
 
 /* Make the socket that belongs to this bound TCP socket. The caller listens on it.
@@ -13,7 +14,7 @@
 int own_socket_bind(int tcp_socket);
 
 /* As `user`: the user who listens on the TCP port, or the caller's user if the kernel does not tell. */
-#define OWN_SOCKET_PORT_OWNER ((uid_t)-1)
+#define OWN_SOCKET_PORT_OWNER ((uid_t)UINT32_MAX)
 
 /* Connect to the node that a TCP connection to this address would reach, if that node runs in this network namespace
  * as `user`. Returns the connected descriptor, non-blocking and close-on-exec; -1: there is no such node. */

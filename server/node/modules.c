@@ -46,7 +46,7 @@ void node_modules_control_work(struct node *node)
 {
 #define WORK(layer, name)                                                                                              \
     if (node_##name##_module.control_work != NULL) node_##name##_module.control_work(&node->layer);
-    MODULES(WORK)
+    MODULES(WORK);
 }
 
 uint64_t node_deadline_ns(const struct node *node)

@@ -186,7 +186,7 @@ static struct lockstep_bytes kv_quote(struct lockstep_state *state, struct locks
         } else if (c < ' ' || c == 0x7f) {
             *to++ = 'x';
             *to++ = (uint8_t)('0' + (c >> 4));
-            c = (uint8_t) "0123456789abcdef"[c & 15];
+            c = (uint8_t)("0123456789abcdef"[c & 15]);
         }
         *to++ = c;
     }

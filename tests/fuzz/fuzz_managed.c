@@ -73,7 +73,7 @@ static void keys_make(void)
             key->count = stems[stem].count;
             memset(key->bytes, stems[stem].byte, key->count);
             for (size_t rest = tail; rest > 0; rest = (rest - 1) / 4)
-                key->bytes[key->count++] = (uint8_t) "\0\1m\xff"[(rest - 1) % 4];
+                key->bytes[key->count++] = (uint8_t)("\0\1m\xff"[(rest - 1) % 4]);
         }
     }
     qsort(keys, key_count, sizeof *keys, key_order);
