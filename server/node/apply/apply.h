@@ -470,7 +470,8 @@ raft_index node_report_known_since(const struct apply *apply, unsigned peer);
 /* Whether `holds` is true for the reports of most voters. In a joint configuration, old and new voters count alike. */
 bool node_reports_majority(const struct apply *apply, bool (*holds)(const void *context, const struct report *report),
                            const void *context);
-/* Another member whose healthy machine has passed this place; 0 = none. Repeated calls name such members in turn.
+/* Another member that hears this node, and whose healthy machine has passed this place; 0 = none. Repeated calls name
+ * such members in turn.
  * to_lead  only a voter counts, and only if this node's lag is worse than the voter's lag (X10) */
 raft_member node_member_past(struct apply *apply, struct log_point point, bool to_lead);
 

@@ -182,7 +182,7 @@ raft_member node_member_past(struct apply *apply, struct log_point point, bool t
             continue;
         if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.change_index < node_machine_change_index(apply))
             continue;
-        if (report_is_outvoted(peer)) continue;
+        if (report_is_outvoted(peer) || !node_clock_is_echoed(&apply->replication, number)) continue;
         if (node_state_differs(apply) && (r->own.flags & peer->report.flags & REPORT_REPLAY_DIFFERS) != 0) continue;
         if (to_lead && !node_lag_is_worse(apply, node_lag_as_leader_ns(apply), peer->report.lag_ns)) continue;
         if (!log_point_is_passed(point, peer->report.applied_index, peer->report.applied_position)) continue;

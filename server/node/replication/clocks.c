@@ -46,6 +46,13 @@ bool node_clock_take(struct replication *replication, const struct transport_mes
     return was_silent;
 }
 
+bool node_clock_is_echoed(const struct replication *replication, unsigned peer)
+{
+    uint64_t echo_ns = replication->clocks->of[peer].report.echo_ns;
+    return echo_ns != 0 &&
+           node_clock_ns(replication) - echo_ns <= CLOCKS_ECHO_NS + replication->options.election_timeout_ns;
+}
+
 /* The wall clock of a member at now_ns. false = the clock is not known. */
 static bool clocks_read_member(const struct replication *replication, raft_member id, uint64_t now_ns, uint64_t *ret_ns)
 {
@@ -56,8 +63,7 @@ static bool clocks_read_member(const struct replication *replication, raft_membe
     unsigned peer = node_peer_of(replication, id);
     if (peer == RAFT_MEMBERS_MAX) return false;
     const struct member_clock *clock = &replication->clocks->of[peer];
-    if (clock->id != id || clock->report.echo_ns == 0) return false;
-    if (now_ns - clock->report.echo_ns > CLOCKS_ECHO_NS + replication->options.election_timeout_ns) return false;
+    if (clock->id != id || !node_clock_is_echoed(replication, peer)) return false;
     *ret_ns = clock->report.wall_ns + (now_ns - clock->heard_ns);
     return true;
 }

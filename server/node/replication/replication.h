@@ -113,6 +113,8 @@ struct clock_report node_clock_report(const struct replication *replication, uns
 /* Returns whether the peer had been silent. That peer then needs a report soon, to have a recent echo. */
 bool node_clock_take(struct replication *replication, const struct transport_message *message,
                      const struct clock_report *report);
+/* Whether the peer has lately answered a report of this node. Then messages pass in both directions. */
+bool node_clock_is_echoed(const struct replication *replication, unsigned peer);
 /* The time now. In a joint configuration, it holds for the old voters and for the new voters. The node must be
  * operational. */
 struct majority_time node_majority_time(const struct replication *replication);

@@ -288,6 +288,19 @@ START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
 }
 END_TEST
 
+START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_reports_but_hears_nothing)
+{
+    begin();
+    answer_by_the_clock(true);
+    for (unsigned i = 0; i < 3; i++) sim_net_partition(cluster_net(cluster), i, other, true);
+    replay(leader, false);
+    replay(follower, false);
+    run_until(status_of(cluster, leader).state_differs && status_of(cluster, follower).state_differs, 3 * SECOND);
+    run_until(status_of(cluster, leader).ready && status_of(cluster, follower).ready, MINUTE);
+    ck_assert_int_eq(outcome_of(propose_to(0)).error, 0);
+}
+END_TEST
+
 /* The third member lags, so its newest hashes are those of checkpoints that the slow replays pass. */
 START_TEST(replay_has_no_vote_before_it_is_compared)
 {
@@ -338,6 +351,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority, 0, 2);
     tcase_add_test(tests, member_without_a_state_hash_does_not_give_replays_their_votes_back);
     tcase_add_test(tests, replicas_go_on_when_the_last_member_with_the_old_state_restarts);
+    tcase_add_test(tests, replicas_go_on_when_the_last_member_with_the_old_state_reports_but_hears_nothing);
     tcase_add_test(tests, replay_has_no_vote_before_it_is_compared);
     tcase_add_test(tests, hash_that_covers_an_address_stops_no_replica_after_a_replay);
     tcase_add_test(tests, member_that_agreed_before_the_difference_began_makes_no_majority);
