@@ -92,9 +92,9 @@ static bool take_line(struct text *head, struct text *ret)
 struct head {
     int minor; /* x in HTTP/1.x */
     unsigned hosts, lengths;
-    bool close, keep_alive, encoded, expects;
+    bool close, keep_alive, encoded, expects, expects_other, has_origin;
     size_t length;
-    struct text host;
+    struct text host, key, timeout;
 };
 
 static int parse_request_line(struct text line, struct head *head, struct http1_request *ret)
@@ -162,22 +162,31 @@ static int http1_parse_header(struct text line, struct head *head)
         head->host = value;
         head->hosts++;
     }
+    if (http1_word_equals(name, "idempotency-key")) {
+        if (head->key.at != NULL) return 400;
+        head->key = value;
+    }
     if (http1_word_equals(name, "connection"))
         parse_connection(value, head);
     else if (http1_word_equals(name, "transfer-encoding"))
         head->encoded = true;
-    else if (http1_word_equals(name, "expect"))
+    else if (http1_word_equals(name, "expect") && http1_word_equals(value, "100-continue"))
         head->expects = true;
+    else if (http1_word_equals(name, "expect"))
+        head->expects_other = true;
+    else if (http1_word_equals(name, "origin"))
+        head->has_origin = true;
+    else if (http1_word_equals(name, "grpc-timeout"))
+        head->timeout = value;
     return 0;
 }
 
-static int http1_head_check(const struct head *head, enum http1_method method)
+static int http1_head_check(const struct head *head)
 {
     if (head->hosts > 1 || (head->hosts == 0 && head->minor > 0)) return 400;
     if (head->lengths > 1 || (head->lengths > 0 && head->encoded)) return 400;
     if (head->encoded) return 501;
-    if (head->expects) return 417;
-    if (method == HTTP1_POST && head->lengths == 0) return 411;
+    if (head->expects_other) return 417;
     if (head->length > HTTP1_BODY_BYTES_MAX) return 413;
     return 0;
 }
@@ -198,13 +207,17 @@ int http1_parse(const uint8_t *bytes, size_t n, struct http1_request *ret, size_
     if (!take_line(&rest, &line)) return 400;
     int status = parse_request_line(line, &head, &request);
     while (status == 0 && rest.bytes > 0) status = take_line(&rest, &line) ? http1_parse_header(line, &head) : 400;
-    if (status == 0) status = http1_head_check(&head, request.method);
+    if (status == 0) status = http1_head_check(&head);
     if (status != 0) return status;
-    if (n - head_bytes < head.length) return 0;
+    if (n - head_bytes < head.length) return head.expects && head.minor > 0 ? 100 : 0;
     request.host = head.host.at;
     request.host_bytes = head.host.bytes;
     request.body = bytes + head_bytes;
     request.body_bytes = head.length;
+    request.idempotency_key = (struct grpc_text){head.key.at, head.key.bytes};
+    request.grpc_timeout = (struct grpc_text){head.timeout.at, head.timeout.bytes};
+    request.has_origin = head.has_origin;
+    request.takes_chunks = head.minor > 0;
     request.keep_alive = !head.close && (head.minor > 0 || head.keep_alive);
     *ret = request;
     *used = head_bytes + head.length;
@@ -240,16 +253,20 @@ const char *http1_reason(int status)
     switch (status) {
     case 200: return "OK";
     case 400: return "Bad Request";
+    case 401: return "Unauthorized";
     case 403: return "Forbidden";
     case 404: return "Not Found";
     case 405: return "Method Not Allowed";
-    case 411: return "Length Required";
+    case 409: return "Conflict";
     case 413: return "Content Too Large";
     case 417: return "Expectation Failed";
+    case 429: return "Too Many Requests";
     case 431: return "Request Header Fields Too Large";
+    case 499: return "Client Closed Request";
     case 500: return "Internal Server Error";
     case 501: return "Not Implemented";
     case 503: return "Service Unavailable";
+    case 504: return "Gateway Timeout";
     case 505: return "HTTP Version Not Supported";
     default: return "Unknown";
     }
@@ -258,9 +275,11 @@ const char *http1_reason(int status)
 size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, size_t body_bytes,
                            bool keep_alive)
 {
-    int used = snprintf(
-        to, HTTP1_RESPONSE_HEAD_BYTES_MAX, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\nContent-Length: %zu\r\n%s%s\r\n",
-        status, http1_reason(status), content_type, body_bytes, headers, keep_alive ? "" : "Connection: close\r\n");
+    char length[48] = "";
+    if (body_bytes == HTTP1_CHUNKED) strcpy(length, "Transfer-Encoding: chunked\r\n");
+    if (body_bytes < HTTP1_UNTIL_CLOSE) snprintf(length, sizeof length, "Content-Length: %zu\r\n", body_bytes);
+    int used = snprintf(to, HTTP1_RESPONSE_HEAD_BYTES_MAX, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\n%s%s%s\r\n", status,
+                        http1_reason(status), content_type, length, headers, keep_alive ? "" : "Connection: close\r\n");
     lk_assert(used > 0);
     lk_assert(used < HTTP1_RESPONSE_HEAD_BYTES_MAX);
     return (size_t)used;

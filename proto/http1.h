@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http1.h - the part of HTTP/1.1 that the page, /metrics and probes need: GET, HEAD and POST with Content-Length.
+/* http1.h - the part of HTTP/1.1 that the page, probes and calls need: GET, HEAD and POST with Content-Length.
  * Pure functions; any thread. The parser keeps no state: each call gets all received bytes of a request.
  * Requests that two parsers could understand differently (request smuggling) are refused, and the connection is
  * closed: a bare CR or LF, a folded line, white space before the colon, two Content-Length or Host lines,
@@ -12,7 +12,15 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { HTTP1_HEAD_BYTES_MAX = 8192, HTTP1_BODY_BYTES_MAX = 65536, HTTP1_RESPONSE_HEAD_BYTES_MAX = 768 };
+#include "proto/grpc.h"
+
+enum { HTTP1_HEAD_BYTES_MAX = 8192, HTTP1_BODY_BYTES_MAX = 65536, HTTP1_RESPONSE_HEAD_BYTES_MAX = 1024 };
+
+/* The size of a response's body that comes in chunks, and of one that ends with the connection. */
+#define HTTP1_CHUNKED     SIZE_MAX
+#define HTTP1_UNTIL_CLOSE (SIZE_MAX - 1)
+
+#define HTTP1_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
 
 enum sniff { SNIFF_MORE, SNIFF_HTTP1, SNIFF_HTTP2 };
 
@@ -33,13 +41,17 @@ struct http1_request {
     size_t host_bytes;
     const uint8_t *body;
     size_t body_bytes;
+    struct grpc_text idempotency_key, grpc_timeout; /* the values of these headers; `at` is NULL without the header */
+    bool has_origin;                                /* a web page has caused the request */
+    bool takes_chunks;                              /* false: HTTP/1.0 */
     bool keep_alive;
 };
 
 /* Parse the first request in `bytes`.
- * ret  0: incomplete; call again with more bytes, at most HTTP1_HEAD_BYTES_MAX + HTTP1_BODY_BYTES_MAX. 200: *ret and
- *      *used are filled. Any other value is the HTTP status of a refusal: send it and close the connection, because
- *      the beginning of the next request is not known. */
+ * ret  0: incomplete; call again with more bytes, at most HTTP1_HEAD_BYTES_MAX + HTTP1_BODY_BYTES_MAX. 100: the
+ *      same, and the client waits for HTTP1_CONTINUE before it sends the body. 200: *ret and *used are filled. Any other
+ *      value is the HTTP status of a refusal: send it and close the connection, because the beginning of the next
+ *      request is not known. */
 int http1_parse(const uint8_t *bytes, size_t n, struct http1_request *ret, size_t *used);
 
 /* Read the number of `name=123` in the request's query. Without that name, *ret is unchanged.
@@ -51,8 +63,9 @@ bool http1_query_number(const struct http1_request *request, const char *name, u
 bool http1_host_is_public(const struct http1_request *request);
 
 /* Write the head of a response. The body follows, except after a HEAD request.
- * to       HTTP1_RESPONSE_HEAD_BYTES_MAX bytes
- * headers  further lines, each with its CR LF
+ * to          HTTP1_RESPONSE_HEAD_BYTES_MAX bytes
+ * headers     further lines, each with its CR LF
+ * body_bytes  may be HTTP1_CHUNKED, or HTTP1_UNTIL_CLOSE without keep_alive
  * Returns the number of bytes written. */
 size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, size_t body_bytes,
                            bool keep_alive);

@@ -15,7 +15,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         size_t used = 0;
         int status = http1_parse(bytes, count, &request, &used);
         if (status != 200) {
-            lk_assert(status == 0 || strcmp(http1_reason(status), "Unknown") != 0);
+            lk_assert(status == 0 || status == 100 || strcmp(http1_reason(status), "Unknown") != 0);
             return 0;
         }
         lk_assert(used > 0);

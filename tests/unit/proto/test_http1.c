@@ -44,6 +44,22 @@ START_TEST(every_beginning_of_a_request_is_incomplete)
 }
 END_TEST
 
+START_TEST(a_client_that_expects_100_is_asked_for_its_body)
+{
+#define EXPECTING "Content-Length: 1\r\nExpect: 100-Continue\r\n\r\n"
+    ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST EXPECTING), 100);
+    ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST EXPECTING "a"), 200);
+    ck_assert_int_eq(parse("POST / HTTP/1.0\r\n" EXPECTING), 0);
+}
+END_TEST
+
+START_TEST(a_post_without_a_length_has_no_body)
+{
+    ck_assert_int_eq(parse("POST / HTTP/1.1\r\n" HOST "\r\nGET"), 200);
+    ck_assert_uint_eq(request.body_bytes, 0);
+}
+END_TEST
+
 START_TEST(pipelined_requests_are_taken_one_by_one)
 {
     const char *text = "GET /a HTTP/1.1\r\n" HOST "\r\nGET /b HTTP/1.1\r\n" HOST "\r\n";
@@ -93,7 +109,7 @@ static const struct {
     {"GET /\x80 HTTP/1.1\r\n" HOST "\r\n", 400},
     {"DELETE / HTTP/1.1\r\n" HOST "\r\n", 501},
     {"G@T / HTTP/1.1\r\n" HOST "\r\n", 400},
-    {"POST / HTTP/1.1\r\n" HOST "\r\n", 411},
+    {"POST / HTTP/1.1\r\n" HOST "Idempotency-Key: a\r\nIdempotency-Key: b\r\n\r\n", 400},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", 400},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1, 1\r\n\r\na", 400},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: +1\r\n\r\na", 400},
@@ -104,7 +120,7 @@ static const struct {
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 18446744073709551617\r\n\r\na", 413}, /* 2^64 + 1 */
     {"POST / HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 501},
     {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400},
-    {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1\r\nExpect: 100-continue\r\n\r\n", 417},
+    {"POST / HTTP/1.1\r\n" HOST "Content-Length: 1\r\nExpect: more\r\n\r\n", 417},
 };
 
 START_TEST(what_two_parsers_could_see_differently_is_refused)
@@ -186,6 +202,8 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, a_request_is_parsed);
     tcase_add_test(tests, every_beginning_of_a_request_is_incomplete);
+    tcase_add_test(tests, a_client_that_expects_100_is_asked_for_its_body);
+    tcase_add_test(tests, a_post_without_a_length_has_no_body);
     tcase_add_test(tests, pipelined_requests_are_taken_one_by_one);
     tcase_add_test(tests, keep_alive_is_as_the_version_and_the_connection_header_say);
     tcase_add_test(tests, what_two_parsers_could_see_differently_is_refused);
