@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # lockstep: every external dependency is found here, once; each folder below makes one library and one dep_<folder>.
-project('lockstep', 'c',
+project('lockstep', 'c', 'cpp',
   version: '0.1.0',
   license: 'Apache-2.0',
   meson_version: '>=1.0.0',
   default_options: [
     'c_std=gnu11',
+    'cpp_std=gnu++17',
     'warning_level=3',
     'buildtype=debugoptimized',
     'b_ndebug=false',
@@ -21,6 +22,7 @@ add_project_arguments(cc.get_supported_arguments(
     '-Wpointer-arith', '-Wwrite-strings', '-Wundef', '-Wvla', '-Wformat=2', '-Wimplicit-fallthrough',
     '-Wno-gnu-zero-variadic-macro-arguments'),   # check's macros expand to ", ##__VA_ARGS__"
   language: 'c')
+add_project_arguments('-fno-omit-frame-pointer', '-Wconversion', language: 'cpp')
 
 inc = include_directories('.', 'include')
 
@@ -33,6 +35,7 @@ endif
 dep_lmdb = dependency('lmdb', include_type: 'system')
 dep_nghttp2 = dependency('libnghttp2', version: '>=1.52', include_type: 'system')
 dep_protobuf_c = dependency('libprotobuf-c', version: '>=1.4', include_type: 'system')
+dep_protobuf = dependency('protobuf', version: '>=3.21', include_type: 'system')
 dep_isal = dependency('libisal', include_type: 'system', required: false)     # not on every machine; else a table
 dep_xxhash = dependency('libxxhash', include_type: 'system')
 dep_zstd = dependency('libzstd', version: '>=1.5', include_type: 'system')
@@ -63,6 +66,10 @@ foreach name, sources : machine_sources
     install: true, install_dir: machines_directory)
   set_variable('machine_' + name, machine)
 endforeach
+
+# The program loads this module at the first call with JSON (proto/transcode.h), from its own folder or the installed one.
+transcode_module = shared_module('lockstep-transcode', name_prefix: '', link_whole: lib_transcode, dependencies: dep_protobuf,
+  install: true, install_dir: transcode_directory)
 
 # The program is at the top of the build folder: build/lockstep. Its files are listed in cli/meson.build.
 if cli_sources.length() > 0

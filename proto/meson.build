@@ -49,9 +49,18 @@ proto_sources = files(
   'tls.c',
   'tls_context.c',
   'tls_socket.c',
+  'transcode_load.c',
   'unpack.c',
 )
+transcode_directory = get_option('prefix') / get_option('libdir') / 'lockstep'
 lib_proto = static_library('proto', proto_sources, descriptor_source,
-  dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto], include_directories: inc)
+  c_args: '-DTRANSCODE_DIRECTORY="' + transcode_directory + '"',
+  dependencies: [dep_base, dep_dl, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto], include_directories: inc)
 dep_proto = declare_dependency(include_directories: inc, sources: [lockstep_pb[0], lockstep_pb[2]],
   link_with: [lib_proto, lib_lockstep_pb], dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto])
+
+# A program in C lacks the sanitizers' checks for C++, and ASan needs libstdc++ from the start to follow exceptions.
+lib_transcode = static_library('transcode', 'transcode.cc', dependencies: dep_protobuf, include_directories: inc,
+  cpp_args: meson.get_compiler('cpp').get_supported_arguments('-fno-sanitize=vptr', '-fno-sanitize=function'))
+dep_transcode_load = declare_dependency(dependencies: dep_dl,
+  link_args: get_option('b_sanitize') != 'none' ? ['-Wl,--push-state,--no-as-needed,-lstdc++,--pop-state'] : [])

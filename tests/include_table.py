@@ -67,12 +67,13 @@ HOMES = {
     "lmdb.h": ["storage/"],
     "nghttp2/": ["proto/"],
     "protobuf-c/": ["proto/"],
+    "google/protobuf/": ["proto/transcode.cc"],
     "openssl/": ["proto/tls_internal.h", "storage/version_file.c"],
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/"],
     "zstd": ["storage/compress.c"],
     "seccomp.h": ["statemachine/confinement.c"],
-    "dlfcn.h": ["statemachine/plugin.c", "tests/support/tsan_close.c"],
+    "dlfcn.h": ["statemachine/plugin.c", "proto/transcode_load.c", "tests/support/tsan_close.c"],
     "elf.h": ["statemachine/plugin.c", "cli/kit/check.c"],
     "link.h": ["statemachine/plugin.c", "tests/sim/copies.c"],
     "check.h": ["tests/"],
@@ -90,7 +91,7 @@ CORE_SYSTEM = {"assert.h", "inttypes.h", "limits.h", "stdalign.h", "stdarg.h", "
 NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 
 LINES_MAX = 1200
-SOURCES = (".c", ".h", ".proto", ".py", ".sh", ".js", "meson.build", "meson_options.txt")
+SOURCES = (".c", ".cc", ".h", ".proto", ".py", ".sh", ".js", "meson.build", "meson_options.txt")
 NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png")  # inputs of parsers, and the README's screenshot
 
 # Split up, so that this file does not find itself.
@@ -300,7 +301,7 @@ def check(files):
         if path.startswith(NOT_TEXT):
             continue
         found += [f"{path}:{number}: {what}" for number, what in text_rules(path, files[path])]
-        if path.endswith((".c", ".h")):
+        if path.endswith((".c", ".cc", ".h")):
             text = files[path].decode("utf-8", "replace")
             found += [f"{path}:{number}: {what}" for number, what in includes(path, text, known)]
     found += [f"{path}:{number}: {what}" for path, number, what in same_names(files)]

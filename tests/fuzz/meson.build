@@ -10,6 +10,7 @@ fuzz_targets = {
   'grpc': [dep_proto],
   'tls': [dep_certificates],
   'wire': [dep_proto],
+  'transcode': [dep_base, dep_shapes],
   'configuration': [dep_storage],
   'journal_frame': [dep_storage],
   'backup': [dep_storage],
@@ -44,7 +45,7 @@ fuzz_env = {
 }
 
 # An input of these targets is a long run, so they get only one in so many mutations.
-fuzz_thinning = {'managed': '40'}
+fuzz_thinning = {'transcode': '4', 'managed': '40'}
 
 foreach name, deps : fuzz_targets
   source = 'fuzz_' + name + '.c'

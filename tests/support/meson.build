@@ -42,3 +42,9 @@ dep_exerciser = declare_dependency(include_directories: inc, dependencies: dep_s
   link_with: static_library('exerciser', 'exerciser.c', dependencies: dep_store, include_directories: inc))
 dep_cluster = declare_dependency(include_directories: inc, dependencies: [dep_sim_host, dep_threads],
   link_with: static_library('cluster', 'cluster.c', 'cluster_machine.c', dependencies: dep_sim_host, include_directories: inc))
+# The transcoder, linked in, and the descriptors of shapes.proto.
+shapes_descriptors = custom_target(input: 'shapes.proto', output: 'shapes.pb',
+  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--include_imports', '--descriptor_set_out=@OUTPUT@', '@INPUT@'])
+dep_shapes = declare_dependency(include_directories: inc, link_with: lib_transcode, dependencies: dep_protobuf,
+  sources: custom_target(input: ['../../proto/embed.py', shapes_descriptors], output: 'shapes.c', capture: true,
+    command: [python, '@INPUT@', 'shapes_descriptors']))

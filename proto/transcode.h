@@ -1,0 +1,56 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* transcode.h - converts messages between protobuf and protobuf's JSON mapping, by a descriptor set. C and C++.
+ * transcode.cc is a shared module, because libprotobuf and libstdc++ would cost every process of lockstep memory and
+ * time at its start. Descriptors, JSON and messages are all input. Thread: any; each transcoder has one owner.
+ * Rule, worded in server/api/README.md: SV14 json-by-library. */
+#ifndef LOCKSTEP_PROTO_TRANSCODE_H
+#define LOCKSTEP_PROTO_TRANSCODE_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+enum { TRANSCODE_WHY_BYTES = 256 };
+
+struct transcoder;
+
+/* An argument or a result of a transcoder. */
+struct transcode_bytes {
+    const uint8_t *at;
+    size_t count;
+};
+
+/* Each error comes with a text in `why`, which may quote the input. */
+struct transcode_module {
+    /* descriptors  as protoc --include_imports --descriptor_set_out writes them; not needed after the call
+     * Errors       EINVAL; ENOMEM */
+    int (*open)(struct transcode_bytes descriptors, struct transcoder **ret, char why[TRANSCODE_WHY_BYTES]);
+    /* Takes NULL. */
+    void (*close)(struct transcoder *transcoder);
+    /* Unknown fields are ignored, and an empty text is the empty message.
+     * type    "bank.v1.Account"
+     * ret     valid until the transcoder's next call
+     * Errors  EINVAL; ENOMEM */
+    int (*to_protobuf)(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes json,
+                       struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES]);
+    /* The JSON has no line break. Fields have their names from the .proto file, and default values are left out.
+     * Errors  EINVAL; ENOMEM; ETOOBIG: the JSON would exceed json_bytes_max */
+    int (*to_json)(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes message,
+                   size_t json_bytes_max, struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES]);
+};
+
+/* The module's only symbol. Raise the number when this header changes: a node may load the module of a newer package. */
+extern const struct transcode_module transcode_module_1;
+
+/* Load the module from the program's folder, or else from the installed folder. The module stays loaded.
+ * Returns NULL if the module is missing or cannot be loaded. Blocks. */
+const struct transcode_module *transcode_module_load(char why[TRANSCODE_WHY_BYTES]);
+
+#ifdef __cplusplus
+}
+#endif
+
+#endif
