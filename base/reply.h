@@ -3,6 +3,7 @@
 #ifndef LOCKSTEP_BASE_REPLY_H
 #define LOCKSTEP_BASE_REPLY_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -18,6 +19,7 @@ struct reply {
     log_position position;
     const uint8_t *body; /* the machine's bytes; the reply does not own them */
     size_t body_bytes;
+    bool is_partial; /* SV9: further answers to the same query follow */
 };
 
 #endif

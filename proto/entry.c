@@ -177,3 +177,11 @@ bool entry_cursor_next(struct entry_cursor *cursor, struct command_view *ret)
     cursor->at += bytes;
     return true;
 }
+
+struct call_view call_view_of(const uint8_t *payload, size_t payload_bytes)
+{
+    const uint8_t *zero = payload_bytes > 0 ? memchr(payload, 0, payload_bytes) : NULL;
+    if (zero == NULL) return (struct call_view){"", 0, (const uint8_t *)"", 0};
+    size_t path_bytes = (size_t)(zero - payload);
+    return (struct call_view){(const char *)payload, path_bytes, zero + 1, payload_bytes - path_bytes - 1};
+}

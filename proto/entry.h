@@ -69,6 +69,20 @@ static inline bool command_is_tick(uint32_t kind)
     return kind == COMMAND_TICK || kind == COMMAND_TICK_AFTER_SKIP;
 }
 
+/* SV2: a command or a query for this entity is a call of the machine's service. */
+#define ENTITY_CALL (UINT64_MAX - 1)
+
+/* The payload of a call: the method's path, a zero, and the request. */
+struct call_view {
+    const char *path;
+    size_t path_bytes;
+    const uint8_t *request;
+    size_t request_bytes;
+};
+
+/* Without a zero in the payload, the path and the request are empty. */
+struct call_view call_view_of(const uint8_t *payload, size_t payload_bytes);
+
 struct entry_header {
     uint32_t magic;
     uint32_t header_crc;

@@ -276,7 +276,7 @@ static void client_call_free(struct grpc_client_call *call)
 {
     struct grpc_client *client = call->client;
     grpc_inbox_close(&call->inbox, &client->messages);
-    grpc_outbox_close(&call->outbox, &client->messages);
+    grpc_outbox_close(&call->outbox);
     pool_give(&client->protocol, call->message);
     pool_give(&client->protocol, call->pairs);
     if (call->previous != NULL)
@@ -306,9 +306,9 @@ static ssize_t read_messages(nghttp2_session *session, int32_t stream, uint8_t *
 {
     (void)session;
     (void)stream;
-    struct grpc_client *client = user;
+    (void)user;
     struct grpc_client_call *call = source->ptr;
-    size_t used = grpc_outbox_read(&call->outbox, &client->messages, to, capacity);
+    size_t used = grpc_outbox_read(&call->outbox, to, capacity);
     if (call->outbox.bytes == 0 && call->half_closed) {
         *flags |= NGHTTP2_DATA_FLAG_EOF;
     } else if (used == 0) {

@@ -101,6 +101,7 @@ void grpc_inbox_close(struct grpc_inbox *inbox, struct pool_budget *budget)
 
 struct grpc_chunk {
     struct grpc_chunk *next;
+    struct pool_budget *budget;
     uint32_t begin, end; /* the waiting bytes */
     uint32_t capacity;
     uint8_t bytes[];
@@ -110,24 +111,48 @@ struct grpc_chunk {
  * space for more messages. */
 enum { CHUNK_CAPACITY = 4096 - 16 - sizeof(struct grpc_chunk) };
 
-int grpc_outbox_claim(struct grpc_outbox *outbox, struct pool_budget *budget, size_t bytes_max, uint8_t **ret)
+/* Get space at the end of the last chunk. NULL = there is no memory. */
+static uint8_t *outbox_reserve(struct grpc_outbox *outbox, struct pool_budget *budget, size_t needed)
 {
-    lk_assert(bytes_max <= UINT32_MAX - GRPC_PREFIX_BYTES);
-    size_t needed = bytes_max + GRPC_PREFIX_BYTES;
     struct grpc_chunk *chunk = outbox->last;
+    lk_assert(needed <= UINT32_MAX);
     if (chunk == NULL || chunk->capacity - chunk->end < needed) {
         size_t capacity = outbox->first == NULL || needed > CHUNK_CAPACITY ? needed : CHUNK_CAPACITY;
         chunk = pool_take(budget, sizeof *chunk + capacity);
-        if (chunk == NULL) return LOCKSTEP_ENOMEM;
-        *chunk = (struct grpc_chunk){.capacity = (uint32_t)capacity};
-        if (outbox->last == NULL)
-            outbox->first = chunk;
-        else
-            outbox->last->next = chunk;
-        outbox->last = chunk;
+        if (chunk == NULL) return NULL;
+        *chunk = (struct grpc_chunk){.budget = budget, .capacity = (uint32_t)capacity};
+        grpc_outbox_move(outbox, &(struct grpc_outbox){chunk, chunk, 0});
     }
-    *ret = chunk->bytes + chunk->end + GRPC_PREFIX_BYTES;
+    return chunk->bytes + chunk->end;
+}
+
+int grpc_outbox_claim(struct grpc_outbox *outbox, struct pool_budget *budget, size_t bytes_max, uint8_t **ret)
+{
+    lk_assert(bytes_max <= UINT32_MAX - GRPC_PREFIX_BYTES);
+    uint8_t *prefix = outbox_reserve(outbox, budget, bytes_max + GRPC_PREFIX_BYTES);
+    if (prefix == NULL) return LOCKSTEP_ENOMEM;
+    *ret = prefix + GRPC_PREFIX_BYTES;
     return 0;
+}
+
+int grpc_outbox_append(struct grpc_outbox *outbox, struct pool_budget *budget, const void *bytes, size_t count)
+{
+    if (count == 0) return 0;
+    uint8_t *to = outbox_reserve(outbox, budget, count);
+    if (to == NULL) return LOCKSTEP_ENOMEM;
+    memcpy(to, bytes, count);
+    outbox->last->end += (uint32_t)count;
+    outbox->bytes += count;
+    return 0;
+}
+
+void grpc_outbox_move(struct grpc_outbox *to, struct grpc_outbox *from)
+{
+    if (from->first == NULL) return;
+    *(to->last != NULL ? &to->last->next : &to->first) = from->first;
+    to->last = from->last;
+    to->bytes += from->bytes;
+    *from = (struct grpc_outbox){0};
 }
 
 void grpc_outbox_commit(struct grpc_outbox *outbox, size_t bytes)
@@ -145,15 +170,15 @@ void grpc_outbox_commit(struct grpc_outbox *outbox, size_t bytes)
     outbox->bytes += bytes + GRPC_PREFIX_BYTES;
 }
 
-static void chunk_drop_first(struct grpc_outbox *outbox, struct pool_budget *budget)
+static void chunk_drop_first(struct grpc_outbox *outbox)
 {
     struct grpc_chunk *chunk = outbox->first;
     outbox->first = chunk->next;
     if (outbox->first == NULL) outbox->last = NULL;
-    pool_give(budget, chunk);
+    pool_give(chunk->budget, chunk);
 }
 
-size_t grpc_outbox_read(struct grpc_outbox *outbox, struct pool_budget *budget, uint8_t *to, size_t capacity)
+size_t grpc_outbox_read(struct grpc_outbox *outbox, uint8_t *to, size_t capacity)
 {
     size_t used = 0;
     while (used < capacity && outbox->bytes > 0) {
@@ -163,13 +188,13 @@ size_t grpc_outbox_read(struct grpc_outbox *outbox, struct pool_budget *budget, 
         chunk->begin += (uint32_t)count;
         used += count;
         outbox->bytes -= count;
-        if (chunk->begin == chunk->end) chunk_drop_first(outbox, budget);
+        if (chunk->begin == chunk->end) chunk_drop_first(outbox);
     }
     return used;
 }
 
-void grpc_outbox_close(struct grpc_outbox *outbox, struct pool_budget *budget)
+void grpc_outbox_close(struct grpc_outbox *outbox)
 {
-    while (outbox->first != NULL) chunk_drop_first(outbox, budget);
+    while (outbox->first != NULL) chunk_drop_first(outbox);
     outbox->bytes = 0;
 }

@@ -51,8 +51,12 @@ struct grpc_outbox {
 /* Get space for a message of at most bytes_max. Nothing is queued before the commit. Errors  LOCKSTEP_ENOMEM. */
 int grpc_outbox_claim(struct grpc_outbox *outbox, struct pool_budget *budget, size_t bytes_max, uint8_t **ret);
 void grpc_outbox_commit(struct grpc_outbox *outbox, size_t bytes);
+/* Queue bytes of messages that have their prefixes already. Errors  LOCKSTEP_ENOMEM. */
+int grpc_outbox_append(struct grpc_outbox *outbox, struct pool_budget *budget, const void *bytes, size_t count);
+/* Queue all of `from`, which is empty afterwards. O(1). The memory still counts in the budget that it came from. */
+void grpc_outbox_move(struct grpc_outbox *to, struct grpc_outbox *from);
 /* Move at most `capacity` bytes to `to`. Returns the number of bytes. */
-size_t grpc_outbox_read(struct grpc_outbox *outbox, struct pool_budget *budget, uint8_t *to, size_t capacity);
-void grpc_outbox_close(struct grpc_outbox *outbox, struct pool_budget *budget);
+size_t grpc_outbox_read(struct grpc_outbox *outbox, uint8_t *to, size_t capacity);
+void grpc_outbox_close(struct grpc_outbox *outbox);
 
 #endif

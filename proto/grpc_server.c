@@ -422,7 +422,7 @@ static void server_call_free(struct grpc_call *call)
     lk_assert(conn->queued_bytes >= call->outbox.bytes);
     conn->queued_bytes -= call->outbox.bytes;
     grpc_inbox_close(&call->inbox, &conn->messages);
-    grpc_outbox_close(&call->outbox, &conn->messages);
+    grpc_outbox_close(&call->outbox);
     pool_give(&conn->protocol, call->metadata);
     pool_give(&conn->protocol, call->trailers);
     if (call->previous != NULL)
@@ -454,7 +454,7 @@ static ssize_t read_replies(nghttp2_session *session, int32_t stream, uint8_t *t
     (void)stream;
     struct grpc_conn *conn = user;
     struct grpc_call *call = source->ptr;
-    size_t used = grpc_outbox_read(&call->outbox, &conn->messages, to, capacity);
+    size_t used = grpc_outbox_read(&call->outbox, to, capacity);
     conn->queued_bytes -= used;
     if (call->outbox.bytes > 0) return (ssize_t)used;
     if (call->finished) {
@@ -475,22 +475,33 @@ static bool server_reply_fits(const struct grpc_call *call, size_t bytes)
     return conn->queued_bytes == 0 || conn->queued_bytes + all <= conn->limits.conn_send_bytes_max;
 }
 
-int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)
+/* If the reply does not fit, the owner gets call_writable later. */
+static bool server_reply_may_wait(struct grpc_call *call, size_t bytes)
 {
     lk_assert(call->opened);
-    if (server_reply_fits(call, bytes_max))
-        return grpc_outbox_claim(&call->outbox, &call->conn->messages, bytes_max, ret);
+    if (server_reply_fits(call, bytes)) return true;
     call->was_full = true;
     call->conn->call_full = true;
-    return LOCKSTEP_EFULL;
+    return false;
 }
 
-void grpc_call_commit(struct grpc_call *call, size_t bytes)
+bool grpc_call_is_full(struct grpc_call *call)
+{
+    return !server_reply_may_wait(call, 0);
+}
+
+int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret)
+{
+    if (!server_reply_may_wait(call, bytes_max)) return LOCKSTEP_EFULL;
+    return grpc_outbox_claim(&call->outbox, &call->conn->messages, bytes_max, ret);
+}
+
+/* So many bytes were added to the call's outbox. */
+static void server_call_queued(struct grpc_call *call, size_t bytes)
 {
     struct grpc_conn *conn = call->conn;
     lk_assert(call->opened);
-    grpc_outbox_commit(&call->outbox, bytes);
-    conn->queued_bytes += bytes + GRPC_PREFIX_BYTES;
+    conn->queued_bytes += bytes;
     if (call->answer == ANSWER_NONE) {
         nghttp2_nv nv[] = {grpc_nv_static(":status", "200"), grpc_nv_static("content-type", CONTENT_TYPE)};
         nghttp2_data_provider provider = {.source.ptr = call, .read_callback = read_replies};
@@ -499,6 +510,19 @@ void grpc_call_commit(struct grpc_call *call, size_t bytes)
     } else {
         server_call_resume(call);
     }
+}
+
+void grpc_call_commit(struct grpc_call *call, size_t bytes)
+{
+    grpc_outbox_commit(&call->outbox, bytes);
+    server_call_queued(call, bytes + GRPC_PREFIX_BYTES);
+}
+
+void grpc_call_send(struct grpc_call *call, struct grpc_outbox *replies)
+{
+    size_t bytes = replies->bytes;
+    grpc_outbox_move(&call->outbox, replies);
+    server_call_queued(call, bytes);
 }
 
 int grpc_call_reply(struct grpc_call *call, const uint8_t *bytes, size_t n)

@@ -18,7 +18,7 @@
 #define LOCKSTEP_PROTO_GRPC_SERVER_H
 
 #include "proto/grpc.h"
-#include "proto/pool.h"
+#include "proto/grpc_message.h"
 
 struct grpc_conn;
 struct grpc_call;
@@ -103,6 +103,10 @@ int grpc_call_reply(struct grpc_call *call, const uint8_t *bytes, size_t n);
  * the call between claim and commit. A claim without a commit has no effect. Errors as grpc_call_reply(). */
 int grpc_call_claim(struct grpc_call *call, size_t bytes_max, uint8_t **ret);
 void grpc_call_commit(struct grpc_call *call, size_t bytes);
+/* Take over replies that lie in the owner's memory, whatever their size. Without replies, only the headers are sent. */
+void grpc_call_send(struct grpc_call *call, struct grpc_outbox *replies);
+/* Whether so many replies wait that the owner should make no more. If so, call_writable follows. */
+bool grpc_call_is_full(struct grpc_call *call);
 
 /* End the call after the waiting replies were sent. The pointer is invalid for the owner afterwards.
  * message  UTF-8, may be empty

@@ -26,6 +26,7 @@ descriptor_source = custom_target('descriptor_source',
   command: [python, '@INPUT0@', '@INPUT1@', 'proto_descriptors'])
 
 proto_sources = files(
+  'descriptors.c',
   'entry.c',
   'certificate.c',
   'certificate_make.c',

@@ -2,7 +2,7 @@
 /* transcode.h - converts messages between protobuf and protobuf's JSON mapping, by a descriptor set. C and C++.
  * transcode.cc is a shared module, because libprotobuf and libstdc++ would cost every process of lockstep memory and
  * time at its start. Descriptors, JSON and messages are all input. Thread: any; each transcoder has one owner.
- * Rule, worded in server/api/README.md: SV14 json-by-library. */
+ * Rule, worded in server/api/README.md: json-by-library. */
 #ifndef LOCKSTEP_PROTO_TRANSCODE_H
 #define LOCKSTEP_PROTO_TRANSCODE_H
 

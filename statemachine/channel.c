@@ -27,7 +27,7 @@ static_assert(EVENT_RECORD_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= EVENTS_BYT
 size_t channel_bytes(const struct runner_setup *setup)
 {
     return BOARD_BYTES + INBOX_BYTES + setup->queries_bytes + setup->replies_bytes + EVENTS_BYTES + STATE_BYTES +
-           LINES_BYTES;
+           LINES_BYTES + SERVICE_TABLE_BYTES_MAX;
 }
 
 void channel_prepare(void *memory, const struct runner_setup *setup)
@@ -58,6 +58,7 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
     channel.events = channel_mailbox(&channel.board->events, &next, EVENTS_BYTES);
     channel.state = channel_mailbox(&channel.board->state, &next, STATE_BYTES);
     channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
+    channel.service = next;
     channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;
     return channel;
 }
@@ -192,18 +193,19 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
     if (!mailbox_peek(&channel->answers, &record)) return false;
     if (record.count >= sizeof head) memcpy(&head, record.bytes, sizeof head);
     size_t body_bytes = record.count - sizeof head - head.echo_bytes; /* huge if the record is too short */
-    channel->answers.broken = record.type != (head.copy_position != 0 ? RECORD_APPLIED : RECORD_QUERIED) ||
-                              body_bytes > LOCKSTEP_REPLY_BYTES_MAX || head.echo_bytes > CHANNEL_ECHO_BYTES_MAX ||
-                              head.error > 0;
+    bool is_partial = record.type == RECORD_CHUNK && head.copy_position == 0 && head.error == 0;
+    bool is_whole = record.type == (head.copy_position != 0 ? RECORD_APPLIED : RECORD_QUERIED);
+    channel->answers.broken = !(is_partial || is_whole) || body_bytes > LOCKSTEP_REPLY_BYTES_MAX ||
+                              head.echo_bytes > CHANNEL_ECHO_BYTES_MAX || head.error > 0;
     if (channel->answers.broken) return false;
     const uint8_t *body = record.bytes + sizeof head;
     *ret = (struct runner_answer){
         .position = head.copy_position,
-        .reply = {head.error, head.code, head.index, head.position, body, body_bytes},
+        .reply = {head.error, head.code, head.index, head.position, body, body_bytes, is_partial},
         .echo = body + body_bytes,
         .echo_bytes = head.echo_bytes,
     };
-    if (record.type == RECORD_QUERIED && head.echo_bytes == sizeof ret->query_ns)
+    if (head.copy_position == 0 && head.echo_bytes == sizeof ret->query_ns)
         memcpy(&ret->query_ns, ret->echo, sizeof ret->query_ns);
     return true;
 }

@@ -19,6 +19,7 @@
 #include "statemachine/application.h"
 #include "statemachine/mailbox.h"
 #include "statemachine/metrics.h"
+#include "statemachine/service_table.h"
 #include "statemachine/sessions.h"
 #include "storage/configuration.h"
 
@@ -129,6 +130,7 @@ struct channel_board {
     /* Written by the runner. */
     _Atomic uint32_t flags; /* enum runner_flag; release: a flag follows the fields that it announces */
     char version[64];
+    _Atomic uint64_t service_bytes; /* SV1: of channel.service, set before RUNNER_STARTED; 0 = there is no service */
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
@@ -154,6 +156,7 @@ enum record_type {
     RECORD_QUERY,       /* struct query_record, then the query */
     RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
     RECORD_QUERIED,     /* struct answer_record, the reply to the oldest open query, then query_ns if known */
+    RECORD_CHUNK,       /* the same for a partial reply, after which the query is still open (SV9) */
     RECORD_LINE,
     RECORD_EVENT,   /* struct event_record, the name, then the content */
     RECORD_COMMAND, /* struct command_record, the payload, the client's name, the reply; one for every position */
@@ -208,6 +211,7 @@ struct channel {
     struct metric_table *metrics;    /* after the board */
     struct application *application; /* after the metrics */
     struct mailbox inbox, queries, answers, events, state, lines;
+    uint8_t *service; /* SERVICE_TABLE_BYTES_MAX bytes, from service_table_encode() */
 };
 
 /* The size of a channel's memory. Most of it is touched only under load. */

@@ -30,6 +30,7 @@
 #include "statemachine/confinement.h"
 #include "statemachine/entities/entities.h"
 #include "statemachine/managed/managed.h"
+#include "statemachine/service_table.h"
 
 enum {
     /* The members up to apply, which every plugin of ABI 1 must have. */
@@ -217,6 +218,25 @@ static const char *find_fault(const struct lockstep_machine *machine)
     return NULL;
 }
 
+/* SV1 */
+static int plugin_check_service(const char *path, const struct lockstep_machine *machine, char *why,
+                                size_t why_capacity)
+{
+    char mistake[512];
+    struct service_table *table = NULL;
+    if (machine->service == NULL) return 0;
+    int rc = service_table_make(machine->service, &table, mistake, sizeof mistake);
+    for (size_t i = 0; rc == 0 && i < table->method_count; i++) {
+        const struct service_method *method = &table->methods[i];
+        if (managed_definition(machine) != NULL && machine->service->methods[i].handler == NULL)
+            rc = text_fail(LOCKSTEP_EINVAL, mistake, sizeof mistake, "its method %s needs a handler", method->path);
+        else if (method->kind != LOCKSTEP_METHOD_COMMAND && machine->serve == NULL)
+            rc = text_fail(LOCKSTEP_EINVAL, mistake, sizeof mistake, "its query %s needs serve()", method->path);
+    }
+    free(table);
+    return rc == 0 ? 0 : text_fail(rc, why, why_capacity, "plugin %s: %s", path, mistake);
+}
+
 /* Copy the part of the plugin's table that this version knows. Members beyond the plugin's `size` stay NULL. */
 static int read_plain(const char *path, const void *table, size_t table_bytes, struct lockstep_machine *ret, char *why,
                       size_t why_capacity)
@@ -331,6 +351,8 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
     if (fault != NULL)
         return text_fail(LOCKSTEP_EINVAL, why, why_capacity, "plugin %s: %s; see lockstep/machine.h of ABI %d", path,
                          fault, LOCKSTEP_MACHINE_ABI);
+    rc = plugin_check_service(path, &plugin->machine, why, why_capacity);
+    if (rc != 0) return rc;
     if (expected_name != NULL && strcmp(expected_name, plugin->machine.name) != 0)
         return text_fail(
             LOCKSTEP_EFOREIGN, why, why_capacity,

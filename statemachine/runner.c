@@ -379,11 +379,10 @@ static void skip_command(struct runner *runner, struct reply *ret)
                           .position = command->position,
                           .body = (const uint8_t *)&command->entity,
                           .body_bytes = sizeof(struct machine_fault)};
-    sessions_answered(runner->sessions, command->session, command->seq, ret);
 }
 
-/* M1: handle a command that is not for the machine: a session command, a copy of an applied command, or a skipped
- * command. false = the machine must apply it. */
+/* M1: handle a command that is not for the machine: a session command, a copy of an applied command, a skipped
+ * command, or a call of an unknown method. false = the machine must apply it. */
 static bool apply_in_runner(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
@@ -393,10 +392,14 @@ static bool apply_in_runner(struct runner *runner)
     case COMMAND_SKIPPED:
         if (command->session == 0 ||
             sessions_judge(runner->sessions, command->session, command->client, command->seq, &answer)) {
-            if (command->kind == COMMAND_MACHINE) return false;
-            skip_command(runner, &answer);
+            if (command->kind == COMMAND_SKIPPED)
+                skip_command(runner, &answer);
+            else if (command->entity != ENTITY_CALL || runner_call_stage(runner, &answer))
+                return false;
+            sessions_answered(runner->sessions, command->session, command->seq, &answer);
+        } else if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) {
+            board_count(&runner->board->repeated);
         }
-        if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) board_count(&runner->board->repeated);
         break;
     case COMMAND_TICK:
     case COMMAND_TICK_AFTER_SKIP: /* the version that asked for the tick may have been replaced since */
@@ -460,6 +463,7 @@ static bool stage_command(struct runner *runner)
             .payload_bytes = view.header.bytes,
             .client = view.client,
             .resumed_ns = sessions_resumed_ns(runner->sessions),
+            .cluster_id = runner->cluster_id,
         };
     } while (apply_in_runner(runner));
     run->state = COMMAND_STAGED;
@@ -484,7 +488,7 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
         if (run->ended) return NULL;
     }
     run->state = COMMAND_TAKEN;
-    return &run->command;
+    return run->command.entity == ENTITY_CALL ? &run->call : &run->command;
 }
 
 /* Only the commands of the current entry are shown. X3: nothing is shown up to the end of a suspect's entry. Otherwise
@@ -497,7 +501,7 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
     size_t count = 0;
     if (run->ended || run->header.first_position <= run->runner->setup.suspects_last) return 0;
     while (count < capacity && entry_cursor_next(&cursor, &view))
-        if (view.header.kind == COMMAND_MACHINE)
+        if (view.header.kind == COMMAND_MACHINE && view.header.entity != ENTITY_CALL)
             ret[count++] = (struct lockstep_payload){view.payload, view.header.bytes};
     return count;
 }
@@ -602,30 +606,50 @@ static size_t answer_add_duration(uint8_t *place, size_t bytes, uint64_t query_n
     return bytes + added;
 }
 
-/* Answer the oldest query. false = there is none, or the query has to wait. */
-static bool step_query(struct runner *runner)
+/* Run the next query. false = there is none, or the query has to wait. */
+static bool query_take_next(struct runner *runner, uint8_t **ret_place, struct reply *ret, uint64_t *ret_began_ns)
 {
     struct mailbox_record record;
     struct query_record query;
-    if (runner->board->paused_index != 0 || !mailbox_peek(&runner->channel.queries, &record)) return false;
+    if (!mailbox_peek(&runner->channel.queries, &record)) return false;
     memcpy(&query, record.bytes, sizeof query);
     bool reached = query.min_index <= runner->base.index;
     if (is_within_entry(runner) || (!reached && !runner->parked)) return false;
-    uint8_t *place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
-    if (place == NULL) return false;
-    struct reply reply = {.index = runner->base.index};
-    uint64_t began_ns = runner_clock_ns(runner);
+    *ret_place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    if (*ret_place == NULL) return false;
+    *ret_began_ns = runner_clock_ns(runner);
     if (!reached)
-        reply.error = LOCKSTEP_EUNAVAILABLE;
+        ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (query.session != 0)
-        run_outcome(runner, &query, &reply);
+        run_outcome(runner, &query, ret);
+    else if (query.entity == ENTITY_CALL)
+        runner_step_run(runner, query.client, record.bytes + sizeof query, record.count - sizeof query);
     else
-        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, place, &reply);
+        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, *ret_place, ret);
     mailbox_pass(&runner->channel.queries);
     (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
+    return true;
+}
+
+/* Answer the oldest query, or pass its next chunk on. false = there is no query, or the query has to wait. */
+static bool step_query(struct runner *runner)
+{
+    struct reply reply = {.index = runner->base.index};
+    uint64_t began_ns = 0;
+    uint8_t *place = NULL;
+    if (runner->board->paused_index != 0) return false;
+    if (runner->step.is_pending)
+        place = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    else if (!query_take_next(runner, &place, &reply, &began_ns))
+        return false;
+    if (place == NULL) return false;
+    if (runner->step.is_pending) {
+        runner_step_take_chunk(runner, place + sizeof(struct answer_record), &reply);
+        board_count(&runner->board->queries_run);
+    }
     size_t bytes = answer_write(runner, place, &reply, NULL);
     if (began_ns != 0) bytes = answer_add_duration(place, bytes, runner_clock_ns(runner) - began_ns);
-    push_answer(runner, RECORD_QUERIED, bytes);
+    push_answer(runner, reply.is_partial ? RECORD_CHUNK : RECORD_QUERIED, bytes);
     return true;
 }
 
@@ -637,6 +661,7 @@ static void runner_start(struct runner *runner)
         int rc = runner->table.open(&runner->services, &runner->machine);
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
         runner->opened = rc == 0;
+        runner_calls_start(runner);
         runner_enter(runner, CALL_NONE);
     }
     if (runner->stopped || (runner->setup.restores && !runner->board->state_ready)) return;
@@ -685,7 +710,8 @@ bool runner_work(struct runner *runner)
     if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
     bool more = runner_snapshot_step(runner);
     unsigned queries = 0;
-    while (queries < QUERIES_A_STEP_MAX && step_query(runner)) queries++;
+    while (queries < QUERIES_A_STEP_MAX && step_query(runner))
+        queries = runner->step.is_pending ? QUERIES_A_STEP_MAX : queries + 1; /* SV9: commands run between chunks */
     if (runner->unannounced > 0) announce(runner);
     more |= runner->channel.queries.broken; /* the next step reports the fault */
     return more || queries == QUERIES_A_STEP_MAX || (!runner->run.out_of_space && has_entries(runner));
@@ -732,6 +758,7 @@ void runner_close(struct runner *runner)
     if (runner == NULL) return;
     runner_snapshot_close(runner);
     if (runner->opened) runner->table.close(runner->machine);
+    runner_calls_close(runner);
     sessions_close(runner->sessions);
     pthread_mutex_destroy(&runner->lines_lock);
     free(runner);

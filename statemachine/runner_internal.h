@@ -2,6 +2,7 @@
 /* runner_internal.h - the private parts of a runner. Only the files runner*.c include this header, and a hostile
  * machine of the tests.
  *   runner.c            applies entries, answers queries, publishes hashes
+ *   runner_calls.c      serves the calls of the machine's service
  *   runner_events.c     passes events and commands to the node, for watchers
  *   runner_snapshot.c   freezes, writes and restores the state */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
@@ -15,6 +16,7 @@
 #include "lockstep/errors.h"
 #include "statemachine/runner.h"
 #include "statemachine/spool.h"
+#include "statemachine/step.h"
 
 enum {
     HASH_EVERY = 1024,
@@ -51,6 +53,7 @@ struct run {
     struct entry_cursor cursor;
     /* The current command. */
     struct lockstep_command command;
+    struct lockstep_command call; /* for ENTITY_CALL: the command as the machine sees it */
     enum command_state state;
     uint8_t *answer; /* space for the answer in the queue `answers`; NULL = no answer is wanted */
     size_t answer_bytes;
@@ -66,6 +69,18 @@ struct query_run {
     bool answered, failed;
     int32_t code;
     size_t reply_bytes;
+};
+
+/* A step of a service's query. */
+struct step_run {
+    struct lockstep_call face; /* must be first: the machine gets a pointer to this member */
+    bool streams;
+    bool is_pending;          /* SV9: chunks are still to be passed on; later queries wait */
+    raft_index index;         /* the last entry that the step has seen */
+    struct step_chunk result; /* its offset is that of the next chunk */
+    struct buffer responses, cursor;
+    size_t complete_bytes; /* of `responses`; the present response follows */
+    char text[STEP_TEXT_BYTES_MAX];
 };
 
 /* NONE -> FREEZING (machine's thread: copy the sessions, in steps) -> READY (snapshot writer: write the state) ->
@@ -88,6 +103,8 @@ struct runner {
     struct run run;
     struct lockstep_replies replies; /* given to the machine's apply */
     struct query_run query;
+    struct service_table *service; /* NULL = the machine has none */
+    struct step_run step;
     uint32_t unannounced; /* news since the node was last woken */
 
     /* The replicated state besides the machine. */
@@ -129,6 +146,16 @@ void runner_enter(struct runner *runner, enum machine_call call);
 struct lockstep_hash runner_state_hash(struct runner *runner);
 /* H4: never call the machine again. If the runner has stopped before, the first fault stays. */
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
+
+/* runner_calls.c; for the machine's thread */
+/* SV1: check the machine's service, and show it to the node. A failure stops the runner. */
+void runner_calls_start(struct runner *runner);
+void runner_calls_close(struct runner *runner);
+/* SV2: fill run.call from the current command. false = this version has no such command, and *ret_refusal is the answer. */
+bool runner_call_stage(struct runner *runner, struct reply *ret_refusal);
+/* Run a query for ENTITY_CALL. Then take chunks while step.is_pending; `to` has LOCKSTEP_REPLY_BYTES_MAX bytes. */
+void runner_step_run(struct runner *runner, const char *client, const uint8_t *query, size_t query_bytes);
+void runner_step_take_chunk(struct runner *runner, uint8_t *to, struct reply *ret);
 
 /* runner_events.c; for the machine's thread */
 /* Whether the events of a typical command fit now. If not, the node wakes this thread later. */

@@ -12,7 +12,11 @@ enum {
     SERVICE_TABLE_BYTES_MAX = LOCKSTEP_DESCRIPTORS_BYTES_MAX + (256 << 10),
 };
 
+/* The node's own paths for HTTP/1.1, separated by spaces. */
+#define SERVICE_RESERVED_HTTP_PATHS "/ /status.json /metrics /livez /readyz /v1/propose /v1/query"
+
 struct service_method {
+    size_t path_bytes;
     char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
     char http_paths[SERVICE_HTTP_PATHS_BYTES_MAX + 1];
     enum lockstep_method_kind kind;
@@ -41,5 +45,7 @@ int service_table_make(const struct lockstep_service *service, struct service_ta
  * is_http  the path may also be one of a method's http_paths */
 const struct service_method *service_table_find(const struct service_table *table, struct lockstep_bytes path,
                                                 bool is_http);
+/* Whether lockstep itself serves this path, or may do so later. */
+bool service_path_is_reserved(struct lockstep_bytes path);
 
 #endif

@@ -43,7 +43,7 @@ FOLDERS = {
     "statemachine/entities": ["base/", "lockstep/", "statemachine/application.h"],
     "statemachine/managed": ["base/", "lockstep/", "statemachine/application.h", "statemachine/entities/json.h"],
     "statemachine/sandbox": ["lockstep/"],
-    "statemachine": ["base/", "lockstep/", "proto/entry.h", "storage/configuration.h", "storage/version_file.h"],
+    "statemachine": ["base/", "lockstep/", "proto/descriptors.h", "proto/entry.h", "storage/configuration.h", "storage/version_file.h"],
     "server/node": BELOW_NODE,
     **{f"server/node/{layer}": BELOW_NODE + NODE_PUBLIC + [f"server/node/{lower}/" for lower in NODE_LAYERS[:height]]
        for height, layer in enumerate(NODE_LAYERS)},

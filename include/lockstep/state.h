@@ -197,7 +197,8 @@ static inline const char *lockstep_string(struct lockstep_state *state, struct l
 
 /* --- replies and events --- */
 
-/* Add to the reply, which may have LOCKSTEP_REPLY_BYTES_MAX in all. Both functions return 0, for `return lockstep_reply(...)`. */
+/* Add to the reply, which may have LOCKSTEP_REPLY_BYTES_MAX in all; in a query of a service, LOCKSTEP_STEP_BYTES_MAX.
+ * Both functions return 0, for `return lockstep_reply(...)`. */
 static inline int lockstep_reply(struct lockstep_state *state, struct lockstep_bytes bytes)
 {
     state->calls->reply(state, bytes);

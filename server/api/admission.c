@@ -137,7 +137,7 @@ struct admission_denial admission_deny(struct connection *connection, const char
 /* A stream tells its refusal only after its earlier commands are answered, so the call keeps the text. */
 static int admission_deny_request(struct call *call, const char *word, const char *reason)
 {
-    const struct admission_denial denial = admission_deny_named(call->connection, rpc_path(call->rpc), word, reason);
+    const struct admission_denial denial = admission_deny_named(call->connection, call->path, word, reason);
     if (call->denial == NULL) call->denial = pool_take(&call->connection->budget, sizeof denial);
     if (call->denial != NULL) *call->denial = denial;
     return LOCKSTEP_EDENIED;
@@ -168,13 +168,20 @@ static int admission_check_scope(struct call *call, enum permission permission, 
 
 int admission_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes)
 {
-    enum permission permission = rpc_permission(call->rpc);
+    enum permission permission = call->permission;
+    if (entity == ENTITY_CALL) return LOCKSTEP_EINVAL; /* or a client could forge a cursor */
     if (entity == LOCKSTEP_ENTITY_OPERATOR && (admission_permissions(call->connection) & PERMISSION_OPERATE) == 0)
         return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
     if ((call->unlimited_permissions & permission) != 0) return 0;
     return admission_check_scope(call, permission,
                                  permission == PERMISSION_WRITE ? entities_command_scope(text, bytes)
                                                                 : entities_query_scope(text, bytes));
+}
+
+int admission_check_method(struct call *call)
+{
+    if ((call->unlimited_permissions & call->permission) != 0) return 0;
+    return admission_deny_request(call, access_permission_name(call->permission), "");
 }
 
 int admission_check_watch(struct call *call, const struct history_cursor *cursor)
@@ -192,11 +199,11 @@ static void admission_call_review(void *connection, struct grpc_call *grpc)
 {
     struct call *call = grpc_call_user(grpc);
     call->unlimited_permissions = admission_unlimited_permissions(connection);
-    if (admission_permissions(connection) & rpc_permission(call->rpc)) {
+    if (admission_permissions(connection) & call->permission) {
         if (call->method->review != NULL) call->method->review(call);
         return;
     }
-    const struct admission_denial denial = admission_deny(connection, rpc_path(call->rpc), rpc_permission(call->rpc));
+    const struct admission_denial denial = admission_deny(connection, call->path, call->permission);
     call_finish(call, denial.status, denial.text);
 }
 

@@ -55,6 +55,8 @@ unsigned admission_unlimited_permissions(const struct connection *connection);
  * is recorded, and which call_fail() explains; or EUNAVAILABLE: the kind of the machine is not known yet. */
 int admission_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes);
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
+/* The same for a call of the machine's service. */
+int admission_check_method(struct call *call);
 
 /* --- time --- */
 

@@ -70,6 +70,8 @@ void api_handle_closed(struct api *api)
     pool_close(&api->pool);
     pool_close(&api->quotas.monitor.memory);
     arena_close(&api->unpack);
+    buffer_close(&api->invocations.query);
+    buffer_close(&api->invocations.status);
     free(api->works);
     free(api);
 }
@@ -747,6 +749,7 @@ static void on_tick(uv_timer_t *timer)
     struct api *api = timer->data;
     uint64_t now_ns = api_now_ns(api);
     service_tick(api, now_ns);
+    invocations_retry(api);
     api->watchers.tick_ns = now_ns;
     api->changed |= !LIST_EMPTY(&api->watches); /* a leader may become writable without a change of role */
     pool_release(&api->pool, RELEASE_BYTES_PER_TICK);
@@ -792,6 +795,7 @@ static void on_proposed(void *api, uint64_t tag, const struct reply *outcome)
     if (call != NULL && kind == WORK_SESSION) session_answered(call, outcome);
     if (call != NULL && kind == WORK_REWIND) rewind_answered(call, outcome);
     if (call != NULL && kind == WORK_PROPOSE) propose_answered(call, outcome);
+    if (call != NULL && kind == WORK_CALL) invocation_applied(call, outcome);
 }
 
 static void on_queried(void *api, uint64_t tag, const struct reply *answer)
@@ -800,6 +804,13 @@ static void on_queried(void *api, uint64_t tag, const struct reply *answer)
     struct call *call = work_conclude(api, tag);
     if (call != NULL && kind == WORK_OUTCOME) outcome_answered(call, answer);
     if (call != NULL && kind == WORK_QUERY) query_answered(call, answer);
+    if (call != NULL && kind == WORK_STEP) invocation_stepped(call, answer);
+}
+
+static void on_query_chunk(void *api, uint64_t tag, const struct reply *answer)
+{
+    const struct work *work = work_of(api, tag);
+    if (work->call != NULL && work->kind == WORK_STEP) invocation_chunk_came(work->call, answer);
 }
 
 static void on_transferred(void *api, uint64_t tag, int error)
@@ -831,6 +842,7 @@ struct node_owner api_node_owner(struct api *api)
     return (struct node_owner){.context = api,
                                .proposed = on_proposed,
                                .queried = on_queried,
+                               .query_chunk = on_query_chunk,
                                .transferred = on_transferred,
                                .member_changed = on_member_changed,
                                .backup_answered = on_backup_answered,
@@ -920,6 +932,10 @@ int api_open(const struct api_options *options, struct api **ret, char *why, siz
     unidentified_open(&api->unidentified);
     TAILQ_INIT(&api->monitors);
     TAILQ_INIT(&api->waiting);
+    TAILQ_INIT(&api->invocations.ready);
+    TAILQ_INIT(&api->invocations.delayed);
+    buffer_open(&api->invocations.query, API_POOL_BYTES_MAX);
+    buffer_open(&api->invocations.status, API_POOL_BYTES_MAX);
     audit_open(api);
     pool_open(&api->pool, API_POOL_BYTES_MAX);
     api->work_count = options->proposals_max + options->queries_max +
@@ -974,12 +990,14 @@ void api_flush(struct api *api)
     if (api->changed) {
         api->changed = false;
         health_tell(api);
+        invocations_retry(api);
     }
+    invocations_serve(api);
     connections_serve(api);
     bool offered = ports_catch_up(api);
     api->begun_ns = 0; /* the next read starts the time for reading */
     unidentified_assign_slots(api);
-    if (quotas_are_due(&api->quotas) || watchers_wait || offered)
+    if (quotas_are_due(&api->quotas) || watchers_wait || offered || !TAILQ_EMPTY(&api->invocations.ready))
         uv_idle_start(&api->busy, on_busy);
     else
         uv_idle_stop(&api->busy);

@@ -212,16 +212,16 @@ static void audit_put_status(struct audit_text *to, enum grpc_status status, con
 
 static bool audit_covers(const struct call *call)
 {
-    if (call->rpc == RPC_BACKUP && call->audit == NULL && call->connection->has_read_backup) return false;
-    return (rpc_permission(call->rpc) & (PERMISSION_OPERATE | PERMISSION_BACKUP | PERMISSION_RECOVER)) != 0 &&
-           !call->audited && call->connection->api->options.audit_folder != NULL;
+    if (call->method == &method_backup && call->audit == NULL && call->connection->has_read_backup) return false;
+    return (call->permission & (PERMISSION_OPERATE | PERMISSION_BACKUP | PERMISSION_RECOVER)) != 0 && !call->audited &&
+           call->connection->api->options.audit_folder != NULL;
 }
 
 /* A client that may only make backups must not push the operators' lines out of their file. */
 static struct audit_file *audit_file_of(const struct call *call)
 {
     struct audit *audit = &call->connection->api->audit;
-    return call->rpc == RPC_BACKUP ? &audit->backups : &audit->calls;
+    return call->method == &method_backup ? &audit->backups : &audit->calls;
 }
 
 bool audit_request(struct call *call, const ProtobufCMessage *request)
@@ -233,7 +233,7 @@ bool audit_request(struct call *call, const ProtobufCMessage *request)
     call->audit = pool_take(&connection->budget, sizeof *call->audit);
     if (call->audit == NULL) return false;
     call->audit->text[0] = 0;
-    audit_put_caller(call->audit, connection, rpc_path(call->rpc));
+    audit_put_caller(call->audit, connection, call->path);
     audit_put_message(call->audit, "arguments", request);
     return true;
 }
@@ -244,7 +244,7 @@ void audit_outcome(struct call *call, enum grpc_status status, const char *messa
     if (!audit_covers(call)) return;
     call->audited = true;
     if (call->audit == NULL) { /* the call ended before it could run */
-        audit_refusal(call->connection, rpc_path(call->rpc), status, message);
+        audit_refusal(call->connection, call->path, status, message);
         return;
     }
     if (!call->will_repeat || strcmp(call->audit->text, audit->previous.text) != 0) {
@@ -263,7 +263,7 @@ void audit_command(const struct call *call, const uint8_t *command, size_t bytes
     char text[AUDIT_VALUE_BYTES_MAX + 2];
     if (api->options.audit_folder == NULL) return;
     text_printable(text, sizeof text, command, bytes);
-    audit_put_caller(&fields, call->connection, rpc_path(call->rpc));
+    audit_put_caller(&fields, call->connection, call->path);
     audit_put_string(&fields, "command", text);
     audit_file_add(&api->audit.calls, &fields);
 }

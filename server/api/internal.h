@@ -52,6 +52,7 @@ static_assert(API_TICKS_AHEAD_MAX * API_TICK_MS > API_DEADLINE_MAX_MS, "those of
 struct call;
 struct method;
 struct batch;
+struct invocation;
 
 /* api.c has the diagram. */
 enum connection_kind {
@@ -131,6 +132,8 @@ enum work_kind {
     WORK_BATCH,
     WORK_QUERY,
     WORK_OUTCOME,
+    WORK_CALL, /* a command of the machine's service */
+    WORK_STEP, /* a step of its query */
     WORK_TRANSFER,
     WORK_REWIND,
     WORK_BACKUP,
@@ -153,11 +156,12 @@ struct work {
 struct call {
     struct grpc_call *grpc;
     struct connection *connection;
-    enum rpc rpc;
+    const char *path;
+    enum permission permission; /* any of these allows the call */
     const struct method *method;
     LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
     uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
-    uint32_t work;              /* a unary call's slot in api->works */
+    uint32_t work;              /* slot in api->works, of a unary call or an invocation */
     bool asked;                 /* the first message has come */
     bool unary;
     bool may_forward;
@@ -180,8 +184,9 @@ struct call {
     bool too_many; /* a message had too many commands, which ended the call */
     /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
     int ending;
-    struct watcher *watcher; /* Watch */
-                             /* Watch of grpc.health.v1 */
+    struct invocation *invocation; /* a call of the machine's service */
+    struct watcher *watcher;       /* Watch, or an invocation that waits for an event */
+                                   /* Watch of grpc.health.v1 */
     LIST_ENTRY(call) watch_link;
     int service;      /* enum health_service; -1: not chosen yet */
     int watch_status; /* the last status sent; -1: none */
@@ -199,6 +204,7 @@ struct method {
 #define METHOD(name, handler, path, permission, flags) extern const struct method handler;
 RPCS(METHOD)
 #undef METHOD
+extern const struct method method_invocation;
 
 struct api_counters {
     uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
@@ -215,6 +221,12 @@ struct watchers {
     uint64_t tick_ns; /* the time of the last tick; so the bookmarks of a connection leave in one write */
     uint64_t epoch;   /* rises when every watcher needs a visit */
     bool is_current;  /* the node's view in the previous iteration */
+};
+
+/* The calls of the machine's service. */
+struct invocations {
+    TAILQ_HEAD(invocation_queue, invocation) ready, delayed; /* go on in this iteration; after the next tick */
+    struct buffer query, status;                             /* scratch memory for a step */
 };
 
 LIST_HEAD(call_list, call);
@@ -245,6 +257,7 @@ struct api {
     uint32_t works_waiting;               /* works whose call is still open */
     TAILQ_HEAD(call_queue, call) waiting; /* streams that wait for space in the node, the oldest first */
     struct watchers watchers;
+    struct invocations invocations;
     struct call_list watches;
     uint8_t health[3]; /* the last status sent to watchers, by service */
     bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
@@ -276,6 +289,9 @@ void connection_evict(struct connection *connection);
 /* The node has finished a request of this connection. Frees a closed connection after its last request. */
 void connection_answered(struct connection *connection);
 
+/* Whether the client may take so much more memory. The last eighth is kept for its open calls and for refusals. */
+bool connection_has_memory(const struct connection *connection, size_t bytes);
+
 /* http.c */
 /* Make the answer to the first request in these bytes; no earlier answer may wait. Returns the number of bytes used, or 0
  * if the request is not complete yet. */
@@ -296,6 +312,8 @@ uint32_t work_take(struct api *api, enum work_kind kind, struct call *call);
 /* The same for a unary call's command or query of this size, within the client's quota. WORK_NONE: the call has
  * ended. */
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
+/* The same without ending the call, which may wait. WORK_NONE: a limit is reached. */
+uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes);
 /* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
  * and the caller must end the call. Returns whether the call waits. */
 bool work_await(struct call *call, uint32_t work, int rc);
@@ -318,6 +336,14 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
 void call_fail_full(struct call *call, const char *message);
 /* End the call because its client has reached this limit. Nothing was appended. */
 void call_fail_quota(struct call *call, enum quota_kind kind);
+/* End the call because no method has its path. */
+void call_fail_unknown(struct call *call);
+/* Send the responses, which leaves the outbox empty. */
+void call_send(struct call *call, struct grpc_outbox *responses);
+/* Whether the client has to read first. If so, the method's `writable` is called later. */
+bool call_is_full(struct call *call);
+/* A message of this size is done with, so the client may send more. */
+void call_consumed(struct call *call, size_t bytes);
 /* Decode a request with protobuf-c; the result is valid until the handler returns. NULL: the request is malformed, and
  * the call has ended. */
 const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n);
@@ -342,6 +368,20 @@ void api_metrics_write(struct api *api, struct buffer *to);
 void propose_answered(struct call *call, const struct reply *outcome);
 void query_answered(struct call *call, const struct reply *answer);
 
+/* service_calls.c */
+/* Find a method of the machine's service. Returns whether the path may be served; with *ret = NULL, the machine must start
+ * first. */
+bool invocation_find(const struct api *api, struct grpc_text path, const struct service_method **ret);
+enum permission invocation_permission(const struct service_method *method); /* takes NULL */
+/* Begin a call of method_invocation. May end the call. */
+void invocation_open(struct call *call, struct grpc_text path, const struct service_method *method);
+void invocation_applied(struct call *call, const struct reply *outcome);
+void invocation_chunk_came(struct call *call, const struct reply *answer);
+void invocation_stepped(struct call *call, const struct reply *answer);
+void invocation_wake(struct call *call); /* SV7: the stream needs a step */
+void invocations_retry(struct api *api); /* SV4: the waiting calls try again */
+void invocations_serve(struct api *api); /* let the ready calls go on, within the iteration's budget */
+
 /* service_sessions.c */
 void session_answered(struct call *call, const struct reply *outcome);
 void outcome_answered(struct call *call, const struct reply *answer);
@@ -357,6 +397,8 @@ void stream_forget(struct api *api);
 char *response_text(const char *text);
 /* role  enum configuration_role; 0 gives "" */
 const char *member_role_text(unsigned role);
+/* Replace the buffer's bytes by this node's StatusResponse. false = there is no memory. */
+bool api_status_write(struct api *api, struct buffer *to);
 void transfer_answered(struct call *call, int error);
 void rewind_answered(struct call *call, const struct reply *outcome);
 
@@ -376,6 +418,9 @@ int http_status_json(struct api *api, const struct http1_request *request, struc
 void overview_write_whole(struct api *api, struct buffer *to);
 
 /* service_watch.c */
+/* Give the call a watcher from this cursor on; the prefix is copied. false = there is no space. */
+bool watcher_open(struct call *call, struct history_cursor cursor);
+void watcher_end(struct call *call);  /* does nothing if the call has no watcher */
 bool watchers_serve(struct api *api); /* Make the visits of one iteration. Returns whether work is left. */
 
 /* service_health.c */

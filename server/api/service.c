@@ -7,6 +7,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/api/internal.h"
@@ -29,7 +30,7 @@ bool has_reached_limit(const struct connection *connection)
 
 static bool is_query(enum work_kind kind)
 {
-    return kind == WORK_QUERY || kind == WORK_OUTCOME;
+    return kind == WORK_QUERY || kind == WORK_OUTCOME || kind == WORK_STEP;
 }
 
 uint32_t work_take(struct api *api, enum work_kind kind, struct call *call)
@@ -57,23 +58,30 @@ static uint64_t *work_bytes_used(const struct work *work)
     return &work->connection->quota->used[is_query(work->kind) ? QUOTA_QUERY_BYTES : QUOTA_COMMAND_BYTES];
 }
 
-uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
+uint32_t work_try(struct call *call, enum work_kind kind, size_t bytes)
 {
     struct api *api = call->connection->api;
-    enum quota_kind reached = quota_reached(call->connection, is_query(kind), bytes);
-    if (reached != QUOTA_NONE) {
-        call_fail_quota(call, reached);
-        return WORK_NONE;
-    }
+    if (quota_reached(call->connection, is_query(kind), bytes) != QUOTA_NONE) return WORK_NONE;
     uint32_t work = work_take(api, kind, call);
-    if (work == WORK_NONE) {
-        call_fail(call, LOCKSTEP_EFULL, "the request");
-        return WORK_NONE;
-    }
-    quota_note_request(call->connection);
+    if (work == WORK_NONE) return WORK_NONE;
     api->works[work].bytes = bytes;
     *work_bytes_used(&api->works[work]) += bytes;
     return work;
+}
+
+uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
+{
+    uint32_t work = work_try(call, kind, bytes);
+    if (work != WORK_NONE) {
+        quota_note_request(call->connection);
+        return work;
+    }
+    enum quota_kind reached = quota_reached(call->connection, is_query(kind), bytes);
+    if (reached != QUOTA_NONE)
+        call_fail_quota(call, reached);
+    else
+        call_fail(call, LOCKSTEP_EFULL, "the request");
+    return WORK_NONE;
 }
 
 bool work_await(struct call *call, uint32_t work, int rc)
@@ -195,6 +203,23 @@ void call_answer(struct call *call, const uint8_t *bytes, size_t n)
         call_finish(call, GRPC_OK, "");
     else
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
+}
+
+void call_send(struct call *call, struct grpc_outbox *responses)
+{
+    if (responses->bytes == 0 && call->unary) return;
+    grpc_call_send(call->grpc, responses);
+    connection_touch(call->connection);
+}
+
+bool call_is_full(struct call *call)
+{
+    return grpc_call_is_full(call->grpc);
+}
+
+void call_consumed(struct call *call, size_t bytes)
+{
+    grpc_call_consumed(call->grpc, bytes);
 }
 
 /* ---- errors ---- */
@@ -383,6 +408,12 @@ uint32_t api_durability(const struct api *api)
 }
 
 static const struct grpc_pair not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
+static const char no_such_method[] = "there is no such method";
+
+void call_fail_unknown(struct call *call)
+{
+    call_finish_with(call, GRPC_UNIMPLEMENTED, no_such_method, &not_appended, 1);
+}
 
 /* End a call whose deadline has passed. The node may still apply the command of a complete request: its outcome is
  * unknown. */
@@ -440,32 +471,43 @@ static uint64_t deadline_of(const struct api *api, bool unary, uint64_t timeout_
     return __builtin_add_overflow(now_ns, timeout_ns, &deadline_ns) ? UINT64_MAX : deadline_ns;
 }
 
-/* Count a new call, or end the call if its client has too much. The last eighth of a client's memory is kept for its open
- * calls and for refusals. */
-static void call_admit(struct call *call)
+bool connection_has_memory(const struct connection *connection, size_t bytes)
+{
+    const struct pool *memory = &connection->quota->memory;
+    return memory->bytes + bytes <= MIN(memory->bytes_max, API_POOL_BYTES_MAX) / 8 * 7;
+}
+
+/* Count a new call. false = its client has too much, and the call has ended. */
+static bool call_admit(struct call *call)
 {
     struct quota *quota = call->connection->quota;
     if (!call->unary && ++quota->used[QUOTA_STREAMS] > quota_limit(call->connection->api, QUOTA_STREAMS))
         call_fail_quota(call, QUOTA_STREAMS);
-    else if (quota->memory.bytes > quota->memory.bytes_max / 8 * 7)
+    else if (!connection_has_memory(call->connection, 0))
         call_fail_quota(call, QUOTA_MEMORY);
+    else
+        return true;
+    return false;
 }
 
 static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_request *request)
 {
     struct connection *connection = owner;
     struct api *api = connection->api;
+    const struct service_method *service_method = NULL;
     enum rpc rpc;
     api->counters.calls++;
-    if (!rpc_find(request->path, &rpc)) {
-        grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text("there is no such method"), &not_appended, 1);
+    bool is_rpc = rpc_find(request->path, &rpc);
+    if (!is_rpc && !invocation_find(api, request->path, &service_method)) {
+        grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text(no_such_method), &not_appended, 1);
         return;
     }
+    const char *path = is_rpc ? rpc_path(rpc) : service_method != NULL ? service_method->path : "an unknown method";
+    const enum permission permission = is_rpc ? rpc_permission(rpc) : invocation_permission(service_method);
     const unsigned unlimited_permissions = admission_unlimited_permissions(connection);
     /* F3: before any message is read */
-    if ((unlimited_permissions & rpc_permission(rpc)) == 0 &&
-        (admission_permissions(connection) & rpc_permission(rpc)) == 0) {
-        const struct admission_denial denial = admission_deny(connection, rpc_path(rpc), rpc_permission(rpc));
+    if ((unlimited_permissions & permission) == 0 && (admission_permissions(connection) & permission) == 0) {
+        const struct admission_denial denial = admission_deny(connection, path, permission);
         grpc_call_finish(grpc, denial.status, grpc_text(denial.text), &not_appended, 1);
         return;
     }
@@ -475,11 +517,12 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
                          1);
         return;
     }
-    bool unary = !rpc_is(rpc, RPC_STREAMING);
+    bool unary = is_rpc ? !rpc_is(rpc, RPC_STREAMING) : service_method != NULL && !service_method->streams_responses;
     *call = (struct call){.grpc = grpc,
                           .connection = connection,
-                          .rpc = rpc,
-                          .method = methods[rpc],
+                          .path = path,
+                          .permission = permission,
+                          .method = is_rpc ? methods[rpc] : &method_invocation,
                           .unary = unary,
                           .unlimited_permissions = unlimited_permissions,
                           .deadline_ns = deadline_of(api, unary, request->timeout_ns),
@@ -490,7 +533,7 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
     if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(api, call->deadline_ns), call, tick_link);
     api->call_count++;
     grpc_call_user_set(grpc, call);
-    call_admit(call);
+    if (call_admit(call) && !is_rpc) invocation_open(call, request->path, service_method);
 }
 
 static void on_message(void *owner, struct grpc_call *grpc, const uint8_t *bytes, size_t n)

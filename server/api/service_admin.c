@@ -117,11 +117,8 @@ static void hash_bytes(struct lockstep_hash hash, uint8_t to[16])
     }
 }
 
-static void status_message(struct call *call, const uint8_t *bytes, size_t n)
+bool api_status_write(struct api *api, struct buffer *to)
 {
-    (void)bytes; /* StatusRequest has no fields */
-    (void)n;
-    struct api *api = call->connection->api;
     const struct node_options *options = node_options_of(api->node);
     struct node_status *status = &api->status;
     node_status_read(api->node, status);
@@ -177,8 +174,23 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     response.observers = status->observers.count;
     response.observer_lag_bytes = status->observers.lag_bytes;
     response.observer_lapped = status->observers.lapped;
+    response.tls = api->options.tls != NULL;
 
-    call_respond(call, &response.base);
+    buffer_clear(to);
+    uint8_t *bytes = buffer_claim(to, protobuf_c_message_get_packed_size(&response.base));
+    if (bytes != NULL) buffer_commit(to, protobuf_c_message_pack(&response.base, bytes));
+    return bytes != NULL;
+}
+
+static void status_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    (void)bytes, (void)n; /* StatusRequest has no fields */
+    struct api *api = call->connection->api;
+    struct buffer *status = &api->invocations.status;
+    if (api_status_write(api, status))
+        call_answer(call, buffer_bytes(status), buffer_count(status));
+    else
+        call_fail(call, LOCKSTEP_EFULL, "the request");
 }
 
 /* named  the request named a target */

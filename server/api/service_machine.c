@@ -37,7 +37,7 @@ static void change_machine_deny(struct call *call, const struct machine_action *
     if (action->needs_leader && node_leader(node) != options->self) { /* the client may reach the leader's socket */
         call_fail(call, LOCKSTEP_ENOTLEADER, "the request");
     } else if (connection->tls != NULL) {
-        const struct admission_denial denial = admission_deny(connection, rpc_path(call->rpc), action->permission);
+        const struct admission_denial denial = admission_deny(connection, call->path, action->permission);
         call_finish(call, denial.status, denial.text);
     } else {
         connection->api->counters.denied++;

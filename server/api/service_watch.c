@@ -217,10 +217,25 @@ static struct watcher *watchers_first_due(const struct watchers *all)
     return NULL;
 }
 
+/* SV7: a stream of the machine's service gets a step for an event, for a gap in the history, and at a timed visit. */
+static void watcher_visit_for_step(struct watcher *watcher, const struct node_watch_view *view, bool is_timed,
+                                   int64_t *budget)
+{
+    struct history_item item;
+    if (is_timed || topics_next(view->topics, &watcher->subscriber, view->last, budget, &item) != 0)
+        invocation_wake(watcher->call);
+    else
+        topics_wait(view->topics, &watcher->subscriber, view->last);
+}
+
 static void watcher_serve(struct api *api, struct watcher *watcher, const struct node_watch_view *view, bool is_timed,
                           int64_t *budget)
 {
     *budget -= WATCH_VISIT_BYTES_MIN;
+    if (watcher->call->invocation != NULL) {
+        watcher_visit_for_step(watcher, view, is_timed, budget);
+        return;
+    }
     if (is_timed) watcher_schedule(api, watcher);
     int error = watcher_visit(api, watcher, view, is_timed, budget);
     if (error != 0) watcher_fail(api, watcher, error, history_oldest(topics_history(view->topics)));
@@ -252,43 +267,45 @@ static void watcher_review(struct call *call)
     if (rc != 0) call_fail(call, rc, "the watch");
 }
 
+bool watcher_open(struct call *call, struct history_cursor cursor)
+{
+    struct api *api = call->connection->api;
+    struct watcher *watcher = api->watchers.count < API_WATCHERS_MAX
+                                  ? pool_take(&call->connection->budget, sizeof *watcher + cursor.prefix.count)
+                                  : NULL;
+    if (watcher == NULL) return false;
+    *watcher = (struct watcher){.subscriber.cursor = cursor,
+                                .topics = node_watch_view(api->node).topics,
+                                .call = call,
+                                .told_ns = api_now_ns(api)};
+    if (cursor.prefix.count > 0) memcpy(watcher->prefix, cursor.prefix.bytes, cursor.prefix.count);
+    watcher->subscriber.cursor.prefix.bytes = watcher->prefix;
+    if (!topics_subscribe(watcher->topics, &watcher->subscriber)) {
+        pool_give(&call->connection->budget, watcher);
+        return false;
+    }
+    call->watcher = watcher;
+    TAILQ_INSERT_TAIL(&api->watchers.queues[cursor.commands], watcher, link);
+    watcher_schedule(api, watcher);
+    api->watchers.count++;
+    return true;
+}
+
 static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *request,
                           const Lockstep__V1__Bookmark *start)
 {
-    struct api *api = call->connection->api;
-    struct history_cursor cursor = {.commands = request->commands,
-                                    .exact = request->exact,
-                                    .prefix = {request->prefix.data, request->prefix.len},
-                                    .position = start->position,
-                                    .number = start->number};
+    const struct history_cursor cursor = {.commands = request->commands,
+                                          .exact = request->exact,
+                                          .prefix = {request->prefix.data, request->prefix.len},
+                                          .position = start->position,
+                                          .number = start->number};
     int rc = admission_check_watch(call, &cursor);
-    if (rc != 0) {
+    if (rc != 0)
         call_fail(call, rc, "the watch");
-        return;
-    }
-    struct watcher *watcher = api->watchers.count < API_WATCHERS_MAX
-                                  ? pool_take(&call->connection->budget, sizeof *watcher + request->prefix.len)
-                                  : NULL;
-    if (watcher != NULL) {
-        cursor.prefix.bytes = watcher->prefix;
-        *watcher = (struct watcher){
-            .subscriber.cursor = cursor,
-            .topics = node_watch_view(api->node).topics,
-            .call = call,
-            .cluster_id = start->cluster_id,
-            .told_ns = api_now_ns(api),
-        };
-        if (request->prefix.len > 0) memcpy(watcher->prefix, request->prefix.data, request->prefix.len);
-    }
-    if (watcher == NULL || !topics_subscribe(watcher->topics, &watcher->subscriber)) {
-        pool_give(&call->connection->budget, watcher);
+    else if (watcher_open(call, cursor))
+        call->watcher->cluster_id = start->cluster_id;
+    else
         call_fail_full(call, "this node has no space for another watcher; ask another node");
-        return;
-    }
-    call->watcher = watcher;
-    TAILQ_INSERT_TAIL(&api->watchers.queues[watcher->subscriber.cursor.commands], watcher, link);
-    watcher_schedule(api, watcher);
-    api->watchers.count++;
 }
 
 static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
@@ -315,13 +332,14 @@ static void watcher_writable(struct call *call)
     topics_wake(call->watcher->topics, &call->watcher->subscriber);
 }
 
-static void watcher_end(struct call *call)
+void watcher_end(struct call *call)
 {
     struct api *api = call->connection->api;
     if (call->watcher == NULL) return;
     topics_unsubscribe(call->watcher->topics, &call->watcher->subscriber);
     TAILQ_REMOVE(&api->watchers.queues[call->watcher->subscriber.cursor.commands], call->watcher, link);
     pool_give(&call->connection->budget, call->watcher);
+    call->watcher = NULL;
     api->watchers.count--;
 }
 

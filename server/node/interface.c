@@ -58,6 +58,11 @@ enum node_machine_kind node_machine_kind_of(const struct node *node)
     return node->machine->kind;
 }
 
+const struct service_table *node_service(const struct node *node)
+{
+    return node->machine->service;
+}
+
 uint64_t node_machine_resident_bytes(const struct node *node)
 {
     const struct child *child = node->machine->child;

@@ -172,6 +172,9 @@ struct node_owner {
      * session's command gets that command's reply, or an error of sessions_find(); position 0 = the session does not
      * know the command. */
     void (*queried)(void *context, uint64_t tag, const struct reply *answer);
+    /* SV9: a partial answer to a step (statemachine/step.h), which counts only if `queried` follows without an error.
+     * May be NULL. */
+    void (*query_chunk)(void *context, uint64_t tag, const struct reply *answer);
     /* Error 0: the target leads now. If no target was named, some other member does, see node_leader().
      * ETIMEDOUT: the transfer failed. */
     void (*transferred)(void *context, uint64_t tag, int error);
@@ -355,6 +358,8 @@ bool node_machine_refuses(const struct node *node);
 /* The kind of the machine that has started here last. */
 enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_ENTITIES };
 enum node_machine_kind node_machine_kind_of(const struct node *node);
+/* The service of that machine, valid until the next iteration; NULL = it has none. */
+const struct service_table *node_service(const struct node *node);
 /* Whether the machine has applied all that was committed before this process started. */
 bool node_machine_has_caught_up(const struct node *node);
 /* The memory that the machine's process uses now; 0 = none runs. Reads a file of the kernel. */

@@ -179,20 +179,27 @@ __attribute__((format(printf, 2, 0))) static struct lockstep_bytes managed_forma
 
 /* --- replies and events --- */
 
-static void managed_reply(struct lockstep_state *state, struct lockstep_bytes bytes)
+static void managed_reply_append(struct managed_call *call, struct lockstep_bytes bytes)
 {
-    struct managed_call *call = managed_call_of(state);
     size_t total = call->reply_bytes + MIN(bytes.count, SIZE_MAX / 4);
     if (call->failure != 0 || !managed_call_allows_size(call, "a reply", total, 0, sizeof call->reply)) return;
     if (bytes.count > 0) memcpy(call->reply + call->reply_bytes, bytes.at, bytes.count);
     call->reply_bytes = total;
 }
 
+static void managed_reply(struct lockstep_state *state, struct lockstep_bytes bytes)
+{
+    if (state->call != NULL)
+        state->call->write(state->call, bytes.at, bytes.count);
+    else
+        managed_reply_append(managed_call_of(state), bytes);
+}
+
 static void managed_reject(struct lockstep_state *state, struct lockstep_bytes why)
 {
     struct managed_call *call = managed_call_of(state);
     if (call->failure == 0) call->reply_bytes = 0;
-    managed_reply(state, why);
+    managed_reply_append(call, why);
 }
 
 static void managed_emit(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes)
@@ -235,6 +242,7 @@ struct lockstep_state *managed_call_begin(struct managed_call *call, const struc
 {
     static const struct lockstep_command no_command = {.size = sizeof no_command, .client = ""};
     call->face.command = command != NULL ? command : &no_command;
+    call->face.call = NULL;
     call->may_change = may_change;
     call->failure = 0;
     call->reply_bytes = 0;

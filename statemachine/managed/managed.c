@@ -10,6 +10,8 @@
 
 #include "statemachine/managed/managed_internal.h"
 
+#define MANAGED_ONLY_SERVICE "this machine is a gRPC service; call its methods with a stub, grpcurl or curl"
+
 static void managed_answer(const struct managed_call *call, int result, struct lockstep_replies *replies)
 {
     enum lockstep_outcome outcome = result == 0 ? LOCKSTEP_OK : result > 0 ? LOCKSTEP_REJECT : LOCKSTEP_FATAL;
@@ -28,11 +30,22 @@ static void managed_log_failure(struct managed *managed, const char *function, i
     call->face.host->log(call->face.host->context, line);
 }
 
+static int managed_run_handler(struct managed *managed, struct lockstep_bytes payload)
+{
+    const struct lockstep_managed *definition = managed->definition;
+    struct lockstep_state *state = &managed->call.face;
+    if (state->command->kind == LOCKSTEP_CALL)
+        return definition->service->methods[state->command->method].handler(state, payload);
+    if (definition->apply != NULL) return definition->apply(state, payload);
+    managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, MANAGED_ONLY_SERVICE);
+    return 0;
+}
+
 /* MS6: only the end of the command counts, and a command that does not add to the state always passes. */
 static int managed_run_command(struct managed *managed, struct lockstep_bytes payload)
 {
     uint64_t before_bytes = managed_usage_bytes(managed);
-    int returned = managed->definition->apply(&managed->call.face, payload);
+    int returned = managed_run_handler(managed, payload);
     uint64_t bytes = managed_usage_bytes(managed), quota_bytes = managed_quota_bytes(managed);
     if (returned != 0 || managed->call.failure != 0 || bytes <= before_bytes) return returned;
     managed->refused_bytes = bytes > quota_bytes ? bytes - before_bytes : 0;
@@ -89,7 +102,7 @@ static int managed_apply(void *machine, struct lockstep_batch *batch, struct loc
         int result;
         managed->time_ns = command->time_ns;
         (void)managed_call_begin(call, command, true);
-        if (command->kind != LOCKSTEP_FROM_CLIENT)
+        if (command->kind != LOCKSTEP_FROM_CLIENT && command->kind != LOCKSTEP_CALL)
             result = managed_run_tick(managed, events);
         else if (command->entity == LOCKSTEP_ENTITY_OPERATOR)
             result = managed_call_end(call, managed_operate(managed, payload), events);
@@ -115,11 +128,30 @@ static int managed_query(void *machine, uint64_t entity, const uint8_t *query, s
         returned = managed_operate(managed, payload);
     else if (managed->definition->query != NULL)
         returned = managed->definition->query(state, payload);
+    else if (managed->definition->service != NULL)
+        managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, MANAGED_ONLY_SERVICE);
     else
         managed_call_refuse(&managed->call, LOCKSTEP_MALFORMED, "this machine has no queries; use `lockstep propose`");
     /* A query has changed nothing, so its fault is only a refusal, with the reason. */
     int result = managed_call_end(&managed->call, returned, NULL);
     managed_answer(&managed->call, result < 0 ? LOCKSTEP_FAULTED : result, replies);
+    return 0;
+}
+
+static int managed_serve(void *machine, struct lockstep_call *step)
+{
+    struct managed *managed = machine;
+    struct managed_call *call = &managed->call;
+    const struct lockstep_command asker = {.size = sizeof asker,
+                                           .kind = LOCKSTEP_CALL,
+                                           .client = step->client,
+                                           .cluster_id = step->cluster_id,
+                                           .method = step->method};
+    managed_call_begin(call, &asker, false)->call = step;
+    int result = managed_call_end(call, managed_run_handler(managed, step->request), NULL);
+    if (result == 0) return 0;
+    call->reply[MIN(call->reply_bytes, sizeof call->reply - 1)] = 0;
+    step->fail(step, result < 0 ? LOCKSTEP_FAULTED : result, call->reply);
     return 0;
 }
 
@@ -165,7 +197,7 @@ static int managed_open(const struct lockstep_host *host, void **ret_machine)
 
 const char *managed_find_mistake(const struct lockstep_managed *definition)
 {
-    if (definition->apply == NULL) return "it has no apply";
+    if (definition->apply == NULL && definition->service == NULL) return "it has no apply";
     if ((definition->due_ns == NULL) != (definition->tick == NULL))
         return "due_ns and tick come together or not at all";
     return NULL;
@@ -189,6 +221,8 @@ struct lockstep_machine managed_machine(const struct lockstep_managed *definitio
         .restore = managed_restore,
         .due_ns = definition->due_ns != NULL ? managed_due_ns : NULL,
         .definition = definition,
+        .service = definition->service,
+        .serve = managed_serve,
     };
 }
 

@@ -4,6 +4,7 @@
 #define LOCKSTEP_STATEMACHINE_MANAGED_MANAGED_INTERNAL_H
 
 #include "base/buffer.h"
+#include "lockstep/service.h"
 #include "statemachine/managed/managed.h"
 #include "statemachine/managed/tree.h"
 

@@ -48,3 +48,18 @@ shapes_descriptors = custom_target(input: 'shapes.proto', output: 'shapes.pb',
 dep_shapes = declare_dependency(include_directories: inc, link_with: lib_transcode, dependencies: dep_protobuf,
   sources: custom_target(input: ['../../proto/embed.py', shapes_descriptors], output: 'shapes.c', capture: true,
     command: [python, '@INPUT@', 'shapes_descriptors']))
+
+
+# A machine with every kind of method, in two versions, and linked in.
+service_machine_set = custom_target(input: 'service_machine.proto', output: 'service_machine.pb',
+  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--descriptor_set_out=@OUTPUT@', '@INPUT@'])
+service_machine_sources = [files('service_machine.c'),
+  custom_target(input: ['../../proto/embed.py', service_machine_set], output: 'service_machine_descriptors.h', capture: true,
+    command: [python, '@INPUT@', 'service_machine_descriptors'])]
+service_machines = []
+foreach version : ['1', '2']
+  service_machines += shared_module('service_machine_' + version, service_machine_sources, name_prefix: '', include_directories: inc,
+    c_args: '-DVERSION="' + version + '"')
+endforeach
+dep_service_machine = declare_dependency(include_directories: inc,
+  link_with: static_library('service_machine', service_machine_sources, include_directories: inc))

@@ -118,8 +118,10 @@ static bool queries_answer(struct apply *apply, const struct reply *reply)
 {
     struct mailbox_record record;
     if (!mailbox_peek(&apply->answers->open, &record)) return false;
-    mailbox_pass(&apply->answers->open);
-    (void)mailbox_release(&apply->answers->open);
+    if (!reply->is_partial) {
+        mailbox_pass(&apply->answers->open);
+        (void)mailbox_release(&apply->answers->open);
+    }
     apply->on_query_answered(apply->listener, record.type, reply);
     return true;
 }

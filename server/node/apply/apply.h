@@ -142,6 +142,7 @@ struct child {
     uint64_t start_ns;                         /* how long the child needed to start */
     uint64_t saved_ns, marked_ns; /* N1: status.apply_ns at the last snapshot for the disk, and at the last marker */
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
+    bool has_shown_service;       /* SV1: machine.c has read this machine's table */
     bool writes_history;          /* W4: events.c has begun to take this machine's records */
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
@@ -281,6 +282,7 @@ struct node_machine {
     struct child *successor;
     bool can_snapshot; /* the newest version that ran here has snapshot functions */
     enum node_machine_kind kind;
+    struct service_table *service;  /* of the machine that has started last; NULL = it has none */
     const log_position *unanswered; /* see node_machine_answer_from() */
     struct log_point reached;       /* the furthest that any machine of this process has applied */
     uint64_t skipped;               /* see node_machine_skipped() */

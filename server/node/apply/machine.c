@@ -10,6 +10,7 @@
  * Nothing here is stored. After a restart the node meets the same faults again. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -252,6 +253,22 @@ static void machine_follow_child(struct apply *apply)
     if (status->at_end) machine_succeed(apply);
 }
 
+/* SV1: the child has started. The table of the previous child stays until then, so that calls wait for a restart. */
+static void machine_learn_service(struct apply *apply)
+{
+    struct node_machine *m = apply->machine;
+    struct service_table *service = NULL;
+    char why[CHANNEL_TEXT_BYTES_MAX];
+    uint64_t count = m->child->channel.board->service_bytes;
+    int rc = count > 0 ? service_table_read(m->child->channel.service, count, &service, why, sizeof why) : 0;
+    if (rc == LOCKSTEP_ENOMEM) return; /* the next iteration tries again */
+    if (rc != 0) node_log(apply, NODE_LOG_ERROR, "the machine's methods are not served: %s", why);
+    free(m->service);
+    m->service = service;
+    m->kind = m->child->status.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
+    m->child->has_shown_service = true;
+}
+
 void node_machine_step(struct apply *apply)
 {
     struct node_machine *m = apply->machine;
@@ -265,8 +282,7 @@ void node_machine_step(struct apply *apply)
         m->snapshot_owed = true;
         node_reports_soon(apply);
     }
-    if (m->child != NULL && m->child->status.started)
-        m->kind = m->child->status.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
+    if (m->child != NULL && m->child->status.started && !m->child->has_shown_service) machine_learn_service(apply);
     if (m->child != NULL && m->child->status.started && m->can_snapshot != m->child->status.can_snapshot) {
         m->can_snapshot = m->child->status.can_snapshot;
         storage_keep_set(apply->storage, node_snapshots_keep_bytes(apply));
@@ -319,4 +335,10 @@ static int machine_open(struct apply *apply)
     return 0;
 }
 
-const struct apply_module node_machine_module = {NODE_STATE(machine), .open = machine_open, .status = machine_status};
+static void machine_close(struct apply *apply)
+{
+    free(apply->machine->service);
+}
+
+const struct apply_module node_machine_module = {NODE_STATE(machine), .open = machine_open, .close = machine_close,
+                                                 .status = machine_status};

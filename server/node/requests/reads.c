@@ -442,6 +442,11 @@ void node_reads_answer(struct requests *requests, uint32_t tag, const struct rep
     lk_assert(tag < requests->options.queries_max);
     const struct node_query_slot *slot = &requests->reads->table[tag];
     lk_assert(slot->state == NODE_QUERY_RUNNING);
+    if (answer->is_partial) {
+        if (slot->origin == NODE_ORIGIN_HERE && requests->owner.query_chunk != NULL)
+            requests->owner.query_chunk(requests->owner.context, slot->tag, answer);
+        return;
+    }
     bool shows_too_much = slot->era != node_era(&requests->replication) && answer->index > slot->shows_max;
     read_settle(requests, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
 }

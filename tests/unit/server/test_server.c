@@ -74,7 +74,12 @@ static void changed(void *context)
 
 struct node_owner api_node_owner(struct api *api)
 {
-    return (struct node_owner){api, proposed, queried, transferred, member_changed, changed, NULL, NULL};
+    return (struct node_owner){.context = api,
+                               .proposed = proposed,
+                               .queried = queried,
+                               .transferred = transferred,
+                               .member_changed = member_changed,
+                               .changed = changed};
 }
 
 void api_attach(struct api *api, struct node *node)

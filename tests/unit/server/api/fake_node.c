@@ -133,6 +133,16 @@ enum node_machine_kind node_machine_kind_of(const struct node *node)
     return node->status.runner.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
 }
 
+const struct service_table *node_service(const struct node *node)
+{
+    return node->service;
+}
+
+bool node_machine_has_caught_up(const struct node *node)
+{
+    return node->status.runner.started;
+}
+
 bool node_machine_refuses(const struct node *node)
 {
     return node->status.machine_halted;

@@ -27,6 +27,7 @@ struct node {
     struct node_status status;
     struct overview overview;
     struct node_watch_view view;
+    const struct service_table *service;
     unsigned leader; /* slot */
     int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */
     bool hands_over;

@@ -1,0 +1,91 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* descriptors.c - see descriptors.h. */
+#include "proto/descriptors.h"
+
+bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct span *ret)
+{
+    struct lockstep_wire_field field;
+    while (lockstep_wire_next(wire, &field) == 1) {
+        if (field.number != number || field.type != LOCKSTEP_WIRE_BYTES) continue;
+        *ret = (struct span){field.bytes, field.count};
+        return true;
+    }
+    return false;
+}
+
+struct span descriptor_field(struct span message, uint32_t number)
+{
+    struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
+    struct span found = {(const uint8_t *)"", 0};
+    (void)descriptor_next(&wire, number, &found);
+    return found;
+}
+
+bool descriptor_flag(struct span message, uint32_t number)
+{
+    struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
+    struct lockstep_wire_field field;
+    while (lockstep_wire_next(&wire, &field) == 1)
+        if (field.number == number && field.value != 0) return true;
+    return false;
+}
+
+bool descriptors_find_file(struct span set, struct span name, struct span *ret)
+{
+    struct lockstep_wire wire = lockstep_wire_of(set.at, set.bytes);
+    while (descriptor_next(&wire, DESCRIPTOR_SET_FILE, ret)) {
+        struct span found = descriptor_field(*ret, DESCRIPTOR_NAME);
+        if (found.bytes == name.bytes && memcmp(found.at, name.at, name.bytes) == 0) return true;
+    }
+    return false;
+}
+
+/* If `symbol` begins with the whole word `name`, remove the word and the dot after it from `symbol`. Returns whether
+ * the word was there. */
+static bool symbol_take_name(struct span *symbol, struct span name)
+{
+    if (symbol->bytes < name.bytes || memcmp(symbol->at, name.at, name.bytes) != 0) return false;
+    if (symbol->bytes > name.bytes && symbol->at[name.bytes] != '.') return false;
+    size_t skip = symbol->bytes > name.bytes ? name.bytes + 1 : name.bytes;
+    symbol->at += skip;
+    symbol->bytes -= skip;
+    return true;
+}
+
+/* Replace *element by the element in its fields `number` whose name `symbol` begins with, and remove that name from
+ * `symbol`. false = there is none. */
+static bool symbol_descend(struct span *symbol, struct span *element, uint32_t number)
+{
+    struct lockstep_wire wire = lockstep_wire_of(element->at, element->bytes);
+    for (struct span inner; symbol->bytes > 0 && descriptor_next(&wire, number, &inner);) {
+        if (!symbol_take_name(symbol, descriptor_field(inner, DESCRIPTOR_NAME))) continue;
+        *element = inner;
+        return true;
+    }
+    return false;
+}
+
+/* *element is a file at first. */
+static enum descriptor_kind symbol_find_in_file(struct span *symbol, struct span *element)
+{
+    struct span package = descriptor_field(*element, DESCRIPTOR_FILE_PACKAGE);
+    if (package.bytes > 0 && !symbol_take_name(symbol, package)) return DESCRIBES_NOTHING;
+    if (symbol_descend(symbol, element, DESCRIPTOR_FILE_SERVICE))
+        return symbol_descend(symbol, element, DESCRIPTOR_SERVICE_METHOD) ? DESCRIBES_METHOD : DESCRIBES_SERVICE;
+    if (symbol_descend(symbol, element, DESCRIPTOR_FILE_ENUM)) return DESCRIBES_ENUM;
+    if (!symbol_descend(symbol, element, DESCRIPTOR_FILE_MESSAGE)) return DESCRIBES_NOTHING;
+    while (symbol_descend(symbol, element, DESCRIPTOR_MESSAGE_NESTED)) continue;
+    return symbol_descend(symbol, element, DESCRIPTOR_MESSAGE_ENUM) ? DESCRIBES_ENUM : DESCRIBES_MESSAGE;
+}
+
+struct descriptor descriptors_find_symbol(struct span set, struct span symbol)
+{
+    struct lockstep_wire wire = lockstep_wire_of(set.at, set.bytes);
+    for (struct descriptor found; descriptor_next(&wire, DESCRIPTOR_SET_FILE, &found.file);) {
+        struct span rest = symbol;
+        found.element = found.file;
+        found.kind = symbol_find_in_file(&rest, &found.element);
+        if (found.kind != DESCRIBES_NOTHING && rest.bytes == 0) return found;
+    }
+    return (struct descriptor){.kind = DESCRIBES_NOTHING};
+}

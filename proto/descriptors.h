@@ -1,0 +1,54 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* descriptors.h - searches a FileDescriptorSet, as protoc --descriptor_set_out writes it, without decoding it first.
+ * Pure; any thread. The set is input: a search ends at the first malformed field, and takes time linear in the set's size.
+ * All results point into the set.
+ * Source: the protobuf project's descriptor.proto. */
+#ifndef LOCKSTEP_PROTO_DESCRIPTORS_H
+#define LOCKSTEP_PROTO_DESCRIPTORS_H
+
+#include "lockstep/wire.h"
+
+/* The numbers of the fields. Every descriptor has its name in field 1. */
+enum {
+    DESCRIPTOR_NAME = 1,
+    DESCRIPTOR_SET_FILE = 1,
+    DESCRIPTOR_FILE_PACKAGE = 2,
+    DESCRIPTOR_FILE_IMPORT = 3,
+    DESCRIPTOR_FILE_MESSAGE = 4,
+    DESCRIPTOR_FILE_ENUM = 5,
+    DESCRIPTOR_FILE_SERVICE = 6,
+    DESCRIPTOR_MESSAGE_NESTED = 3,
+    DESCRIPTOR_MESSAGE_ENUM = 4,
+    DESCRIPTOR_SERVICE_METHOD = 2,
+    DESCRIPTOR_METHOD_REQUEST = 2,
+    DESCRIPTOR_METHOD_RESPONSE = 3,
+    DESCRIPTOR_METHOD_STREAMS_REQUESTS = 5,
+    DESCRIPTOR_METHOD_STREAMS_RESPONSES = 6,
+};
+
+/* An encoded message, or a text. */
+struct span {
+    const uint8_t *at;
+    size_t bytes;
+};
+
+enum descriptor_kind { DESCRIBES_NOTHING, DESCRIBES_MESSAGE, DESCRIBES_ENUM, DESCRIBES_SERVICE, DESCRIBES_METHOD };
+
+struct descriptor {
+    enum descriptor_kind kind;
+    struct span file, element;
+};
+
+/* The next field of bytes with this number. false = there is none. */
+bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct span *ret);
+/* The first field of bytes with this number; empty if there is none. */
+struct span descriptor_field(struct span message, uint32_t number);
+/* Whether the message has a field with this number that is true. */
+bool descriptor_flag(struct span message, uint32_t number);
+
+/* Find a file by its name, such as "bank.proto". */
+bool descriptors_find_file(struct span set, struct span name, struct span *ret);
+/* Find what a full name, such as "bank.v1.Bank.Deposit", stands for. */
+struct descriptor descriptors_find_symbol(struct span set, struct span symbol);
+
+#endif

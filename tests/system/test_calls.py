@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A machine's own gRPC service, with real processes. The machine is tests/support/service_machine.c."""
+import queue
+
+import grpc
+from google.protobuf import descriptor_pb2, message_factory
+
+from harness import process, settings
+from harness.api import CALL_SECONDS, trailers
+from harness.case import Case, main
+from harness.cluster import until
+
+SUPPORT = settings.BUILD / "tests/support"
+FILES = descriptor_pb2.FileDescriptorSet.FromString((SUPPORT / "service_machine.pb").read_bytes()).file
+Note = message_factory.GetMessages(FILES)["test.v1.Note"]
+Status = grpc.StatusCode
+
+
+class Counter:
+    """A stub for one node."""
+
+    def __init__(self, case, node):
+        self.channel = grpc.insecure_channel(node.client_endpoint, [("grpc.max_receive_message_length", -1)])
+        case.addCleanup(self.channel.close)
+
+    def method(self, shape, name):
+        return getattr(self.channel, shape)(f"/test.v1.Counter/{name}", Note.SerializeToString, Note.FromString)
+
+    def call(self, name, text="", number=0):
+        return self.method("unary_unary", name)(Note(text=text, number=number), timeout=6 * CALL_SECONDS,
+                                                wait_for_ready=True)
+
+    def follow(self, number, text=""):
+        return self.method("unary_stream", "Follow")(Note(text=text, number=number), timeout=12 * CALL_SECONDS)
+
+    def talk(self, name, notes):
+        return self.method("stream_stream", name)(iter(notes), timeout=6 * CALL_SECONDS)
+
+
+class Calls(Case):
+    def begin(self, nodes=3):
+        self.nodes = self.cluster(nodes=nodes, machine=str(SUPPORT / "service_machine_1.so")).start()
+        self.leader = self.nodes.settled()
+        self.node = self.nodes.followers(self.leader)[0] if nodes > 1 else self.leader
+        self.counter = Counter(self, self.node)
+
+    def fails(self, status, words, function, *arguments):
+        with self.assertRaises(grpc.RpcError) as caught:
+            function(*arguments)
+        self.assertEqual(caught.exception.code(), status, caught.exception.details())
+        self.assertIn(words, caught.exception.details())
+        return trailers(caught.exception).get("lockstep-outcome")
+
+    def test_a_follower_serves_every_kind_of_method(self):  # SV3, SV6, SV9, SV10
+        self.begin()
+        counter = self.counter
+        totals = counter.follow(1)
+        self.assertEqual(counter.call("Add", number=2).number, 2)
+        self.assertEqual([next(totals).number for _ in range(2)], [1, 2])
+        self.assertEqual([note.number for note in counter.talk("AddEach", [Note(number=1)] * 3)], [3, 4, 5])
+        self.assertEqual([next(totals).number for _ in range(3)], [3, 4, 5])
+        self.assertEqual(Counter(self, self.leader).call("Add", number=1).number, 6)
+        self.assertEqual(counter.call("Get").number, 6)
+        self.assertEqual(counter.call("Node").text, self.node.name)
+        self.assertEqual([note.number for note in counter.talk("Talk", [Note(), Note(), Note(text="bye")])], [1, 2, 3])
+        self.assertTrue(counter.call("Get", "large", 40_000_000).text == "0123456789" * 4_000_000)
+        large = counter.follow(1, "large")
+        self.assertEqual([(note.number, len(note.text)) for _, note in zip(range(6), large)],
+                         [(number, 2 << 20) for number in range(1, 7)])
+
+    def test_a_refusal_or_a_mistake_costs_only_its_own_call(self):  # SV2, SV5
+        self.begin(nodes=1)
+        call = self.counter.call
+        totals = self.counter.follow(1)
+        for method in "Add", "Get":
+            self.assertEqual(self.fails(Status.NOT_FOUND, "nö", call, method, "refuse", 5), "refused")
+            self.fails(Status.UNKNOWN, "code 17: nö", call, method, "refuse", 17)
+        self.fails(Status.UNIMPLEMENTED, "no such method", call, "Unserved")
+        self.fails(Status.INTERNAL, "two responses", call, "Get", "twice")
+        self.fails(Status.INTERNAL, "another step of a unary query", call, "Get", "resume")
+        self.fails(Status.INTERNAL, "returned an error", call, "Get", "error")
+        self.fails(Status.INTERNAL, "over 256 MiB", call, "Get", "large", 256 << 20)
+        self.fails(Status.INTERNAL, "over 256 KiB", list, self.counter.follow(1, "cursor"))
+        self.fails(Status.INTERNAL, "the machine failed at this query", call, "Get", "crash")
+        self.assertEqual(self.fails(Status.ABORTED, "was skipped", call, "Add", "crash"), "skipped")
+        answers = self.counter.talk("AddEach", [Note(number=1), Note(text="refuse", number=9), Note(number=1)])
+        self.assertEqual(next(answers).number, 1)
+        self.fails(Status.FAILED_PRECONDITION, "nö", next, answers)
+        refused = self.counter.follow(1, "refuse")
+        self.assertEqual(next(refused).number, 1)
+        self.fails(Status.NOT_FOUND, "nö", next, refused)
+        self.assertEqual(call("Get").number, 1)
+        self.assertEqual(next(totals).number, 1)  # the crashes have only paused this stream
+
+    def test_an_upgrade_and_the_loss_of_the_quorum_end_streams(self):  # SV4, SV8
+        self.begin()
+        notes = queue.Queue()
+        self.addCleanup(notes.put, None)
+        totals, talk = self.counter.follow(0), self.counter.talk("Talk", iter(notes.get, None))
+        notes.put(Note())
+        self.assertEqual((next(totals).number, next(talk).number), (0, 1))
+        code, _, errors = process.run([settings.PROGRAM, "machine", "upgrade", SUPPORT / "service_machine_2.so",
+                                       "--to", self.leader.client_endpoint], seconds=settings.timeout(60))
+        self.assertEqual(code, 0, errors)
+        for stream in totals, talk:
+            self.fails(Status.UNAVAILABLE, "upgraded", next, stream)
+
+        totals = self.counter.follow(0)
+        next(totals)
+        others = [node for node in self.nodes.nodes if node is not self.node]
+        for node in others:
+            node.kill()
+        self.fails(Status.UNAVAILABLE, "", next, totals)
+        self.assertEqual(self.counter.call("Node").text, self.node.name)
+        others[0].start()
+        until(lambda: self.node.status_now().leader, settings.timeout(30), lambda: "no leader")
+        self.assertEqual(self.counter.call("Add", number=1).number, 1)
+
+
+if __name__ == "__main__":
+    main()
