@@ -41,6 +41,7 @@ pub struct lockstep_state_calls {
     pub emit: unsafe extern "C" fn(*mut lockstep_state, lockstep_bytes, lockstep_bytes),
     pub scratch: *const c_void,
     pub format: *const c_void,
+    pub usage: *const c_void,
 }
 
 #[repr(C)]

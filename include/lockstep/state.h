@@ -65,6 +65,12 @@ struct lockstep_range {
     struct lockstep_bytes key LOCKSTEP_OPTIONAL, value LOCKSTEP_OPTIONAL;
 };
 
+/* The same on every replica. */
+struct lockstep_usage {
+    uint64_t bytes; /* of all keys and values, and LOCKSTEP_STATE_OVERHEAD_BYTES for each pair */
+    uint64_t quota_bytes;
+};
+
 struct lockstep_state;
 
 /* The functions that the inline functions below call. */
@@ -80,6 +86,7 @@ struct lockstep_state_calls {
     void (*emit)(struct lockstep_state *state, struct lockstep_bytes name, struct lockstep_bytes bytes);
     void *(*scratch)(struct lockstep_state *state, size_t bytes);
     struct lockstep_bytes (*format)(struct lockstep_state *state, const char *format, va_list arguments);
+    struct lockstep_usage (*usage)(struct lockstep_state *state);
 };
 
 /* The first argument of every call; valid until the call returns. */
@@ -156,6 +163,12 @@ static inline bool lockstep_next(struct lockstep_state *state, struct lockstep_r
 static inline uint64_t lockstep_count(struct lockstep_state *state, const struct lockstep_range *range)
 {
     return state->calls->count(state, range);
+}
+
+/* The size of the map with the call's changes, and its quota. For a machine that makes space before lockstep refuses a command. */
+static inline struct lockstep_usage lockstep_usage(struct lockstep_state *state)
+{
+    return state->calls->usage(state);
 }
 
 /* --- making keys and values --- */

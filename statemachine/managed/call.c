@@ -140,6 +140,12 @@ static uint64_t managed_count(struct lockstep_state *state, const struct lockste
     return call->failure == 0 ? tree_count(call->tree, range) : 0;
 }
 
+static struct lockstep_usage managed_usage(struct lockstep_state *state)
+{
+    const struct managed *managed = (const void *)((const char *)state - offsetof(struct managed, call));
+    return (struct lockstep_usage){managed_usage_bytes(managed), managed_quota_bytes(managed)};
+}
+
 /* --- scratch memory --- */
 
 static void *managed_scratch(struct lockstep_state *state, size_t bytes)
@@ -233,6 +239,7 @@ static const struct lockstep_state_calls managed_calls = {
     .emit = managed_emit,
     .scratch = managed_scratch,
     .format = managed_format,
+    .usage = managed_usage,
 };
 
 /* --- the beginning and the end of a call --- */
