@@ -64,7 +64,7 @@ foreach name, sources : machine_sources
   machine = shared_module(name, sources, name_prefix: '', include_directories: inc,
     gnu_symbol_visibility: 'hidden', c_args: '-ffp-contract=off',
     install: true, install_dir: machines_directory)
-  set_variable('machine_' + name, machine)
+  set_variable('machine_' + name.underscorify(), machine)
 endforeach
 
 # The program loads this module at the first call with JSON (proto/transcode.h), from its own folder or the installed one.

@@ -3,3 +3,4 @@ machine_sources = {
   'counter': files('counter.c'),
   'kv': files('kv.c'),
 }
+subdir('etcd_api')

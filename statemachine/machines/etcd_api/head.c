@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* head.c - the beginning and the end of every call, and all that only the head decides: the clock, compaction and ticks.
+ * Rules, worded in README.md: ET5 compaction-with-grace; ET6 bounded; ET7 lease-clock; ET9 another-incarnation. */
+#include "etcd.h"
+
+#define GRACE_NS           (10 * ETCD_SECOND_NS)
+#define TICK_NS            (ETCD_SECOND_NS / 2)
+#define CLOCK_STEP_NS_MAX  ETCD_SECOND_NS
+#define INCARNATION_OFFSET 1000000000 /* revisions */
+
+static const uint8_t head_table = ETCD_HEAD;
+static const struct lockstep_bytes head_key = {&head_table, 1};
+
+/* false = no command or tick has come yet. */
+static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
+{
+    struct lockstep_bytes stored;
+    *ret = (struct etcd_head){.revision = 1, .compacted = -1};
+    if (!lockstep_get(state, head_key, &stored)) return false;
+    memcpy(ret, stored.at, MIN(stored.count, sizeof *ret));
+    return true;
+}
+
+static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
+{
+    const struct lockstep_command *command = state->command;
+    struct etcd_head *head = &etcd->head;
+    *etcd = (struct etcd){.state = state};
+    if (etcd_head_read(state, head) && head->cluster_id != command->cluster_id) {
+        /* ET9: a query computes the same jump as the first command, which keeps it. */
+        head->revision += INCARNATION_OFFSET;
+        head->compacted = head->freeable = head->revision;
+        head->freed = head->revision - 1;
+        head->term = 0;
+    }
+    head->cluster_id = command->cluster_id;
+    if (state->call != NULL) return;
+    if (command->term == head->term && command->time_ns > head->time_ns) /* ET7 */
+        head->clock_ns += MIN(command->time_ns - head->time_ns, CLOCK_STEP_NS_MAX);
+    head->term = command->term;
+    head->time_ns = command->time_ns;
+    etcd->before = lockstep_usage(state);
+    etcd->history_bytes_before = head->history_bytes;
+}
+
+/* ET6. Once the history is empty, a command that adds no live data has not raised the usage, so MS6 lets it pass.
+ * After an operator has lowered the quota, each command frees only a bounded part of the excess. */
+static void etcd_keep_limits(struct etcd *etcd)
+{
+    const uint64_t quota_bytes = etcd->before.quota_bytes, history_bytes_max = etcd_history_bytes_max(etcd);
+    const uint64_t live_bytes = lockstep_usage(etcd->state).bytes - etcd->head.history_bytes;
+    if (live_bytes > etcd->before.bytes - etcd->history_bytes_before && live_bytes > quota_bytes - history_bytes_max) {
+        (void)etcd_refuse(etcd, ETCD_NO_SPACE);
+        return;
+    }
+    for (unsigned count = 0;; count++) {
+        uint64_t bytes = live_bytes + etcd->head.history_bytes;
+        if (etcd->head.history_bytes <= history_bytes_max && bytes <= quota_bytes) return;
+        if (count >= ETCD_TICK_CHANGES_MAX && bytes <= etcd->before.bytes) return;
+        if (!etcd_free_oldest(etcd, INT64_MAX)) return;
+    }
+}
+
+int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
+             void (*function)(struct etcd *etcd, struct lockstep_bytes request))
+{
+    struct etcd etcd;
+    bool is_command = state->call == NULL;
+    etcd_begin(&etcd, state);
+    if (is_command && request.count > ETCD_REQUEST_BYTES_MAX) (void)etcd_refuse(&etcd, ETCD_REQUEST_TOO_LARGE);
+    if (etcd.status == 0) function(&etcd, request);
+    if (etcd.status == 0 && is_command) etcd_keep_limits(&etcd);
+    if (etcd.status != 0) return lockstep_reject(state, etcd.status, etcd.why);
+    if (is_command) lockstep_put(state, head_key, (struct lockstep_bytes){&etcd.head, sizeof etcd.head});
+    etcd_write_flush(&etcd);
+    return 0;
+}
+
+/* --- compaction --- */
+
+/* ET5: a compaction that comes during a grace period waits for the next period. */
+static void etcd_grace_begin(struct etcd_head *head)
+{
+    head->in_grace = MAX(head->compacted, 0);
+    head->grace_end_ns = head->clock_ns + GRACE_NS;
+}
+
+void etcd_serve_compact(struct etcd *etcd, struct lockstep_bytes bytes)
+{
+    struct etcd_head *head = &etcd->head;
+    struct etcd_message request;
+    if (!etcd_read(etcd, bytes, "vv", &request)) return;
+    const int64_t revision = request.numbers[1];
+    if (revision <= head->compacted || revision > head->revision) {
+        (void)etcd_refuse(etcd, revision <= head->compacted ? ETCD_COMPACTED : ETCD_FUTURE_REVISION);
+        return;
+    }
+    head->compacted = revision;
+    if (head->in_grace == 0) etcd_grace_begin(head);
+    etcd_write_header(etcd, head->revision, 0);
+}
+
+static void etcd_free_compacted(struct etcd *etcd)
+{
+    struct etcd_head *head = &etcd->head;
+    if (head->in_grace != 0 && head->clock_ns >= head->grace_end_ns) {
+        head->freeable = MAX(head->freeable, head->in_grace);
+        if (head->compacted > head->in_grace)
+            etcd_grace_begin(head);
+        else
+            head->in_grace = 0;
+    }
+    for (unsigned count = 0; head->freeable != 0 && count < ETCD_TICK_CHANGES_MAX; count++)
+        if (!etcd_free_oldest(etcd, head->freeable)) head->freeable = 0;
+}
+
+/* --- ticks --- */
+
+uint64_t etcd_due_ns(struct lockstep_state *state)
+{
+    struct etcd_head head;
+    /* ET9: the first tick records the cluster's id, so that even a backup of an empty store is recognised. */
+    if (!etcd_head_read(state, &head) || head.freeable != 0) return head.time_ns;
+    uint64_t deadline_ns = etcd_leases_deadline_ns(state);
+    if (head.in_grace != 0) deadline_ns = MIN(deadline_ns, head.grace_end_ns);
+    if (deadline_ns == LOCKSTEP_NEVER) return LOCKSTEP_NEVER;
+    return head.time_ns + MIN(deadline_ns - MIN(deadline_ns, head.clock_ns), TICK_NS);
+}
+
+static void etcd_serve_tick(struct etcd *etcd, struct lockstep_bytes bytes)
+{
+    (void)bytes;
+    etcd_leases_expire(etcd);
+    etcd_free_compacted(etcd);
+}
+
+int etcd_tick(struct lockstep_state *state)
+{
+    return etcd_run(state, (struct lockstep_bytes){0}, etcd_serve_tick);
+}

@@ -1,0 +1,205 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* range.c - the method Range. In the order of the keys, a Range visits only the keys that it returns or filters out.
+ * Any other order keeps the first `limit` versions in a heap. Versions that compare equal stay in the order of their keys. */
+#include "etcd.h"
+
+enum {
+    RANGE_KEY = 1,
+    RANGE_END,
+    RANGE_LIMIT,
+    RANGE_REVISION,
+    RANGE_ORDER,
+    RANGE_TARGET,
+    RANGE_SERIALIZABLE,
+    RANGE_KEYS_ONLY,
+    RANGE_COUNT_ONLY,
+    RANGE_MODIFIED_MIN,
+    RANGE_MODIFIED_MAX,
+    RANGE_CREATED_MIN,
+    RANGE_CREATED_MAX,
+};
+enum { RESPONSE_VERSIONS = 2, RESPONSE_MORE, RESPONSE_COUNT };
+enum { ORDER_NONE, ORDER_ASCEND, ORDER_DESCEND };
+enum { TARGET_KEY, TARGET_NUMBER, TARGET_CREATED, TARGET_MODIFIED, TARGET_VALUE };
+
+/* --- sorting --- */
+
+struct etcd_sorted {
+    struct lockstep_bytes stored;
+    struct lockstep_bytes text; /* the target is either this or the number */
+    int64_t number, place;
+};
+
+/* The root is the element that comes last. */
+struct etcd_heap {
+    struct etcd_sorted *elements;
+    size_t count, capacity;
+    bool descends;
+};
+
+static bool etcd_heap_is_before(const struct etcd_heap *heap, const struct etcd_sorted *a, const struct etcd_sorted *b)
+{
+    int order = a->number != b->number ? (a->number > b->number) * 2 - 1 : etcd_compare_bytes(a->text, b->text);
+    return order == 0 ? a->place < b->place : (order < 0) != heap->descends;
+}
+
+static void etcd_heap_replace_root(struct etcd_heap *heap, struct etcd_sorted element)
+{
+    struct etcd_sorted *elements = heap->elements;
+    size_t at = 0;
+    for (size_t child; (child = 2 * at + 1) < heap->count; at = child) {
+        if (child + 1 < heap->count && etcd_heap_is_before(heap, &elements[child], &elements[child + 1])) child++;
+        if (!etcd_heap_is_before(heap, &element, &elements[child])) break;
+        elements[at] = elements[child];
+    }
+    elements[at] = element;
+}
+
+static void etcd_heap_offer(struct etcd_heap *heap, struct etcd_sorted element)
+{
+    struct etcd_sorted *elements = heap->elements;
+    if (heap->count == heap->capacity) {
+        if (etcd_heap_is_before(heap, &element, &elements[0])) etcd_heap_replace_root(heap, element);
+        return;
+    }
+    size_t at = heap->count++;
+    for (; at > 0 && etcd_heap_is_before(heap, &elements[(at - 1) / 2], &element); at = (at - 1) / 2)
+        elements[at] = elements[(at - 1) / 2];
+    elements[at] = element;
+}
+
+/* Put the elements in order, and return their number. They are no heap afterwards. */
+static size_t etcd_heap_sort(struct etcd_heap *heap)
+{
+    const size_t count = heap->count;
+    while (heap->count > 1) {
+        const struct etcd_sorted root = heap->elements[0], leaf = heap->elements[--heap->count];
+        etcd_heap_replace_root(heap, leaf);
+        heap->elements[heap->count] = root;
+    }
+    return count;
+}
+
+static struct etcd_sorted etcd_sorted_of(const struct etcd_version *version, int64_t target, int64_t place)
+{
+    struct etcd_sorted element = {.stored = version->stored, .place = place};
+    if (target == TARGET_NUMBER) element.number = version->number;
+    if (target == TARGET_CREATED) element.number = version->created;
+    if (target == TARGET_MODIFIED) element.number = version->modified.revision;
+    if (target == TARGET_VALUE) element.text = version->value;
+    return element;
+}
+
+/* --- the method --- */
+
+bool etcd_range_read(struct etcd *etcd, struct lockstep_bytes bytes, struct etcd_message *ret)
+{
+    if (!etcd_read(etcd, bytes, "bbvvvvvvvvvvv", ret)) return false;
+    if (ret->bytes[RANGE_KEY].count == 0) return etcd_refuse(etcd, ETCD_EMPTY_KEY);
+    if ((uint64_t)ret->numbers[RANGE_ORDER] > ORDER_DESCEND || (uint64_t)ret->numbers[RANGE_TARGET] > TARGET_VALUE)
+        return etcd_refuse(etcd, ETCD_INVALID_SORT);
+    return true;
+}
+
+static bool etcd_revision_is_readable(struct etcd *etcd, int64_t revision)
+{
+    if (revision > etcd->head.revision) return etcd_refuse(etcd, ETCD_FUTURE_REVISION);
+    return revision >= etcd->head.compacted || etcd_refuse(etcd, ETCD_COMPACTED);
+}
+
+/* Only within a Txn does etcd compare a negative revision with the compaction. */
+void etcd_range_check(struct etcd *etcd, struct lockstep_bytes bytes)
+{
+    struct etcd_message request;
+    if (etcd_range_read(etcd, bytes, &request) && request.numbers[RANGE_REVISION] != 0)
+        (void)etcd_revision_is_readable(etcd, request.numbers[RANGE_REVISION]);
+}
+
+static bool etcd_is_within(int64_t number, int64_t min, int64_t max)
+{
+    return (min == 0 || number >= min) && (max == 0 || number <= max);
+}
+
+static bool etcd_range_wants(const int64_t *options, const struct etcd_version *version)
+{
+    return etcd_is_within(version->modified.revision, options[RANGE_MODIFIED_MIN], options[RANGE_MODIFIED_MAX]) &&
+           etcd_is_within(version->created, options[RANGE_CREATED_MIN], options[RANGE_CREATED_MAX]);
+}
+
+static void etcd_range_write(struct etcd *etcd, const int64_t *options, const struct etcd_version *version)
+{
+    if (options[RANGE_KEYS_ONLY] == 0) {
+        etcd_write_bytes(etcd, RESPONSE_VERSIONS, version->encoded);
+        return;
+    }
+    size_t key_value = etcd_write_open(etcd, RESPONSE_VERSIONS);
+    etcd_write_bytes(etcd, 1, version->key);
+    etcd_write_number(etcd, 2, version->created);
+    etcd_write_number(etcd, 3, version->modified.revision);
+    etcd_write_number(etcd, 4, version->number);
+    etcd_write_number(etcd, 6, version->lease);
+    etcd_write_close(etcd, key_value);
+}
+
+/* These two write the versions and `more`, and return the count. */
+static int64_t etcd_range_by_key(struct etcd *etcd, const int64_t *options, struct etcd_span span, int64_t revision,
+                                 int64_t limit)
+{
+    struct etcd_scan scan;
+    struct etcd_version version;
+    int64_t count = 0, wanted = 0;
+    etcd_scan_begin(etcd, &scan, span, revision, options[RANGE_ORDER] == ORDER_DESCEND);
+    for (; etcd_scan_next(etcd, &scan, &version); count++) {
+        if (!etcd_range_wants(options, &version)) continue;
+        if (wanted++ == limit) {
+            etcd_write_number(etcd, RESPONSE_MORE, true);
+            return etcd_count(etcd, span, revision);
+        }
+        etcd_range_write(etcd, options, &version);
+    }
+    return count;
+}
+
+static int64_t etcd_range_sorted(struct etcd *etcd, const int64_t *options, struct etcd_span span, int64_t revision,
+                                 int64_t limit)
+{
+    struct etcd_scan scan;
+    struct etcd_version version;
+    const int64_t count = etcd_count(etcd, span, revision);
+    struct etcd_heap heap = {.capacity = (size_t)MIN(count, limit), .descends = options[RANGE_ORDER] == ORDER_DESCEND};
+    if (count == 0 || (heap.elements = etcd_allocate(etcd, heap.capacity * sizeof *heap.elements)) == NULL) return 0;
+    /* With a target, but without an order and filters, etcd sorts only the first limit + 1 keys. */
+    bool sorts_all = options[RANGE_ORDER] != ORDER_NONE;
+    for (int filter = RANGE_MODIFIED_MIN; filter <= RANGE_CREATED_MAX; filter++) sorts_all |= options[filter] != 0;
+    int64_t wanted = 0;
+    etcd_scan_begin(etcd, &scan, span, revision, false);
+    while ((sorts_all || wanted <= limit) && etcd_scan_next(etcd, &scan, &version))
+        if (etcd_range_wants(options, &version))
+            etcd_heap_offer(&heap, etcd_sorted_of(&version, options[RANGE_TARGET], wanted++));
+    for (size_t i = 0, sorted = etcd_heap_sort(&heap); i < sorted && etcd->status == 0; i++) {
+        etcd_version_read(etcd, heap.elements[i].stored, &version);
+        etcd_range_write(etcd, options, &version);
+    }
+    etcd_write_number(etcd, RESPONSE_MORE, wanted > limit);
+    return count;
+}
+
+void etcd_serve_range(struct etcd *etcd, struct lockstep_bytes bytes)
+{
+    struct etcd_message request;
+    if (!etcd_range_read(etcd, bytes, &request)) return;
+    const int64_t *options = request.numbers;
+    const struct etcd_span span = {request.bytes[RANGE_KEY], request.bytes[RANGE_END]};
+    const int64_t revision = options[RANGE_REVISION] > 0 ? options[RANGE_REVISION] : etcd->head.revision;
+    const int64_t limit = options[RANGE_LIMIT] > 0 ? options[RANGE_LIMIT] : INT64_MAX;
+    if (!etcd_revision_is_readable(etcd, revision)) return;
+    etcd_write_header(etcd, etcd->head.revision, 0);
+    int64_t count;
+    if (options[RANGE_COUNT_ONLY] != 0)
+        count = etcd_count(etcd, span, revision);
+    else if (options[RANGE_TARGET] == TARGET_KEY)
+        count = etcd_range_by_key(etcd, options, span, revision, limit);
+    else
+        count = etcd_range_sorted(etcd, options, span, revision, limit);
+    etcd_write_number(etcd, RESPONSE_COUNT, count);
+}
