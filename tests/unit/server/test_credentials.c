@@ -247,7 +247,7 @@ START_TEST(digests_follow_the_meaning_of_the_files) /* O10 */
         unsigned differing;
     } files[] = {
         {SECURED "[access.b] # moved\npermissions = ['read']\n[access.a]\npermissions = ['write', 'read', 'read']\n"
-                 "[limits]\ncommand = '1024KiB'\nconnections = 5\n",
+                 "[limits]\ncommand = '1600KiB'\nconnections = 5\n",
          0},
         {SECURED "[access]\nb = ['read', 'write']\na = ['read']\n", 1 << EQUAL_ACCESS},
         {SECURED ROWS_AB "c = ['write:order']\n", 1 << EQUAL_ACCESS},

@@ -36,9 +36,9 @@ test('statemachine_managed', executable('test_statemachine_managed', 'test_manag
   suite: 'unit', env: test_env, timeout: 120)
 
 lib_runner_rig = static_library('runner_rig', 'runner_rig.c', dependencies: dep_statemachine)
-foreach name : ['runner', 'runner_sessions', 'runner_snapshot', 'runner_threads']
+foreach name : ['runner', 'runner_calls', 'runner_sessions', 'runner_snapshot', 'runner_threads']
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
-      link_with: lib_runner_rig, dependencies: [dep_statemachine, dep_kv_inside, dep_unit]),
+      link_with: lib_runner_rig, dependencies: [dep_statemachine, dep_kv_inside, dep_service_machine, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 

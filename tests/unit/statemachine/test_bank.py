@@ -53,7 +53,7 @@ static int apply_it(void *, struct lockstep_batch *batch, struct lockstep_replie
 static struct lockstep_hash hash_it(void *) { struct lockstep_hash hash = {1, 2}; return hash; }
 const struct lockstep_machine lockstep_machine = {
     sizeof(struct lockstep_machine), LOCKSTEP_MACHINE_ABI, "echo", "1", open_it, close_it, apply_it, nullptr, hash_it,
-    nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr,
+    nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr, nullptr,
 };
 """
 

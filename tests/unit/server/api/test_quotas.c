@@ -156,7 +156,7 @@ START_TEST(a_connection_over_the_quota_replaces_only_an_idle_one_of_the_same_cli
     set_up();
     rig.api->quotas.limits[QUOTA_CONNECTIONS] = 2;
     ask(greedy, 0, LOCKSTEP "Propose");
-    ask(twin, 0, is_twin_busy ? LOCKSTEP "Propose" : "/no/Method");
+    ask(twin, 0, is_twin_busy ? LOCKSTEP "Propose" : LOCKSTEP "Nothing");
     ck_assert_int_eq(open_from(GREEDY, 3)->closed, is_twin_busy);
     ck_assert_int_eq(twin->closed, !is_twin_busy);
     ck_assert(!greedy->closed && !honest->closed);

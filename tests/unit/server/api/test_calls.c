@@ -1,0 +1,276 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_calls.c - the life of a call of the machine's service, between a client and a fake node. */
+#include <stdlib.h>
+
+#include "server/api/internal.h"
+#include "statemachine/step.h"
+#include "tests/unit/server/api/rig.h"
+
+#define COUNTER "/test.v1.Counter/"
+
+static struct rig rig;
+static struct client *client;
+static struct service_table *service;
+static struct topics *topics;
+
+static void begin(void)
+{
+    char why[256];
+    rig_init(&rig);
+    rig_open(&rig);
+    ck_assert_int_eq(service_table_make(lockstep_machine.service, &service, why, sizeof why), 0);
+    topics = topics_open(1 << 16);
+    rig.node.service = service;
+    rig.node.status.runner.started = true;
+    rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
+    rig.api->watchers.is_current = true; /* or the first stream would get a needless step */
+    client = client_open(&rig, 0);
+}
+
+static void finish(void)
+{
+    rig_close(&rig);
+    topics_close(topics);
+    free(service);
+}
+
+static struct client_call *start(unsigned index, const char *path, bool more)
+{
+    client_call(client, index, path, "x", 1, more);
+    rig_settle(&rig);
+    return &client->calls[index];
+}
+
+static uint32_t open_count(void)
+{
+    return rig.node.asked_count - rig.node.answered_count;
+}
+
+static const struct fake_asked *newest(void)
+{
+    return &rig.node.asked[rig.node.asked_count - 1];
+}
+
+/* Answer the newest step with a chunk. */
+static void give(struct step_chunk chunk)
+{
+    static uint8_t bytes[LOCKSTEP_REPLY_BYTES_MAX];
+    chunk.origin = 1;
+    const struct reply answer = {.index = 9,
+                                 .body = bytes,
+                                 .body_bytes = step_chunk_write(&chunk, bytes),
+                                 .is_partial = chunk.offset + chunk.responses.count < chunk.total_bytes};
+    rig.node.draining = true;
+    (answer.is_partial ? rig.node.owner.query_chunk : rig.node.owner.queried)(rig.node.owner.context, newest()->tag,
+                                                                              &answer);
+    rig.node.draining = false;
+    rig.node.answered_count += !answer.is_partial;
+    rig_settle(&rig);
+}
+
+static void add_event(const char *name)
+{
+    uint8_t bytes[64];
+    const struct event_record head = {++rig.node.view.last, 0, (uint32_t)strlen(name)};
+    memcpy(bytes, &head, sizeof head);
+    memcpy(bytes + sizeof head, name, head.name_bytes);
+    ck_assert(topics_add(topics, &(struct mailbox_record){RECORD_EVENT, (uint32_t)sizeof head + head.name_bytes, bytes},
+                         &(size_t){0}));
+}
+
+START_TEST(request_that_surely_did_nothing_waits_and_is_sent_again) /* SV4 */
+{
+    static const int errors[] = {LOCKSTEP_EUNAVAILABLE, LOCKSTEP_ENOTLEADER, LOCKSTEP_EFULL};
+    rig.node.refuse = errors[_i];
+    struct client_call *call = start(0, COUNTER "Add", false);
+    rig_wait(&rig, 1000);
+    rig.node.refuse = 0;
+    RIG_RUN_UNTIL(&rig, open_count() == 1);
+    fake_answer(&rig.node, 1, errors[_i]);
+    RIG_RUN_UNTIL(&rig, open_count() == 1);
+    ck_assert(newest()->may_forward);
+    ck_assert_uint_eq(newest()->command.entity, ENTITY_CALL);
+    ck_assert_mem_eq(newest()->bytes, COUNTER "Add\0x", newest()->command.payload_bytes);
+    fake_answer(&rig.node, 1, 0);
+    rig_settle(&rig);
+    ck_assert(call->ends == 1 && call->status == GRPC_OK && call->messages == 1);
+}
+END_TEST
+
+START_TEST(waiting_ends_with_a_status_that_clients_know) /* SV4, SV5 */
+{
+    rig.node.refuse = LOCKSTEP_ENOTLEADER;
+    struct client_call *call = start(0, COUNTER "Add", false);
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
+    ck_assert_int_eq(call->status, GRPC_UNAVAILABLE);
+    ck_assert_str_eq(call->outcome, "not-appended");
+
+    rig.node.refuse = LOCKSTEP_EFULL;
+    struct client_call *unary = start(1, COUNTER "Get", false), *stream = start(2, COUNTER "Follow", false);
+    RIG_RUN_UNTIL(&rig, unary->ends + stream->ends == 2);
+    ck_assert_int_eq(unary->status, GRPC_RESOURCE_EXHAUSTED);
+    ck_assert_int_eq(stream->status, GRPC_UNAVAILABLE);
+}
+END_TEST
+
+START_TEST(command_with_an_unknown_outcome_is_not_sent_again) /* SV5 */
+{
+    struct client_call *call = start(0, COUNTER "Add", false);
+    fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
+    rig_wait(&rig, 200);
+    ck_assert_uint_eq(open_count(), 0);
+    ck_assert_int_eq(call->status, GRPC_UNAVAILABLE);
+    ck_assert_str_eq(call->outcome, "");
+}
+END_TEST
+
+START_TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4, SV5 */
+{
+    rig.node.service = NULL;
+    rig.node.status.runner.started = false;
+    struct client_call *early = start(0, COUNTER "Add", false);
+    RIG_RUN_UNTIL(&rig, early->ends == 1);
+    ck_assert_int_eq(early->status, GRPC_UNAVAILABLE);
+    struct client_call *known = start(1, COUNTER "Add", false), *unknown = start(2, COUNTER "Unserved", false);
+    rig.node.service = service;
+    rig.node.status.runner.started = rig.node.auto_answer = true;
+    RIG_RUN_UNTIL(&rig, known->ends + unknown->ends == 2);
+    ck_assert_int_eq(known->status, GRPC_OK);
+    ck_assert_int_eq(unknown->status, GRPC_UNIMPLEMENTED);
+}
+END_TEST
+
+START_TEST(client_cannot_write_a_call_itself)
+{
+    uint8_t bytes[64];
+    const struct query_request request = {.entity = ENTITY_CALL};
+    client_call(client, 0, rpc_path(RPC_QUERY), bytes, (size_t)(query_request_put(bytes, &request) - bytes), false);
+    rig_settle(&rig);
+    ck_assert_int_eq(client->calls[0].status, GRPC_INVALID_ARGUMENT);
+    ck_assert_uint_eq(rig.node.asked_count, 0);
+}
+END_TEST
+
+START_TEST(stream_of_commands_has_one_command_in_the_node) /* SV10 */
+{
+    struct client_call *call = start(0, COUNTER "AddEach", true);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"y", 1), 0);
+    grpc_client_half_close(call->call);
+    for (unsigned done = 1; done <= 2; done++) {
+        rig_settle(&rig);
+        ck_assert_uint_eq(open_count(), 1);
+        fake_answer(&rig.node, 1, 0);
+    }
+    rig_settle(&rig);
+    ck_assert(call->messages == 2 && call->ends == 1 && call->status == GRPC_OK);
+}
+END_TEST
+
+START_TEST(stream_gets_a_step_for_its_events_and_once_a_second) /* SV7, SV8 */
+{
+    struct step_chunk asleep = {
+        .next = STEP_NEXT_AFTER_EVENT, .cursor = {"cursor", 6}, .text = {"a", 1}, .position = 1};
+    add_event("a1");
+    start(0, COUNTER "Follow", false);
+    ck_assert_int_eq(newest()->query.consistency, NODE_FOLLOWER);
+    give(asleep);
+    add_event("b");
+    rig_settle(&rig);
+    ck_assert_uint_eq(open_count(), 0);
+    add_event("a2");
+    rig_settle(&rig);
+    ck_assert_uint_eq(open_count(), 1);
+    ck_assert_int_eq(newest()->query.consistency, NODE_BOUNDED_STALE);
+    ck_assert_uint_eq(newest()->query.min_index, 9);
+    struct step step;
+    ck_assert(step_read(newest()->bytes, newest()->query.query_bytes, &step));
+    ck_assert(!step.has_request && step.origin == 1 && step.cursor.count == 6);
+
+    asleep.position = rig.node.view.last;
+    add_event("a3"); /* while the answer is on its way */
+    give(asleep);
+    ck_assert_uint_eq(open_count(), 1);
+    asleep.position = rig.node.view.last;
+    give(asleep);
+    ck_assert_uint_eq(open_count(), 0);
+    RIG_RUN_UNTIL(&rig, open_count() == 1);
+}
+END_TEST
+
+START_TEST(stream_whose_client_does_not_read_gets_no_step)
+{
+    static uint8_t response[STEP_CHUNK_BYTES_MAX] = {0, 0, 0x07, 0xff, 0xfb};
+    struct client_call *call = start(0, COUNTER "Follow", false);
+    client->deaf = true;
+    unsigned steps = 0;
+    while (open_count() > 0) {
+        ck_assert_uint_lt(steps++, 64);
+        give((struct step_chunk){
+            .total_bytes = sizeof response, .responses = {response, sizeof response}, .next = STEP_NEXT_AT_ONCE});
+    }
+    client->deaf = false;
+    RIG_IDLE_UNTIL(&rig, call->messages == steps && open_count() == 1);
+}
+END_TEST
+
+START_TEST(chunks_of_a_machine_that_starts_again_are_replaced) /* SV9 */
+{
+    struct client_call *call = start(0, COUNTER "Get", false);
+    give((struct step_chunk){.total_bytes = 9, .responses = {"\0\0\0\0\4ol", 7}});
+    give((struct step_chunk){.total_bytes = 8, .responses = {"\0\0\0\0\3n", 6}});
+    ck_assert_uint_eq(call->bytes, 0);
+    give((struct step_chunk){.offset = 6, .total_bytes = 8, .responses = {"ew", 2}});
+    ck_assert(call->status == GRPC_OK && call->messages == 1);
+    ck_assert_mem_eq(call->last, "new", 3);
+
+    call = start(1, COUNTER "Get", false);
+    give((struct step_chunk){.offset = 6, .total_bytes = 8, .responses = {"ew", 2}});
+    ck_assert_int_eq(call->status, GRPC_INTERNAL);
+}
+END_TEST
+
+START_TEST(response_beyond_the_memory_of_its_client_costs_one_error) /* SV9 */
+{
+    enum { TOTAL_BYTES = 8 << 20 };
+    struct client_call *call = start(0, COUNTER "Get", false);
+    LIST_FIRST(&rig.api->connections)->quota->memory.bytes_max = TOTAL_BYTES;
+    give((struct step_chunk){.total_bytes = TOTAL_BYTES, .responses = {"\0", 1}});
+    give((struct step_chunk){.offset = TOTAL_BYTES - 1, .total_bytes = TOTAL_BYTES, .responses = {"\0", 1}});
+    ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
+    ck_assert(!client->closed);
+}
+END_TEST
+
+START_TEST(stop_ends_streams_and_waiting_calls)
+{
+    struct client_call *stream = start(0, COUNTER "Follow", false);
+    give((struct step_chunk){.next = STEP_NEXT_AFTER_EVENT});
+    rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
+    struct client_call *waiting = start(1, COUNTER "Add", false);
+    api_stop(rig.api);
+    rig_settle(&rig);
+    ck_assert(stream->status == GRPC_UNAVAILABLE && stream->from_server);
+    ck_assert_str_eq(waiting->outcome, "not-appended");
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, begin, finish);
+    tcase_add_loop_test(tests, request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3);
+    tcase_add_test(tests, waiting_ends_with_a_status_that_clients_know);
+    tcase_add_test(tests, command_with_an_unknown_outcome_is_not_sent_again);
+    tcase_add_test(tests, path_is_unknown_only_when_the_machine_has_started);
+    tcase_add_test(tests, client_cannot_write_a_call_itself);
+    tcase_add_test(tests, stream_of_commands_has_one_command_in_the_node);
+    tcase_add_test(tests, stream_gets_a_step_for_its_events_and_once_a_second);
+    tcase_add_test(tests, stream_whose_client_does_not_read_gets_no_step);
+    tcase_add_test(tests, chunks_of_a_machine_that_starts_again_are_replaced);
+    tcase_add_test(tests, response_beyond_the_memory_of_its_client_costs_one_error);
+    tcase_add_test(tests, stop_ends_streams_and_waiting_calls);
+}
+
+int main(void)
+{
+    return unit_main("api calls", add);
+}

@@ -1,0 +1,155 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_runner_calls.c - the table of a service, and its calls in a runner. The machine is tests/support/service_machine.c. */
+#include <stdlib.h>
+
+#include "lockstep/wire.h"
+#include "statemachine/step.h"
+#include "tests/support/unit.h"
+#include "tests/unit/statemachine/runner_rig.h"
+
+#define COUNTER "/test.v1.Counter/"
+
+static struct runner_rig rig;
+static struct runner_answer answer;
+
+static void begin(void)
+{
+    rig_open(&rig);
+    rig.machine = lockstep_machine;
+    rig_start(&rig);
+    rig.channel.board->answer_from = 1;
+}
+
+static void finish(void)
+{
+    rig_close(&rig);
+}
+
+/* Commit a call whose request has the number 1. */
+static void commit_call(const char *path)
+{
+    uint8_t payload[128];
+    memcpy(payload, path, strlen(path) + 1);
+    rig.entity = ENTITY_CALL;
+    entry_begin(&rig);
+    entry_add_bytes(&rig, payload, (uint32_t)(lockstep_wire_put_uint(payload + strlen(path) + 1, 2, 1) - payload));
+    entry_end(&rig, ENTRY_COMMANDS);
+    rig_commit(&rig);
+}
+
+static void ask_step(const char *path, const char *text, uint64_t number, uint64_t origin)
+{
+    uint8_t request[64],
+        *end = lockstep_wire_put_uint(lockstep_wire_put_bytes(request, 1, text, strlen(text)), 2, number);
+    struct buffer query;
+    buffer_open(&query, 1024);
+    ck_assert(buffer_append(&query, &(struct query_record){.entity = ENTITY_CALL}, sizeof(struct query_record)));
+    ck_assert(step_write(&(struct step){.path = lockstep_text(path),
+                                        .request = {request, (size_t)(end - request)},
+                                        .has_request = true,
+                                        .origin = origin},
+                         &query));
+    ck_assert(mailbox_put(&rig.channel.queries, RECORD_QUERY, buffer_bytes(&query), buffer_count(&query)));
+    buffer_close(&query);
+}
+
+static struct step_chunk next_chunk(void)
+{
+    struct step_chunk chunk;
+    rig_run(&rig);
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert(step_chunk_read(answer.reply.body, answer.reply.body_bytes, &chunk));
+    return chunk;
+}
+
+START_TEST(wrong_table_is_refused_with_the_name_of_its_method) /* SV1 */
+{
+    static const struct {
+        const char *path, *http_paths, *why;
+        enum lockstep_method_kind kind;
+    } rows[] = {
+        {COUNTER "Put", NULL, "Put is not in the descriptors", LOCKSTEP_METHOD_QUERY},
+        {"/test/v1.Counter.Get", NULL, "Get is not in the descriptors", LOCKSTEP_METHOD_QUERY},
+        {NULL, NULL, "must begin with /", LOCKSTEP_METHOD_QUERY},
+        {COUNTER "Add", NULL, "Add is in the table twice", LOCKSTEP_METHOD_QUERY},
+        {COUNTER "Get", "/get /v2/add", "\"/v2/add\" of its method " COUNTER "Get is in the table twice",
+         LOCKSTEP_METHOD_QUERY},
+        {COUNTER "Get", "/metrics", "belongs to lockstep", LOCKSTEP_METHOD_QUERY},
+        {"/lockstep.v1.Admin/Status", NULL, "belongs to lockstep", LOCKSTEP_METHOD_QUERY},
+        {COUNTER "Follow", NULL, "in both directions or in neither", LOCKSTEP_METHOD_COMMAND},
+        {COUNTER "Talk", NULL, "must be unary", LOCKSTEP_METHOD_NODE_QUERY},
+        {COUNTER "Get", NULL, "no valid kind", 0},
+    };
+    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+        struct lockstep_service service = *lockstep_machine.service;
+        const struct lockstep_method methods[] = {service.methods[0],
+                                                  {rows[i].path, rows[i].kind, NULL, rows[i].http_paths}};
+        struct service_table *table;
+        char why[256];
+        service.methods = methods;
+        service.method_count = 2;
+        ck_assert_int_eq(service_table_make(&service, &table, why, sizeof why), LOCKSTEP_EINVAL);
+        ck_assert_msg(strstr(why, rows[i].why) != NULL, "%s", why);
+    }
+}
+END_TEST
+
+START_TEST(only_a_command_of_the_applying_version_is_applied) /* SV2 */
+{
+    static const char *const paths[] = {COUNTER "Unserved", COUNTER "Get", "/add", "", COUNTER "Add"};
+    for (size_t i = 0; i < 5; i++) {
+        commit_call(paths[i]);
+        rig_run(&rig);
+        ck_assert(rig_answer(&rig, &answer));
+        ck_assert_int_eq(answer.reply.code, i < 4 ? LOCKSTEP_GRPC_UNIMPLEMENTED : 0);
+    }
+    ck_assert_mem_eq(answer.reply.body, "\x10\x01", 2);
+    ck_assert_uint_eq(rig_status(&rig).repeated, 0);
+}
+END_TEST
+
+START_TEST(cursor_of_another_cluster_id_is_refused) /* SV8 */
+{
+    commit_call(COUNTER "Add");
+    rig_run(&rig);
+    ck_assert(rig_answer(&rig, &answer));
+    ask_step(COUNTER "Follow", "", 1, 0);
+    const struct step_chunk first = next_chunk();
+    ck_assert(first.next == STEP_NEXT_AFTER_EVENT && first.position == 1);
+    ask_step(COUNTER "Follow", "", 1, first.origin);
+    ck_assert_int_eq(next_chunk().status, 0);
+    entry_configuration(&rig, 77);
+    rig_commit(&rig);
+    ask_step(COUNTER "Follow", "", 1, first.origin);
+    ck_assert_int_eq(next_chunk().status, LOCKSTEP_GRPC_UNAVAILABLE);
+}
+END_TEST
+
+START_TEST(commands_run_between_the_chunks_of_a_response) /* SV9 */
+{
+    ask_step(COUNTER "Get", "large", STEP_CHUNK_BYTES_MAX, 0);
+    ask_step(COUNTER "Get", "", 0, 0);
+    ck_assert(runner_work(rig.runner));
+    commit_call(COUNTER "Add");
+    ck_assert_uint_eq(next_chunk().responses.count, STEP_CHUNK_BYTES_MAX);
+    ck_assert(answer.reply.is_partial);
+    ck_assert(rig_answer(&rig, &answer) && answer.position == 1);
+    ck_assert_uint_eq(next_chunk().offset, STEP_CHUNK_BYTES_MAX);
+    ck_assert(!answer.reply.is_partial && answer.reply.index == 0);
+    ck_assert_mem_eq(next_chunk().responses.at, "\0\0\0\0\2\x10\x01", 7);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, begin, finish);
+    tcase_add_test(tests, wrong_table_is_refused_with_the_name_of_its_method);
+    tcase_add_test(tests, only_a_command_of_the_applying_version_is_applied);
+    tcase_add_test(tests, cursor_of_another_cluster_id_is_refused);
+    tcase_add_test(tests, commands_run_between_the_chunks_of_a_response);
+}
+
+int main(void)
+{
+    return unit_main("runner calls", add);
+}
