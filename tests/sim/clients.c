@@ -47,6 +47,7 @@ struct call {
 struct operation {
     struct workload_operation what;
     uint16_t kind;        /* enum command_kind; not 0 = a session command */
+    bool is_call;         /* of the method Apply; the payload begins with the path */
     unsigned incarnation; /* world.incarnations when the operation began */
     uint64_t session, seq;
     unsigned session_incarnation; /* world.incarnations when the session was opened */
@@ -135,7 +136,7 @@ bool clients_idle(const struct world *world)
 {
     for (unsigned c = 0; c < world->plan.clients; c++)
         if (world->clients[c].state != CLIENT_RESTS) return false;
-    return true;
+    return streams_idle(world);
 }
 
 /* --- the client's side ---------------------------------------------------------------------------------------- */
@@ -189,6 +190,21 @@ static void call(struct world *world, struct client *client)
     client->due_ns = c->timeout_ns;
 }
 
+/* SV2: make the operation a call of the witness's service, if the command then still fits. */
+static void operation_make_call(const struct world *world, struct operation *operation)
+{
+    struct workload_operation *what = &operation->what;
+    if (what->query || what->is_of_operator ||
+        sizeof SIM_APPLY_PATH + what->payload_bytes > world->plan.command_bytes_max)
+        return;
+    what->payload = realloc(what->payload, sizeof SIM_APPLY_PATH + what->payload_bytes);
+    lk_assert(what->payload != NULL);
+    memmove(what->payload + sizeof SIM_APPLY_PATH, what->payload, what->payload_bytes);
+    memcpy(what->payload, SIM_APPLY_PATH, sizeof SIM_APPLY_PATH);
+    what->payload_bytes += sizeof SIM_APPLY_PATH;
+    operation->is_call = true;
+}
+
 static void begin(struct world *world, struct client *client)
 {
     world->operations =
@@ -210,7 +226,8 @@ static void begin(struct world *world, struct client *client)
         uint32_t number =
             client->operation + world->incarnations * WORKLOAD_WINDOW; /* no key of an older incarnation */
         workload_make(world->workload, &world->random, &world->plan, number, &operation->what);
-        if (client->has_sessions && !operation->what.query && !operation->what.is_of_operator) {
+        if (world->plan.has_service && (client - world->clients) % 2 == 0) operation_make_call(world, operation);
+        if (!operation->is_call && client->has_sessions && !operation->what.query && !operation->what.is_of_operator) {
             operation->session = client->session;
             operation->seq = ++client->seq;
         }
@@ -267,6 +284,7 @@ static void end(struct world *world, struct client *client, bool known, bool non
             world->floor_position = c->position;
         if (c->incarnation == world->incarnations) told(world, c->index);
         world->applied_operations++;
+        world->counts[COUNT_CALLS] += operation->is_call;
         /* A node may answer LOCAL and BOUNDED_STALE reads alone, so those reads show no progress. */
         if (operation->what.consistency == NODE_LINEARIZABLE || operation->what.consistency == NODE_FOLLOWER)
             world->newest_known_call_ns = operation->called_ns;
@@ -454,6 +472,10 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
         thief_answered(world, answer);
         return;
     }
+    if ((tag & SIM_STREAM) != 0) {
+        streams_answered(world, tag, answer);
+        return;
+    }
     const struct call *c = &world->calls[tag];
     const struct operation *operation = &world->operations[c->operation];
     if (c->outcome) {
@@ -510,6 +532,7 @@ struct node_owner clients_owner(struct member *m)
     return (struct node_owner){.context = m,
                                .proposed = owner_proposed,
                                .queried = owner_queried,
+                               .query_chunk = owner_queried,
                                .transferred = owner_transferred,
                                .member_changed = owner_member_changed,
                                .changed = owner_changed};
@@ -562,7 +585,9 @@ void clients_arrive(struct world *world, struct member *m)
         struct node_command command = {.kind = operation->kind,
                                        .session = operation->session,
                                        .seq = operation->seq,
-                                       .entity = what->is_of_operator ? LOCKSTEP_ENTITY_OPERATOR : 0,
+                                       .entity = what->is_of_operator ? LOCKSTEP_ENTITY_OPERATOR
+                                                 : operation->is_call ? ENTITY_CALL
+                                                                      : 0,
                                        .client = what->is_of_operator ? "operator" : name,
                                        .payload = what->payload,
                                        .payload_bytes = what->payload_bytes};

@@ -289,6 +289,9 @@ static void summary(uint64_t real_us)
         [COUNT_TICKS_AFTER_SKIP] = "ticks after a skip",
         [COUNT_LAGS] = "transfers past a slow replica",
         [COUNT_WATCHED] = "items watched",
+        [COUNT_CALLS] = "calls",
+        [COUNT_STEPS] = "steps of streams",
+        [COUNT_REPEATED_STEPS] = "steps repeated after a chunk",
         [COUNT_PROMISES] = "tests of may_fail",
         [COUNT_WAITED] = "commands and ticks left messages waiting",
         [COUNT_CONVERTED_WAITING] = "converted states with waiting messages",
@@ -330,6 +333,17 @@ static bool limits_are_idle(void)
     for (unsigned i = COUNT_OVER_QUOTA; i < COUNTS; i++)
         idle |= shared->counts[i] == 0 && (i != COUNT_CONVERTED_WAITING || shared->done >= UPGRADE_SEEDS_MIN);
     if (idle) printf("a count of the accounts is 0: nothing can be said of that case\n");
+    return idle;
+}
+
+/* The same for the witness's service, with kv. */
+static bool service_is_idle(void)
+{
+    enum { SEEDS_MIN = 100 };
+    bool idle = false;
+    if (strcmp(copies_fresh(copies, 0)->name, "kv") != 0 || shared->done < SEEDS_MIN) return false;
+    for (unsigned i = COUNT_CALLS; i <= COUNT_REPEATED_STEPS; i++) idle |= shared->counts[i] == 0;
+    if (idle) printf("a count of the service is 0: nothing can be said of that case\n");
     return idle;
 }
 
@@ -438,5 +452,5 @@ int main(int argc, char **argv)
            copies_fresh(copies, 0)->name, copies_fresh(copies, 0)->version, found);
     run_all();
     summary(now_us(CLOCK_MONOTONIC) - begin_us);
-    return shared->failed == 0 && !memory_is_idle() && !limits_are_idle() ? 0 : 1;
+    return shared->failed == 0 && !memory_is_idle() && !limits_are_idle() && !service_is_idle() ? 0 : 1;
 }

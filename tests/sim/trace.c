@@ -75,6 +75,7 @@ static const struct {
     [TRACE_MACHINE_CHANGE] = {"MACHINE CHANGE", {"kind", "index", "at", "position", "version"}},
     [TRACE_PHASE] = {"PHASE", {"phase"}},
     [TRACE_WATCHED] = {"watched", {"watcher", "position", "number", "last", "error"}},
+    [TRACE_STEP] = {"answers a step", {"stream", "error", "status", "index", "offset", "total"}},
 };
 
 static uint64_t mix(uint64_t hash, uint64_t number)

@@ -76,6 +76,7 @@ enum trace_kind {
     TRACE_MACHINE_CHANGE,
     TRACE_PHASE,
     TRACE_WATCHED,
+    TRACE_STEP,
     TRACE_KINDS,
 };
 

@@ -3,6 +3,7 @@
  * command with its reply and events, each query, and the state's hash after each batch and each snapshot.
  * The witness also makes versions out of any machine, by adding a state of its own to hash and snapshots. Every other
  * version runs the second file, if there is such a file.
+ * In some seeds the witness adds a service (service.c).
  * The runner sees a plain machine, whatever the real machine is, so a second process verifies each snapshot (N5).
  * The witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
 #include <stdlib.h>
@@ -38,8 +39,10 @@ struct witness {
     /* The call under way. */
     struct lockstep_batch batch, *outer_batch;
     struct lockstep_replies replies, *outer_replies;
-    const struct lockstep_command *command; /* taken and not answered */
-    bool reports_events;                    /* a command that counts is taken and not finished */
+    const struct lockstep_command *command;        /* taken and not answered */
+    struct lockstep_command logged, inner_command; /* a call as the log has it, and as the real machine gets it */
+    struct buffer logged_payload;
+    bool reports_events; /* a command that counts is taken and not finished */
     struct event_hashes events;
     uint64_t query_hash;
     enum failure failure; /* of the command that was kept from the real machine */
@@ -175,14 +178,19 @@ static int witness_fail_command(enum failure failure, struct lockstep_replies *r
     return 0;
 }
 
+uint64_t witness_lineage(const struct world *world, uint64_t before, log_position position, unsigned version)
+{
+    /* U6: without snapshots a new version applies the whole log again, and must come to the same results. */
+    const uint64_t step[2] = {position, world->files[0].can_snapshot ? version : 0};
+    return trace_hash(before, step, sizeof step);
+}
+
 static void witness_advance(struct witness *w, log_position position)
 {
     struct world *world = w->m->world;
-    /* U6: without snapshots a new version applies the whole log again, and must come to the same results. */
-    const uint64_t step[2] = {position, world->files[0].can_snapshot ? w->state.version : 0};
     w->state.position = position;
     w->state.conversions = 0;
-    w->state.lineage = trace_hash(w->state.lineage, step, sizeof step);
+    w->state.lineage = witness_lineage(world, w->state.lineage, position, w->state.version);
     if (w->is_dry_run) return;
     if (w->m->applied_last < position) w->m->applied_last = position;
     if (world->to_diverge != w->m || world->diverged != 0) return;
@@ -212,6 +220,22 @@ static void witness_diverge_replay(struct witness *w, const struct lockstep_comm
     w->state.divergence = 1;
 }
 
+/* Returns the command for the real machine. A call gets its path back in w->logged, for the checks. */
+static const struct lockstep_command *witness_unwrap(struct witness *w, const struct lockstep_command *command)
+{
+    w->logged = w->inner_command = *command;
+    if (command->kind != LOCKSTEP_CALL) return command;
+    const char *path = service_of_version(w->state.version)->methods[command->method].path;
+    buffer_clear(&w->logged_payload);
+    lk_assert(buffer_append(&w->logged_payload, path, strlen(path) + 1));
+    lk_assert(buffer_append(&w->logged_payload, command->payload, command->payload_bytes));
+    w->logged.entity = ENTITY_CALL;
+    w->logged.payload = buffer_bytes(&w->logged_payload);
+    w->logged.payload_bytes = buffer_count(&w->logged_payload);
+    w->inner_command.kind = LOCKSTEP_FROM_CLIENT;
+    return &w->inner_command;
+}
+
 static const struct lockstep_command *next(struct lockstep_batch *batch)
 {
     struct witness *w = of_batch(batch);
@@ -223,12 +247,13 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     w->events = (struct event_hashes){{0}};
     const struct lockstep_command *command = w->failure == FAILURE_NONE ? w->outer_batch->next(w->outer_batch) : NULL;
     if (command == NULL) return NULL;
+    command = witness_unwrap(w, command);
     bool counts = witness_counts(w, command->position);
     if (counts) checks_skipped(w->m, w->state.position, command->position);
     if (counts) machine_changes_check_given(w->m, w->state.version, command);
     w->failure = witness_failure(w, CALL_APPLY, command);
     if (w->failure != FAILURE_NONE) return NULL;
-    if (counts) w->command = command;
+    if (counts) w->command = &w->logged;
     w->reports_events = counts;
     w->state.dropped_cents += audit_begin(&w->audit, command, counts);
     sim_process_spend(w->m->world->plan.command_ns);
@@ -299,6 +324,14 @@ static int witness_query(void *machine, uint64_t entity, const uint8_t *query, s
     w->replies =
         (struct lockstep_replies){.size = sizeof w->replies, .answer = query_answer, .client = replies->client};
     return w->inner_table->query(w->inner, entity, query, query_bytes, &w->replies);
+}
+
+static int witness_serve(void *machine, struct lockstep_call *call)
+{
+    const struct witness *w = machine;
+    if (witness_fails(w, CALL_QUERY)) return -1;
+    service_follow(w->m, (struct sight){w->state.position, w->state.lineage, w->state.version}, call);
+    return 0;
 }
 
 static struct lockstep_hash witness_hash(void *machine)
@@ -444,6 +477,7 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
     struct witness *kept = *ret_machine = malloc(sizeof w);
     lk_assert(kept != NULL);
     *kept = w;
+    buffer_open(&kept->logged_payload, ENTRY_BYTES_MAX);
     int rc = w.inner_table->open(&kept->host, &kept->inner);
     if (rc != 0) world_violated(world, "n%u's machine returns %d from open()", m->i + 1, rc);
     kept->audit = (struct audit){.m = m, .table = w.inner_table, .machine = kept->inner};
@@ -455,6 +489,7 @@ static void witness_close_machine(void *machine)
     struct witness *w = machine;
     w->inner_table->close(w->inner);
     w->m->world->copy_is_used[w->copy] = false;
+    buffer_close(&w->logged_payload);
     free(w);
 }
 
@@ -482,6 +517,7 @@ void witness_open(struct world *world)
         .open = witness_open_machine,
         .close = witness_close_machine,
         .apply = witness_apply,
+        .serve = world->plan.has_service ? witness_serve : NULL,
         .query = inner->query != NULL ? witness_query : NULL,
         .hash = inner->hash != NULL && !world->plan.hides_hash ? witness_hash : NULL,
         .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
@@ -496,6 +532,7 @@ void witness_open(struct world *world)
             table.snapshot_end = spools ? NULL : witness_snapshot_end;
         }
         table.version = strchr(contents[version], ' ') + 1;
+        if (world->plan.has_service) table.service = service_of_version(version);
         world->tables[version] = table;
         world->files[version] = sim_plugin_file(contents[version], &table);
     }

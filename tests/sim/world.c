@@ -107,6 +107,7 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
     keeper_open(world);
     observers_open(world);
     watchers_open(world);
+    streams_open(world);
 }
 
 void world_close(struct world *world)
@@ -114,6 +115,7 @@ void world_close(struct world *world)
     for (unsigned i = 0; i < world->plan.nodes; i++) sim_host_close(&world->members[i].host);
     earlier_forget(world);
     observers_close(world);
+    streams_close(world);
     sim_links_close(world->links);
     sim_net_close(world->net);
     clients_close(world);
@@ -427,7 +429,18 @@ static uint64_t thread_due(const struct member *m, enum node_thread thread)
     return local_ns < due_ns ? local_ns : due_ns;
 }
 
-enum { DUE_NOTHING, DUE_THREAD, DUE_START, DUE_CALL, DUE_CLIENTS, DUE_KEEPER, DUE_OBSERVERS, DUE_WATCHERS, DUE_FAULTS };
+enum {
+    DUE_NOTHING,
+    DUE_THREAD,
+    DUE_START,
+    DUE_CALL,
+    DUE_CLIENTS,
+    DUE_KEEPER,
+    DUE_OBSERVERS,
+    DUE_WATCHERS,
+    DUE_STREAMS,
+    DUE_FAULTS
+};
 
 struct due {
     uint64_t at_ns;
@@ -461,6 +474,7 @@ static struct due next_due(struct world *world)
     earlier(&due, keeper_next_ns(world), DUE_KEEPER, NULL, 0);
     earlier(&due, observers_next_ns(world), DUE_OBSERVERS, NULL, 0);
     earlier(&due, world->watchers_due_ns, DUE_WATCHERS, NULL, 0);
+    earlier(&due, world->streams_due_ns, DUE_STREAMS, NULL, 0);
     earlier(&due, world->faults_next_ns, DUE_FAULTS, NULL, 0);
     return due;
 }
@@ -488,6 +502,7 @@ bool world_step(struct world *world, uint64_t end_ns)
     case DUE_KEEPER: keeper_work(world); break;
     case DUE_OBSERVERS: observers_work(world); break;
     case DUE_WATCHERS: watchers_work(world); break;
+    case DUE_STREAMS: streams_work(world); break;
     case DUE_FAULTS: faults_work(world); break;
     default: lk_unreachable();
     }

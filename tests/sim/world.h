@@ -12,6 +12,7 @@
  *   memory.c           shared memory between the nodes of one host
  *   observers.c        processes that follow a node's committed commands
  *   watchers.c         clients that follow the events, at any node
+ *   service.c          the witness's service, and clients that follow its stream
  *   clients.c          the clients' requests, answers and histories
  *   keeper.c           a client that only keeps its session alive
  *   witness.c          sits between runner and machine, and sees every command and reply
@@ -29,6 +30,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/buffer.h"
+#include "lockstep/service.h"
 #include "server/node/node.h"
 #include "tests/sim/copies.h"
 #include "tests/sim/plan.h"
@@ -151,6 +154,23 @@ struct watcher {
     unsigned seen_count;
 };
 
+/* What a step of the stream Follow sees of the witness's state. */
+struct sight {
+    uint64_t position, lineage, version;
+};
+
+enum { SIM_STREAMS = 2 };
+struct stream {
+    unsigned node;
+    uint64_t starts;    /* member.starts of the node at the last step; 0 = no step was asked for */
+    bool waits;         /* the node has a step */
+    bool kills_machine; /* a chunk has come, and the machine is to die before the next one */
+    struct buffer responses;
+    struct sight seen; /* by the previous step; this is also the cursor */
+    uint64_t origin;   /* 0 = no step was answered */
+    raft_index index;  /* the next step must see this entry */
+};
+
 /* Leases (A13). lease_rounds records when a leader's newest rounds began. lease_promise records the leader to which a
  * voter has promised to elect no other node, and until when. */
 enum { SIM_LEASE_ROUNDS = 64, SIM_TRANSFER_TERMS = 16 };
@@ -261,6 +281,9 @@ enum count {
     COUNT_TICKS,
     COUNT_TICKS_AFTER_SKIP,
     COUNT_WATCHED,
+    COUNT_CALLS,
+    COUNT_STEPS,
+    COUNT_REPEATED_STEPS,
     COUNT_PROMISES,
     COUNT_LAGS,
     COUNT_OVER_QUOTA,
@@ -305,6 +328,8 @@ struct world {
     struct watcher watchers[SIM_WATCHERS_MAX];
     unsigned watcher_count;
     uint64_t watchers_due_ns;
+    struct stream streams[SIM_STREAMS];
+    uint64_t streams_due_ns;
     struct client clients[SIM_CLIENTS_MAX];
     bool clients_rest;              /* no new operations */
     int64_t majority_offset_ns_max; /* A25: how far the clocks of a majority have ever been ahead */
@@ -449,6 +474,18 @@ void watchers_work(struct world *world);
 bool watchers_level(const struct world *world); /* whether every watcher has passed all applied commands */
 void watchers_hash_event(struct event_hashes *hashes, struct lockstep_payload name, struct lockstep_payload content);
 
+/* service.c */
+#define SIM_APPLY_PATH "/sim.S/Apply"
+#define SIM_STREAM     (UINT64_C(1) << 61) /* this bit of a tag: a stream asked */
+const struct lockstep_service *service_of_version(unsigned version);
+/* Run a step of Follow in this member's machine. */
+void service_follow(const struct member *m, struct sight now, struct lockstep_call *call);
+void streams_open(struct world *world);
+void streams_close(struct world *world);
+void streams_work(struct world *world);
+void streams_answered(struct world *world, uint64_t tag, const struct reply *answer); /* also for a chunk */
+bool streams_idle(const struct world *world); /* whether no step waits, except at a node that is given up */
+
 /* clients.c */
 void clients_open(struct world *world);
 void clients_close(struct world *world);
@@ -466,7 +503,7 @@ void clients_start_anew(struct world *world, unsigned half);
 struct node_owner clients_owner(struct member *m);
 /* Judge all histories. */
 void clients_judge(struct world *world);
-/* Whether no client has an operation under way. */
+/* Whether no client has an operation or a step under way. */
 bool clients_idle(const struct world *world);
 
 /* clocks.c */
@@ -487,6 +524,8 @@ void keeper_answered(struct world *world, uint64_t tag, const struct reply *outc
 
 /* witness.c */
 void witness_open(struct world *world); /* makes the versions */
+/* The lineage of a state after this version has applied one more command. */
+uint64_t witness_lineage(const struct world *world, uint64_t before, log_position position, unsigned version);
 unsigned witness_version(const struct world *world, const struct version_id *id);
 
 /* defects.c */
