@@ -15,6 +15,12 @@
  * or ECLOSED. */
 int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
                 lockstep_result_callback *callback, void *context);
+/* The same for a unary method of a machine's service, or of another gRPC server. A second copy of the request must do no
+ * harm. The result's error is attempt_error() of the status, and ENOTFOUND for an unknown method. path  static text */
+int client_call_path(struct lockstep_client *client, const char *path, const uint8_t *request, size_t request_bytes,
+                     lockstep_result_callback *callback, void *context);
+/* TL2: from now on, also accept TLS 1.2. Only for a server that is no lockstep node. */
+void client_accept_tls_1_2(struct lockstep_client *client);
 
 /* U8: from now on, dial the nodes that this user runs on this computer by their Unix sockets, and other nodes by TCP.
  * For root in a client without TLS, that user is the owner of the node's TCP port. */

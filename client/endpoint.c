@@ -241,8 +241,14 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
         endpoint_fail(endpoint, "connect", lockstep_error_text(rc), now_ns);
         return;
     }
+    if (endpoint->socket.tls != NULL) grpc_client_use_https(endpoint->codec);
     endpoint->state = ENDPOINT_GREETING;
     endpoint_watch(endpoint, EPOLL_CTL_MOD, false);
+}
+
+void client_accept_tls_1_2(struct lockstep_client *client)
+{
+    client->identity.accepts_1_2 = true; /* each dial makes a new context */
 }
 
 void client_prefer_own_sockets(struct lockstep_client *client, uid_t user)

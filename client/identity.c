@@ -45,6 +45,7 @@ int client_identity_read(struct client_identity *identity)
                          "\"%.200s\" is no URI; list the nodes' URIs with commas, such as spiffe://example.org/n1",
                          uris);
     if (tls_context_open(&files, &context, identity->why) != 0) return LOCKSTEP_EHANDSHAKE;
+    if (identity->accepts_1_2) tls_context_accept_1_2(context);
     tls_context_close(identity->context);
     identity->context = context;
     identity->why[0] = 0;

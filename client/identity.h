@@ -8,6 +8,7 @@
 struct client_identity {
     char *ca, *certificate, *key, *crl; /* paths; "" = none */
     char *node_uris;                    /* K5; "" = none */
+    bool accepts_1_2;                   /* see tls_context_accept_1_2() */
     struct tls_context *context;        /* NULL = plain text */
     char why[TLS_WHY_BYTES_MAX];        /* why the files could not be used when they were read last; "" = they could */
 };

@@ -106,8 +106,9 @@ struct operation {
     struct operation *previous, *next; /* links in the list of the states UNNUMBERED, WAITING and FREE */
     struct lockstep_client *client;
     enum rpc rpc;
-    bool raw;      /* the result's reply is the encoded response */
-    bool internal; /* the library needs it for work that it has accepted, so the limits for new work do not apply */
+    const char *path; /* of a method outside proto/rpc.h; NULL = the path of `rpc` */
+    bool raw;         /* the result's reply is the encoded response */
+    bool internal;    /* the library needs it for work that it has accepted, so the limits for new work do not apply */
     enum operation_state state;
     uint64_t started_ns, deadline_ns;
     uint64_t due_ns; /* the key in client->heap: when operation_step() must look at this operation next */

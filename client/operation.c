@@ -315,8 +315,9 @@ static int attempt(struct operation *operation, struct endpoint *endpoint, uint6
     static const struct grpc_pair no_forward = {{"lockstep-forward", 16}, {"no", 2}};
     size_t pairs = rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client) ? 1 : 0;
     struct grpc_client_call *call;
-    int rc = grpc_client_start(endpoint->codec, rpc_path(operation->rpc), operation->deadline_ns - now_ns, &no_forward,
-                               pairs, operation, &call);
+    const char *path = operation->path != NULL ? operation->path : rpc_path(operation->rpc);
+    int rc =
+        grpc_client_start(endpoint->codec, path, operation->deadline_ns - now_ns, &no_forward, pairs, operation, &call);
     if (rc != 0) return rc;
     rc = grpc_client_message(call, operation->request, operation->request_bytes);
     if (rc != 0) {
@@ -680,7 +681,10 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     operation->call = NULL; /* the codec frees the call when this function returns */
     struct attempt attempt;
     attempt_read(call_result, &attempt);
-    if (call_result->status == GRPC_UNIMPLEMENTED && operation->rpc != RPC_QUERY) /* a machine may refuse a query so */
+    if (call_result->status == GRPC_UNIMPLEMENTED && operation->path != NULL)
+        attempt.error = LOCKSTEP_ENOTFOUND;
+    else if (call_result->status == GRPC_UNIMPLEMENTED &&
+             operation->rpc != RPC_QUERY) /* a machine may refuse a query so */
         snprintf(attempt.text, sizeof attempt.text,
                  "%.100s may run an older build of lockstep: it does not know this call", operation->at->address);
     bool lost = !call_result->from_server && !call_result->untouched;
@@ -712,18 +716,32 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     operation_end(operation, &result, &status);
 }
 
-int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
-                lockstep_result_callback *callback, void *context)
+static int operation_start_raw(struct lockstep_client *client, enum rpc rpc, const char *path, const uint8_t *request,
+                               size_t request_bytes, lockstep_result_callback *callback, void *context)
 {
     struct operation *operation;
     lk_assert(!rpc_is(rpc, RPC_STREAMING));
     int rc = operation_start(client, rpc, request_bytes, 0, &operation);
     if (rc != 0) return rc;
     memcpy(operation->request, request, request_bytes);
+    operation->path = path;
     operation->raw = true;
     operation->callback.result = callback;
     operation->context = context;
     return 0;
+}
+
+int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
+                lockstep_result_callback *callback, void *context)
+{
+    return operation_start_raw(client, rpc, NULL, request, request_bytes, callback, context);
+}
+
+int client_call_path(struct lockstep_client *client, const char *path, const uint8_t *request, size_t request_bytes,
+                     lockstep_result_callback *callback, void *context)
+{
+    /* The call is treated like a health check, which any node answers and which may be repeated. */
+    return operation_start_raw(client, RPC_HEALTH_CHECK, path, request, request_bytes, callback, context);
 }
 
 int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,

@@ -67,6 +67,7 @@ static int tls_explain_alert(const struct certificate *own, int alert, char *why
 {
     const int error = LOCKSTEP_EHANDSHAKE;
     const struct certificate_text title = certificate_title(own);
+    if (alert == SSL_AD_BAD_CERTIFICATE && own->expires_s == 0) alert = SSL_AD_CERTIFICATE_REQUIRED; /* we have none */
     if (alert == SSL_AD_BAD_CERTIFICATE && own->begins_s > time(NULL))
         return tls_explain(why, error,
                            "the other end refused our certificate (%s), which is not valid before %s; check the clocks",

@@ -51,6 +51,9 @@ struct tls_revocations {
 int tls_context_open(const struct tls_files *files, struct tls_context **ret, char why[TLS_WHY_BYTES_MAX]);
 /* Drop the caller's reference. Each connection has a reference, too. Takes NULL. */
 void tls_context_close(struct tls_context *context);
+/* TL2: also accept TLS 1.2, and certificates with larger curves. Only for dialling a server that is no lockstep node. Call
+ * before the first connection. */
+void tls_context_accept_1_2(struct tls_context *context);
 /* Let the map name the holders of our certificate and of the other ends (TL7). Call before the first connection. The
  * map must outlive the context's connections. Its owner may change it at any time. */
 void tls_context_use_map(struct tls_context *context, const struct certificate_map *map);

@@ -79,6 +79,14 @@ int tls_context_open(const struct tls_files *files, struct tls_context **ret, ch
     return rc;
 }
 
+void tls_context_accept_1_2(struct tls_context *context)
+{
+    /* In TLS 1.2 the groups also limit the curves of certificates. After a failure, only TLS 1.3 is spoken. */
+    if (SSL_CTX_set_cipher_list(context->ssl, "ECDHE+AESGCM:ECDHE+CHACHA20") &&
+        SSL_CTX_set1_groups_list(context->ssl, "X25519:P-256:P-384:P-521"))
+        (void)SSL_CTX_set_min_proto_version(context->ssl, TLS1_2_VERSION);
+}
+
 void tls_context_close(struct tls_context *context)
 {
     if (context == NULL || --context->references > 0) return;
