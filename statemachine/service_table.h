@@ -19,7 +19,8 @@ struct service_method {
     size_t path_bytes;
     char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
     char http_paths[SERVICE_HTTP_PATHS_BYTES_MAX + 1];
-    enum lockstep_method_kind kind;
+    enum lockstep_method_kind kind; /* an operator's command is a LOCKSTEP_METHOD_COMMAND with needs_operate */
+    bool needs_operate;
     bool streams_requests, streams_responses;
     struct lockstep_bytes request_type, response_type; /* "bank.v1.Account"; within the descriptors */
 };

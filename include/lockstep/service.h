@@ -57,7 +57,9 @@ enum lockstep_method_kind {
     /* Needs the permission `read`. Unary, with a stream of responses, or streaming in both directions. */
     LOCKSTEP_METHOD_QUERY = 2,
     /* A unary query about the called node. It runs at once on that node's state, also without a quorum, and gets `node`. */
-    LOCKSTEP_METHOD_NODE_QUERY = 3
+    LOCKSTEP_METHOD_NODE_QUERY = 3,
+    /* A command that needs the permission `operate` besides `write`. */
+    LOCKSTEP_METHOD_OPERATOR_COMMAND = 4
 };
 
 struct lockstep_method {

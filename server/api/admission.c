@@ -166,12 +166,17 @@ static int admission_check_scope(struct call *call, enum permission permission, 
     return admission_deny_request(call, limited, "");
 }
 
+int admission_check_operator(struct call *call)
+{
+    if ((admission_permissions(call->connection) & PERMISSION_OPERATE) != 0) return 0;
+    return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
+}
+
 int admission_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes)
 {
     enum permission permission = call->permission;
     if (entity == ENTITY_CALL) return LOCKSTEP_EINVAL; /* or a client could forge a cursor */
-    if (entity == LOCKSTEP_ENTITY_OPERATOR && (admission_permissions(call->connection) & PERMISSION_OPERATE) == 0)
-        return admission_deny_request(call, access_permission_name(PERMISSION_OPERATE), "");
+    if (entity == LOCKSTEP_ENTITY_OPERATOR && admission_check_operator(call) != 0) return LOCKSTEP_EDENIED;
     if ((call->unlimited_permissions & permission) != 0) return 0;
     return admission_check_scope(call, permission,
                                  permission == PERMISSION_WRITE ? entities_command_scope(text, bytes)

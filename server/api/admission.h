@@ -57,6 +57,8 @@ int admission_check_request(struct call *call, uint64_t entity, const uint8_t *t
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
 /* The same for a call of the machine's service. */
 int admission_check_method(struct call *call);
+/* The same for the permission `operate`, which some requests need besides `read` or `write`. */
+int admission_check_operator(struct call *call);
 
 /* --- time --- */
 

@@ -51,7 +51,7 @@ void audit_second(struct audit *audit);
 bool audit_request(struct call *call, const ProtobufCMessage *request);
 /* Write the line of such a call. Only the first outcome of a call counts. response  may be NULL */
 void audit_outcome(struct call *call, enum grpc_status status, const char *message, const ProtobufCMessage *response);
-/* Write the line of a command for the operator's entity, which the node has just accepted. */
+/* Write the line of a command for the operator's entity, or of a service's operator command, which the node has just accepted. */
 void audit_command(const struct call *call, const uint8_t *command, size_t bytes);
 /* what  a path, "handshake" or "connection" */
 void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why);

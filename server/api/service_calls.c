@@ -37,7 +37,7 @@ struct invocation_message {
 struct invocation {
     struct call *call;
     enum lockstep_method_kind kind; /* 0: the machine has not started, so the method is not known yet */
-    bool streams_requests, streams_responses;
+    bool streams_requests, streams_responses, needs_operate;
     struct invocation_queue *queue; /* READY or DELAYED; NULL: neither */
     TAILQ_ENTRY(invocation) link;
     uint64_t delayed_until_ns; /* SV4: when to give up; 0: the last attempt was not refused */
@@ -139,9 +139,12 @@ static int invocation_propose(struct invocation *invocation, const struct invoca
                                          .payload = message->bytes,
                                          .payload_bytes =
                                              (uint32_t)(invocation->path_bytes + 1 + message->request_bytes)};
+    if (invocation->needs_operate && admission_check_operator(call) != 0) return LOCKSTEP_EDENIED;
     uint32_t work = work_try(call, WORK_CALL, command.payload_bytes);
     if (work == WORK_NONE) return LOCKSTEP_EFULL;
     int rc = node_propose(invocation_api(invocation)->node, &command, true, work);
+    if (rc == 0 && invocation->needs_operate)
+        audit_command(call, message->bytes, 0); /* without the request, which may be secret */
     (void)work_await(call, work, rc);
     return rc;
 }
@@ -187,6 +190,7 @@ static int invocation_ask_step(struct invocation *invocation, const struct invoc
 static void invocation_set_method(struct invocation *invocation, const struct service_method *method)
 {
     invocation->kind = method->kind;
+    invocation->needs_operate = method->needs_operate;
     invocation->streams_requests = method->streams_requests;
     invocation->streams_responses = method->streams_responses;
     invocation->call->permission = invocation_permission(method);
