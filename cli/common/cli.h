@@ -124,6 +124,7 @@ struct command {
     X(command_backup_list)                                                                                             \
     X(command_backup_verify)                                                                                           \
     X(command_backup_restore)                                                                                          \
+    X(command_import_etcd)                                                                                             \
     X(command_recover)                                                                                                 \
     X(command_explain)                                                                                                 \
     X(command_help)                                                                                                    \

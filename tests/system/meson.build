@@ -110,6 +110,8 @@ if grpc_python_plugin.found()
       'recover': ['test_recover.py', [], 300],
       'tail': ['test_tail.py', ['Following', 'Ends'], 300],
       'watch_clients': ['test_watch.py', ['Clients', 'Commands', 'OtherHost'], 300],
+      'etcd_import': ['test_etcd_import.py', ['Import', 'Guide'], 300],
+      'etcd_bench': ['test_etcd_import.py', ['Bench'], 300],
       'journal_dir': ['test_journal_dir.py', [], 300],
     }
   endif

@@ -11,6 +11,7 @@
 #define MAX(a, b) ((a) > (b) ? (a) : (b))
 
 #define ETCD_SECOND_NS UINT64_C(1000000000)
+#define ETCD_TTL_S_MAX INT64_C(9000000000)
 
 enum {
     ETCD_KEY_BYTES_MAX = 4000, /* a zero byte counts twice */
@@ -30,19 +31,27 @@ enum etcd_table {
     ETCD_OLD = 'o',
 };
 
+enum etcd_import_phase { ETCD_IMPORT_NONE, ETCD_IMPORT_CLEARING, ETCD_IMPORT_COPYING, ETCD_IMPORT_COMPLETE };
+
 /* The value of ETCD_HEAD. */
 struct etcd_head {
     uint64_t cluster_id, term, time_ns; /* of the last command or tick */
     uint64_t clock_ns;                  /* ET7 */
     int64_t revision;
-    int64_t compacted;      /* reads before this revision are refused; -1 = there was no compaction */
-    int64_t freed;          /* changes up to this revision may be missing */
-    int64_t freeable;       /* ticks free the changes before this revision; 0 = they have done so */
-    int64_t in_grace;       /* becomes `freeable` at grace_end_ns; 0 = none */
-    uint64_t grace_end_ns;  /* by clock_ns */
-    uint64_t history_bytes; /* the usage of ETCD_CHANGES and ETCD_OLD */
-    uint64_t lease_ids;     /* the number of ids that the machine has tried */
+    int64_t compacted;                 /* reads before this revision are refused; -1 = there was no compaction */
+    int64_t freed;                     /* changes up to this revision may be missing */
+    int64_t freeable;                  /* ticks free the changes before this revision; 0 = they have done so */
+    int64_t in_grace;                  /* becomes `freeable` at grace_end_ns; 0 = none */
+    uint64_t grace_end_ns;             /* by clock_ns */
+    uint64_t history_bytes;            /* the usage of ETCD_CHANGES and ETCD_OLD */
+    uint64_t lease_ids;                /* the number of ids that the machine has tried */
+    uint64_t import_run, import_phase; /* ET10: of the latest import */
 };
+
+static inline bool etcd_is_importing(const struct etcd_head *head)
+{
+    return head->import_phase == ETCD_IMPORT_CLEARING || head->import_phase == ETCD_IMPORT_COPYING;
+}
 
 /* One command, tick, or step of a query. */
 struct etcd {
@@ -88,6 +97,10 @@ enum etcd_error {
     ETCD_RESPONSE_TOO_LARGE,
     ETCD_TOO_MUCH_WORK,
     ETCD_NO_MEMORY,
+    ETCD_IMPORTING,
+    ETCD_NOT_EMPTY,
+    ETCD_IMPORT_OF_ITSELF,
+    ETCD_IMPORT_REPLACED,
     ETCD_ERROR_COUNT
 };
 
@@ -236,6 +249,8 @@ struct etcd_walk {
     bool is_in_span;
 };
 
+/* Read a KeyValue. `stored` and the position's index stay unchanged. */
+bool etcd_version_decode(struct etcd *etcd, struct lockstep_bytes encoded, struct etcd_version *ret);
 void etcd_version_read(struct etcd *etcd, struct lockstep_bytes stored, struct etcd_version *ret);
 /* The newest version of a key. false = the key does not exist. */
 bool etcd_find(struct etcd *etcd, struct lockstep_bytes key, struct etcd_version *ret);
@@ -253,6 +268,8 @@ int64_t etcd_count(struct etcd *etcd, struct etcd_span span, int64_t revision);
 bool etcd_walk_next(struct etcd *etcd, struct etcd_walk *walk);
 
 bool etcd_key_is_allowed(struct etcd *etcd, struct lockstep_bytes key);
+/* Make a version its key's newest, without a change in the history. old_lease  of the version that it replaces, or 0 */
+void etcd_version_store(struct etcd *etcd, const struct etcd_version *version, int64_t old_lease);
 /* Change keys, in the open revision. The key must be allowed, and the lease must exist or be 0.
  * old  the key's newest version; NULL = the key does not exist */
 void etcd_put(struct etcd *etcd, struct lockstep_bytes key, struct lockstep_bytes value, int64_t lease,
@@ -268,6 +285,8 @@ bool etcd_free_oldest(struct etcd *etcd, int64_t revision);
 /* Run a method: read the head, call the function, and after a command write the head. Returns 0 or a status. */
 int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
              void (*function)(struct etcd *etcd, struct lockstep_bytes request));
+/* ET9, ET10: go on a billion after a revision of another store, unless this store is further. All before is compacted. */
+void etcd_revision_jump(struct etcd_head *head, int64_t revision);
 /* ET6: the most that the history may use. Only in a command or a tick. */
 static inline uint64_t etcd_history_bytes_max(const struct etcd *etcd)
 {
@@ -293,6 +312,8 @@ void etcd_put_check(struct etcd *etcd, struct lockstep_bytes bytes);
 /* --- lease.c --- */
 
 bool etcd_lease_exists(struct etcd *etcd, int64_t id);
+/* Add or replace a lease. With a ttl_s of 0, nothing can renew the lease. */
+void etcd_lease_import(struct etcd *etcd, int64_t id, int64_t ttl_s, int64_t remaining_s);
 /* The earliest deadline, by head.clock_ns; LOCKSTEP_NEVER = there is no lease. */
 uint64_t etcd_leases_deadline_ns(struct lockstep_state *state);
 /* End some of the leases whose deadline has come. */
@@ -318,7 +339,8 @@ void etcd_leases_expire(struct etcd *etcd);
     X(NODE_QUERY, "Maintenance/Status", etcd_serve_status, "/v3/maintenance/status")                                   \
     X(NODE_QUERY, "Maintenance/Defragment", etcd_serve_defragment, "/v3/maintenance/defragment")                       \
     X(QUERY, "Http/Health", etcd_serve_health, "/health")                                                              \
-    X(NODE_QUERY, "Http/Version", etcd_serve_version, "/version")
+    X(NODE_QUERY, "Http/Version", etcd_serve_version, "/version")                                                      \
+    X(OPERATOR_COMMAND, "Import/Step", etcd_serve_import, NULL)
 
 #define ETCD_DECLARE(kind, path, function, http_paths) void function(struct etcd *etcd, struct lockstep_bytes bytes);
 ETCD_METHODS(ETCD_DECLARE)

@@ -21,6 +21,13 @@ static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
     return true;
 }
 
+void etcd_revision_jump(struct etcd_head *head, int64_t revision)
+{
+    head->revision = MAX(head->revision, revision + INCARNATION_OFFSET);
+    head->compacted = head->freeable = head->revision;
+    head->freed = head->revision - 1;
+}
+
 static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
 {
     const struct lockstep_command *command = state->command;
@@ -28,9 +35,7 @@ static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
     *etcd = (struct etcd){.state = state};
     if (etcd_head_read(state, head) && head->cluster_id != command->cluster_id) {
         /* ET9: a query computes the same jump as the first command, which keeps it. */
-        head->revision += INCARNATION_OFFSET;
-        head->compacted = head->freeable = head->revision;
-        head->freed = head->revision - 1;
+        etcd_revision_jump(head, head->revision);
         head->term = 0;
     }
     head->cluster_id = command->cluster_id;
@@ -67,7 +72,11 @@ int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
     struct etcd etcd;
     bool is_command = state->call == NULL;
     etcd_begin(&etcd, state);
-    if (is_command && request.count > ETCD_REQUEST_BYTES_MAX) (void)etcd_refuse(&etcd, ETCD_REQUEST_TOO_LARGE);
+    if (function != etcd_serve_import) {
+        bool is_node_query = !is_command && state->call->node.count > 0;
+        if (etcd_is_importing(&etcd.head) && !is_node_query) (void)etcd_refuse(&etcd, ETCD_IMPORTING); /* ET10 */
+        if (is_command && request.count > ETCD_REQUEST_BYTES_MAX) (void)etcd_refuse(&etcd, ETCD_REQUEST_TOO_LARGE);
+    }
     if (etcd.status == 0) function(&etcd, request);
     if (etcd.status == 0 && is_command) etcd_keep_limits(&etcd);
     if (etcd.status != 0) return lockstep_reject(state, etcd.status, etcd.why);
@@ -120,7 +129,9 @@ uint64_t etcd_due_ns(struct lockstep_state *state)
 {
     struct etcd_head head;
     /* ET9: the first tick records the cluster's id, so that even a backup of an empty store is recognised. */
-    if (!etcd_head_read(state, &head) || head.freeable != 0) return head.time_ns;
+    if (!etcd_head_read(state, &head)) return head.time_ns;
+    if (etcd_is_importing(&head)) return LOCKSTEP_NEVER; /* ET10 */
+    if (head.freeable != 0) return head.time_ns;
     uint64_t deadline_ns = etcd_leases_deadline_ns(state);
     if (head.in_grace != 0) deadline_ns = MIN(deadline_ns, head.grace_end_ns);
     if (deadline_ns == LOCKSTEP_NEVER) return LOCKSTEP_NEVER;

@@ -4,7 +4,6 @@
 #include "etcd.h"
 
 #define TTL_S_MIN INT64_C(2)
-#define TTL_S_MAX INT64_C(9000000000)
 
 enum { GRANT_TTL = 1, GRANT_ID };
 enum { REQUEST_ID = 1, REQUEST_WANTS_KEYS };
@@ -57,15 +56,22 @@ bool etcd_lease_exists(struct etcd *etcd, int64_t id)
     return etcd_lease_find(etcd, id, &lease);
 }
 
-/* Store the lease with its whole time to live. */
-static void etcd_lease_renew(struct etcd *etcd, struct etcd_lease *lease)
+static void etcd_lease_renew(struct etcd *etcd, struct etcd_lease *lease, int64_t remaining_s)
 {
     struct etcd_key key;
     if (lease->deadline_ns != 0) (void)lockstep_delete(etcd->state, etcd_key_deadline(&key, lease));
-    lease->deadline_ns = etcd->head.clock_ns + (uint64_t)lease->ttl_s * ETCD_SECOND_NS;
+    lease->deadline_ns = MAX(etcd->head.clock_ns + (uint64_t)remaining_s * ETCD_SECOND_NS, 1);
     lockstep_put(etcd->state, etcd_key_deadline(&key, lease), (struct lockstep_bytes){0});
     lockstep_put(etcd->state, etcd_key_of_lease(&key, ETCD_LEASES, lease->id),
                  (struct lockstep_bytes){lease, sizeof *lease});
+}
+
+void etcd_lease_import(struct etcd *etcd, int64_t id, int64_t ttl_s, int64_t remaining_s)
+{
+    struct etcd_lease lease = {.id = id};
+    (void)etcd_lease_find(etcd, id, &lease);
+    lease.ttl_s = ttl_s;
+    etcd_lease_renew(etcd, &lease, remaining_s);
 }
 
 /* Delete the lease, and its keys in a revision of their own. false = there is no such lease. */
@@ -116,12 +122,12 @@ void etcd_serve_grant(struct etcd *etcd, struct lockstep_bytes bytes)
     struct etcd_message request;
     if (!etcd_read(etcd, bytes, "vv", &request)) return;
     struct etcd_lease lease = {.id = request.numbers[GRANT_ID], .ttl_s = MAX(request.numbers[GRANT_TTL], TTL_S_MIN)};
-    if (lease.ttl_s > TTL_S_MAX || etcd_lease_exists(etcd, lease.id)) {
-        (void)etcd_refuse(etcd, lease.ttl_s > TTL_S_MAX ? ETCD_TTL_TOO_LARGE : ETCD_LEASE_EXISTS);
+    if (lease.ttl_s > ETCD_TTL_S_MAX || etcd_lease_exists(etcd, lease.id)) {
+        (void)etcd_refuse(etcd, lease.ttl_s > ETCD_TTL_S_MAX ? ETCD_TTL_TOO_LARGE : ETCD_LEASE_EXISTS);
         return;
     }
     if (lease.id == 0) lease.id = etcd_lease_choose_id(etcd);
-    etcd_lease_renew(etcd, &lease);
+    etcd_lease_renew(etcd, &lease, lease.ttl_s);
     etcd_write_header(etcd, etcd->head.revision, 0);
     etcd_write_number(etcd, RESPONSE_ID, lease.id);
     etcd_write_number(etcd, RESPONSE_TTL, lease.ttl_s);
@@ -140,7 +146,7 @@ void etcd_serve_keep_alive(struct etcd *etcd, struct lockstep_bytes bytes)
     struct etcd_message request;
     struct etcd_lease lease = {0};
     if (!etcd_read(etcd, bytes, "v", &request)) return;
-    if (etcd_lease_find(etcd, request.numbers[REQUEST_ID], &lease)) etcd_lease_renew(etcd, &lease);
+    if (etcd_lease_find(etcd, request.numbers[REQUEST_ID], &lease)) etcd_lease_renew(etcd, &lease, lease.ttl_s);
     etcd_write_header(etcd, etcd->head.revision, 0);
     etcd_write_number(etcd, RESPONSE_ID, request.numbers[REQUEST_ID]);
     etcd_write_number(etcd, RESPONSE_TTL, lease.ttl_s);

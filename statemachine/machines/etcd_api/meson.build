@@ -9,4 +9,4 @@ etcd_descriptors = custom_target('etcd_descriptors',
   capture: true,
   command: [python, '@INPUT0@', '@INPUT1@', 'etcd_descriptors'])
 machine_sources += {'etcd-api': [etcd_descriptors,
-  files('head.c', 'kv.c', 'lease.c', 'message.c', 'node.c', 'range.c', 'service.c', 'store.c', 'txn.c', 'watch.c')]}
+  files('head.c', 'import.c', 'kv.c', 'lease.c', 'message.c', 'node.c', 'range.c', 'service.c', 'store.c', 'txn.c', 'watch.c')]}

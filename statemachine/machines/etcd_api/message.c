@@ -42,6 +42,13 @@ static const struct {
     [ETCD_TOO_MUCH_WORK] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED,
                             "etcd-api: the Txn reads too many keys, so nothing was changed; use smaller ranges"},
     [ETCD_NO_MEMORY] = {LOCKSTEP_GRPC_RESOURCE_EXHAUSTED, "etcd-api: out of memory"},
+    [ETCD_IMPORTING] = {LOCKSTEP_GRPC_UNAVAILABLE,
+                        "etcd-api: an import is not complete; wait for `lockstep import etcd`, or run it again"},
+    [ETCD_NOT_EMPTY] = {LOCKSTEP_GRPC_FAILED_PRECONDITION,
+                        "etcd-api: the store is not empty, or has been written to; import into a new cluster"},
+    [ETCD_IMPORT_OF_ITSELF] = {LOCKSTEP_GRPC_INVALID_ARGUMENT, "etcd-api: --from names this cluster itself; name etcd"},
+    [ETCD_IMPORT_REPLACED] = {LOCKSTEP_GRPC_FAILED_PRECONDITION,
+                              "etcd-api: another import has replaced this one; see whether that one has failed"},
 };
 _Static_assert(sizeof errors / sizeof *errors == ETCD_ERROR_COUNT, "an error has no row");
 

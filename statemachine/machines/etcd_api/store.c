@@ -115,19 +115,25 @@ static bool etcd_visit(struct etcd *etcd, size_t bytes)
     return etcd->status == 0;
 }
 
-void etcd_version_read(struct etcd *etcd, struct lockstep_bytes stored, struct etcd_version *ret)
+bool etcd_version_decode(struct etcd *etcd, struct lockstep_bytes encoded, struct etcd_version *ret)
 {
     struct etcd_message fields;
-    ret->stored = stored;
-    ret->encoded = etcd_after(stored, sizeof ret->modified.index);
-    (void)etcd_read(etcd, ret->encoded, "bvvvbv", &fields);
-    memcpy(&ret->modified.index, stored.at, sizeof ret->modified.index);
+    bool is_valid = etcd_read(etcd, encoded, "bvvvbv", &fields);
+    ret->encoded = encoded;
     ret->modified.revision = fields.numbers[KEY_VALUE_MODIFIED];
     ret->key = fields.bytes[KEY_VALUE_KEY];
     ret->value = fields.bytes[KEY_VALUE_VALUE];
     ret->created = fields.numbers[KEY_VALUE_CREATED];
     ret->number = fields.numbers[KEY_VALUE_NUMBER];
     ret->lease = fields.numbers[KEY_VALUE_LEASE];
+    return is_valid;
+}
+
+void etcd_version_read(struct etcd *etcd, struct lockstep_bytes stored, struct etcd_version *ret)
+{
+    ret->stored = stored;
+    memcpy(&ret->modified.index, stored.at, sizeof ret->modified.index);
+    (void)etcd_version_decode(etcd, etcd_after(stored, sizeof ret->modified.index), ret);
 }
 
 bool etcd_find(struct etcd *etcd, struct lockstep_bytes key, struct etcd_version *ret)
@@ -303,27 +309,36 @@ static struct etcd_position etcd_record(struct etcd *etcd, enum etcd_change_kind
     return position;
 }
 
-void etcd_put(struct etcd *etcd, struct lockstep_bytes key, struct lockstep_bytes value, int64_t lease,
-              const struct etcd_version *old)
+void etcd_version_store(struct etcd *etcd, const struct etcd_version *version, int64_t old_lease)
 {
+    const struct lockstep_bytes key = version->key, value = version->value;
+    const int64_t lease = version->lease;
+    const uint32_t index = version->modified.index;
     struct etcd_key pair_key;
-    struct etcd_position position;
-    uint8_t *stored = etcd_allocate(etcd, sizeof position.index + key.count + value.count +
+    uint8_t *stored = etcd_allocate(etcd, sizeof index + key.count + value.count +
                                               KEY_VALUE_LEASE * (1 + LOCKSTEP_WIRE_VARINT_BYTES_MAX));
     if (stored == NULL) return;
-    position = etcd_record(etcd, old != NULL ? ETCD_UPDATE : ETCD_CREATION, key, old);
-    memcpy(stored, &position.index, sizeof position.index);
-    uint8_t *end = lockstep_wire_put_bytes(stored + sizeof position.index, KEY_VALUE_KEY, key.at, key.count);
-    end = lockstep_wire_put_uint(end, KEY_VALUE_CREATED, (uint64_t)(old != NULL ? old->created : position.revision));
-    end = lockstep_wire_put_uint(end, KEY_VALUE_MODIFIED, (uint64_t)position.revision);
-    end = lockstep_wire_put_uint(end, KEY_VALUE_NUMBER, old != NULL ? (uint64_t)old->number + 1 : 1);
+    memcpy(stored, &index, sizeof index);
+    uint8_t *end = lockstep_wire_put_bytes(stored + sizeof index, KEY_VALUE_KEY, key.at, key.count);
+    end = lockstep_wire_put_uint(end, KEY_VALUE_CREATED, (uint64_t)version->created);
+    end = lockstep_wire_put_uint(end, KEY_VALUE_MODIFIED, (uint64_t)version->modified.revision);
+    end = lockstep_wire_put_uint(end, KEY_VALUE_NUMBER, (uint64_t)version->number);
     end = lockstep_wire_put_bytes(end, KEY_VALUE_VALUE, value.at, value.count);
     end = lockstep_wire_put_uint(end, KEY_VALUE_LEASE, (uint64_t)lease);
     lockstep_put(etcd->state, etcd_key_live(&pair_key, key), (struct lockstep_bytes){stored, (size_t)(end - stored)});
-    int64_t old_lease = old != NULL ? old->lease : 0;
     if (old_lease == lease) return;
     if (old_lease != 0) (void)lockstep_delete(etcd->state, etcd_key_attached(&pair_key, old_lease, key));
     if (lease != 0) lockstep_put(etcd->state, etcd_key_attached(&pair_key, lease, key), (struct lockstep_bytes){0});
+}
+
+void etcd_put(struct etcd *etcd, struct lockstep_bytes key, struct lockstep_bytes value, int64_t lease,
+              const struct etcd_version *old)
+{
+    struct etcd_version version = {.key = key, .value = value, .lease = lease};
+    version.modified = etcd_record(etcd, old != NULL ? ETCD_UPDATE : ETCD_CREATION, key, old);
+    version.created = old != NULL ? old->created : version.modified.revision;
+    version.number = old != NULL ? old->number + 1 : 1;
+    etcd_version_store(etcd, &version, old != NULL ? old->lease : 0);
 }
 
 void etcd_delete(struct etcd *etcd, const struct etcd_version *old)
