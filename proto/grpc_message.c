@@ -12,12 +12,16 @@ static size_t smaller(size_t a, size_t b)
     return a < b ? a : b;
 }
 
+uint32_t grpc_prefix_length(const uint8_t prefix[GRPC_PREFIX_BYTES])
+{
+    return (uint32_t)prefix[1] << 24 | (uint32_t)prefix[2] << 16 | (uint32_t)prefix[3] << 8 | prefix[4];
+}
+
 /* Check the complete prefix. */
 static int prefix_check(struct grpc_inbox *inbox, size_t message_bytes_max)
 {
-    const uint8_t *p = inbox->prefix;
-    inbox->length = (uint32_t)p[1] << 24 | (uint32_t)p[2] << 16 | (uint32_t)p[3] << 8 | p[4];
-    if (p[0] != 0) return LOCKSTEP_EINVAL;
+    inbox->length = grpc_prefix_length(inbox->prefix);
+    if (inbox->prefix[0] != 0) return LOCKSTEP_EINVAL;
     if (inbox->length > message_bytes_max) return LOCKSTEP_ETOOBIG;
     return 0;
 }

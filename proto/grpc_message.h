@@ -15,6 +15,9 @@
 #include "proto/grpc.h"
 #include "proto/pool.h"
 
+/* The length of the message that follows this prefix. */
+uint32_t grpc_prefix_length(const uint8_t prefix[GRPC_PREFIX_BYTES]);
+
 /* The message that is being received. All zero = empty. */
 struct grpc_inbox {
     uint8_t prefix[GRPC_PREFIX_BYTES];

@@ -18,7 +18,7 @@
 
 #include "base/queue.h"
 #include "lockstep/errors.h"
-#include "server/park.h"
+#include "base/park.h"
 
 enum { CLOSE_MS = 500 };
 

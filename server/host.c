@@ -13,7 +13,7 @@
 
 #include "base/assert.h"
 #include "server/build.h"
-#include "server/park.h"
+#include "base/park.h"
 #include "server/system.h"
 #include "storage/backup.h"
 

@@ -6,7 +6,7 @@
 
 #include <stdbool.h>
 
-#include "server/park.h"
+#include "base/park.h"
 #include "statemachine/runner.h"
 
 #define MACHINE_PROCESS_FLAG "--machine-process"

@@ -9,7 +9,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "server/park.h"
+#include "base/park.h"
 
 struct thread {
     struct threads *threads;

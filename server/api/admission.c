@@ -200,9 +200,9 @@ int admission_check_watch(struct call *call, const struct history_cursor *cursor
 /* --- open connections --- */
 
 /* F5: end an open call whose permission is gone. The call's commands may be in the log, so no trailer denies that. */
-static void admission_call_review(void *connection, struct grpc_call *grpc)
+static void admission_call_review(struct call *call)
 {
-    struct call *call = grpc_call_user(grpc);
+    struct connection *connection = call->connection;
     call->unlimited_permissions = admission_unlimited_permissions(connection);
     if (admission_permissions(connection) & call->permission) {
         if (call->method->review != NULL) call->method->review(call);
@@ -210,6 +210,12 @@ static void admission_call_review(void *connection, struct grpc_call *grpc)
     }
     const struct admission_denial denial = admission_deny(connection, call->path, call->permission);
     call_finish(call, denial.status, denial.text);
+}
+
+static void admission_grpc_review(void *context, struct grpc_call *grpc)
+{
+    (void)context;
+    admission_call_review(grpc_call_user(grpc));
 }
 
 /* UNAVAILABLE makes a client connect again, perhaps with a new certificate. */
@@ -225,6 +231,7 @@ static void admission_dismiss(struct connection *connection, char *why)
         grpc_conn_visit(connection->grpc, admission_call_dismiss, why);
         grpc_conn_drain(connection->grpc);
     }
+    if (connection->http_call != NULL) call_finish(connection->http_call, GRPC_UNAVAILABLE, why);
     connection->last_answer = true;
     connection_touch(connection);
 }
@@ -251,9 +258,10 @@ void admission_review(struct connection *connection)
         api_now_ns(connection->api) - connection->active_ns > options->handshake_ns_max)
         admission_refuse(connection, "the other end did not finish the handshake in time");
     if (connection->tls == NULL || !tls_is_ready(connection->tls) || connection->last_answer) return;
-    if (connection->grpc != NULL && connection->pass.generation != options->access->generation) {
+    if (connection->pass.generation != options->access->generation) {
         connection->pass.generation = options->access->generation;
-        grpc_conn_visit(connection->grpc, admission_call_review, connection);
+        if (connection->grpc != NULL) grpc_conn_visit(connection->grpc, admission_grpc_review, NULL);
+        if (connection->http_call != NULL) admission_call_review(connection->http_call);
     }
     admission_certificate_review(connection);
 }

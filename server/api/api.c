@@ -80,7 +80,8 @@ void api_handle_closed(struct api *api)
 
 void connection_answered(struct connection *connection)
 {
-    if (connection->closed && connection->asked + connection->asked_queries == 0) api_connection_free(connection);
+    if (connection->closed && connection->asked + connection->asked_queries == 0 && connection->exchange == NULL)
+        api_connection_free(connection);
 }
 
 static void on_connection_closed(uv_handle_t *handle)
@@ -102,6 +103,7 @@ static void api_connection_close(struct connection *connection)
     connection->closing = true;
     grpc_conn_close(connection->grpc); /* cancels the connection's calls */
     connection->grpc = NULL;
+    exchange_close(connection);
     admission_leave(connection);
     unidentified_remove(connection);
     pool_give(&connection->budget, connection->in);
@@ -394,7 +396,9 @@ static size_t produce(struct connection *connection, uint8_t *to, size_t capacit
 {
     if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, capacity);
     if (connection->kind != CONNECTION_HTTP1) return 0;
-    if (connection->http.bytes == NULL && !connection->last_answer && in_count(connection) > 0)
+    if (connection->http.bytes == NULL && connection->exchange != NULL) exchange_advance(connection);
+    if (connection->http.bytes == NULL && connection->exchange == NULL && !connection->last_answer &&
+        in_count(connection) > 0)
         in_drop(connection, http_answer(connection, connection->in + connection->in_first, in_count(connection)));
     size_t n = http_send(connection, to, capacity);
     /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor
@@ -406,6 +410,7 @@ static size_t produce(struct connection *connection, uint8_t *to, size_t capacit
 /* Whether the connection ends when all output is written. */
 static bool connection_is_over(const struct connection *connection)
 {
+    if (connection->exchange != NULL) return false;
     if (connection->last_answer || connection->half_closed) return true;
     return connection->kind == CONNECTION_GRPC && grpc_conn_finished(connection->grpc);
 }
@@ -426,19 +431,21 @@ static uv_buf_t connection_output(struct connection *connection)
     return uv_buf_init((char *)api->encrypted, (unsigned)bytes);
 }
 
-/* The reason of a failed handshake is sent. Let the client close first: closing a socket with unread input resets the
- * connection, and the client would report the reset instead of the reason. */
+/* The reason of a refusal is sent. Let the client close first: closing a socket with unread input resets the connection,
+ * and the client would report the reset instead of the reason. */
 static void connection_linger(struct connection *connection)
 {
     uv_os_fd_t fd;
-    admission_leave(connection);
-    unidentified_release(connection);
+    if (connection->kind == CONNECTION_REFUSED) {
+        admission_leave(connection);
+        unidentified_release(connection);
+    }
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) == 0) (void)shutdown(fd, SHUT_WR);
 }
 
 static bool has_output(const struct connection *connection)
 {
-    if (connection->writing || connection->http.bytes != NULL) return true;
+    if (connection->writing || connection->http.bytes != NULL || exchange_has_output(connection)) return true;
     return connection->kind == CONNECTION_GRPC && grpc_conn_queued_bytes(connection->grpc) > 0;
 }
 
@@ -498,13 +505,13 @@ static bool connection_flush(struct connection *connection)
     if (kept || (n > 0 && !connection->writing)) connection_touch(connection);
     if (connection->kind == CONNECTION_HTTP1 && !reading_adjust(connection)) return false;
     if (connection->writing || n > 0) return true;
-    if (connection->kind == CONNECTION_REFUSED) connection_linger(connection);
-    return !connection_is_over(connection);
+    if (connection->kind == CONNECTION_REFUSED || connection->lingers) connection_linger(connection);
+    return !connection_is_over(connection) || (connection->lingers && !connection->half_closed);
 }
 
 static bool connection_is_idle(const struct connection *connection)
 {
-    if (connection->queue == QUEUE_DIRTY || has_output(connection)) return false;
+    if (connection->queue == QUEUE_DIRTY || has_output(connection) || connection->exchange != NULL) return false;
     return connection->grpc == NULL || grpc_conn_call_count(connection->grpc) == 0;
 }
 
@@ -712,6 +719,10 @@ static void look_at(struct connection *connection, uint64_t now_ns)
     if (is_deaf(connection, now_ns)) {
         api->counters.closed_deaf++;
         api_connection_close(connection);
+    } else if (connection->exchange != NULL && !in_is_full(connection)) {
+        connection->active_ns = now_ns; /* with full input, the client's end would go unnoticed */
+    } else if (connection->awaited_ns != 0) {
+        connection_touch(connection);
     } else if (connection->kind != CONNECTION_GRPC) {
         if (quiet_ns <= api->options.silence_ns_max) return;
         api->counters.closed_silent++;
@@ -1039,6 +1050,7 @@ void api_close(struct api *api)
     api_stop(api);
     api->closing = true;
     while (!LIST_EMPTY(&api->connections)) api_connection_close(LIST_FIRST(&api->connections));
+    json_thread_close(api->json);
     audit_second(&api->audit); /* writes the last count of omitted refusals */
     uv_close((uv_handle_t *)&api->tick, on_api_handle_closed);
     uv_close((uv_handle_t *)&api->busy, on_api_handle_closed);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* http.c - HTTP/1.1 on the client port and the monitor port: a table of routes, and their answers. Thread: loop.
- *   - No route changes anything.
+ *   - No route changes anything. On the client port, other paths may be calls: see http_calls.c.
  *   - A handler writes its whole body at once and need not check the buffer: a body that did not fit becomes an error.
  *   - An answer waits in its connection's memory and leaves in several writes. The next request is parsed only after
  *     that, so a client that does not read holds a single answer. */
@@ -10,20 +10,16 @@
 #include "server/api/internal.h"
 #include "server/api/page_policy.h"
 
-enum { HTTP_WRITE_BYTES_MAX = 16384 };
+enum { HTTP_WRITE_BYTES_MAX = 16384, HTTP_MACHINE_WAIT_MS = 3000 };
 
 #define HTTP_TEXT "text/plain; charset=utf-8"
 
 /* O5: the page runs its own script alone, cannot turn text into markup, and talks only to this node. No other site may
- * frame or load an answer. */
+ * frame an answer. */
 static const char http_headers[] =
     "Content-Security-Policy: default-src 'none'; connect-src 'self'; img-src data:; "
     "style-src " PAGE_STYLE_HASH "; script-src " PAGE_SCRIPT_HASH "; require-trusted-types-for 'script'; "
-    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'\r\n"
-    "Cross-Origin-Resource-Policy: same-origin\r\n"
-    "X-Content-Type-Options: nosniff\r\n"
-    "Cache-Control: no-store\r\n"
-    "Allow: GET, HEAD\r\n";
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'\r\n" HTTP_PRIVATE_HEADERS "Allow: GET, HEAD\r\n";
 static_assert(sizeof http_headers + 256 <= HTTP1_RESPONSE_HEAD_BYTES_MAX, "space for the other lines of the head");
 
 /* page.html, embedded by the build */
@@ -104,9 +100,7 @@ static void http_refuse(struct http_response *response, int status, const char *
     buffer_print(&response->body, "%s\n", why);
 }
 
-/* O5: a web site can point its own name at 127.0.0.1 (DNS rebinding); a browser then lets that site read our answers. With
- * TLS the browser would refuse our certificate. */
-static bool http_is_rebound(const struct connection *connection, const struct http1_request *request)
+bool http_is_rebound(const struct connection *connection, const struct http1_request *request)
 {
     return connection->tls == NULL && connection->api->ports[connection->port].is_loopback &&
            http1_host_is_public(request);
@@ -116,8 +110,9 @@ static void http_serve(struct connection *connection, struct http1_request *requ
 {
     const struct http_route *route = http_route_find(request);
     if (route == NULL) {
-        http_refuse(ret, 404, "commands and queries use gRPC on the client port; HTTP has these paths:");
+        http_refuse(ret, 404, "this path is unknown; GET has these paths:");
         for (size_t i = 0; i < HTTP_ROUTES; i++) buffer_print(&ret->body, "  %s\n", http_routes[i].path);
+        buffer_print(&ret->body, "the client port takes POST for /v1/propose, /v1/query and the machine's methods\n");
     } else if (request->method == HTTP1_POST) {
         http_refuse(ret, 405, "use GET or HEAD");
     } else if (route->permission != 0 && (admission_permissions(connection) & route->permission) == 0) {
@@ -125,9 +120,7 @@ static void http_serve(struct connection *connection, struct http1_request *requ
         buffer_print(&ret->body,
                      "a browser or Prometheus needs no certificate on the port that listen_monitor opens\n");
     } else if (route->permission != 0 && http_is_rebound(connection, request)) {
-        http_refuse(ret, 403,
-                    "this port is for this computer alone; ask for localhost or an address, not for a public "
-                    "name (a proxy must send Host: localhost)");
+        http_refuse(ret, 403, HTTP_REBOUND_TEXT);
     } else if (route->permission != 0 && connection->unidentified.is_listed && !connection_admit(connection, NULL)) {
         http_refuse(ret, 503, "all connections are in use; try again, or ask the port that listen_monitor opens");
         request->keep_alive = false;
@@ -152,6 +145,27 @@ static bool http_keep(struct connection *connection, const struct http1_request 
     return true;
 }
 
+/* Ask for the body, once. Without memory the client sends the body after a timeout of its own. */
+static void http_continue(struct connection *connection)
+{
+    uint8_t *bytes = connection->continued ? NULL : pool_take(&connection->budget, sizeof HTTP1_CONTINUE);
+    if (bytes == NULL) return;
+    memcpy(bytes, HTTP1_CONTINUE, sizeof HTTP1_CONTINUE);
+    connection->http = (struct http_output){.bytes = bytes, .end = strlen(HTTP1_CONTINUE)};
+    connection->continued = true;
+}
+
+/* SV4: whether the request stays in the input, because the machine will soon tell its paths. */
+static bool http_awaits_machine(struct connection *connection, const struct exchange_target *target)
+{
+    uint64_t now_ns = api_now_ns(connection->api);
+    if (connection->awaited_ns == 0) connection->awaited_ns = now_ns;
+    if (target->kind != EXCHANGE_TOO_EARLY ||
+        now_ns - connection->awaited_ns >= (uint64_t)HTTP_MACHINE_WAIT_MS * API_MS)
+        connection->awaited_ns = 0;
+    return connection->awaited_ns != 0;
+}
+
 size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     struct api *api = connection->api;
@@ -160,16 +174,25 @@ size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n
     size_t used = n;
     lk_assert(connection->http.bytes == NULL);
     int status = http1_parse(bytes, n, &request, &used);
-    if (status == 0) return 0;
-    buffer_open(&response.body, api->options.http_body_bytes_max);
+    if (status == 100) http_continue(connection);
+    if (status < 200) return 0;
+    bool is_call = status == 200 && connection->port != PORT_MONITOR && http_route_find(&request) == NULL;
+    const struct exchange_target target = is_call ? exchange_target_of(api, &request) : (struct exchange_target){0};
+    if (http_awaits_machine(connection, &target)) return 0;
+    is_call &= target.kind != EXCHANGE_UNKNOWN || request.method == HTTP1_POST;
+    connection->continued = false;
     api->counters.http_requests++;
-    if (status == 200) {
-        http_serve(connection, &request, &response);
-    } else {
+    if (is_call && exchange_open(connection, &request, &target)) return used;
+    buffer_open(&response.body, api->options.http_body_bytes_max);
+    if (status != 200) {
         api->counters.protocol_errors++;
-        http_refuse(&response, status, http1_reason(status));
+        connection->lingers = status == 413;
+        http_refuse(&response, status,
+                    status == 413 ? "a body may have 64 KiB; use gRPC for a larger request" : http1_reason(status));
+    } else if (!is_call) {
+        http_serve(connection, &request, &response);
     }
-    if (!http_keep(connection, &request, &response)) {
+    if (is_call || !http_keep(connection, &request, &response)) {
         request.keep_alive = false;
         http_refuse(&response, 503, "there is no memory for the answer now; try again");
         (void)http_keep(connection, &request, &response);

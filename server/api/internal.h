@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* internal.h - shared by the files of the API server: api.c (connections), http.c (HTTP/1.1),
+/* internal.h - shared by the files of the API server: api.c (connections), http*.c (HTTP/1.1),
  * service.c (calls, errors) and service_*.c (the methods). Thread: loop. */
 #ifndef LOCKSTEP_SERVER_API_INTERNAL_H
 #define LOCKSTEP_SERVER_API_INTERNAL_H
@@ -17,6 +17,7 @@
 #include "server/api/audit.h"
 #include "server/api/api.h"
 #include "server/api/admission.h"
+#include "server/api/json_thread.h"
 #include "server/api/quotas.h"
 #include "server/api/unidentified.h"
 
@@ -52,6 +53,7 @@ static_assert(API_TICKS_AHEAD_MAX * API_TICK_MS > API_DEADLINE_MAX_MS, "those of
 struct call;
 struct method;
 struct batch;
+struct exchange;
 struct invocation;
 
 /* api.c has the diagram. */
@@ -93,6 +95,8 @@ struct connection {
     bool writing;     /* libuv is still writing; the next write waits */
     bool last_answer; /* close the connection when everything is written */
     bool half_closed; /* HTTP/1.1: the client sends no more; close when all its requests are answered */
+    bool lingers;     /* HTTP/1.1: a refused body may still come, so the client closes first */
+    bool continued;   /* HTTP/1.1: the client was asked for the body of its present request */
     bool unread;      /* input waits in the socket until the connection is flushed */
     bool paused;      /* reading is paused, because `in` holds enough or because of `unread` */
     bool drained;     /* GOAWAY was sent */
@@ -109,7 +113,10 @@ struct connection {
     struct unidentified unidentified;
     struct grpc_conn *grpc;
     struct http_output http;
-    uint8_t *in; /* input that was read and not handled yet; memory of the pool */
+    struct exchange *exchange; /* the HTTP/1.1 request that is a call, until its answer is complete; or NULL */
+    struct call *http_call;    /* its call, until that ends */
+    uint64_t awaited_ns;       /* since when an HTTP/1.1 request waits for the machine; 0: none waits */
+    uint8_t *in;               /* input that was read and not handled yet; memory of the pool */
     size_t in_first, in_end, in_capacity;
     struct pool_budget budget;  /* memory of input, writes, calls and batches */
     struct pool_budget held;    /* memory of messages that wait to be proposed */
@@ -152,9 +159,9 @@ struct work {
     struct batch *batch; /* for WORK_BATCH */
 };
 
-/* An open gRPC call, from on_open() to its end. */
+/* An open call, from call_open() to its end. */
 struct call {
-    struct grpc_call *grpc;
+    struct grpc_call *grpc; /* NULL: the call is the connection's exchange */
     struct connection *connection;
     const char *path;
     enum permission permission; /* any of these allows the call */
@@ -258,6 +265,7 @@ struct api {
     TAILQ_HEAD(call_queue, call) waiting; /* streams that wait for space in the node, the oldest first */
     struct watchers watchers;
     struct invocations invocations;
+    struct json_thread *json; /* NULL before the first call with JSON */
     struct call_list watches;
     uint8_t health[3]; /* the last status sent to watchers, by service */
     bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
@@ -293,13 +301,51 @@ void connection_answered(struct connection *connection);
 bool connection_has_memory(const struct connection *connection, size_t bytes);
 
 /* http.c */
-/* Make the answer to the first request in these bytes; no earlier answer may wait. Returns the number of bytes used, or 0
- * if the request is not complete yet. */
+/* O5: no other site may load an answer. */
+#define HTTP_PRIVATE_HEADERS                                                                                           \
+    "Cross-Origin-Resource-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\n"
+#define HTTP_REBOUND_TEXT                                                                                              \
+    "this port is for this computer alone; ask for localhost or an address, not for a public name (a proxy must send " \
+    "Host: localhost)"
+/* O5: a web site can point its own name at 127.0.0.1 (DNS rebinding); a browser then lets that site read our answers. With
+ * TLS the browser would refuse our certificate. */
+bool http_is_rebound(const struct connection *connection, const struct http1_request *request);
+/* Make the answer or the exchange for the first request in these bytes; no earlier answer may wait. Returns the number of
+ * bytes used, or 0 if the request is not complete yet, or waits for the machine. */
 size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n);
 /* Take the next bytes of the waiting answer. Returns their count; 0: no answer waits. */
 size_t http_send(struct connection *connection, uint8_t *to, size_t capacity);
 
+/* http_calls.c */
+/* The meaning of a path that has no route in http.c. */
+struct exchange_target {
+    enum { EXCHANGE_METHOD, EXCHANGE_PROPOSE, EXCHANGE_QUERY, EXCHANGE_UNKNOWN, EXCHANGE_TOO_EARLY } kind;
+    const struct service_method *method;
+};
+struct exchange_target exchange_target_of(const struct api *api, const struct http1_request *request);
+/* Begin the call, or its refusal. Returns false without memory. */
+bool exchange_open(struct connection *connection, const struct http1_request *request,
+                   const struct exchange_target *target);
+/* Go on with the answer. Call this whenever the connection has no output. */
+void exchange_advance(struct connection *connection);
+/* Whether the exchange has work left that does not depend on the node. */
+bool exchange_has_output(const struct connection *connection);
+/* End the call of a closing connection. The exchange stays while the JSON thread has its job. */
+void exchange_close(struct connection *connection);
+/* The counterparts of grpc_call_send(), grpc_call_is_full() and grpc_call_finish(). */
+void exchange_send(struct connection *connection, struct grpc_outbox *responses);
+bool exchange_is_full(const struct connection *connection);
+void exchange_finish(struct connection *connection, enum grpc_status status, const char *message,
+                     const struct grpc_pair *pairs, size_t pair_count);
+/* End a call of Propose or Query with the machine's reply as the body. */
+void exchange_reply(struct call *call, const struct reply *reply);
+
 /* service.c */
+extern const struct grpc_pair call_not_appended;
+/* Open a call, or refuse it. grpc  NULL: for the connection's exchange */
+void call_open(struct connection *connection, struct grpc_call *grpc, const struct grpc_request *request);
+/* Hand the method the only message of an exchange. May end the call. */
+void call_take_request(struct call *call, const uint8_t *bytes, size_t n);
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */
 void service_tick(struct api *api, uint64_t now_ns);
 /* Whether this connection's streams must wait, because the connection or its client has used its part of the node's

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service.c - gRPC calls: their way to a handler (proto/rpc.h), deadlines, and the answers for errors.
+/* service.c - calls: their way to a handler (proto/rpc.h), deadlines, and the answers for errors.
  * Thread: loop. Owns: the calls, and the table of requests that wait for the node.
  *   - If a call ends early, its query is cancelled while it still waits in the node. Other requests cannot be
  *     cancelled: the node answers them, and the answer is dropped.
@@ -150,7 +150,10 @@ void call_finish_with(struct call *call, enum grpc_status status, const char *me
                       size_t pair_count)
 {
     audit_outcome(call, status, message, NULL);
-    grpc_call_finish(call->grpc, status, grpc_text(message), pairs, pair_count);
+    if (call->grpc != NULL)
+        grpc_call_finish(call->grpc, status, grpc_text(message), pairs, pair_count);
+    else
+        exchange_finish(call->connection, status, message, pairs, pair_count);
     service_call_free(call);
 }
 
@@ -208,18 +211,21 @@ void call_answer(struct call *call, const uint8_t *bytes, size_t n)
 void call_send(struct call *call, struct grpc_outbox *responses)
 {
     if (responses->bytes == 0 && call->unary) return;
-    grpc_call_send(call->grpc, responses);
+    if (call->grpc != NULL)
+        grpc_call_send(call->grpc, responses);
+    else
+        exchange_send(call->connection, responses);
     connection_touch(call->connection);
 }
 
 bool call_is_full(struct call *call)
 {
-    return grpc_call_is_full(call->grpc);
+    return call->grpc != NULL ? grpc_call_is_full(call->grpc) : exchange_is_full(call->connection);
 }
 
 void call_consumed(struct call *call, size_t bytes)
 {
-    grpc_call_consumed(call->grpc, bytes);
+    if (call->grpc != NULL) grpc_call_consumed(call->grpc, bytes);
 }
 
 /* ---- errors ---- */
@@ -407,12 +413,12 @@ uint32_t api_durability(const struct api *api)
     return node_options_of(api->node)->level;
 }
 
-static const struct grpc_pair not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
+const struct grpc_pair call_not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
 static const char no_such_method[] = "there is no such method";
 
 void call_fail_unknown(struct call *call)
 {
-    call_finish_with(call, GRPC_UNIMPLEMENTED, no_such_method, &not_appended, 1);
+    call_finish_with(call, GRPC_UNIMPLEMENTED, no_such_method, &call_not_appended, 1);
 }
 
 /* End a call whose deadline has passed. The node may still apply the command of a complete request: its outcome is
@@ -423,7 +429,7 @@ static void call_deadline_passed(struct call *call)
         call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the outcome was known", NULL, 0);
     else
         call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the request was complete",
-                         &not_appended, call->unary ? 1 : 0);
+                         &call_not_appended, call->unary ? 1 : 0);
 }
 
 void service_tick(struct api *api, uint64_t now_ns)
@@ -490,16 +496,24 @@ static bool call_admit(struct call *call)
     return false;
 }
 
-static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_request *request)
+/* End a call that has no struct call yet. */
+static void call_refuse(struct connection *connection, struct grpc_call *grpc, enum grpc_status status, const char *why)
 {
-    struct connection *connection = owner;
+    if (grpc != NULL)
+        grpc_call_finish(grpc, status, grpc_text(why), &call_not_appended, 1);
+    else
+        exchange_finish(connection, status, why, &call_not_appended, 1);
+}
+
+void call_open(struct connection *connection, struct grpc_call *grpc, const struct grpc_request *request)
+{
     struct api *api = connection->api;
     const struct service_method *service_method = NULL;
     enum rpc rpc;
     api->counters.calls++;
     bool is_rpc = rpc_find(request->path, &rpc);
     if (!is_rpc && !invocation_find(api, request->path, &service_method)) {
-        grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text(no_such_method), &not_appended, 1);
+        call_refuse(connection, grpc, GRPC_UNIMPLEMENTED, no_such_method);
         return;
     }
     const char *path = is_rpc ? rpc_path(rpc) : service_method != NULL ? service_method->path : "an unknown method";
@@ -508,13 +522,12 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
     /* F3: before any message is read */
     if ((unlimited_permissions & permission) == 0 && (admission_permissions(connection) & permission) == 0) {
         const struct admission_denial denial = admission_deny(connection, path, permission);
-        grpc_call_finish(grpc, denial.status, grpc_text(denial.text), &not_appended, 1);
+        call_refuse(connection, grpc, denial.status, denial.text);
         return;
     }
     struct call *call = pool_take(&connection->budget, sizeof *call);
     if (call == NULL) {
-        grpc_call_finish(grpc, GRPC_RESOURCE_EXHAUSTED, grpc_text("out of memory for calls; try again"), &not_appended,
-                         1);
+        call_refuse(connection, grpc, GRPC_RESOURCE_EXHAUSTED, "out of memory for calls; try again");
         return;
     }
     bool unary = is_rpc ? !rpc_is(rpc, RPC_STREAMING) : service_method != NULL && !service_method->streams_responses;
@@ -532,8 +545,22 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
                           .watch_status = -1};
     if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(api, call->deadline_ns), call, tick_link);
     api->call_count++;
-    grpc_call_user_set(grpc, call);
+    if (grpc != NULL)
+        grpc_call_user_set(grpc, call);
+    else
+        connection->http_call = call;
     if (call_admit(call) && !is_rpc) invocation_open(call, request->path, service_method);
+}
+
+void call_take_request(struct call *call, const uint8_t *bytes, size_t n)
+{
+    call->asked = call->half_closed = true;
+    call->method->message(call, bytes, n);
+}
+
+static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_request *request)
+{
+    call_open(owner, grpc, request);
 }
 
 static void on_message(void *owner, struct grpc_call *grpc, const uint8_t *bytes, size_t n)
@@ -556,7 +583,7 @@ static void on_half_close(void *owner, struct grpc_call *grpc)
     if (call->method->half_close != NULL)
         call->method->half_close(call);
     else if (!call->asked)
-        call_finish_with(call, GRPC_INVALID_ARGUMENT, "this method takes one message", &not_appended,
+        call_finish_with(call, GRPC_INVALID_ARGUMENT, "this method takes one message", &call_not_appended,
                          call->unary ? 1 : 0);
 }
 

@@ -41,6 +41,10 @@ void propose_answered(struct call *call, const struct reply *outcome)
         call_fail_reply(call, outcome, "the command");
         return;
     }
+    if (call->grpc == NULL) {
+        exchange_reply(call, outcome);
+        return;
+    }
     struct propose_response response = {
         .reply = *outcome, .durability = api_durability(api), .cluster_id = node_cluster_id(api->node)};
     if (grpc_call_claim(call->grpc, propose_response_bytes(&response), &to) != 0) {
@@ -115,6 +119,10 @@ void query_answered(struct call *call, const struct reply *answer)
     }
     if (answer->error != 0) {
         call_fail_reply(call, answer, "the query");
+        return;
+    }
+    if (call->grpc == NULL) {
+        exchange_reply(call, answer);
         return;
     }
     struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(api->node)};

@@ -29,6 +29,7 @@ if grpc_python_plugin.found()
     'entities_status': ['test_entities.py', ['Status'], 300],
     'managed': ['test_managed.py', [], 300],
     'calls': ['test_calls.py', [], 300],
+    'json': ['test_json.py', [], 300],
     'grpc': ['test_grpc.py', ['Conformance'], 300],
     'hostile': ['test_hostile.py', [], 400],
     'tail_hostile': ['test_tail.py', ['NoEffect'], 300],
@@ -133,11 +134,12 @@ if grpc_python_plugin.found()
   # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
   smoke_tests = ['kill_3', 'restart', 'demo', 'entities_commands', 'grpc']
   system_depends = {'demo': [lockstep_demo, machine_kv], 'fault': [lockstep_faults], 'bench': [lockstep_faults],
-    'calls': service_machines, 'kit': [machine_kv], 'kit_mistakes': [machine_kv, threads_alone ? [] : lockstep_sim]}
+    'calls': service_machines, 'json': [service_machines, machine_kv],
+    'kit': [machine_kv], 'kit_mistakes': [machine_kv, threads_alone ? [] : lockstep_sim]}
   foreach name, test : system_tests
     test('system_' + name, python3, args: [files(test[0]), test[1]],
       suite: name in smoke_tests ? 'smoke' : 'system', env: system_env,
-      depends: [system_stubs, in_flight, dump_log, bad_disk, wrong_clock, recorder, cut, lockstep_exe,
+      depends: [system_stubs, in_flight, dump_log, bad_disk, wrong_clock, recorder, cut, lockstep_exe, transcode_module,
                 system_depends.get(name, [])],
       timeout: test[2], priority: 1) # start long tests first, so that none runs alone at the end
   endforeach

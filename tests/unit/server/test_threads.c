@@ -14,7 +14,7 @@
 
 #include "server/diagnostics.h"
 #include "server/loop.h"
-#include "server/park.h"
+#include "base/park.h"
 #include "server/threads.h"
 #include "tests/support/unit.h"
 

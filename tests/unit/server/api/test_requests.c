@@ -818,6 +818,7 @@ START_TEST(http_paths_are_served)
     ck_assert_uint_gt(strlen(text), 150);
     ck_assert_ptr_nonnull(strstr(text + 20, "HTTP/1.1 200"));
     ck_assert_str_eq(text + strlen(text) - 4, "\r\n\r\n"); /* the HEAD's answer has no body */
+    rig.node.status.runner.started = true;
     text = rig_http(&rig, "GET /nothing HTTP/1.1\r\nHost: a\r\n\r\n", NULL);
     ck_assert_ptr_nonnull(strstr(text, "404"));
     text = rig_http(&rig, "POST /livez HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi", NULL);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* park.c - see park.h. */
-#include "server/park.h"
+#include "base/park.h"
 
 #include <limits.h>
 #include <linux/futex.h>

@@ -5,8 +5,8 @@
  *   park_sleep()  AWAKE -> ASLEEP, then WOKEN -> AWAKE when it returns
  *   park_wake()   ASLEEP -> WOKEN, or AWAKE -> WOKEN
  * Thread: the owner sleeps, any thread or process wakes. Source: futex(2). */
-#ifndef LOCKSTEP_SERVER_PARK_H
-#define LOCKSTEP_SERVER_PARK_H
+#ifndef LOCKSTEP_BASE_PARK_H
+#define LOCKSTEP_BASE_PARK_H
 
 #include <pthread.h>
 #include <stdatomic.h>

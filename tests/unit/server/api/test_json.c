@@ -1,0 +1,273 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_json.c - the life of calls by HTTP/1.1 (SV13, SV14), over real sockets, with a fake node. */
+#include <errno.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "server/api/internal.h"
+#include "tests/unit/server/api/rig.h"
+
+#define POST(path, headers) "POST " path " HTTP/1.1\r\nHost: a\r\n" headers "Content-Length: 12\r\n\r\n{\"number\":7}"
+#define ADD                 POST("/add", "")
+#define FOLLOW              POST("/test.v1.Counter/Follow", "")
+
+static struct rig rig;
+static struct service_table *table;
+static char answer[8192];
+static bool is_closed;
+
+/* The transcoder is linked in, and the test can hold the thread inside a job. */
+static _Atomic bool is_held, is_inside;
+
+static int held_to_protobuf(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes json,
+                            struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+{
+    for (is_inside = true; is_held;) usleep(100);
+    return transcode_module_1.to_protobuf(transcoder, type, json, ret, why);
+}
+
+const struct transcode_module *__wrap_transcode_module_load(char *why);
+const struct transcode_module *__wrap_transcode_module_load(char *why)
+{
+    static struct transcode_module module;
+    (void)why;
+    module = transcode_module_1;
+    module.to_protobuf = held_to_protobuf;
+    return &module;
+}
+
+extern const struct lockstep_machine lockstep_machine;
+
+static void table_make(void)
+{
+    char why[256];
+    ck_assert_int_eq(service_table_make(lockstep_machine.service, &table, why, sizeof why), 0);
+    rig.node.service = table;
+    rig.node.status.runner.started = true;
+}
+
+static void set_up(void)
+{
+    rig_init(&rig);
+    table_make();
+    rig.node.reply = (const uint8_t *)"\x10\x09";
+    rig.node.reply_bytes = 2;
+    is_held = is_inside = is_closed = false;
+    answer[0] = 0;
+    rig_open(&rig);
+}
+
+static void tear_down(void)
+{
+    rig_close(&rig);
+    free(table);
+}
+
+static void put(int fd, const char *text)
+{
+    ck_assert_int_eq(send(fd, text, strlen(text), MSG_NOSIGNAL), (ssize_t)strlen(text));
+    rig_settle(&rig);
+}
+
+static int begin(const char *request)
+{
+    int fd = rig_connect(&rig);
+    put(fd, request);
+    return fd;
+}
+
+/* Read on, and tell whether the answers so far have this text. */
+static bool has_come(int fd, const char *text)
+{
+    size_t used = strlen(answer);
+    ssize_t n = recv(fd, answer + used, sizeof answer - 1 - used, 0);
+    if (n > 0) answer[used + (size_t)n] = 0;
+    is_closed = n == 0 || (n < 0 && errno != EAGAIN);
+    return strstr(answer, text) != NULL;
+}
+
+static void await_asked(uint32_t count)
+{
+    RIG_IDLE_UNTIL(&rig, rig.node.asked_count - rig.node.answered_count == count);
+}
+
+static void answer_next(void)
+{
+    await_asked(1);
+    fake_answer(&rig.node, 1, 0);
+}
+
+START_TEST(pipelined_calls_are_answered_in_order_even_after_a_half_close)
+{
+    int fd = begin(ADD POST("/v1/propose", "") "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n");
+    shutdown(fd, SHUT_WR);
+    answer_next();
+    ck_assert_mem_eq(rig.node.asked[0].bytes, "/test.v1.Counter/Add\0\x10\x07", 23);
+    answer_next();
+    ck_assert_mem_eq(rig.node.asked[0].bytes, "{\"number\":7}", 12);
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "\r\n\r\nok\n") && is_closed);
+    ck_assert(has_come(fd, "\r\n\r\n{\"number\":\"9\"}\nHTTP/1.1 200") && has_come(fd, "\r\n\r\n\x10\x09HTTP/1.1 200"));
+    close(fd);
+}
+END_TEST
+
+START_TEST(each_request_is_asked_for_its_body_once)
+{
+    int fd = rig_connect(&rig);
+    for (int i = 0; i < 2; i++) {
+        answer[0] = 0;
+        put(fd, "POST /add HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n");
+        RIG_IDLE_UNTIL(&rig, has_come(fd, HTTP1_CONTINUE));
+        put(fd, "{");
+        put(fd, "}");
+        answer_next();
+        RIG_IDLE_UNTIL(&rig, has_come(fd, "\"9\""));
+        ck_assert_ptr_eq(strstr(answer, HTTP1_CONTINUE "HTTP/1.1 200"), answer);
+    }
+    close(fd);
+}
+END_TEST
+
+START_TEST(a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline)
+{
+    int fd = begin(POST("/add", "Grpc-Timeout: 15S\r\n"));
+    await_asked(1);
+    rig_wait(&rig, 14000);
+    ck_assert(!has_come(fd, "HTTP") && !is_closed && TAILQ_EMPTY(&rig.api->quotas.idle));
+    RIG_RUN_UNTIL(&rig, has_come(fd, "HTTP/1.1 504"));
+    close(fd);
+}
+END_TEST
+
+START_TEST(a_stream_counts_for_its_client_until_the_client_leaves)
+{
+    rig.api->quotas.limits[QUOTA_STREAMS] = 1;
+    int fd = begin(FOLLOW), second = begin(FOLLOW);
+    RIG_IDLE_UNTIL(&rig, has_come(second, "HTTP/1.1 429"));
+    await_asked(1);
+    close(fd);
+    RIG_IDLE_UNTIL(&rig, rig.api->call_count == 0);
+    ck_assert(rig.node.asked[0].cancelled);
+    close(second);
+}
+END_TEST
+
+START_TEST(a_stream_whose_client_fills_the_input_is_closed)
+{
+    static char flood[API_HTTP_IN_BYTES_MAX + 1];
+    int fd = begin(FOLLOW);
+    await_asked(1);
+    put(fd, memset(flood, 'x', sizeof flood - 1));
+    RIG_RUN_UNTIL(&rig, rig.api->call_count == 0);
+    close(fd);
+}
+END_TEST
+
+START_TEST(jobs_outlive_their_table_and_their_connections)
+{
+    is_held = true;
+    int running = begin(ADD);
+    RIG_IDLE_UNTIL(&rig, is_inside);
+    int waiting = begin(ADD), staying = begin(ADD);
+    RIG_IDLE_UNTIL(&rig, rig.api->call_count == 3);
+    for (int i = 0; i < 2; i++) {
+        setsockopt(i == 0 ? running : waiting, SOL_SOCKET, SO_LINGER, &(struct linger){1, 0}, sizeof(struct linger));
+        close(i == 0 ? running : waiting);
+    }
+    RIG_IDLE_UNTIL(&rig, rig.api->call_count == 1);
+
+    /* The next version has another name for the field. */
+    struct service_table *former = table;
+    table_make();
+    memset((void *)(uintptr_t)former->descriptors.at, 0, former->descriptors.count);
+    free(former);
+    memcpy(memmem(table->descriptors.at, table->descriptors.count, "number", 6), "amount", 6);
+    table->hash++;
+    int later = begin(ADD);
+    is_held = false;
+    await_asked(2);
+    fake_answer(&rig.node, 2, 0);
+    RIG_IDLE_UNTIL(&rig, has_come(staying, "{\"number\":\"9\"}") && has_come(later, "{\"amount\":\"9\"}"));
+    close(staying);
+    close(later);
+}
+END_TEST
+
+START_TEST(large_responses_of_many_connections_all_arrive)
+{
+    static uint8_t reply[60005] = "\x0a\xe0\xd4\x03"; /* a text of 60,000 bytes, each of which needs six in JSON */
+    int fds[24];
+    memset(reply + 4, 1, 60000);
+    rig.node.reply = reply;
+    rig.node.reply_bytes = 60004;
+    for (int i = 0; i < 24; i++) fds[i] = begin(ADD);
+    await_asked(24);
+    fake_answer(&rig.node, 24, 0);
+    for (int i = 0; i < 24; i++) {
+        answer[0] = 0;
+        RIG_IDLE_UNTIL(&rig, has_come(fds[i], "Content-Length: 360012\r\n"));
+        close(fds[i]);
+    }
+}
+END_TEST
+
+START_TEST(unusable_descriptors_cost_an_error)
+{
+    memcpy(memmem(table->descriptors.at, table->descriptors.count, "proto3", 6), "proto9", 6);
+    int fd = begin(ADD);
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "cannot serve JSON") && has_come(fd, "proto9"));
+    ck_assert(has_come(fd, "HTTP/1.1 500") && has_come(fd, "\r\nlockstep-outcome: not-appended\r\n"));
+    close(fd);
+}
+END_TEST
+
+START_TEST(a_request_waits_for_a_machine_that_starts) /* SV4 */
+{
+    rig.node.service = NULL;
+    rig.node.status.runner.started = false;
+    int fd = begin(ADD);
+    RIG_RUN_UNTIL(&rig, has_come(fd, "HTTP/1.1 503"));
+    put(fd, ADD);
+    rig.node.service = table;
+    rig.node.status.runner.started = true;
+    rig_wait(&rig, 1100);
+    await_asked(1);
+    close(fd);
+}
+END_TEST
+
+START_TEST(a_stop_waits_for_the_answer)
+{
+    int fd = begin(ADD);
+    await_asked(1);
+    api_stop(rig.api);
+    fake_answer(&rig.node, 1, 0);
+    RIG_IDLE_UNTIL(&rig, api_drained(rig.api));
+    ck_assert(has_come(fd, "Connection: close\r\n\r\n{\"number\":\"9\"}"));
+    close(fd);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, set_up, tear_down);
+    tcase_add_test(tests, pipelined_calls_are_answered_in_order_even_after_a_half_close);
+    tcase_add_test(tests, each_request_is_asked_for_its_body_once);
+    tcase_add_test(tests, a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline);
+    tcase_add_test(tests, a_stream_counts_for_its_client_until_the_client_leaves);
+    tcase_add_test(tests, a_stream_whose_client_fills_the_input_is_closed);
+    tcase_add_test(tests, jobs_outlive_their_table_and_their_connections);
+    tcase_add_test(tests, large_responses_of_many_connections_all_arrive);
+    tcase_add_test(tests, unusable_descriptors_cost_an_error);
+    tcase_add_test(tests, a_request_waits_for_a_machine_that_starts);
+    tcase_add_test(tests, a_stop_waits_for_the_answer);
+}
+
+int main(void)
+{
+    return unit_main("api_json", add);
+}
