@@ -21,13 +21,13 @@ struct span descriptor_field(struct span message, uint32_t number)
     return found;
 }
 
-bool descriptor_flag(struct span message, uint32_t number)
+uint64_t descriptor_value(struct span message, uint32_t number)
 {
     struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
     struct lockstep_wire_field field;
     while (lockstep_wire_next(&wire, &field) == 1)
-        if (field.number == number && field.value != 0) return true;
-    return false;
+        if (field.number == number && field.value != 0) return field.value;
+    return 0;
 }
 
 bool descriptors_find_file(struct span set, struct span name, struct span *ret)

@@ -17,8 +17,12 @@ enum {
     DESCRIPTOR_FILE_MESSAGE = 4,
     DESCRIPTOR_FILE_ENUM = 5,
     DESCRIPTOR_FILE_SERVICE = 6,
+    DESCRIPTOR_MESSAGE_FIELD = 2,
     DESCRIPTOR_MESSAGE_NESTED = 3,
     DESCRIPTOR_MESSAGE_ENUM = 4,
+    DESCRIPTOR_FIELD_LABEL = 4,
+    DESCRIPTOR_FIELD_TYPE = 5,
+    DESCRIPTOR_FIELD_TYPE_NAME = 6,
     DESCRIPTOR_SERVICE_METHOD = 2,
     DESCRIPTOR_METHOD_REQUEST = 2,
     DESCRIPTOR_METHOD_RESPONSE = 3,
@@ -43,8 +47,8 @@ struct descriptor {
 bool descriptor_next(struct lockstep_wire *wire, uint32_t number, struct span *ret);
 /* The first field of bytes with this number; empty if there is none. */
 struct span descriptor_field(struct span message, uint32_t number);
-/* Whether the message has a field with this number that is true. */
-bool descriptor_flag(struct span message, uint32_t number);
+/* The value of an integer, an enum or a bool with this number; 0 if there is none. */
+uint64_t descriptor_value(struct span message, uint32_t number);
 
 /* Find a file by its name, such as "bank.proto". */
 bool descriptors_find_file(struct span set, struct span name, struct span *ret);

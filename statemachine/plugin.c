@@ -129,11 +129,12 @@ static const void *dynamic_table(const struct link_map *map, int tag)
                                            : at); /* the loader does not relocate a read-only section */
 }
 
-/* The first library that the plugin needs and that might change under the same SHA-256. */
+/* The first library that the plugin needs and that might change under the same SHA-256. SV15: lockstep itself needs
+ * libprotobuf-c, so every host has that library. */
 static const char *find_foreign_library(void *handle)
 {
     static const char *const standard[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
-                                           "libpthread.so", "libdl.so", "ld-linux"};
+                                           "libpthread.so", "libdl.so", "ld-linux",     "libprotobuf-c.so.1"};
     struct link_map *map = NULL;
     if (dlinfo(handle, RTLD_DI_LINKMAP, &map) != 0) return NULL;
     const char *strings = dynamic_table(map, DT_STRTAB);
@@ -414,6 +415,10 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
         ret->about.has_convert = managed != NULL && managed->convert != NULL;
         const struct lockstep_entities *definition = entities_definition(&plugin.machine);
         if (definition != NULL) entities_example(definition, ret->about.example, sizeof ret->about.example);
+        struct service_table *service;
+        ret->about.has_service = plugin.machine.service != NULL &&
+                                 service_table_make(plugin.machine.service, &service, ret->why, sizeof ret->why) == 0;
+        if (ret->about.has_service) service_table_example(service, ret->about.example, sizeof ret->about.example);
     }
     ret->done = true;
     _exit(0);

@@ -13,7 +13,8 @@
 
 struct plugin {
     struct lockstep_machine machine; /* members beyond the plugin's `size` are NULL */
-    /* U6: a library that the file needs besides those of C and C++; NULL = none. Valid until the process ends. */
+    /* U6: a library that the file needs besides those of C, C++ and protobuf-c; NULL = none. Valid until the
+     * process ends. */
     const char *foreign_library;
     void *handle; /* of dlopen() */
 };
@@ -22,8 +23,8 @@ struct plugin {
 struct plugin_file {
     struct version_file file;
     char name[64], version[64];
-    bool can_snapshot, has_hash, is_managed, has_convert;
-    char example[256]; /* entities_example(); "" for another kind of machine */
+    bool can_snapshot, has_hash, is_managed, has_convert, has_service;
+    char example[256]; /* entities_example() or service_table_example(); "" for another kind of machine */
 };
 
 /* After a failure of these functions, `why` has the problem and the next step, for people. */

@@ -4,6 +4,7 @@
 #include "statemachine/service_table.h"
 
 #include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <xxhash.h>
 
@@ -149,8 +150,8 @@ static int service_describe(struct span set, struct service_method *method, char
     if (found.kind != DESCRIBES_METHOD || slash != strrchr(symbol, '.') || slash == NULL)
         return SERVICE_FAIL("its method %s is not in the descriptors; write /PACKAGE.SERVICE/METHOD as in the .proto",
                             method->path);
-    method->streams_requests = descriptor_flag(found.element, DESCRIPTOR_METHOD_STREAMS_REQUESTS);
-    method->streams_responses = descriptor_flag(found.element, DESCRIPTOR_METHOD_STREAMS_RESPONSES);
+    method->streams_requests = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_REQUESTS) != 0;
+    method->streams_responses = descriptor_value(found.element, DESCRIPTOR_METHOD_STREAMS_RESPONSES) != 0;
     method->request_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_REQUEST);
     method->response_type = service_find_type(set, found.element, DESCRIPTOR_METHOD_RESPONSE);
     if (method->request_type.count == 0 || method->response_type.count == 0)
@@ -191,6 +192,7 @@ static int service_add(struct service_table *table, const uint8_t *encoded, char
     text_printable(method->http_paths, sizeof method->http_paths, row.http_paths,
                    strnlen(row.http_paths, sizeof row.http_paths));
     method->path_bytes = strlen(method->path);
+    method->path_hash = XXH3_64bits(method->path, method->path_bytes) | 1;
     int rc = service_check_path(table, method, lockstep_text(method->path), why, why_capacity);
     const char *list = method->http_paths;
     for (struct lockstep_bytes path; rc == 0 && service_next_path(&list, &path);)
@@ -238,4 +240,44 @@ int service_table_make(const struct lockstep_service *service, struct service_ta
     int rc = count > 0 ? service_table_read(bytes, count, ret, why, why_capacity) : LOCKSTEP_EINVAL;
     free(bytes);
     return rc;
+}
+
+/* --- an example --- */
+
+/* A value in JSON for a field; NULL = the field is a list, a message or an enum. */
+static const char *service_example_value(struct span field)
+{
+    enum { LABEL_REPEATED = 3, TYPE_BOOL = 8, TYPE_STRING = 9, TYPE_BYTES = 12 };
+    if (descriptor_value(field, DESCRIPTOR_FIELD_LABEL) == LABEL_REPEATED ||
+        descriptor_field(field, DESCRIPTOR_FIELD_TYPE_NAME).bytes > 0)
+        return NULL;
+    switch (descriptor_value(field, DESCRIPTOR_FIELD_TYPE)) {
+    case TYPE_BOOL: return "true";
+    case TYPE_STRING: return "\"a\"";
+    case TYPE_BYTES: return "\"YQ==\"";
+    default: return "1";
+    }
+}
+
+void service_table_example(const struct service_table *table, char *to, size_t capacity)
+{
+    enum { EXAMPLE_FIELDS_MAX = 2 };
+    const struct service_method *method = table->methods;
+    for (size_t i = table->method_count; i-- > 0;)
+        if (table->methods[i].kind == LOCKSTEP_METHOD_COMMAND) method = &table->methods[i];
+    const struct span request =
+        descriptors_find_symbol((struct span){table->descriptors.at, table->descriptors.count},
+                                (struct span){method->request_type.at, method->request_type.count})
+            .element;
+    struct lockstep_wire wire = lockstep_wire_of(request.at, request.bytes);
+    struct span field;
+    snprintf(to, capacity, "%s {", method->path);
+    for (int count = 0; count < EXAMPLE_FIELDS_MAX && descriptor_next(&wire, DESCRIPTOR_MESSAGE_FIELD, &field);) {
+        const struct span name = descriptor_field(field, DESCRIPTOR_NAME);
+        const char *value = service_example_value(field);
+        if (value != NULL)
+            text_append(to, capacity, "%s\"%.*s\":%s", count++ > 0 ? "," : "", (int)name.bytes, (const char *)name.at,
+                        value);
+    }
+    text_append(to, capacity, "}");
 }

@@ -17,6 +17,7 @@ enum {
 
 struct service_method {
     size_t path_bytes;
+    uint64_t path_hash; /* never 0; a part of the format of the log */
     char path[LOCKSTEP_METHOD_PATH_BYTES_MAX + 1];
     char http_paths[SERVICE_HTTP_PATHS_BYTES_MAX + 1];
     enum lockstep_method_kind kind; /* an operator's command is a LOCKSTEP_METHOD_COMMAND with needs_operate */
@@ -48,5 +49,8 @@ const struct service_method *service_table_find(const struct service_table *tabl
                                                 bool is_http);
 /* Whether lockstep itself serves this path, or may do so later. */
 bool service_path_is_reserved(struct lockstep_bytes path);
+
+/* Write a call for a first try: the path of the first command, a space, and JSON with the request's first fields. */
+void service_table_example(const struct service_table *table, char *to, size_t capacity);
 
 #endif

@@ -3,6 +3,7 @@
  * Thread: main. A node that ends is started again after 2 s, unless its exit code says that a restart cannot help (2
  * or 7). On Ctrl-C or SIGTERM, every node gets SIGTERM and time to stop in order. */
 #include <inttypes.h>
+#include <limits.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -92,19 +93,33 @@ static void print_inactive_file(const struct cli *cli, const struct local_cluste
     admin_free(d);
 }
 
+/* example  a method's path, a space, and JSON */
+static void print_first_call(const struct local_cluster *cluster, const char *example)
+{
+    int path_bytes = (int)strcspn(example, " ");
+    printf("  curl %s%s%.*s -d '%s'%s\n", cluster->tls ? "https://" : "", cluster->nodes[0].client, path_bytes, example,
+           example + path_bytes + (example[path_bytes] != 0),
+           cluster->tls ? " \\\n    --cacert \"$LOCKSTEP_CA\" --cert \"$LOCKSTEP_CERTIFICATE\" --key \"$LOCKSTEP_KEY\""
+                        : "");
+}
+
 /* Suggest commands that fit the machine. */
 static void print_first_commands(const struct cli *cli, const struct local_cluster *cluster)
 {
     struct plugin_file plugin;
-    char why[CLUSTER_WHY_BYTES_MAX];
-    if (strcmp(cluster->machine, "kv") == 0)
+    char path[PATH_MAX], why[CLUSTER_WHY_BYTES_MAX];
+    if (strcmp(cluster->machine, "kv") == 0) {
         printf("  %s propose put colour blue\n  %s query get colour\n  %s help kv\n", cli->program, cli->program,
                cli->program);
-    fflush(stdout); /* plugin_describe() copies this process */
-    if (cluster->machine[0] != '/' ||
-        plugin_describe(cluster->machine, confinement_is_wanted(), &plugin, why, sizeof why) != 0)
         return;
-    if (plugin.example[0] != 0)
+    }
+    fflush(stdout); /* plugin_describe() copies this process */
+    if (plugin_find(cluster->machine, cluster->directory, path, sizeof path, why, sizeof why) != 0 ||
+        plugin_describe(path, confinement_is_wanted(), &plugin, why, sizeof why) != 0)
+        return;
+    if (plugin.has_service)
+        print_first_call(cluster, plugin.example);
+    else if (plugin.example[0] != 0)
         printf("  %s ask %s\n  %s list\n", cli->program, plugin.example, cli->program);
     else
         printf("  %s propose COMMAND\n  %s %s\n", cli->program, cli->program,

@@ -14,6 +14,14 @@ from test_machine import BANK, MachineCase, build, metric, metric_lines
 CRATE, INCLUDE, LANGUAGES = (settings.SOURCE / name for name in ("rust", "include", "tests/system/languages"))
 # Debian's compilers come before those of rustup.
 COMPILERS = {"PATH": f"/usr/bin:{os.environ['PATH']}", "PKG_CONFIG_LIBDIR": "/nowhere", "PKG_CONFIG_PATH": ""}
+SERVICE_IN_CPP = """#include <lockstep/service.h>
+#include <lockstep/wire.h>
+static int get(lockstep_state *state, lockstep_bytes request) { return lockstep_wait(state, request, request); }
+static const lockstep_method methods[] = {{.path = "/a.A/Get", .kind = LOCKSTEP_METHOD_QUERY, .handler = get}};
+static const unsigned char descriptors[] = {200};
+static const lockstep_service service = LOCKSTEP_SERVICE(methods, descriptors);
+const struct lockstep_managed lockstep_managed = {LOCKSTEP_MANAGED("a", "1"), .service = &service};
+"""
 
 
 class LanguageCase(MachineCase):
@@ -74,6 +82,7 @@ class Banks(LanguageCase):
     def test_the_header_and_the_bank_are_strict_cpp(self):
         for compiler in ("g++", "clang++"):
             self.shell(f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion -I{INCLUDE} -fsyntax-only bank.cpp")
+            self.shell(f"{compiler} -std=c++20 -Wall -Wextra -Wpedantic -Wconversion -I{INCLUDE} -fsyntax-only -xc++ -", source=SERVICE_IN_CPP)
 
     def test_all_give_the_same_replies_and_pass_the_kit(self):
         lines = "".join(f"% {line.hex(' ')}\n" for line in self.CONVERSATION) + "? balance bob\n? balance carol\n? hello\n"

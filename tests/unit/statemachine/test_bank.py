@@ -137,7 +137,7 @@ class Bank(unittest.TestCase):
         compilers = [c for c in ("gcc", "clang", "cc") if shutil.which(c)]
         self.assertTrue(compilers)
         for compiler in compilers:
-            for header in ("machine.h", "state.h", "errors.h"):
+            for header in ("machine.h", "state.h", "service.h", "wire.h", "errors.h"):
                 run([compiler, *strict, "-"], input=f"#include <lockstep/{header}>\n#include <lockstep/{header}>\n")
             run([compiler, *strict, os.path.join(EXAMPLE, "bank.c")])
 

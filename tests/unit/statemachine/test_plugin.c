@@ -177,7 +177,7 @@ START_TEST(a_library_besides_those_of_c_is_named) /* U6 */
 {
     struct plugin plugin;
     ck_assert_int_eq(load_plugin(fixture("foreign"), NULL, &plugin, why, sizeof why), 0);
-    ck_assert_pstr_eq(plugin.foreign_library, "libresolv.so.2"); /* and not libm, which comes first */
+    ck_assert_pstr_eq(plugin.foreign_library, "libresolv.so.2"); /* and not libm or libprotobuf-c, which come first */
 }
 END_TEST
 

@@ -38,6 +38,6 @@ fixture_modules = []
 foreach name, arguments : fixtures
   fixture_modules += shared_module('fixture_' + name, 'fixture.c', name_prefix: '', include_directories: inc,
     gnu_symbol_visibility: 'hidden', c_args: arguments,
-    link_args: name == 'foreign' ? ['-Wl,--no-as-needed,-lm,-lresolv'] : [],
+    link_args: name == 'foreign' ? ['-Wl,--no-as-needed,-lm,-lprotobuf-c,-lresolv'] : [],
     override_options: ['b_lundef=false', 'b_sanitize=none'])
 endforeach
