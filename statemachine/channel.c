@@ -239,7 +239,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
                  .at = {board->call_index, board->call_position},
                  .is_tick = board->call_is_tick != 0,
                  .batch_position = board->batch_position,
-                 .suspect = {board->suspect_session, board->suspect_seq, board->suspect_hash}},
+                 .suspect = {board->suspect_session, board->suspect_seq, board->suspect_hash, board->suspect_method}},
         .writer_steps = board->writer_steps,
         .apply_ns = board->apply_ns,
         .queries = board->queries_run,

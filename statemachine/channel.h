@@ -142,7 +142,7 @@ struct channel_board {
     _Atomic uint32_t had_memory;    /* X11: memory was plentiful just before the command setup.suspects_last */
     /* The fields of struct runner_call. */
     _Atomic uint64_t call, call_number, call_index, call_position, call_is_tick, batch_position;
-    _Atomic uint64_t suspect_session, suspect_seq, suspect_hash;
+    _Atomic uint64_t suspect_session, suspect_seq, suspect_hash, suspect_method;
     _Atomic log_position applied_position; /* stored before the command's answer is published */
     _Atomic uint64_t commands, repeated, skipped;
 };

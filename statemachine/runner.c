@@ -437,6 +437,8 @@ static void suspect_publish(struct runner *runner)
     /* The kind counts, so that a skipped tick does not quarantine empty commands. */
     board_set(&runner->board->suspect_hash, channel_request_hash(command->entity - command->kind, command->client,
                                                                  command->payload, command->payload_bytes));
+    board_set(&runner->board->suspect_method,
+              command->entity == ENTITY_CALL ? runner->service->methods[runner->run.call.method].path_hash : 0);
 }
 
 /* Find the next command for the machine. Commands that the runner handles itself are finished on the way. false = the run

@@ -96,7 +96,8 @@ bool fault_is_refusal(struct machine_fault fault);
 /* Identifies a command, its repetitions, and other commands with the same bytes (X7). */
 struct command_mark {
     uint64_t session, seq;
-    uint64_t hash; /* of entity and payload */
+    uint64_t hash;   /* of entity and payload */
+    uint64_t method; /* of a call: the hash of its path, only so that people can be told the method; otherwise 0 */
 };
 
 struct skipped_command {
@@ -137,7 +138,7 @@ struct machine_record {
     /* Newest first. Only the elements in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };
-static_assert(sizeof(struct machine_record) == 256 + SKIPPED_KEPT * 48, "no padding is stored");
+static_assert(sizeof(struct machine_record) == 256 + SKIPPED_KEPT * 56, "no padding is stored");
 
 /* The number of elements of `skipped` that are in use. */
 unsigned machine_record_skipped(const struct machine_record *record);

@@ -35,6 +35,8 @@ static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_recor
                            const struct lockstep_watched_command *result)
 {
     struct json json = json_to(stdout);
+    const uint8_t *payload = record->payload;
+    uint32_t bytes = record->payload_bytes;
     json_object(&json, NULL);
     json_number(&json, "position", record->position);
     json_id(&json, "cluster_id", cluster_id);
@@ -44,9 +46,9 @@ static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_recor
     json_text(&json, "kind", show_command_kind(record->kind));
     json_id(&json, "session", record->session);
     json_number(&json, "seq", record->seq);
-    json_number(&json, "entity", record->entity);
+    show_command_target(&json, record->entity, &payload, &bytes);
     if (record->client[0] != 0) json_text(&json, "client", record->client);
-    json_bytes(&json, "payload", record->payload, record->payload_bytes);
+    json_bytes(&json, "payload", payload, bytes);
     if (result != NULL) {
         json_text(&json, "effect", tail_effect_name(result->effect));
         json_signed(&json, "code", result->code);
@@ -68,14 +70,16 @@ static void tail_show_result(const struct lockstep_watched_command *result)
 
 static void tail_show_text(const struct lockstep_tail_record *record, const struct lockstep_watched_command *result)
 {
+    const uint8_t *payload = record->payload;
+    uint32_t bytes = record->payload_bytes;
     printf("%12" PRIu64 "  %s index=%" PRIu64, record->position, show_command_kind(record->kind), record->index);
     if (record->client[0] != 0) printf(" client=%s", record->client);
     if (record->session != 0) printf(" session=%016" PRIx64, record->session);
     if (record->seq != 0) printf(" seq=%" PRIu64, record->seq);
-    if (record->entity != 0) printf(" entity=%" PRIu64, record->entity);
-    printf(" bytes=%" PRIu32, record->payload_bytes);
-    if (record->payload_bytes > 0) fputs("  ", stdout);
-    follow_print_bytes(record->payload, record->payload_bytes);
+    show_command_target(NULL, record->entity, &payload, &bytes);
+    printf(" bytes=%" PRIu32, bytes);
+    if (bytes > 0) fputs("  ", stdout);
+    follow_print_bytes(payload, bytes);
     if (result != NULL) tail_show_result(result);
     putchar('\n');
 }

@@ -112,6 +112,7 @@ static void skipped_print(const struct cli *cli, const void *response)
             printf("position %" PRIu64, d->skipped[i]->position);
             if (d->skipped[i]->last_position > d->skipped[i]->position)
                 printf(", and the same bytes up to position %" PRIu64, d->skipped[i]->last_position);
+            if (d->skipped[i]->method[0] != 0) printf(", a call of %s", d->skipped[i]->method);
             printf(": %s\n", d->skipped[i]->reason);
         }
         printf("%s %s skipped since the cluster was bootstrapped\n", show_count(d->skipped_total),
@@ -132,6 +133,7 @@ static void skipped_print(const struct cli *cli, const void *response)
         json_number(&json, "last_position", d->skipped[i]->last_position);
         json_id(&json, "session", d->skipped[i]->session);
         json_number(&json, "seq", d->skipped[i]->seq);
+        if (d->skipped[i]->method[0] != 0) json_text(&json, "method", d->skipped[i]->method);
         json_text(&json, "reason", d->skipped[i]->reason);
         json_end(&json);
     }

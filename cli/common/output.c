@@ -11,6 +11,7 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/client.h"
+#include "proto/entry.h"
 
 void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t count)
 {
@@ -199,6 +200,22 @@ static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
     if (n == 2 && at[0] == 0xc2 && at[1] < 0xa0)
         return 0; /* U+0080 to U+009F are control characters too; some begin escape sequences */
     return n > 1 || *at == '\n' || *at == '\t' ? n : 0;
+}
+
+void show_command_target(struct json *json, uint64_t entity, const uint8_t **payload, uint32_t *bytes)
+{
+    if (entity != ENTITY_CALL) {
+        if (json != NULL) json_number(json, "entity", entity);
+        if (json == NULL && entity != 0) printf(" entity=%" PRIu64, entity);
+        return;
+    }
+    const struct call_view call = call_view_of(*payload, *bytes);
+    char path[256];
+    text_printable(path, sizeof path, call.path, call.path_bytes);
+    if (json != NULL) json_text(json, "method", path);
+    if (json == NULL) printf(" method=%s", path);
+    *payload = call.request;
+    *bytes = (uint32_t)call.request_bytes;
 }
 
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count)

@@ -47,6 +47,10 @@ const char *show_hex(const uint8_t *bytes, size_t count); /* at most 16 bytes */
 /* The name of a command's kind, as in the log. */
 const char *show_command_kind(uint32_t kind);
 
+/* Show the entity of a command, or the method of a call: as " entity=7" or " method=PATH" on standard output; or, if json is
+ * not NULL, as a field. For a call, *payload and *bytes become the request. */
+void show_command_target(struct json *json, uint64_t entity, const uint8_t **payload, uint32_t *bytes);
+
 /* Print a reply: unchanged to a pipe; to a terminal, control characters and invalid UTF-8 become \xHH. */
 void show_reply(FILE *to, bool terminal, const uint8_t *bytes, size_t count);
 /* Print bytes as one word. A word that is empty, or has a space, a quote, a backslash, a control character or invalid UTF-8,

@@ -153,14 +153,14 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
     struct command_view view;
     if (cli->json) json_array(json, "commands_in");
     while (entry_cursor_next(&cursor, &view)) {
-        const struct command_header *c = &view.header;
+        struct command_header *c = &view.header;
         if (cli->json) {
             json_object(json, NULL);
             json_number(json, "position", view.position);
             json_text(json, "kind", show_command_kind(c->kind));
             json_id(json, "session", c->session);
             json_number(json, "seq", c->seq);
-            json_number(json, "entity", c->entity);
+            show_command_target(json, c->entity, &view.payload, &c->bytes);
             if (view.client[0] != 0) json_text(json, "client", view.client);
             json_bytes(json, "payload", view.payload, c->bytes);
             json_end(json);
@@ -169,7 +169,7 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
         printf("%16" PRIu64 "  %s", view.position, show_command_kind(c->kind));
         if (view.client[0] != 0) printf(" client=%s", view.client);
         if (c->session != 0) printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
-        if (c->entity != 0) printf(" entity=%" PRIu64, c->entity);
+        show_command_target(NULL, c->entity, &view.payload, &c->bytes);
         printf(" bytes=%" PRIu32 "%s", c->bytes, c->bytes > 0 ? "  " : "");
         enum { SHOWN_BYTES_MAX = 120 };
         show_reply(stdout, true, view.payload, c->bytes < SHOWN_BYTES_MAX ? c->bytes : SHOWN_BYTES_MAX);

@@ -155,7 +155,7 @@ static void description_add_members(struct machine_description *d, const struct 
     }
 }
 
-static void description_add_skipped(struct machine_description *d)
+static void description_add_skipped(struct machine_description *d, const struct service_table *service)
 {
     const struct machine_record *record = &d->overview.record;
     d->response.skipped_total = d->overview.commands_skipped;
@@ -170,6 +170,9 @@ static void description_add_skipped(struct machine_description *d)
         skipped->session = record->skipped[i].mark.session;
         skipped->seq = record->skipped[i].mark.seq;
         skipped->reason = d->reasons[i].text;
+        for (size_t m = 0; service != NULL && m < service->method_count; m++)
+            if (service->methods[m].path_hash == record->skipped[i].mark.method)
+                skipped->method = response_text(service->methods[m].path);
     }
 }
 
@@ -203,7 +206,7 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
     d.response.stored_sha256 = d.stored;
     d.response.n_stored_sha256 = d.overview.stored.count;
     description_add_members(&d, node);
-    description_add_skipped(&d);
+    description_add_skipped(&d, node_service(node));
     call_respond(call, &d.response.base);
 }
 

@@ -116,6 +116,23 @@ class Calls(Case):
         until(lambda: self.node.status_now().leader, settings.timeout(30), lambda: "no leader")
         self.assertEqual(self.counter.call("Add", number=1).number, 1)
 
+    def test_the_command_line_names_the_method_of_a_call(self):
+        def lockstep(*words):
+            code, out, errors = process.run([settings.PROGRAM, *words], environment={"LOCKSTEP_ENDPOINTS": self.node.client_endpoint})
+            self.assertEqual(code, 0, errors)
+            return out
+        self.begin(nodes=1)
+        self.counter.call("Add", "abc")
+        self.assertRaises(grpc.RpcError, list, self.counter.talk("AddEach", [Note(text="crash")]))
+        self.counter.call("Add")
+        self.assertIn("position 2, a call of /test.v1.Counter/AddEach: apply() ended", lockstep("machine", "skipped"))
+        self.assertIn('"method": "/test.v1.Counter/AddEach"', lockstep("machine", "skipped", "-o", "json"))
+        shown = " method=/test.v1.Counter/Add bytes=5  \\x0a\\x03abc"
+        self.assertIn(shown + "  -> applied", lockstep("tail", "--from", "1", "--count", "1", "--results"))
+        self.assertIn('"method": "/test.v1.Counter/Add", "payload": "\\n\\u0003abc"', lockstep("tail", "--from", "1", "--count", "1", "--results", "-o", "json"))
+        self.nodes.stop()
+        self.assertIn(" method=/test.v1.Counter/Add bytes=5  ", lockstep("log", "inspect", self.node.data, "--commands"))
+
 
 if __name__ == "__main__":
     main()

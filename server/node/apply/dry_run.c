@@ -7,6 +7,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
 #include "server/node/apply/apply.h"
@@ -165,15 +166,19 @@ static void dry_run_pass(struct apply *apply)
 /* --- comparing ---------------------------------------------------------------------------------------------------- */
 
 static void dry_run_describe(const struct apply *apply, const struct child *child, const struct reply *reply,
-                             char line[DRY_RUN_LINE_BYTES])
+                             bool is_call, char line[DRY_RUN_LINE_BYTES])
 {
-    char body[48];
+    char body[48], hex[2 * sizeof body + 1];
+    *text_write_hex(hex, reply->body, MIN(reply->body_bytes, sizeof body)) = 0;
     text_printable(body, sizeof body, reply->body, reply->body_bytes);
     text_append(line, DRY_RUN_LINE_BYTES, "%s %s ", apply->options.plugin->name, child->version.text);
     if (reply->error != 0)
         text_append(line, DRY_RUN_LINE_BYTES, "says: %s", lockstep_error_text(reply->error));
     else if (reply->code != 0)
         text_append(line, DRY_RUN_LINE_BYTES, "refuses it (%d: %s)", reply->code, body);
+    else if (is_call)
+        text_append(line, DRY_RUN_LINE_BYTES, "answers with the message %s%s", reply->body_bytes > 0 ? hex : "{}",
+                    reply->body_bytes > sizeof body ? "..." : "");
     else
         text_append(line, DRY_RUN_LINE_BYTES, "answers \"%s\"%s", body, reply->body_bytes >= sizeof body ? "..." : "");
 }
@@ -185,11 +190,14 @@ static void dry_run_note_difference(struct apply *apply, const struct runner_ans
     char line[DRY_RUN_LINE_BYTES], command[CHANNEL_ECHO_BYTES_MAX + 1];
     t->differences++;
     if (strlen(t->lines) + sizeof line >= sizeof t->lines) return;
-    text_printable(command, sizeof command, old->echo, old->echo_bytes);
+    const struct call_view call = call_view_of(old->echo, old->echo_bytes);
+    bool is_call =
+        service_table_find(apply->machine->service, (struct lockstep_bytes){call.path, call.path_bytes}, false) != NULL;
+    text_printable(command, sizeof command, old->echo, is_call ? call.path_bytes : old->echo_bytes);
     snprintf(line, sizeof line, "position %" PRIu64 " \"%s\": ", old->position, command);
-    dry_run_describe(apply, t->active, &old->reply, line);
+    dry_run_describe(apply, t->active, &old->reply, is_call, line);
     text_append(line, sizeof line, ", ");
-    dry_run_describe(apply, t->candidate, &newer->reply, line);
+    dry_run_describe(apply, t->candidate, &newer->reply, is_call, line);
     text_append(t->lines, sizeof t->lines, "%s\n", line);
 }
 
