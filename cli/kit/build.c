@@ -152,6 +152,7 @@ const struct command command_machine_build = {
     .details =
         "Sources are C (.c) or C++ (.cpp, .cc); entities may also be in Rust (.rs). lockstep's headers are part\n"
         "of this program. A managed or plain machine is built natively, and needs only cc or c++.\n"
+        "For a service, also name its .proto file: the sources can then include descriptors.inc and NAME.pb-c.h.\n"
         "Entities are built for the sandbox, in which a wild pointer or an endless loop costs only one "
         "message.\n"
         "Builds are reproducible with the same sources and compilers. Nodes need no compiler to run the "

@@ -9,6 +9,7 @@
 #include <fnmatch.h>
 
 #include "base/text.h"
+#include "cli/kit/calls.h"
 
 enum hazard {
     HAZARD_CLOCK,
@@ -17,11 +18,14 @@ enum hazard {
     HAZARD_THREADS,
     HAZARD_FILES,
     HAZARD_LIBRARY,
+    HAZARD_DESCRIPTORS,
     HAZARD_OUTPUT,
     HAZARD_MATH,
     HAZARD_STATICS,
     HAZARD_SNAPSHOTS,
     HAZARD_HASH,
+    HAZARD_UNSERVED,
+    HAZARD_RECURSION,
     HAZARDS
 };
 
@@ -47,6 +51,8 @@ static const struct {
                       "dlopen _ZNSt13basic_filebuf*"},
     [HAZARD_LIBRARY] = {"library", true, "needs a library that may differ between nodes",
                         "link it statically; an upgrade refuses this file", ""},
+    [HAZARD_DESCRIPTORS] = {"descriptors", true, "has descriptors that JSON and reflection cannot use",
+                            "make them with protoc --include_imports", ""},
     [HAZARD_OUTPUT] = {"output", false, "prints", "every replica prints, and again at each restart",
                        "printf vprintf fprintf vfprintf __printf_chk __fprintf_chk puts fputs putchar fwrite perror "
                        "write syslog _ZSt4cout _ZSt4cerr"},
@@ -59,6 +65,11 @@ static const struct {
     [HAZARD_SNAPSHOTS] = {"snapshots", false, "lacks functions",
                           "the log grows without end, and each start applies all of it", ""},
     [HAZARD_HASH] = {"hash", false, "lacks a function", "replicas that differ are found only by their replies", ""},
+    [HAZARD_UNSERVED] = {"unserved", false, "lacks methods of its .proto file",
+                         "add them to the table, or their clients get UNIMPLEMENTED", ""},
+    [HAZARD_RECURSION] = {"recursion", false, "uses protobuf-c, and has recursive requests",
+                          "deep nesting overflows the stack, so limit their size, or read them with lockstep/wire.h",
+                          ""},
 };
 static_assert(sizeof hazards / sizeof hazards[0] == HAZARDS, "each hazard has a row");
 
@@ -87,7 +98,7 @@ enum { RUNTIMES = sizeof runtimes / sizeof runtimes[0] };
 struct lint {
     char symbols[HAZARDS][256]; /* "" = no diagnostic */
     bool has_runtime[RUNTIMES];
-    bool is_sandboxed;
+    bool is_sandboxed, uses_protobuf_c;
 };
 
 static bool symbol_is_among(const char *symbol, const char *patterns)
@@ -164,6 +175,7 @@ static void lint_read_symbols(struct lint *lint, const struct version_file *file
         elf_copy(file, table.sh_offset + at, &symbol, sizeof symbol);
         struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
         lint->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
+        lint->uses_protobuf_c |= symbol_is_among(name.text, "protobuf_c_message_unpack");
         if (table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol) &&
             !symbol_is_among(name.text, COMPILER_VARIABLES) && !symbol_is_of_runtime(lint, name.text, true))
             lint_add(lint, HAZARD_STATICS, name.text);
@@ -195,6 +207,12 @@ static struct lint lint_machine(const struct machine_under_test *machine)
 {
     struct lint lint = lint_file(&machine->file, machine->info.has_snapshots, machine->info.has_hash);
     lint_add(&lint, HAZARD_LIBRARY, machine->info.foreign_library);
+    if (machine->service == NULL) return lint;
+    if (machine->transcode != NULL && machine->transcoder == NULL)
+        lint_add(&lint, HAZARD_DESCRIPTORS, machine->transcoder_failure);
+    lint_list_unserved(machine->service, lint.symbols[HAZARD_UNSERVED], sizeof lint.symbols[0]);
+    if (lint.uses_protobuf_c)
+        lint_list_recursive(machine->service, lint.symbols[HAZARD_RECURSION], sizeof lint.symbols[0]);
     return lint;
 }
 
@@ -250,6 +268,7 @@ static int lint_report(const struct cli *cli, const struct machine_under_test *m
                                                             : "native entities";
     struct json json = json_to(stdout);
     if (cli->json) json_object(&json, NULL);
+    methods_print(machine, stdout, cli->json ? &json : NULL);
     unsigned errors = lint_print(machine, cli->json ? &json : NULL);
     int rc = errors == 0 ? EXIT_OK : EXIT_FAILED;
     if (!cli->json) {
@@ -284,6 +303,7 @@ const struct command command_machine_check = {
         "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads,\n"
         "files and foreign libraries are errors (exit 1). Output, libm and static variables are warnings.\n"
         "The symbols of Rust's standard library and of Go's runtime are left out; a note says what they hide.\n"
+        "A service's methods are listed, and compared with its .proto file.\n"
         "'lockstep machine test' includes this check, and finds mistakes that no symbol shows.\n",
     .run = machine_check_run,
 };

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <time.h>
@@ -102,6 +103,12 @@ static int wrap_query(void *machine, uint64_t entity, const uint8_t *bytes, size
     return table->query(machine, entity, bytes, count, replies);
 }
 
+static int wrap_serve(void *machine, struct lockstep_call *call)
+{
+    poison_fill_stack();
+    return table->serve(machine, call);
+}
+
 static int wrap_read(struct lockstep_reader *reader, void *to, size_t capacity, size_t *ret_count)
 {
     size_t most = self.page->setup.read_bytes_max;
@@ -170,6 +177,7 @@ static void child_main_do_load(uint8_t *memory)
         plugin_redirect(&self.plugin, "clock_gettime", (void (*)(void))poison_read_clock);
     self.wrapped.apply = wrap_apply;
     if (table->query != NULL) self.wrapped.query = wrap_query;
+    if (table->serve != NULL) self.wrapped.serve = wrap_serve;
     if (table->restore != NULL) self.wrapped.restore = wrap_restore;
     if (managed_definition(table) != NULL)
         self.wrapped.definition =
@@ -212,17 +220,28 @@ static void child_main_describe_type(const struct lockstep_behaviour *behaviour,
     info->type_count++;
 }
 
+static void child_main_send(struct mailbox *state, const void *bytes, size_t count)
+{
+    for (size_t at = 0, now; at < count; at += now) {
+        now = MIN(count - at, CHANNEL_STATE_BYTES_MAX);
+        while (!mailbox_put(state, RECORD_STATE, (const uint8_t *)bytes + at, now)) (void)child_main_yield(true);
+    }
+}
+
 static void child_main_do_describe(void)
 {
+    static uint8_t service[SERVICE_TABLE_BYTES_MAX];
+    char why[CHANNEL_TEXT_BYTES_MAX];
     const struct lockstep_entities *entities = entities_definition(table);
     const struct lockstep_managed *managed = managed_definition(table);
     struct machine_info info = {.has_query = table->query != NULL,
                                 .has_hash = table->hash != NULL,
                                 .has_snapshots = table->restore != NULL,
                                 .is_managed = managed != NULL,
-                                .has_convert = managed != NULL && managed->convert != NULL};
+                                .has_convert = managed != NULL && managed->convert != NULL,
+                                .has_only_service =
+                                    managed != NULL && managed->apply == NULL && managed->query == NULL};
     struct buffer rules = {0};
-    static_assert(sizeof info < 1 << 20, "the description fits into a record");
     struct mailbox state = channel_at(self.board, &self.board->setup).state;
     strcpy(info.name, table->name);
     strcpy(info.version, table->version);
@@ -230,10 +249,10 @@ static void child_main_do_describe(void)
         snprintf(info.foreign_library, sizeof info.foreign_library, "%s", self.plugin.foreign_library);
     for (size_t i = 0; entities != NULL && entities->behaviours[i] != NULL; i++)
         child_main_describe_type(entities->behaviours[i], &info, &rules);
-    (void)mailbox_put(&state, RECORD_STATE, &info, sizeof info);
-    for (size_t i = 0; i < ITEM_COUNT(struct rule_info, rules); i++)
-        while (!mailbox_put(&state, RECORD_STATE, &ITEMS(struct rule_info, rules)[i], sizeof(struct rule_info)))
-            (void)child_main_yield(true);
+    if (table->service != NULL) info.service_bytes = service_table_encode(table->service, service, why, sizeof why);
+    child_main_send(&state, &info, sizeof info);
+    child_main_send(&state, service, info.service_bytes);
+    child_main_send(&state, buffer_bytes(&rules), buffer_count(&rules));
     buffer_close(&rules);
 }
 

@@ -18,6 +18,7 @@
 
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "statemachine/step.h"
 
 #define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* X9: a node with such a call is not ready */
 #define CALL_TIMEOUT_NS_START   LOCKSTEP_SECONDS(10) /* in addition, for the calls of a start */
@@ -39,7 +40,7 @@ static int child_process_kill(struct child_process *child)
 
 void child_process_stop(struct child_process *child)
 {
-    struct buffer *buffers[] = {&child->entry, &child->events, &child->output, &child->finished};
+    struct buffer *buffers[] = {&child->entry, &child->events, &child->output, &child->finished, &child->responses};
     (void)child_process_kill(child);
     if (child->page != NULL) (void)munmap(child->page, child->memory_bytes);
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(buffers[i]);
@@ -119,6 +120,33 @@ static void child_process_take_event(struct child_process *child, struct mailbox
                         (struct word){all.text + head.name_bytes, all.bytes - head.name_bytes});
 }
 
+/* The cursor is left out: no other replica sees a cursor, so its bytes may differ. */
+static void child_process_take_chunk(struct child_process *child, const struct reply *reply)
+{
+    struct step_chunk chunk = {.status = LOCKSTEP_GRPC_INTERNAL, .text = lockstep_text("the step has no result")};
+    struct buffer parts = {0};
+    if (reply->error == 0) (void)step_chunk_read(reply->body, reply->body_bytes, &chunk);
+    kit_append(&child->responses, (struct word){chunk.responses.at, chunk.responses.count});
+    if (reply->is_partial) return;
+    for (struct word rest = word_of_buffer(&child->responses); rest.bytes >= STEP_PREFIX_BYTES;) {
+        size_t count = 0;
+        for (int i = 1; i < STEP_PREFIX_BYTES; i++) count = count << 8 | (uint8_t)rest.text[i];
+        const struct word response = {rest.text + STEP_PREFIX_BYTES, MIN(count, rest.bytes - STEP_PREFIX_BYTES)};
+        kit_message_put(&parts, CHILD_STEP_RESPONSE, NO_BYTES, response);
+        rest = (struct word){response.text + response.bytes, rest.bytes - STEP_PREFIX_BYTES - response.bytes};
+    }
+    const struct word text = {chunk.text.at, chunk.text.count};
+    if (chunk.status == 0 && chunk.next != STEP_NEXT_NONE)
+        kit_message_put(&parts, chunk.next == STEP_NEXT_AT_ONCE ? CHILD_STEP_CONTINUES : CHILD_STEP_WAITS, text,
+                        NO_BYTES);
+    kit_message_put(&child->output, chunk.status == 0 || chunk.is_refusal ? chunk.status : CHILD_UNANSWERED,
+                    chunk.status != 0 ? text : NO_BYTES, word_of_buffer(&parts));
+    buffer_close(&parts);
+    buffer_close(&child->responses);
+    child->responses = (struct buffer){0};
+    child->awaits_step = false;
+}
+
 /* H7: all events of a command come before its answer. */
 static void child_process_take_answer(struct child_process *child, const struct runner_answer *answer)
 {
@@ -155,7 +183,12 @@ static void child_process_empty_mailboxes(struct child_process *child)
         if (child->machine->shows_output)
             fprintf(stderr, "  log: %.*s\n", (int)record.count, (const char *)record.bytes);
     for (; mailbox_peek(&c->events, &record); mailbox_pass(&c->events)) child_process_take_event(child, record);
-    for (; channel_peek_answer(c, &answer); mailbox_pass(&c->answers)) child_process_take_answer(child, &answer);
+    for (; channel_peek_answer(c, &answer); mailbox_pass(&c->answers)) {
+        if (child->awaits_step && answer.position == 0)
+            child_process_take_chunk(child, &answer.reply);
+        else
+            child_process_take_answer(child, &answer);
+    }
     for (; mailbox_peek(&c->state, &record); mailbox_pass(&c->state)) child_process_take_state(child, record);
     for (size_t i = 0; i < sizeof boxes / sizeof boxes[0]; i++) {
         child->has_more |= mailbox_release(boxes[i]);
@@ -400,6 +433,7 @@ bool child_process_query_as(struct child_process *child, uint64_t entity, const 
     if (query.bytes > 0) memcpy(place + sizeof(struct query_record), query.text, query.bytes);
     child_process_mark_end(child, place + bytes);
     mailbox_publish(&child->channel.queries, RECORD_QUERY, bytes);
+    child->awaits_step = entity == ENTITY_CALL;
     return child_process_run(child, CHILD_WORK) && child_process_apply(child);
 }
 
@@ -464,29 +498,47 @@ static bool machine_under_test_read(struct machine_under_test *machine, const ch
            plugin_read(machine->path, &machine->file, why, why_capacity) == 0;
 }
 
+/* Take the child's description. The commands of the kit that need no JSON work without the transcoder. */
+static bool machine_under_test_learn(struct machine_under_test *machine, struct word description, char *why,
+                                     size_t why_capacity)
+{
+    if (description.bytes < sizeof machine->info) return false;
+    memcpy(&machine->info, description.text, sizeof machine->info);
+    const char *service = description.text + sizeof machine->info, *end = description.text + description.bytes;
+    size_t service_bytes = MIN(machine->info.service_bytes, (size_t)(end - service));
+    kit_append(&machine->rules, (struct word){service + service_bytes, (size_t)(end - service) - service_bytes});
+    if (service_bytes == 0) return true;
+    if (service_table_read((const uint8_t *)service, service_bytes, &machine->service, why, why_capacity) != 0)
+        return false;
+    const struct lockstep_bytes descriptors = machine->service->descriptors;
+    machine->transcode = transcode_module_load(machine->transcoder_failure);
+    if (machine->transcode != NULL)
+        (void)machine->transcode->open((struct transcode_bytes){descriptors.at, descriptors.count},
+                                       &machine->transcoder, machine->transcoder_failure);
+    return true;
+}
+
 int machine_under_test_open(struct machine_under_test *machine, const struct cli *cli, const char *name)
 {
-    const size_t info_bytes = sizeof machine->info;
     const char *ending = strrchr(name, '.');
     struct child_process child = {0};
     int rc = EXIT_OK;
     *machine = (struct machine_under_test){.call_timeout_ns = CALL_TIMEOUT_NS_DEFAULT};
     if (ending != NULL && strcmp(ending, ".c") == 0)
         return cli_fail(cli, EXIT_USAGE, name, "'lockstep machine build' makes the .so file", "this is source text");
-    if (machine_under_test_read(machine, name, child.failure, sizeof child.failure) &&
-        child_process_load(&child, machine, (struct child_setup){0}) && child_process_finish(&child, CHILD_DESCRIBE) &&
-        child.answer.bytes >= info_bytes) {
-        memcpy(&machine->info, child.answer.text, info_bytes);
-        kit_append(&machine->rules, (struct word){child.answer.text + info_bytes, child.answer.bytes - info_bytes});
-    } else {
+    if (!machine_under_test_read(machine, name, child.failure, sizeof child.failure) ||
+        !child_process_load(&child, machine, (struct child_setup){0}) ||
+        !child_process_finish(&child, CHILD_DESCRIBE) ||
+        !machine_under_test_learn(machine, child.answer, child.failure, sizeof child.failure))
         rc = cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", child.failure);
-    }
     child_process_stop(&child);
     return rc;
 }
 
 void machine_under_test_close(struct machine_under_test *machine)
 {
+    if (machine->transcoder != NULL) machine->transcode->close(machine->transcoder);
+    free(machine->service);
     free(machine->file.bytes);
     buffer_close(&machine->rules);
 }

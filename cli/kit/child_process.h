@@ -14,8 +14,10 @@
 #include "cli/kit/guard.h"
 #include "cli/kit/message.h"
 #include "lockstep/entity.h"
+#include "proto/transcode.h"
 #include "statemachine/plugin.h"
 #include "statemachine/runner.h"
+#include "statemachine/service_table.h"
 
 /* --- the machine under test: the file that a command of the kit works on --- */
 
@@ -36,7 +38,9 @@ struct machine_info {
     char name[64], version[64], foreign_library[64];
     bool has_query, has_hash, has_snapshots;
     bool is_managed, has_convert;
-    uint32_t type_count; /* 0 = a managed or a plain machine */
+    bool has_only_service; /* a managed machine without apply() and query() */
+    size_t service_bytes;  /* of the encoded table; 0 = no service */
+    uint32_t type_count;   /* 0 = a managed or a plain machine */
     struct type_info types[LOCKSTEP_TYPES_MAX];
 };
 
@@ -44,9 +48,13 @@ struct machine_under_test {
     char path[PATH_MAX];
     struct version_file file; /* read once, so a build that runs meanwhile changes nothing */
     struct machine_info info;
-    struct buffer rules;      /* of struct rule_info */
-    uint64_t call_timeout_ns; /* a call that takes longer counts as hanging */
-    bool shows_output;        /* the machine's output and log lines go to standard error */
+    struct buffer rules;           /* of struct rule_info */
+    uint64_t call_timeout_ns;      /* a call that takes longer counts as hanging */
+    bool shows_output;             /* the machine's output and log lines go to standard error */
+    struct service_table *service; /* NULL = none; then the members below are zero */
+    const struct transcode_module *transcode;
+    struct transcoder *transcoder; /* NULL = see the failure */
+    char transcoder_failure[TRANSCODE_WHY_BYTES];
 };
 
 #define CALL_TIMEOUT_HELP   "a call that takes longer counts as hanging; default: 5s"
@@ -105,6 +113,8 @@ struct child_process {
     struct entry_header header; /* of `entry` */
     struct buffer entry;        /* the open log entry */
     struct buffer events, output, finished;
+    bool awaits_step;        /* the next answer to a query is a chunk of a step */
+    struct buffer responses; /* of that step */
     struct child_state state;
     struct word answer; /* valid until the next call */
     char failure[1024]; /* why a function returned false, such as "apply() returned -1" */
@@ -149,6 +159,12 @@ bool child_process_query(struct child_process *child, struct word query);
 /* The same for an entity, and for a client with a name; "" = no name. */
 bool child_process_query_as(struct child_process *child, uint64_t entity, const char *client, struct word query);
 enum { CHILD_UNANSWERED = -1 };
+/* A step, which is a query for ENTITY_CALL, has these messages in place of events. Its reply is the text of its status. */
+enum {
+    CHILD_STEP_RESPONSE, /* in the body */
+    CHILD_STEP_CONTINUES,
+    CHILD_STEP_WAITS /* for the prefix in the head */
+};
 /* For entities: add the lines of all pages of a list to the buffer. fields: "" or JSON members, each with a comma after it. */
 bool child_process_list(struct child_process *child, const char *query, const char *fields, struct buffer *to);
 /* For entities: a member of the reply to `.usage`; 0 after a failure. */
@@ -157,7 +173,8 @@ uint64_t child_process_usage(struct child_process *child, const char *name);
 /* --- between child_process.c and child_main.c --- */
 
 /* The kit sends a request as a byte. The process answers with a byte: 0 = done; 1 = it waits for a mailbox, and goes on
- * at any request. DESCRIBE writes struct machine_info and each struct rule_info as if they were a snapshot. */
+ * at any request. DESCRIBE writes struct machine_info, the service and each struct rule_info as if they were a
+ * snapshot. */
 enum child_request { CHILD_LOAD, CHILD_DESCRIBE, CHILD_WORK, CHILD_WRITE, CHILD_CLOSE };
 
 /* If the arguments are those of a child process, serve the kit's requests and never return. */

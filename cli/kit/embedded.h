@@ -11,7 +11,7 @@ struct embedded_file {
 
 /* For `machine build`: the public headers, and the files of statemachine/sandbox. */
 extern const struct embedded_file embedded_build_files[];
-/* For `machine new`: the files of examples/templates. */
+/* For `machine new`: the files of examples/templates and examples/service. */
 extern const struct embedded_file embedded_templates[];
 
 #endif

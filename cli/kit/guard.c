@@ -6,6 +6,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "lockstep/service.h"
 #include "statemachine/managed/managed.h"
 
 enum {
@@ -27,6 +28,8 @@ struct loan {
 static struct {
     const struct lockstep_managed *author;
     struct lockstep_managed table;
+    struct lockstep_service service;
+    struct lockstep_method methods[LOCKSTEP_METHODS_MAX];
     struct guard_report *report;
     bool is_poisoned;
     /* The call. */
@@ -163,7 +166,7 @@ static void guard_emit(struct lockstep_state *state, struct lockstep_bytes name,
 
 static void guard_begin(struct lockstep_state *state, const char *function, bool may_change)
 {
-    strcpy(guard.report->function, function);
+    snprintf(guard.report->function, sizeof guard.report->function, "%.60s()", function);
     guard.may_change = may_change;
     guard.has_changed = false;
     guard.tick_ns = 0;
@@ -196,29 +199,37 @@ static void guard_end(struct lockstep_state *state)
     state->calls = guard.real;
 }
 
+static int guard_request(struct lockstep_state *state, const char *function, bool is_command,
+                         int (*handler)(struct lockstep_state *, struct lockstep_bytes), struct lockstep_bytes request)
+{
+    guard_begin(state, function, is_command);
+    guard_fill_stack();
+    int returned = handler(state, request);
+    guard_end(state);
+    if (!is_command && (returned < 0 || returned > MANAGED_CODE_MAX))
+        guard_complain(MISTAKE_QUERY, "%s() returns %d, which is neither 0 nor a code of 1 to 999", function, returned);
+    return returned;
+}
+
 static int guard_apply(struct lockstep_state *state, struct lockstep_bytes command)
 {
-    guard_begin(state, "apply()", true);
-    guard_fill_stack();
-    int returned = guard.author->apply(state, command);
-    guard_end(state);
-    return returned;
+    return guard_request(state, "apply", true, guard.author->apply, command);
 }
 
 static int guard_query(struct lockstep_state *state, struct lockstep_bytes query)
 {
-    guard_begin(state, "query()", false);
-    guard_fill_stack();
-    int returned = guard.author->query(state, query);
-    guard_end(state);
-    if (returned < 0 || returned > MANAGED_CODE_MAX)
-        guard_complain(MISTAKE_QUERY, "query() returns %d, which is neither 0 nor a code of 1 to 999", returned);
-    return returned;
+    return guard_request(state, "query", false, guard.author->query, query);
+}
+
+static int guard_method(struct lockstep_state *state, struct lockstep_bytes request)
+{
+    const struct lockstep_method *method = &guard.author->service->methods[state->command->method];
+    return guard_request(state, strrchr(method->path, '/') + 1, state->call == NULL, method->handler, request);
 }
 
 static int guard_convert(struct lockstep_state *state, const char *from_version)
 {
-    guard_begin(state, "convert()", true);
+    guard_begin(state, "convert", true);
     guard_fill_stack();
     int returned = guard.author->convert(state, from_version);
     guard_end(state);
@@ -227,7 +238,7 @@ static int guard_convert(struct lockstep_state *state, const char *from_version)
 
 static int guard_tick(struct lockstep_state *state)
 {
-    guard_begin(state, "tick()", true);
+    guard_begin(state, "tick", true);
     guard_fill_stack();
     int returned = guard.author->tick(state);
     guard_end(state);
@@ -240,7 +251,7 @@ static uint64_t guard_due_ns(struct lockstep_state *state)
 {
     uint64_t tick_ns = guard.tick_ns;
     bool has_changed = guard.has_changed;
-    guard_begin(state, "due_ns()", false);
+    guard_begin(state, "due_ns", false);
     guard_fill_stack();
     uint64_t due_ns = guard.author->due_ns(state);
     guard_end(state);
@@ -254,6 +265,18 @@ static uint64_t guard_due_ns(struct lockstep_state *state)
     return due_ns;
 }
 
+/* plugin_load() has checked the service. */
+static const struct lockstep_service *guard_wrap_service(const struct lockstep_service *service)
+{
+    guard.service = *service;
+    guard.service.methods = guard.methods;
+    for (uint32_t i = 0; i < service->method_count; i++) {
+        guard.methods[i] = service->methods[i];
+        guard.methods[i].handler = guard_method;
+    }
+    return &guard.service;
+}
+
 const struct lockstep_managed *guard_open(const struct lockstep_managed *definition, struct guard_report *report,
                                           bool is_poisoned)
 {
@@ -262,11 +285,12 @@ const struct lockstep_managed *guard_open(const struct lockstep_managed *definit
     guard.is_poisoned = is_poisoned;
     guard.table = (struct lockstep_managed){
         LOCKSTEP_MANAGED(definition->name, definition->version),
-        .apply = guard_apply,
+        .apply = definition->apply != NULL ? guard_apply : NULL,
         .query = definition->query != NULL ? guard_query : NULL,
         .due_ns = definition->due_ns != NULL ? guard_due_ns : NULL,
         .tick = definition->tick != NULL ? guard_tick : NULL,
         .convert = definition->convert != NULL ? guard_convert : NULL,
+        .service = definition->service != NULL ? guard_wrap_service(definition->service) : NULL,
     };
     return &guard.table;
 }

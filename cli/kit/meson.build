@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 templates = '../../examples/templates'
+service = '../../examples/service'
 kit_sources = [
-  files('build.c', 'check.c', 'graph.c', 'guard.c', 'child_process.c', 'child_main.c', 'limits.c', 'new.c', 'message.c', 'script_runner.c',
-    'probes.c', 'run.c', 'script.c', 'shrink.c', 'simulate.c', 'test.c'),
+  files('build.c', 'calls.c', 'check.c', 'check_service.c', 'graph.c', 'guard.c', 'child_process.c', 'child_main.c', 'limits.c', 'new.c',
+    'message.c', 'script_runner.c', 'probes.c', 'run.c', 'script.c', 'shrink.c', 'simulate.c', 'test.c'),
   custom_target(input: [templates / 'managed.c', templates / 'managed.txt', templates / 'entities.c', templates / 'plain.c',
-    templates / 'plain.txt'], output: 'embedded_templates.c',
+    templates / 'plain.txt', service / 'bank.proto', service / 'bank.c', service / 'bank.txt', service / 'Makefile'],
+    output: 'embedded_templates.c',
     command: [find_program('embed.sh'), 'embedded_templates', '@INPUT@'], capture: true),
   custom_target(input: machine_headers + sandbox_files, output: 'embedded_build_files.c',
     command: [find_program('embed.sh'), 'embedded_build_files', '@INPUT@'], capture: true),

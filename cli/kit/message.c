@@ -27,7 +27,7 @@ bool word_equal(struct word a, struct word b)
     return a.bytes == b.bytes && memcmp(a.text, b.text, a.bytes) == 0;
 }
 
-_Noreturn static void kit_out_of_memory(void)
+_Noreturn void kit_out_of_memory(void)
 {
     fputs("lockstep: out of memory, or more than 1 GiB of replies or state" TEXT_ADVICE_BREAK
           "use fewer or smaller commands\n",

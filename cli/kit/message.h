@@ -15,6 +15,7 @@ bool word_equal(struct word a, struct word b);
 /* Add to a buffer, which may be zeroed instead of opened. The process ends with an error if there is no space. */
 void kit_append(struct buffer *to, struct word bytes);
 void kit_print(struct buffer *to, const char *format, ...) __attribute__((format(printf, 2, 3)));
+_Noreturn void kit_out_of_memory(void);
 
 /* A buffer as an array. */
 #define ITEMS(type, buffer)      ((type *)(void *)(buffer).memory)

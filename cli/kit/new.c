@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* new.c - `machine new`: writes the files of examples/templates under the author's name, and says how to go on.
+/* new.c - `machine new`: writes the files of examples/templates or examples/service under the author's name, and says
+ * how to go on.
  * Thread: main. */
+#include <ctype.h>
 #include <errno.h>
 #include <unistd.h>
 
@@ -8,8 +10,8 @@
 #include "cli/kit/embedded.h"
 #include "cli/kit/message.h"
 
-enum { FLAG_ENTITIES, FLAG_PLAIN };
-enum { STARTER_FILES_MAX = 2, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
+enum { FLAG_ENTITIES, FLAG_PLAIN, FLAG_SERVICE };
+enum { STARTER_FILES_MAX = 4, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
 
 struct starter {
     size_t file_count;
@@ -55,13 +57,43 @@ static const struct starter starter_plain = {
         {"query get", "0 again after ten seconds"},
     }};
 
-/* The text with the name in place of each NAME. The result is valid until `scratch` is used again. */
+static const struct starter starter_service = {
+    4,
+    {"bank.proto", "bank.c", "bank.txt", "Makefile"},
+    {
+        {"machine build NAME.c NAME.proto", "makes NAME.so; so does `make`"},
+        {"machine run NAME.so", "a prompt: try `Deposit {\"name\":\"ann\",\"cents\":5}`"},
+        {"machine test NAME.so NAME.txt", "searches for mistakes"},
+        {"machine check NAME.so", "lists the methods"},
+        {"local --dir NAME-data --machine ./NAME.so", "three nodes; prints a first call for curl"},
+        {"state list", "in a second terminal: shows the accounts"},
+    }};
+
+/* Add the name, spelled like the mark: my_shop for "bank", MyShop for "Bank", and MY_SHOP for "BANK". */
+static void starter_spell(struct buffer *to, const char *name, const char *mark)
+{
+    bool is_upper = mark[1] == 'A', is_camel = mark[0] == 'B' && !is_upper;
+    for (const char *at = name; *at != 0; at++) {
+        bool begins_word = at == name || at[-1] == '_';
+        if (!is_camel || *at != '_') kit_print(to, "%c", is_upper || (is_camel && begins_word) ? toupper(*at) : *at);
+    }
+}
+
+/* The text with the name in place of each mark. A template's mark is NAME. The service is a working example, so its own
+ * name is the mark. The result is valid until `scratch` is used again. */
 static const char *starter_fill(struct buffer *scratch, const char *text, const char *name)
 {
+    enum { MARK_BYTES = 4 };
     buffer_clear(scratch);
-    for (const char *mark; (mark = strstr(text, "NAME")) != NULL; text = mark + strlen("NAME"))
-        kit_print(scratch, "%.*s%s", (int)(mark - text), text, name);
-    kit_append(scratch, (struct word){text, strlen(text) + 1});
+    while (*text != 0) {
+        bool is_mark = strncmp(text, "NAME", MARK_BYTES) == 0 || strncasecmp(text, "bank", MARK_BYTES) == 0;
+        if (is_mark)
+            starter_spell(scratch, name, text[0] == 'N' ? "bank" : text);
+        else
+            kit_append(scratch, (struct word){text, 1});
+        text += is_mark ? MARK_BYTES : 1;
+    }
+    kit_append(scratch, (struct word){"", 1});
     return word_of_buffer(scratch).text;
 }
 
@@ -85,7 +117,8 @@ static void starter_print(const struct cli *cli, const struct starter *starter, 
     const char *name = cli->words[0];
     struct buffer scratch = {0};
     size_t width = 0;
-    for (size_t i = 0; i < starter->file_count; i++) printf("%s %s", i == 0 ? "wrote" : " and", paths[i]);
+    for (size_t i = 0; i < starter->file_count; i++)
+        printf("%s %s", i == 0 ? "wrote" : i + 1 < starter->file_count ? "," : " and", paths[i]);
     puts(". Next:");
     for (size_t i = 0; i < STARTER_STEPS; i++) {
         size_t bytes = strlen(starter_fill(&scratch, starter->steps[i].command, name));
@@ -118,20 +151,31 @@ static void starter_print_json(const struct cli *cli, const struct starter *star
 static int starter_run(struct cli *cli)
 {
     bool has_entities = cli->values[FLAG_ENTITIES] != NULL, is_plain = cli->values[FLAG_PLAIN] != NULL;
-    const struct starter *starter = has_entities ? &starter_entities : is_plain ? &starter_plain : &starter_managed;
+    bool has_service = cli->values[FLAG_SERVICE] != NULL;
+    const struct starter *starter = has_entities  ? &starter_entities
+                                    : is_plain    ? &starter_plain
+                                    : has_service ? &starter_service
+                                                  : &starter_managed;
     const char *name = cli->words[0];
     char paths[STARTER_FILES_MAX][FILE_NAME_BYTES];
-    if (has_entities && is_plain)
-        return cli_fail(cli, EXIT_USAGE, "machine new", "choose one", "--entities and --plain exclude each other");
+    if (has_entities + is_plain + has_service > 1)
+        return cli_fail(cli, EXIT_USAGE, "machine new", "choose one",
+                        "--entities, --plain and --service exclude each other");
     if (!name_is_valid(name) || strpbrk(name, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != NULL)
         return cli_fail(cli, EXIT_USAGE, "machine new", "use 1 to 31 of a-z 0-9 _", "'%.60s' cannot be the name", name);
+    if (has_service && !islower(name[0]))
+        return cli_fail(cli, EXIT_USAGE, "machine new", "begin the name with a letter",
+                        "'%s' cannot name a package of protobuf", name);
     for (size_t i = 0; i < starter->file_count; i++) {
-        snprintf(paths[i], sizeof paths[i], "%s%s", name, strchr(starter->templates[i], '.'));
+        const char *ending = strchr(starter->templates[i], '.');
+        snprintf(paths[i], sizeof paths[i], "%s%s", ending != NULL ? name : "",
+                 ending != NULL ? ending : starter->templates[i]);
         int error = starter_write(starter->templates[i], paths[i], name);
         if (error == 0) continue;
         for (size_t written = 0; written < i; written++) (void)unlink(paths[written]);
-        return cli_fail(cli, error == EEXIST ? EXIT_USAGE : EXIT_FAILED, paths[i], "choose another name or folder",
-                        "%s", strerror(error));
+        return cli_fail(cli, error == EEXIST ? EXIT_USAGE : EXIT_FAILED, paths[i],
+                        ending != NULL ? "choose another name or folder" : "choose another folder", "%s",
+                        strerror(error));
     }
     (cli->json ? starter_print_json : starter_print)(cli, starter, paths);
     return EXIT_OK;
@@ -140,6 +184,7 @@ static int starter_run(struct cli *cli)
 static const struct cli_flag starter_flags[] = {
     [FLAG_ENTITIES] = {"entities", NULL, "instead, a type of entities: records with phases, messages and timers"},
     [FLAG_PLAIN] = {"plain", NULL, "instead, a plain machine, which has its own memory and snapshots"},
+    [FLAG_SERVICE] = {"service", NULL, "instead, a managed machine with its own gRPC service, in NAME.proto"},
     {0},
 };
 

@@ -6,6 +6,7 @@
 
 #include "base/crc32c.h"
 #include "base/text.h"
+#include "cli/kit/calls.h"
 
 enum { SAMPLES_MAX = 8, FROZEN_EXCHANGES = 16, EXCERPT_COLUMNS_BEFORE = 60 };
 
@@ -152,10 +153,27 @@ static bool events_are_reordered(struct word these, struct word those)
     return differs && balance == 0 && those.bytes == 0;
 }
 
+/* Compare the results of a call as JSON. Other differences, such as in events, are left to the comparison of the bytes. */
+static bool rerun_compare_responses(struct rerun *r, size_t at, struct kit_message expected, struct kit_message found)
+{
+    const struct service_method *method = exchange_method(r->recorded, &r->exchanges[at]);
+    struct buffer texts[2] = {0};
+    if (method == NULL || (expected.number == found.number && word_equal(expected.head, found.head) &&
+                           word_equal(expected.body, found.body)))
+        return true;
+    call_result_write(r->recorded, method, expected, &texts[0]);
+    call_result_write(r->recorded, method, found, &texts[1]);
+    bool is_same = rerun_expect(r, at, "the response differs", word_of_buffer(&texts[0]), word_of_buffer(&texts[1]));
+    buffer_close(&texts[0]);
+    buffer_close(&texts[1]);
+    return is_same;
+}
+
 static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message found)
 {
     struct kit_message expected = exchange_result(&r->exchanges[at]);
     struct buffer buffers[4] = {0};
+    if (!rerun_compare_responses(r, at, expected, found)) return false;
     if (r->child.machine != r->recorded && r->recorded->info.type_count > 0) {
         /* Y12: the order of timers with equal times depends on the sizes of the records */
         r->has_other_timer_order |= r->exchanges[at].kind == LOCKSTEP_TICK &&
@@ -167,8 +185,9 @@ static bool rerun_compare_result(struct rerun *r, size_t at, struct kit_message 
     }
     bool has_same_reply = expected.number == found.number && word_equal(expected.head, found.head);
     if (!has_same_reply) expected.body = found.body = NO_BYTES;
-    bool is_same = rerun_expect(r, at, has_same_reply ? "an event differs" : "the reply differs",
-                                result_format(&buffers[2], expected), result_format(&buffers[3], found));
+    bool is_same = rerun_expect(
+        r, at, has_same_reply && r->exchanges[at].kind != EXCHANGE_QUERY ? "an event differs" : "the reply differs",
+        result_format(&buffers[2], expected), result_format(&buffers[3], found));
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) buffer_close(&buffers[i]);
     return is_same;
 }
@@ -335,6 +354,20 @@ static bool probe_read_only(struct rerun *r)
 static bool probe_ticks(struct rerun *r)
 {
     return recording_lacks(r, MISTAKE_TICK);
+}
+
+static bool probe_responses(struct rerun *r)
+{
+    for (size_t at = 0; at < r->count; at++) {
+        const struct service_method *method = exchange_method(r->recorded, &r->exchanges[at]);
+        struct buffer ignored = {0};
+        char why[WHY_BYTES];
+        bool is_right = method == NULL ||
+                        call_responses_write(r->recorded, method, exchange_result(&r->exchanges[at]), &ignored, why);
+        buffer_close(&ignored);
+        if (!is_right) return rerun_report(r, at, why);
+    }
+    return true;
 }
 
 static bool probe_faults(struct rerun *r)
@@ -527,6 +560,10 @@ const struct probe probes[] = {
      "work that due_ns() reports, including work that is due exactly at time_ns.\n"
      "If so many ticks are intended, add --skip ticks.",
      NEEDS_MANAGED, probe_ticks},
+    {"responses", "each call ends with a valid message or a status",
+     "A client gets an error instead. Reply with the encoded message that the .proto file names, and put only\n"
+     "UTF-8 into its strings. Refuse with a status of 1 to 16. Only a stream may send twice, or resume.",
+     NEEDS_SERVICE, probe_responses},
     {"faults", "every turn of a handler",
      "A fault is a mistake of the behaviour. For a wrong message, return lockstep_refuse() with a code of 1 to 999.\n"
      "If the fault is intended, add --skip faults.",
@@ -614,6 +651,7 @@ bool probe_fits(const struct probe *probe, const struct machine_under_test *reco
                                                     : NEEDS_PLAIN;
     unsigned offers = NEEDS_OLD | ((probe->needs & kind) != 0 ? NEEDS_KINDS : 0);
     if (recorded->info.has_query) offers |= NEEDS_QUERY;
+    if (recorded->service != NULL) offers |= NEEDS_QUERY | NEEDS_SERVICE;
     if (recorded->info.has_snapshots) offers |= NEEDS_SNAPSHOTS;
     return (probe->needs & ~offers) == 0;
 }

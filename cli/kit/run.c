@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "cli/kit/script_runner.h"
+#include "cli/kit/calls.h"
 
 enum { FLAG_CALL_TIMEOUT };
 enum { TICKS_PER_LINE = 100000 };
@@ -121,7 +121,20 @@ static void prompt_print_exchange(const struct exchange *exchange, bool has_enti
         prompt_print_event(event, has_entities, exchange->stamp.time_ns);
 }
 
-static void prompt_print_json(const struct exchange *exchange, uint64_t line_number)
+static void prompt_print_call(const struct machine_under_test *machine, const struct service_method *method,
+                              const struct exchange *exchange)
+{
+    struct kit_message result = exchange_result(exchange);
+    struct buffer text = {0};
+    call_result_write(machine, method, result, &text);
+    prompt_print_bytes(word_of_buffer(&text));
+    buffer_close(&text);
+    for (struct kit_message event; exchange->kind != EXCHANGE_QUERY && kit_message_take(&result.body, &event);)
+        prompt_print_event(event, false, 0);
+}
+
+/* responses  a line of JSON for each response of a call; NULL = the exchange is no call */
+static void prompt_print_json(const struct exchange *exchange, uint64_t line_number, const struct buffer *responses)
 {
     struct kit_message result = exchange_result(exchange);
     struct json json = json_to(stdout);
@@ -134,9 +147,15 @@ static void prompt_print_json(const struct exchange *exchange, uint64_t line_num
     json_number(&json, "position", exchange->stamp.position);
     json_number(&json, "time_ns", exchange->stamp.time_ns);
     json_signed(&json, "code", result.number);
-    json_word(&json, "reply", result.head);
+    if (responses == NULL || result.number != 0) json_word(&json, "reply", result.head);
+    if (responses != NULL) {
+        json_array(&json, "responses");
+        for (struct word rest = word_of_buffer(responses), line; entity_text_next_line(&rest, &line);)
+            json_verbatim(&json, NULL, line.text, line.bytes);
+        json_end(&json);
+    }
     json_array(&json, "events");
-    for (struct kit_message event; kit_message_take(&result.body, &event);) {
+    for (struct kit_message event; exchange->kind != EXCHANGE_QUERY && kit_message_take(&result.body, &event);) {
         json_object(&json, NULL);
         json_word(&json, "name", event.head);
         json_word(&json, "content", event.body);
@@ -144,6 +163,23 @@ static void prompt_print_json(const struct exchange *exchange, uint64_t line_num
     }
     json_end(&json);
     json_end(&json);
+}
+
+/* Print an exchange. Returns the mistake that the machine has made in it, or NULL. */
+static const char *prompt_print(const struct cli *cli, const struct machine_under_test *machine,
+                                const struct exchange *exchange, unsigned line_number, char why[WHY_BYTES])
+{
+    const struct service_method *method = exchange_method(machine, exchange);
+    struct buffer responses = {0};
+    bool is_right = method == NULL || call_responses_write(machine, method, exchange_result(exchange), &responses, why);
+    if (cli->json)
+        prompt_print_json(exchange, line_number, method != NULL ? &responses : NULL);
+    else if (method != NULL)
+        prompt_print_call(machine, method, exchange);
+    else
+        prompt_print_exchange(exchange, machine->info.type_count > 0);
+    buffer_close(&responses);
+    return exchange->state.report.mistake != MISTAKE_NONE ? exchange->state.report.text : is_right ? NULL : why;
 }
 
 /* Returns the exit code that the line deserves. */
@@ -159,11 +195,8 @@ static int prompt_run_line(const struct cli *cli, struct script_runner *runner, 
     bool is_alive = script_runner_run_line(runner, line);
     for (; shown < ITEM_COUNT(struct exchange, runner->history); shown++) {
         const struct exchange *exchange = &ITEMS(struct exchange, runner->history)[shown];
-        if (cli->json)
-            prompt_print_json(exchange, number);
-        else
-            prompt_print_exchange(exchange, runner->machine->info.type_count > 0);
-        if (mistake == NULL && exchange->state.report.mistake != MISTAKE_NONE) mistake = exchange->state.report.text;
+        const char *found = prompt_print(cli, runner->machine, exchange, number, why);
+        if (mistake == NULL) mistake = found;
     }
     fflush(stdout);
     if (is_alive && mistake != NULL)
@@ -182,12 +215,15 @@ static int prompt_loop(const struct cli *cli, const struct machine_under_test *m
     struct script_runner runner;
     char *scratch = NULL;
     int rc = EXIT_OK;
-    if (script_runner_open(&runner, machine) && is_typed)
+    if (script_runner_open(&runner, machine) && is_typed) {
         fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s%s", machine->info.name,
                 machine->info.version, LINES_HELP_COMMON,
                 machine->info.is_managed       ? LINES_HELP_MANAGED
                 : machine->info.type_count > 0 ? LINES_HELP_ENTITIES
                                                : "");
+        if (machine->service != NULL) fputs(LINES_HELP_SERVICE, stderr);
+        methods_print(machine, stderr, NULL);
+    }
     for (unsigned number = 1; runner.child.pid != 0 && !ferror(stdout); number++) {
         if (is_typed) fputs("> ", stderr);
         const char *line = line_read(input, &scratch);

@@ -84,14 +84,17 @@ void script_follow(struct buffer *script, const struct buffer *patterns, struct 
     }
 }
 
-void script_draw(struct buffer *script, const struct buffer *patterns, struct random *random, size_t count)
+void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
+                 struct random *random, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
         const char *pattern = SCRIPT_LINES(*patterns)[random_below(random, SCRIPT_COUNT(*patterns))].text;
         struct buffer text = pattern_fill(pattern, random, i + 1);
         size_t kept = random_between(random, 1, buffer_count(&text));
         /* A line that ends in a blank could not be read back. */
-        if (random_chance(random, 1, 20) && buffer_bytes(&text)[kept - 1] > ' ') buffer_truncate(&text, kept);
+        if (random_chance(random, 1, 20) && !line_truncate_call(machine, &text, kept) &&
+            buffer_bytes(&text)[kept - 1] > ' ')
+            buffer_truncate(&text, kept);
         script_add(script, text, random_u64(random));
     }
 }

@@ -24,7 +24,8 @@ int script_read(struct buffer *patterns, const struct cli *cli, const struct mac
 /* Add a line for each pattern, in their order. */
 void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random);
 /* Add lines from patterns that are chosen at random. Some lines are truncated, as a wrong client may send them. */
-void script_draw(struct buffer *script, const struct buffer *patterns, struct random *random, size_t count);
+void script_draw(struct buffer *script, const struct machine_under_test *machine, const struct buffer *patterns,
+                 struct random *random, size_t count);
 /* Add messages, workers' answers, queries and pauses. They are run in a child process meanwhile, so that most messages
  * fit the phase of their entity. If the machine fails or has a cycle, the script ends with that line. */
 void script_generate(struct buffer *script, const struct machine_under_test *machine, struct random *random,

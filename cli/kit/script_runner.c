@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/text.h"
+#include "cli/kit/calls.h"
 
 enum { TICKS_DEFAULT = 1000 };
 
@@ -19,6 +20,7 @@ struct line {
     enum line_kind kind;
     char client[COMMAND_CLIENT_BYTES_MAX];
     uint64_t duration_ns, entity;
+    const struct service_method *method; /* not NULL: the line is a call, and the payload is its request */
     struct buffer payload;
 };
 
@@ -58,6 +60,19 @@ static bool line_parse_inspection(const char *text, struct line *ret)
     return true;
 }
 
+/* A method's kind says whether its call is a query, so the line needs no question mark. */
+static bool line_parse_call(const struct machine_under_test *machine, const char *text, struct line *ret, char *why)
+{
+    ret->method = call_line_take_method(machine, &text, why);
+    if (ret->method == NULL) return false;
+    if (ret->kind == LINE_QUERY && ret->method->kind == LOCKSTEP_METHOD_COMMAND)
+        return why_say(why, "%s is a command; leave out the ?", method_short_name(ret->method));
+    ret->kind = ret->method->kind == LOCKSTEP_METHOD_COMMAND ? LINE_COMMAND : LINE_QUERY;
+    ret->entity = ENTITY_CALL;
+    if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
+    return call_request_from_json(machine, ret->method, text, &ret->payload, why);
+}
+
 /* The caller closes ret->payload, also after a failure. */
 static bool line_parse(const struct machine_under_test *machine, const char *text, struct line *ret, char *why)
 {
@@ -74,8 +89,10 @@ static bool line_parse(const struct machine_under_test *machine, const char *tex
     text += strspn(text, " ");
     if (ret->kind == LINE_JUMP || ret->kind == LINE_WAIT)
         return text_parse_duration(text, &ret->duration_ns) || why_say(why, "after +, write " TEXT_DURATION_FORM);
-    if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the machine has no query()");
     if (ret->kind == LINE_QUERY && machine->info.is_managed && line_parse_inspection(text, ret)) return true;
+    if ((ret->kind == LINE_QUERY || ret->kind == LINE_COMMAND) && call_line_is_meant(machine, text))
+        return line_parse_call(machine, text, ret, why);
+    if (ret->kind == LINE_QUERY && !machine->info.has_query) return why_say(why, "the machine has no query()");
     if (ret->kind == LINE_OPERATOR) ret->entity = LOCKSTEP_ENTITY_OPERATOR;
     if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
     if (machine->info.type_count == 0 && !(machine->info.is_managed && ret->kind == LINE_OPERATOR)) {
@@ -95,6 +112,23 @@ bool line_check(const struct machine_under_test *machine, const char *text, char
     bool is_right = line_parse(machine, text, &line, why);
     buffer_close(&line.payload);
     return is_right;
+}
+
+bool line_truncate_call(const struct machine_under_test *machine, struct buffer *text, uint64_t kept)
+{
+    char why[WHY_BYTES];
+    struct line line;
+    if (machine->service == NULL) return false;
+    kit_append(text, (struct word){"", 1});
+    bool is_call = line_parse(machine, word_of_buffer(text).text, &line, why) && line.method != NULL &&
+                   buffer_count(&line.payload) > 0;
+    buffer_truncate(text, is_call ? 0 : buffer_count(text) - 1);
+    if (is_call && line.client[0] != 0) kit_print(text, "@%s ", line.client);
+    if (is_call) kit_print(text, "%s %%", line.method->path);
+    for (size_t i = 0; is_call && i < kept % buffer_count(&line.payload); i++)
+        kit_print(text, " %02x", buffer_bytes(&line.payload)[i]);
+    buffer_close(&line.payload);
+    return is_call;
 }
 
 /* --- exchanges --- */
@@ -236,15 +270,18 @@ bool script_runner_run_line(struct script_runner *runner, const char *text)
 {
     char why[WHY_BYTES];
     struct line line;
+    struct buffer call = {0};
     bool is_alive = true;
     if (line_parse(runner->machine, text, &line, why)) {
-        struct word payload = word_of_buffer(&line.payload);
+        if (line.method != NULL) call_payload_write(line.method, word_of_buffer(&line.payload), &call);
+        struct word payload = word_of_buffer(line.method != NULL ? &call : &line.payload);
         strcpy(runner->client, line.client);
         if (line.kind == LINE_QUERY) is_alive = script_runner_submit_for(runner, EXCHANGE_QUERY, line.entity, payload);
         if (line.kind == LINE_COMMAND || line.kind == LINE_OPERATOR)
             is_alive = script_runner_submit_for(runner, LOCKSTEP_FROM_CLIENT, line.entity, payload);
         if (line.kind == LINE_WORK) is_alive = script_runner_work(runner, payload);
     }
+    buffer_close(&call);
     buffer_close(&line.payload);
     return is_alive && script_runner_deliver(runner) &&
            script_runner_wait(runner, line.duration_ns, line.kind == LINE_JUMP);

@@ -21,19 +21,23 @@
     "For a managed machine:\n"                                                                                         \
     "  ? .list [PREFIX]   show the keys and values in the map\n"                                                       \
     "  ? .usage           show the size of the map, and its quota\n"
+#define LINES_HELP_SERVICE                                                                                             \
+    "For a machine with its own service:\n"                                                                            \
+    "  METHOD {JSON}      a command, a query, or the first step of a stream\n"                                         \
+    "  METHOD % 08 01     the same with any bytes as the request\n"
 #define LINES_HELP_ENTITIES                                                                                            \
     "For entities:\n"                                                                                                  \
     "  ADDRESS MESSAGE NAME=VALUE...\n"                                                                                \
     "  ? ADDRESS          also .list .dead-letters .jobs QUEUE .usage\n"                                               \
     "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"
-#define LINES_HELP LINES_HELP_COMMON LINES_HELP_MANAGED LINES_HELP_ENTITIES
+#define LINES_HELP LINES_HELP_COMMON LINES_HELP_MANAGED LINES_HELP_SERVICE LINES_HELP_ENTITIES
 
 #define SCRIPT_START_NS LOCKSTEP_SECONDS(1735689600) /* 2025-01-01 00:00 UTC */
 enum { EXCHANGE_QUERY = -1 };
 
 struct exchange {
     int32_t kind;    /* enum lockstep_kind, or EXCHANGE_QUERY */
-    uint64_t entity; /* 0, or LOCKSTEP_ENTITY_OPERATOR */
+    uint64_t entity; /* 0, LOCKSTEP_ENTITY_OPERATOR or ENTITY_CALL */
     char client[COMMAND_CLIENT_BYTES_MAX];
     struct child_stamp stamp;
     struct buffer payload, result;
@@ -69,6 +73,9 @@ bool script_runner_has_waiting(struct script_runner *runner);
  * and NULL at the end of the file. */
 char *line_read(FILE *file, char **scratch);
 bool line_check(const struct machine_under_test *machine, const char *line, char why[WHY_BYTES]);
+/* If the line is a call with a request, replace the line by a call with at most `kept` bytes of that request, and return
+ * true. */
+bool line_truncate_call(const struct machine_under_test *machine, struct buffer *line, uint64_t kept);
 
 /* Give a child process a single query, or a batch: the commands among these exchanges. */
 bool exchanges_send(struct child_process *child, const struct exchange *first, size_t count);

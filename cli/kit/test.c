@@ -5,14 +5,15 @@
 #include <sys/random.h>
 
 #include "base/text.h"
+#include "cli/kit/calls.h"
 #include "cli/kit/check.h"
 #include "cli/kit/shrink.h"
 #include "cli/kit/simulate.h"
 
 enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED };
 #define SKIP_NAMES                                                                                                     \
-    "pointers, queries, ticks, faults, addresses, cycles, processes, batches, snapshots, order, limits, upgrade, "     \
-    "answers, symbols"
+    "pointers, queries, ticks, responses, faults, addresses, cycles, processes, batches, snapshots, order, limits, "   \
+    "upgrade, answers, symbols"
 
 struct machine_test {
     const struct cli *cli;
@@ -30,6 +31,7 @@ struct machine_test {
     struct limits_counts limits;
     struct buffer first_dead_letter;
     uint64_t phases_seen[LOCKSTEP_TYPES_MAX]; /* a bit for each phase */
+    bool has_answered[LOCKSTEP_METHODS_MAX];  /* without a refusal */
 };
 
 /* --- arguments --- */
@@ -88,7 +90,9 @@ static int test_open(struct machine_test *test, const struct cli *cli)
     if (rc == EXIT_OK && cli->word_count > 1) rc = script_read(&test->patterns, cli, &test->machine, cli->words[1]);
     if (rc == EXIT_OK && cli->word_count == 1 && test->machine.info.type_count == 0)
         rc = cli_fail(cli, EXIT_USAGE, cli->words[0],
-                      "also name a file with a command on each line, such as 'add {1..9}'",
+                      test->machine.service != NULL
+                          ? "also name a file with METHOD {JSON} on each line"
+                          : "also name a file with a command on each line, such as 'add {1..9}'",
                       "the machine's commands cannot be guessed");
     random_seed(&test->random, test->seed);
     return rc;
@@ -115,7 +119,7 @@ static void test_record(struct machine_test *test, const struct machine_under_te
     else if (keeps_order)
         script_follow(&test->script, &test->patterns, &test->random);
     else
-        script_draw(&test->script, &test->patterns, &test->random, test->length);
+        script_draw(&test->script, recorded, &test->patterns, &test->random, test->length);
     recording_open(ret, recorded, &test->script);
 }
 
@@ -137,6 +141,8 @@ static void test_count(struct machine_test *test, const struct exchange *exchang
     test->refusals += exchange->kind == LOCKSTEP_FROM_CLIENT && result.number != 0;
     test->ticks += exchange->kind == LOCKSTEP_TICK;
     test->queries += exchange->kind == EXCHANGE_QUERY;
+    const struct service_method *method = exchange_method(&test->machine, exchange);
+    if (method != NULL) test->has_answered[method - test->machine.service->methods] |= result.number == 0;
     if (exchange->kind == EXCHANGE_QUERY && exchange->entity == 0) {
         test->own_queries++;
         test->own_answers += result.number == 0;
@@ -253,6 +259,10 @@ static void test_print_success(const struct machine_test *test)
         puts("warning: the machine answered no query; check that its table has .query");
     if (test->machine.info.type_count == 0 && test->ticks == 0 && test_lets_time_pass(test))
         puts("warning: no timer fired; the table lacks .due_ns, or the + lines are too short");
+    for (size_t i = 0; test->machine.service != NULL && i < test->machine.service->method_count; i++)
+        if (!test->has_answered[i])
+            printf("warning: no call of %s succeeded; add a line for that method\n",
+                   method_short_name(&test->machine.service->methods[i]));
     if (test->machine.info.has_convert && strcmp(test->old.info.version, test->machine.info.version) == 0)
         printf("warning: both files have the version %s, so convert() does not run\n", test->old.info.version);
     struct dead_letter_line dead_letter;

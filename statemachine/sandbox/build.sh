@@ -25,7 +25,8 @@ language_of() {
     *.c) echo c ;;
     *.cpp | *.cc | *.cxx) echo cxx ;;
     *.rs) echo rust ;;
-    *) refuse "$1 is no source; name files that end in .c, .cpp, .cc or .rs" ;;
+    *.proto) echo proto ;;
+    *) refuse "$1 is no source; name files that end in .c, .cpp, .cc, .rs or .proto" ;;
     esac
 }
 
@@ -51,6 +52,11 @@ check_tools() {
     need gcc cc --version
     if [ "$mode" = native ]; then
         if uses cxx; then need g++ c++ --version; fi
+        if uses proto; then need protobuf-compiler protoc --version; fi
+        if uses protobuf_c; then
+            need protobuf-c-compiler command -v protoc-gen-c
+            need libprotobuf-c-dev cc $flags -E -include protobuf-c/protobuf-c.h -xc /dev/null
+        fi
     else
         need clang command -v clang
         need lld clang $wasm -nostdlib -Wl,--version
@@ -64,6 +70,29 @@ check_tools() {
         fi
     fi
     [ -z "$missing" ] || refuse "tools for a $mode build are missing; install them with: sudo apt install$missing"
+}
+
+# ---- a service ----
+
+# Make descriptors.inc from the .proto files among the arguments, and from their imports.
+generate_descriptors() {
+    for source; do
+        shift
+        case $source in *.proto) set -- "$@" "$(realpath -s "$source")" ;; esac
+    done
+    protoc -I"${1%/*}" -I"$PWD" --include_imports --descriptor_set_out="$work/descriptors" "$@"
+    od -An -v -tu1 "$work/descriptors" | sed 's/[0-9][0-9]*/&,/g' >"$work/descriptors.inc"
+}
+
+# Generate and compile protobuf-c's code for each file in the descriptors.
+generate_messages() {
+    echo 'syntax = "proto3"; message File { string name = 1; } message Set { repeated File file = 1; }' >"$work/set.proto"
+    files=$(protoc -I"$work" --decode=Set set.proto <"$work/descriptors" | sed -n 's/^  name: "\(.*\)\.proto"$/\1/p')
+    for file in $files; do
+        count=$((count + 1))
+        protoc --descriptor_set_in="$work/descriptors" --c_out="$work" "$file.proto"
+        compile_native_c "$work/$file.pb-c.c" -o "$work/$count.o"
+    done
 }
 
 # ---- compile_MODE_LANGUAGE SOURCE -o OBJECT ----
@@ -93,6 +122,8 @@ compile_native_rust() {
     refuse "this command builds Rust only as entities in the sandbox; for a managed machine, run 'cargo build --release'" \
         "next to a Cargo.toml like that of examples/bank/rust, and use target/release/libNAME.so"
 }
+compile_native_proto() { :; }
+compile_sandbox_proto() { refuse "entities have no service of their own; leave out $1"; }
 compile_sandbox_c() { compile_guest $strict_c "$@"; }
 compile_sandbox_cxx() { compile_guest --driver-mode=g++ -std=gnu++20 -fno-exceptions -fno-c++-static-destructors "$@"; }
 
@@ -111,7 +142,8 @@ link_native() {
         refuse "LOCKSTEP_ENTITIES is in an included file; for the sandbox, move it to a source, or else add --native"
     fi
     if uses cxx; then linker=c++; else linker=cc; fi
-    $linker -shared "$work"/*.o -o "$work/machine.so" -Wl,--as-needed $flags -lm
+    if uses protobuf_c; then libraries=-lprotobuf-c; else libraries=; fi
+    $linker -shared "$work"/*.o -o "$work/machine.so" -Wl,--as-needed $flags $libraries -lm
 }
 
 # The sizes are those of runtime.h. The usual snprintf() would print a complaint about long double, and so need a file.
@@ -161,7 +193,13 @@ done
 # Only entities can run in the sandbox.
 mode=native
 if [ "$wanted" = auto ] && grep -Eiq '\<lockstep_entities\>|\<entities! *[({]' -- "$@"; then mode=sandbox; fi
+if uses proto && grep -q '\.pb-c\.h' -- "$@"; then languages="$languages protobuf_c"; fi
+if ! uses proto && [ -f "${1%.*}.proto" ] && grep -q '"descriptors\.inc"' -- "$@"; then
+    refuse "the service's definition is missing; also name ${1%.*}.proto"
+fi
 check_tools
+if uses proto; then generate_descriptors "$@"; fi
+if uses protobuf_c; then generate_messages; fi
 for source; do
     count=$((count + 1))
     "compile_${mode}_$(language_of "$source")" "$source" -o "$work/$count.o"

@@ -187,7 +187,7 @@ class Commands(KitCase):
         self.file("taken.txt").touch()
         for words, lines, sentence in [
                 ("new Big", "", "use 1 to 31"), ("new taken", "", "taken.txt: File exists"),
-                ("new both --plain --entities", "", "exclude each other"),
+                ("new both --plain --entities", "", "exclude each other"), ("new 2go --service", "", "begin the name with a letter"),
                 ("run machine.c", "", "machine build"), ("check none.so", "", "No such file"),
                 ("run machine.so", "% 6\n", "line 1: after %"), ("graph machine.so", "", "only entities"),
                 ("test machine.so", "", "name a file"), ("test machine.so -", "\n+ soon\n", "line 2: after +"),
@@ -341,6 +341,67 @@ class Starters(KitCase):
     def test_a_new_plain_machine_builds_passes_and_runs(self):
         self.assertEqual(self.follow("sum --plain", "add 5\n+ 10s\n? get\n"),
                          "> add 5\n5\n> + 10s\ntick at 10s\n  * reset\n> ? get\n0\n")
+
+
+class Services(KitCase):
+    DEPOSIT = 'Deposit {"name":"ann","cents":5}\n'
+
+    def setUp(self):
+        super().setUp()
+        self.machine("new my_shop --service")
+
+    def build_changed(self, *changes, code=0):
+        """Build the template after replacing texts in its files. Each change is (ending, old, new)."""
+        for ending, old, new in changes:
+            file = self.file(f"my_shop.{ending}")
+            self.assertIn(old, file.read_text())
+            file.write_text(file.read_text().replace(old, new, 1))
+        return self.machine("build my_shop.c my_shop.proto --flags=-O0", code)
+
+    def test_a_new_service_builds_passes_and_runs(self):
+        self.assertIn("also name my_shop.proto", self.machine("build my_shop.c", 2))
+        self.assertNotIn("warning", self.build_changed() + self.machine("test my_shop.so my_shop.txt --rounds 2 --seed 1"))
+        self.assertIn("warning: no call of Follow succeeded", self.machine("test my_shop.so - --rounds 1", 0, self.DEPOSIT))
+        lines = self.DEPOSIT + 'Deposit % 0a 05\n? MyShop/Balance{"name":"ann"}\n/my_shop.v1.MyShop/Follow {"name":"bob"}\n? .list\n'
+        self.assertEqual(re.sub(r"(?m)^> .*\n", "", self.machine("run my_shop.so", 0, lines)),
+                         '{"name":"ann","cents":"5"}\n  * account/ann\nrefused (INVALID_ARGUMENT): the request is malformed\n{"name":"ann","cents":"5"}\n'
+                         '{"name":"bob"}\nthe stream would wait for an event with the prefix "account/bob"\naccount/ann 5\n')
+        self.assertEqual(json.loads(self.machine("run my_shop.so -o json", 0, self.DEPOSIT))["responses"], [{"name": "ann", "cents": "5"}])
+        for line, sentence in [("posit {}", "there is no method 'posit'"), ("? Deposit", "leave out the ?"), ("? list", "no method 'list'"),
+                               ('Deposit {"cents":"x"}', "the JSON is no my_shop.v1.DepositRequest: (cents)")]:
+            self.assertIn(sentence, self.machine("run my_shop.so", 2, line))
+
+    def test_each_mistake_of_a_handler_is_found_and_named(self):
+        mistake = '#define IS(name) (strcmp(getenv("MACHINE_MISTAKE"), name) == 0)\n'
+        self.build_changed(("c", "/* --- messages", mistake + "/* --- messages"),
+                           ("c", "if (request == NULL)", 'if (IS("code")) return 17;\nif (IS("text")) return lockstep_printf(state, "done");\n'
+                            'if (request == NULL && !IS("unchecked"))'),
+                           ("c", "account.name = name;", 'account.name = name;\nif (IS("address")) account.cents = (intptr_t)&value;\n'
+                            'if (IS("put")) lockstep_put(state, lockstep_text("a"), lockstep_text(""));'))
+        for row in [("unchecked", "crashes", "Deposit() ended with signal 11", 1), ("code", "responses", "Deposit refuses with the code 17", 1),
+                    ("text", "responses", "no valid my_shop.v1.AccountBalance", 1), ("put", "queries", "() calls lockstep_put()", 2),
+                    ("address", "processes", "the response differs", 1)]:
+            self.finds("my_shop.so my_shop.txt", *row)
+        self.assertIn("line 1: the response of Deposit is wrong", self.machine("run my_shop.so", 1, self.DEPOSIT, "text"))
+
+    def test_check_finds_a_forgotten_method_and_a_recursive_request_also_through_imports(self):
+        self.file("tree.proto").write_text('syntax = "proto3"; import "google/protobuf/empty.proto";'
+                                           "message Tree { google.protobuf.Empty leaf = 1; repeated Tree branches = 2; }")
+        self.build_changed(("proto", "service MyShop {", 'import "tree.proto"; service MyShop { rpc Close(Tree) returns (Tree);'),
+                           ("proto", "int64 cents = 2;", "int64 cents = 2; Tree tree = 3;"))
+        report = json.loads(self.machine("check my_shop.so -o json"))
+        self.assertEqual({found["name"]: found["symbols"] for found in report["diagnostics"]}, {"unserved": "Close", "recursion": "Deposit"})
+        self.assertEqual([(method["kind"], method["streams_responses"]) for method in report["methods"]],
+                         [("command", False), ("query", False), ("query", True)])
+        self.assertIn("MyShop/Folow is not in the descriptors", self.build_changed(("c", "/Follow", "/Folow"), code=2))
+
+    def test_a_plain_machine_with_every_kind_of_method(self):
+        file = settings.BUILD / "tests" / "support" / "service_machine_1.so"
+        out = self.machine(f"run {file}", 0, 'AddEach {"number":2}\nFollow {"number":1}\nNode\nhello\nGet {"text":"large","number":1200000}\n')
+        self.assertIn('{"number":"1"}\nthe stream would go on at once\n> Node\n{}\n> hello\nrefused (code 1)', out)
+        self.assertIn(f'{{"text":"{"0123456789" * 120000}","number":"2"}}', out)
+        self.run_machine_test(f"{file} - --rounds 1 --from {file}", 0, lines='Add {"number":{1..9}}\nGet\nTalk\n')
+        self.finds(f"{file} -", "", "responses", "Get fails: the machine sent two responses", 1, lines='Get {"text":"twice"}\n')
 
 
 if __name__ == "__main__":

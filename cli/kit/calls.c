@@ -1,0 +1,195 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* calls.c - see calls.h. */
+#include "cli/kit/calls.h"
+
+#include "base/text.h"
+#include "proto/grpc.h"
+#include "statemachine/step.h"
+
+enum { CALL_JSON_BYTES_MAX = 64 << 20 };
+
+#define TYPE_WHOLE(type) (int)(type).count, (const char *)(type).at /* for "%.*s" */
+
+/* --- methods --- */
+
+const char *method_short_name(const struct service_method *method)
+{
+    return strrchr(method->path, '/') + 1;
+}
+
+static const char *method_kind_text(const struct service_method *method)
+{
+    return method->kind == LOCKSTEP_METHOD_COMMAND ? "command"
+           : method->kind == LOCKSTEP_METHOD_QUERY ? "query"
+                                                   : "node query";
+}
+
+static void method_print_json(const struct service_method *method, struct json *json)
+{
+    json_object(json, NULL);
+    json_text(json, "path", method->path);
+    json_text(json, "kind", method_kind_text(method));
+    json_bytes(json, "request", method->request_type.at, method->request_type.count);
+    json_bytes(json, "response", method->response_type.at, method->response_type.count);
+    json_bool(json, "streams_requests", method->streams_requests);
+    json_bool(json, "streams_responses", method->streams_responses);
+    json_text(json, "http_paths", method->http_paths);
+    json_end(json);
+}
+
+void methods_print(const struct machine_under_test *machine, FILE *to, struct json *json)
+{
+    const struct service_table *service = machine->service;
+    if (service == NULL) return;
+    if (json != NULL) json_array(json, "methods");
+    for (const struct service_method *method = service->methods; method < service->methods + service->method_count;
+         method++) {
+        if (json != NULL) {
+            method_print_json(method, json);
+            continue;
+        }
+        fprintf(to, "%-10s %s%s%s%s\n", method_kind_text(method), method->path,
+                method->streams_requests    ? ", streams in both directions"
+                : method->streams_responses ? ", streams responses"
+                                            : "",
+                method->http_paths[0] != 0 ? "; also " : "", method->http_paths);
+    }
+    if (json != NULL) json_end(json);
+}
+
+/* --- lines --- */
+
+static struct word call_line_name(const char *text)
+{
+    return (struct word){text, strcspn(text, " {")};
+}
+
+/* The name is an end of the path: Deposit, Bank/Deposit or /bank.v1.Bank/Deposit. */
+static bool method_has_name(const struct service_method *method, struct word name)
+{
+    if (name.bytes < strlen(method_short_name(method)) || name.bytes > method->path_bytes) return false;
+    const char *end = method->path + method->path_bytes - name.bytes;
+    return word_is(name, end) && (end == method->path || end[-1] == '/' || end[-1] == '.');
+}
+
+bool call_line_is_meant(const struct machine_under_test *machine, const char *text)
+{
+    for (size_t i = 0; machine->service != NULL && i < machine->service->method_count; i++)
+        if (method_has_name(&machine->service->methods[i], call_line_name(text))) return true;
+    return machine->info.has_only_service;
+}
+
+const struct service_method *call_line_take_method(const struct machine_under_test *machine, const char **text,
+                                                   char why[WHY_BYTES])
+{
+    const struct service_table *service = machine->service;
+    const struct service_method *found = NULL;
+    struct word name = call_line_name(*text);
+    for (size_t i = 0; i < service->method_count; i++) {
+        if (!method_has_name(&service->methods[i], name)) continue;
+        if (found != NULL) {
+            (void)why_say(why, "several methods have this name; write a whole path, such as %s", found->path);
+            return NULL;
+        }
+        found = &service->methods[i];
+    }
+    if (found == NULL)
+        (void)why_say(
+            why,
+            "there is no method '%.*s'; write METHOD {JSON}, with a method that 'lockstep machine check' lists, "
+            "such as %s",
+            WORD_SHOWN(name), method_short_name(service->methods));
+    *text += name.bytes + strspn(*text + name.bytes, " ");
+    return found;
+}
+
+bool call_request_from_json(const struct machine_under_test *machine, const struct service_method *method,
+                            const char *json, struct buffer *to, char why[WHY_BYTES])
+{
+    char cause[TRANSCODE_WHY_BYTES];
+    struct transcode_bytes message;
+    if (machine->transcoder == NULL) return why_say(why, "JSON cannot be used: %s", machine->transcoder_failure);
+    if (machine->transcode->to_protobuf(
+            machine->transcoder, (struct transcode_bytes){method->request_type.at, method->request_type.count},
+            (struct transcode_bytes){(const uint8_t *)json, strlen(json)}, &message, cause) != 0)
+        return why_say(why, "the JSON is no %.*s: %s", TYPE_WHOLE(method->request_type), cause);
+    kit_append(to, (struct word){(const char *)message.at, message.count});
+    return true;
+}
+
+void call_payload_write(const struct service_method *method, struct word request, struct buffer *to)
+{
+    kit_append(to, NO_BYTES); /* opens the buffer */
+    if (method->kind != LOCKSTEP_METHOD_COMMAND) {
+        const struct step step = {
+            .path = lockstep_text(method->path), .request = {request.text, request.bytes}, .has_request = true};
+        if (!step_write(&step, to)) kit_out_of_memory();
+        return;
+    }
+    kit_append(to, (struct word){method->path, method->path_bytes + 1});
+    kit_append(to, request);
+}
+
+/* --- results --- */
+
+const struct service_method *exchange_method(const struct machine_under_test *machine, const struct exchange *exchange)
+{
+    if (exchange->entity != ENTITY_CALL) return NULL;
+    struct call_view view = call_view_of(buffer_bytes(&exchange->payload), buffer_count(&exchange->payload));
+    return service_table_find(machine->service, (struct lockstep_bytes){view.path, view.path_bytes}, false);
+}
+
+/* A response that has no JSON becomes a string of hexadecimal digits. */
+static bool call_response_write(const struct machine_under_test *machine, const struct service_method *method,
+                                struct word response, struct buffer *to, char why[WHY_BYTES])
+{
+    char cause[TRANSCODE_WHY_BYTES];
+    struct transcode_bytes json;
+    int rc = LOCKSTEP_EUNAVAILABLE;
+    if (machine->transcoder != NULL)
+        rc = machine->transcode->to_json(
+            machine->transcoder, (struct transcode_bytes){method->response_type.at, method->response_type.count},
+            (struct transcode_bytes){(const uint8_t *)response.text, response.bytes}, CALL_JSON_BYTES_MAX, &json,
+            cause);
+    if (rc == 0) {
+        kit_print(to, "%.*s\n", (int)json.count, (const char *)json.at);
+        return true;
+    }
+    kit_print(to, "\"%%");
+    for (size_t i = 0; i < response.bytes && i < 256; i++) kit_print(to, " %02x", (uint8_t)response.text[i]);
+    kit_print(to, "%s\"\n", response.bytes > 256 ? " ..." : "");
+    return rc != LOCKSTEP_EINVAL || why_say(why, "the response of %s is wrong: %s", method_short_name(method), cause);
+}
+
+bool call_responses_write(const struct machine_under_test *machine, const struct service_method *method,
+                          struct kit_message result, struct buffer *to, char why[WHY_BYTES])
+{
+    bool is_command = method->kind == LOCKSTEP_METHOD_COMMAND, is_right = true;
+    if (is_command && result.number == 0) return call_response_write(machine, method, result.head, to, why);
+    for (struct kit_message part; !is_command && kit_message_take(&result.body, &part);)
+        if (part.number == CHILD_STEP_RESPONSE) is_right &= call_response_write(machine, method, part.body, to, why);
+    if (result.number == CHILD_UNANSWERED)
+        return why_say(why, "%s fails: %.*s", method_short_name(method), WORD_WHOLE(result.head));
+    if (result.number > LOCKSTEP_GRPC_UNAUTHENTICATED && result.number <= MANAGED_CODE_MAX)
+        return why_say(why, "%s refuses with the code %d, which is no status of gRPC", method_short_name(method),
+                       result.number);
+    return is_right;
+}
+
+void call_result_write(const struct machine_under_test *machine, const struct service_method *method,
+                       struct kit_message result, struct buffer *to)
+{
+    char why[WHY_BYTES];
+    (void)call_responses_write(machine, method, result, to, why);
+    if (result.number > 0 && result.number <= LOCKSTEP_GRPC_UNAUTHENTICATED)
+        kit_print(to, "refused (%s): %.*s\n", grpc_status_name(result.number), WORD_WHOLE(result.head));
+    else if (result.number > 0)
+        kit_print(to, "refused (code %d): %.*s\n", result.number, WORD_WHOLE(result.head));
+    for (struct kit_message part; method->kind != LOCKSTEP_METHOD_COMMAND && kit_message_take(&result.body, &part);) {
+        if (part.number == CHILD_STEP_CONTINUES) kit_print(to, "the stream would go on at once\n");
+        if (part.number != CHILD_STEP_WAITS) continue;
+        kit_print(to, "the stream would wait for an event with the prefix \"");
+        kit_append(to, part.head);
+        kit_print(to, "\"\n");
+    }
+}
