@@ -83,6 +83,7 @@ if grpc_python_plugin.found()
       'machine_replica': ['test_machine.py', ['OneReplica'], 300],
       'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics', 'Backups'], 300],
       'kit_mistakes': ['test_kit.py', ['Mistakes', 'Starters'], 400],
+      'kit_services': ['test_kit.py', ['Services'], 300],
       'members': ['test_members.py', ['GrowAndShrink', 'Replace', 'KillInTheMiddle', 'Refusals'], 300],
       'members_move': ['test_members.py', ['Move'], 300],
       'access': ['test_access.py', [], 300],
@@ -134,7 +135,7 @@ if grpc_python_plugin.found()
   # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
   smoke_tests = ['kill_3', 'restart', 'demo', 'entities_commands', 'grpc']
   system_depends = {'demo': [lockstep_demo, machine_kv], 'fault': [lockstep_faults], 'bench': [lockstep_faults],
-    'calls': service_machines, 'json': [service_machines, machine_kv],
+    'calls': service_machines, 'json': [service_machines, machine_kv], 'kit_services': service_machines,
     'kit': [machine_kv], 'kit_mistakes': [machine_kv, threads_alone ? [] : lockstep_sim]}
   foreach name, test : system_tests
     test('system_' + name, python3, args: [files(test[0]), test[1]],

@@ -5,7 +5,7 @@ import pathlib
 import re
 import signal
 
-from harness import ports, process, settings
+from harness import conda, ports, process, settings
 from harness.case import Case, main, say
 from harness.waiting import until
 
@@ -47,7 +47,7 @@ class GuideCase(Case):
         super().setUp()
         self.environment = {"TREE": str(settings.SOURCE), "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
                             "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.timeout(5)}s"}  # the leader outlasts a stall of the host
-        self.local = None
+        self.local, self.port = None, ports.free_base()  # of the next cluster
 
     def stop_local(self):
         if self.local is not None:
@@ -56,13 +56,16 @@ class GuideCase(Case):
 
     def start_local(self, command):
         self.stop_local()
-        port = ports.free_base()
+        port, self.port = self.port, ports.free_base()
         output = pathlib.Path(self.directory, f"local-{port}.out")
         self.environment["LOCKSTEP_ENDPOINTS"] = f"127.0.0.1:{port}"
         self.local = process.start([*command.split(), "--port", port], output, self.environment, self.directory)
         self.addCleanup(process.end, self.local)
         until(lambda: "Ctrl-C" in output.read_text(), settings.timeout(30), output.read_text)
         return output.read_text()
+
+    def exit_code(self, shown, out):
+        return 1 if "\nFAILED  " in shown else 5 if REFUSAL.search(out) and not re.search(r"(?m)^> ", shown) else 0
 
     def follow(self, shown_steps):
         """Run each command in a shell. In the text, `...` stands for any output, and `> ` begins a line of input."""
@@ -78,7 +81,7 @@ class GuideCase(Case):
             say(f"$ {command}\n{out.rstrip()}")
             pattern = ".*".join(map(re.escape, self.varying.sub("#", shown.rstrip()).split("...")))
             self.assertRegex(self.varying.sub("#", PROGRESS.sub("", out).rstrip()), rf"(?s)\A{pattern}\Z")
-            self.assertEqual(code, 1 if "\nFAILED  " in shown else 5 if REFUSAL.search(out) and not typed else 0, out)
+            self.assertEqual(code, self.exit_code(shown, out), out)
             ids.update(zip(ID.findall(shown), ID.findall(out)))
 
 
@@ -154,6 +157,50 @@ class Plain(GuideCase):
         self.stop_local()
         for quoted in code_blocks(self.document, "c"):
             self.assertIn(quoted, pathlib.Path(self.directory, "total.c").read_text())
+
+
+class Service(GuideCase):
+    document, varying = "docs/service.md", re.compile(r"\([0-9a-f]{12}\)")
+    left_out = ("grpcurl",)
+
+    def exit_code(self, shown, out):
+        return 64 + 3 if "Code: InvalidArgument" in shown else 0  # of grpcurl
+
+    def test_the_guide_shows_what_a_service_does(self):
+        guide = [[re.sub(r":740([123])", lambda port: f":{self.port + int(port[1]) - 1}", text) for text in step]
+                 for step in steps(self.document) if not step[0].startswith(self.left_out)]
+        stream = next(i for i, (command, _) in enumerate(guide) if "/Follow" in command)
+        (command, shown), output = guide[stream], pathlib.Path(self.directory, "stream.out")
+        self.follow(guide[:stream])
+        self.check_code()
+        curl = process.start(["bash", "-c", command], output)
+        self.addCleanup(process.end, curl)
+        until(output.read_text, settings.timeout(30), "the stream's first line")
+        self.follow(guide[stream + 1:stream + 2])
+        until(lambda: output.read_text() == shown, settings.timeout(30), output.read_text)
+        self.follow(guide[stream + 2:])
+        curl.wait(settings.timeout(30))
+        self.assertIn('"grpc_code":14', output.read_text())
+        self.stop_local()
+
+    def check_code(self):
+        """Each block quotes the example, but the last block of C, which can be compiled."""
+        *quoted, plain = code_blocks(self.document, "c")
+        sources = "".join(pathlib.Path(self.directory, name).read_text() for name in ("bank.c", "client.py"))
+        for part in "...\n".join(quoted + code_blocks(self.document, "python")).split("...\n"):
+            self.assertIn(part, sources)
+        code, _, errors = process.run(["cc", "-fsyntax-only", "-Wall", "-Wextra", "-Werror", "-Wno-unused-function", "-I", settings.SOURCE / "include",
+                                       "-include", "lockstep/service.h", "-x", "c", "-"], stdin=plain.encode())
+        self.assertEqual(code, 0, errors)
+
+
+class ServiceWithGrpcurl(Service):
+    """For `./dev test long programs`."""
+    left_out = ()
+
+    def setUp(self):
+        super().setUp()
+        self.environment["PATH"] += f":{conda.program('grpcurl').parent}"
 
 
 if __name__ == "__main__":
