@@ -16,6 +16,7 @@ fuzz_targets = {
   'backup': [dep_storage],
   'archive': [dep_storage, dep_sim],
   'kv_text': [dep_kv_inside, dep_direct],
+  'etcd_api': [dep_etcd_inside],
   'managed': [dep_statemachine, dep_direct, dep_heap],
   'managed_restore': [dep_kv_inside, dep_direct, dep_heap],
   'entity_text': [dep_zoo],
@@ -38,6 +39,7 @@ fuzz_link_args = {
 fuzz_env = {
   'entity_text': environment({'MALLOC_PERTURB_': '0'}),
   'entity_state': environment({'MALLOC_PERTURB_': '0'}),
+  'etcd_api': environment({'MALLOC_PERTURB_': '0'}),
   'managed': environment({'MALLOC_PERTURB_': '0'}),
   'managed_restore': environment({'MALLOC_PERTURB_': '0'}),
   'tail': environment({'MALLOC_PERTURB_': '0', 'LOCKSTEP_SHORT': '1'}),
@@ -45,7 +47,7 @@ fuzz_env = {
 }
 
 # An input of these targets is a long run, so they get only one in so many mutations.
-fuzz_thinning = {'transcode': '4', 'managed': '40'}
+fuzz_thinning = {'etcd_api': '4', 'transcode': '4', 'managed': '40'}
 
 foreach name, deps : fuzz_targets
   source = 'fuzz_' + name + '.c'

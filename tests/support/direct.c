@@ -40,6 +40,7 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
 {
     memset(direct, 0, offsetof(struct direct, reply) + 1);
     direct->table = table;
+    direct->term = 1;
     static const uint8_t secret[LOCKSTEP_SECRET_BYTES] = "the same in every test";
     direct->host = (struct lockstep_host){.size = sizeof direct->host,
                                           .abi = LOCKSTEP_MACHINE_ABI,
@@ -88,7 +89,9 @@ static void apply_kind(struct direct *direct, enum lockstep_kind kind, const voi
         .kind = kind,
         .index = direct->position,
         .position = direct->position,
-        .term = 1,
+        .term = direct->term,
+        .cluster_id = direct->cluster_id,
+        .method = direct->method,
         .client = direct->client != NULL ? direct->client : "",
         .time_ns = direct->time_ns != 0 ? direct->time_ns : direct->position * 1000,
         .resumed_ns = direct->resumed_ns,
@@ -109,6 +112,12 @@ void direct_tick(struct direct *direct, enum lockstep_kind kind)
 void direct_apply(struct direct *direct, const void *payload, size_t bytes)
 {
     apply_kind(direct, LOCKSTEP_FROM_CLIENT, payload, bytes);
+    lk_assert(direct->answered == 1);
+}
+
+void direct_call(struct direct *direct, const void *request, size_t bytes)
+{
+    apply_kind(direct, LOCKSTEP_CALL, request, bytes);
     lk_assert(direct->answered == 1);
 }
 

@@ -18,9 +18,10 @@ struct direct {
     uint64_t position; /* of the last command; one entry a command */
     uint64_t time_ns;  /* of the next commands; 0 = a microsecond for each position */
     uint64_t resumed_ns;
-    const char *client;     /* of the next commands and queries; NULL = no name */
-    uint64_t entity;        /* of the next commands and queries */
-    const char *written_by; /* the version that wrote the next snapshot to restore; NULL = unknown */
+    uint64_t term, cluster_id, method; /* of the next commands; the term begins at 1 */
+    const char *client;                /* of the next commands and queries; NULL = no name */
+    uint64_t entity;                   /* of the next commands and queries */
+    const char *written_by;            /* the version that wrote the next snapshot to restore; NULL = unknown */
 
     /* The last answer. */
     enum lockstep_outcome outcome;
@@ -39,6 +40,7 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table);
 void direct_close(struct direct *direct);
 
 void direct_apply(struct direct *direct, const void *payload, size_t bytes);
+void direct_call(struct direct *direct, const void *request, size_t bytes); /* of the command `method` */
 void direct_tick(struct direct *direct, enum lockstep_kind kind);
 void direct_query(struct direct *direct, const void *query, size_t bytes);
 struct lockstep_hash direct_hash(struct direct *direct);

@@ -30,6 +30,9 @@ dep_kv_inside = declare_dependency(include_directories: inc, dependencies: dep_s
   link_with: static_library('kv_inside', machine_sources['kv'], include_directories: inc))
 dep_direct = declare_dependency(include_directories: inc, dependencies: dep_base,
   link_with: static_library('direct', 'direct.c', dependencies: dep_base, include_directories: inc))
+dep_etcd_inside = declare_dependency(include_directories: inc, dependencies: [dep_statemachine, dep_direct],
+  link_with: static_library('etcd_inside', 'etcd_inside.c', machine_sources['etcd-api'], dependencies: dep_base,
+    include_directories: inc))
 dep_heap = declare_dependency(include_directories: inc, link_args: '-Wl,--wrap=malloc,--wrap=calloc,--wrap=realloc,--wrap=free',
   link_whole: static_library('heap', 'heap.c', include_directories: inc))
 dep_store = declare_dependency(include_directories: inc, dependencies: [dep_storage, dep_entries, dep_unit],

@@ -35,6 +35,12 @@ test('statemachine_managed', executable('test_statemachine_managed', 'test_manag
     dependencies: [dep_statemachine, dep_direct, dep_heap, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 
+if not threads_alone
+  test('statemachine_etcd_api', executable('test_statemachine_etcd_api', 'test_etcd_api.c',
+      dependencies: [dep_etcd_inside, dep_one_thread, dep_unit]),
+    suite: 'unit', env: test_env, timeout: 120)
+endif
+
 lib_runner_rig = static_library('runner_rig', 'runner_rig.c', dependencies: dep_statemachine)
 foreach name : ['runner', 'runner_calls', 'runner_sessions', 'runner_snapshot', 'runner_threads']
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',

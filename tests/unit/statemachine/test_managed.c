@@ -48,6 +48,8 @@ static int script_run(struct lockstep_state *state, const char *script)
         STEP("list") script_list(state, (struct lockstep_range){.prefix = a});
         STEP("count")
         (void)lockstep_printf(state, "%d", (int)lockstep_count(state, &(struct lockstep_range){.prefix = a}));
+        const struct lockstep_usage usage = lockstep_usage(state);
+        STEP("usage")(void) lockstep_printf(state, "%d of %d", (int)usage.bytes, (int)usage.quota_bytes);
         STEP("drain")
         for (struct lockstep_range all; all = (struct lockstep_range){0}, lockstep_next(state, &all);)
             (void)lockstep_delete(state, all.key);
@@ -438,7 +440,7 @@ START_TEST(the_quota_refuses_a_command_that_ends_above_it)
     says("put b 22, reject 4 mine", 4, "mine");
     asked("list", 0, "a=1 b=2 ");
     set_quota(133);
-    says("put b 22", 0, "");
+    says("put b 22, usage", 0, "133 of 133");
 }
 END_TEST
 
