@@ -59,7 +59,8 @@ struct etcd {
     struct etcd_head head;
     int status; /* 0, or the first refusal */
     const char *why;
-    uint64_t visits; /* a measure of the time that reads have taken */
+    uint64_t visits;         /* a measure of the time that reads have taken */
+    bool is_new_incarnation; /* ET9: no command or tick of this incarnation has come before */
 
     /* Only in a command or a tick. */
     struct lockstep_usage before;

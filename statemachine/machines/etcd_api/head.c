@@ -34,8 +34,10 @@ static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
     struct etcd_head *head = &etcd->head;
     *etcd = (struct etcd){.state = state};
     if (etcd_head_read(state, head) && head->cluster_id != command->cluster_id) {
-        /* ET9: a query computes the same jump as the first command, which keeps it. */
-        etcd_revision_jump(head, head->revision);
+        /* ET9: a query has no time, so only the first command or tick can pass every lost incarnation. */
+        const int64_t time_us = (int64_t)(command->time_ns / 1000);
+        etcd_revision_jump(head, MAX(head->revision, time_us - INCARNATION_OFFSET));
+        etcd->is_new_incarnation = true;
         head->term = 0;
     }
     head->cluster_id = command->cluster_id;

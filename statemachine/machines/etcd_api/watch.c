@@ -232,7 +232,8 @@ static void etcd_watch_create(struct etcd_stream *stream, struct lockstep_bytes 
         watch.id = stream->cursor.next_id++;
     }
     etcd_watch_send(etcd, watch.id, etcd->head.revision);
-    if (start < etcd_watch_start_min(&etcd->head))
+    const bool is_lost = etcd->is_new_incarnation && start > etcd->head.revision + 1; /* ET9 */
+    if (start < etcd_watch_start_min(&etcd->head) || is_lost)
         etcd_watch_end_compacted(etcd, &watch, etcd_watch_start_min(&etcd->head));
     stream->watches[stream->cursor.count++] = watch;
     stream->cursor_bytes = cursor_bytes;
