@@ -101,6 +101,8 @@ if grpc_python_plugin.found()
       'entities_guide': ['test_guide.py', ['Guide'], 300],
       'managed_guide': ['test_guide.py', ['Managed'], 300],
       'plain_guide': ['test_guide.py', ['Plain'], 300],
+      'etcd_guide': ['test_guide.py', ['Etcd'], 300],
+      'etcd_clients': ['test_etcd_clients.py', [], 400],
       'entities_shop': ['test_shop.py', [], 400],
       'examples': ['test_examples.py', [], 300],
       'tls_clients': ['test_tls_clients.py', ['Refusals', 'Renewal', 'Commands'], 400],

@@ -49,6 +49,10 @@ class GuideCase(Case):
                             "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.timeout(5)}s"}  # the leader outlasts a stall of the host
         self.local, self.port = None, ports.free_base()  # of the next cluster
 
+    def with_own_ports(self, shown_steps):
+        """Replace the default client ports by those of the next cluster."""
+        return [[re.sub(r":740([123])", lambda port: f":{self.port + int(port[1]) - 1}", text) for text in step] for step in shown_steps]
+
     def stop_local(self):
         if self.local is not None:
             self.local.terminate()
@@ -167,8 +171,7 @@ class Service(GuideCase):
         return 64 + 3 if "Code: InvalidArgument" in shown else 0  # of grpcurl
 
     def test_the_guide_shows_what_a_service_does(self):
-        guide = [[re.sub(r":740([123])", lambda port: f":{self.port + int(port[1]) - 1}", text) for text in step]
-                 for step in steps(self.document) if not step[0].startswith(self.left_out)]
+        guide = self.with_own_ports(step for step in steps(self.document) if not step[0].startswith(self.left_out))
         stream = next(i for i, (command, _) in enumerate(guide) if "/Follow" in command)
         (command, shown), output = guide[stream], pathlib.Path(self.directory, "stream.out")
         self.follow(guide[:stream])
@@ -201,6 +204,14 @@ class ServiceWithGrpcurl(Service):
     def setUp(self):
         super().setUp()
         self.environment["PATH"] += f":{conda.program('grpcurl').parent}"
+
+
+class Etcd(GuideCase):
+    def test_the_guide_shows_what_etcdctl_and_curl_get(self):
+        local, (export, _), *others = self.with_own_ports(steps("docs/etcd.md", "etcdctl and curl"))
+        self.environment.update(ETCDCTL_DIAL_TIMEOUT=f"{settings.timeout(30)}s", ETCDCTL_COMMAND_TIMEOUT=f"{settings.timeout(30)}s")
+        self.follow([local, *((f"{export}; {command}", shown) for command, shown in others)])
+        self.stop_local()
 
 
 if __name__ == "__main__":

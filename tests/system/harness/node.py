@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Installs the programs in JavaScript with their dependencies: the client of examples/node, and the browser's driver."""
+"""Installs the programs in JavaScript with their dependencies: the client of examples/node, the browser's driver, a client of etcd."""
 import fcntl
 import filecmp
 import os
@@ -15,6 +15,10 @@ def example():
 
 def browser():
     return installed("tests/system/browser")
+
+
+def etcd_client():
+    return installed("tests/system/etcd_client")
 
 
 def copy_if_changed(source, target):
@@ -49,3 +53,4 @@ def install(tree):
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network
     example()
     browser()
+    etcd_client()

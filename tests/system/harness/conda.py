@@ -1,0 +1,19 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The programs that Debian lacks. micromamba installs them from conda-forge, once for each build folder."""
+from harness import process, settings
+
+PACKAGES = ["kubernetes-server=1.34", "kubernetes-client=1.34", "grpcurl=1", "traefik=3"]
+FOLDER = settings.BUILD / "tests" / "system" / "conda"
+
+
+def program(name):
+    path = FOLDER / "bin" / name
+    assert path.exists(), f"{name} is missing; ./dev test long programs installs it"
+    return path
+
+
+if __name__ == "__main__":  # before the tests, so that none of them waits for the network
+    verb = "install" if (FOLDER / "conda-meta").exists() else "create"
+    code, out, errors = process.run(["micromamba", verb, "--yes", "--root-prefix", f"{FOLDER}-cache", "--prefix", FOLDER,
+                                     "--override-channels", "--channel", "conda-forge", *PACKAGES], seconds=1800)
+    assert code == 0, f"micromamba cannot install {PACKAGES}: {out}{errors}"
