@@ -269,6 +269,7 @@ static bool plain_take(struct connection *connection, const uint8_t *bytes, size
 {
     if (connection->kind == CONNECTION_GRPC) return grpc_take(connection, bytes, n);
     if (connection->kind == CONNECTION_SNIFFING) return sniff(connection, bytes, n);
+    if (connection->has_called && in_count(connection) == 0) connection->active_ns = api_now_ns(connection->api);
     connection_touch(connection);
     return in_keep(connection, bytes, n) && reading_adjust(connection);
 }
@@ -724,7 +725,8 @@ static void look_at(struct connection *connection, uint64_t now_ns)
     } else if (connection->awaited_ns != 0) {
         connection_touch(connection);
     } else if (connection->kind != CONNECTION_GRPC) {
-        if (quiet_ns <= api->options.silence_ns_max) return;
+        bool is_between_calls = connection->has_called && in_count(connection) == 0 && !connection->last_answer;
+        if (quiet_ns <= (is_between_calls ? idle_ns_max : api->options.silence_ns_max)) return;
         api->counters.closed_silent++;
         api_connection_close(connection);
     } else if (grpc_conn_call_count(connection->grpc) > 0) {

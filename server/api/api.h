@@ -41,10 +41,10 @@ struct api_options {
     uint32_t http_body_bytes_max;    /* a larger answer becomes the status 500; 0: 4 MiB */
     uint32_t proposals_max; /* commands waiting for their outcome, over all connections: node_options.proposals_max */
     uint32_t queries_max;   /* queries waiting for their answer, over all connections */
-    /* How long a connection may stay open before its first request, or an HTTP/1.1 connection between two requests.
+    /* How long a connection may stay open before its first request, or an HTTP/1.1 connection between two requests that are no calls.
      * 0: 10 s. */
     uint64_t silence_ns_max;
-    uint64_t idle_ns_max;  /* a gRPC connection without calls gets GOAWAY after this time; 0: 15 min */
+    uint64_t idle_ns_max;  /* a connection that has made calls ends after this time without any; 0: 15 min */
     uint64_t stall_ns_max; /* a client that does not read its answers is closed after this time; 0: 30 s */
     uint64_t
         iteration_ns_max; /* limit per iteration for reading from clients, and again for writing to them; 0: 2 ms */

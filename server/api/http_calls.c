@@ -328,6 +328,7 @@ static struct call *exchange_call_open(struct exchange *exchange, const struct h
     } else {
         call_open(connection, NULL, &request);
     }
+    connection->has_called |= connection->http_call != NULL;
     return connection->http_call;
 }
 

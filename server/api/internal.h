@@ -97,6 +97,7 @@ struct connection {
     bool half_closed; /* HTTP/1.1: the client sends no more; close when all its requests are answered */
     bool lingers;     /* HTTP/1.1: a refused body may still come, so the client closes first */
     bool continued;   /* HTTP/1.1: the client was asked for the body of its present request */
+    bool has_called;  /* HTTP/1.1: a request was a call, so the connection may be idle like one of gRPC */
     bool unread;      /* input waits in the socket until the connection is flushed */
     bool paused;      /* reading is paused, because `in` holds enough or because of `unread` */
     bool drained;     /* GOAWAY was sent */

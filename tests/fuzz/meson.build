@@ -6,6 +6,7 @@ fuzz_targets = {
   'entry': [dep_proto],
   'peer_header': [dep_transport],
   'http': [dep_proto],
+  'http_calls': [dep_json_rig],
   'ring': [dep_proto],
   'grpc': [dep_proto],
   'tls': [dep_certificates],
@@ -31,6 +32,7 @@ fuzz_targets = {
 
 # Where a target decides what something answers.
 fuzz_link_args = {
+  'http_calls': ['-Wl,--wrap=_mark_point'],
   'tail': ['-Wl,--wrap=client_now_ns'],
 }
 
@@ -47,7 +49,7 @@ fuzz_env = {
 }
 
 # An input of these targets is a long run, so they get only one in so many mutations.
-fuzz_thinning = {'etcd_api': '4', 'transcode': '4', 'managed': '40'}
+fuzz_thinning = {'etcd_api': '4', 'transcode': '4', 'http_calls': '10', 'managed': '40'}
 
 foreach name, deps : fuzz_targets
   source = 'fuzz_' + name + '.c'
@@ -58,7 +60,8 @@ foreach name, deps : fuzz_targets
   if get_option('fuzz')
     executable('fuzz_' + name, source, dependencies: deps, link_args: link_args + ['-fsanitize=fuzzer'])
   else
-    test('fuzz_' + name, executable('fuzz_' + name, source, 'driver.c', dependencies: [dep_base, dep_one_thread] + deps,
+    one_thread = name == 'http_calls' ? [] : dep_one_thread
+    test('fuzz_' + name, executable('fuzz_' + name, source, 'driver.c', dependencies: [dep_base, one_thread] + deps,
         link_args: link_args),
       args: [meson.current_source_dir() / 'corpus' / name, fuzz_thinning.get(name, '1')],
       suite: 'fuzz', env: fuzz_env.get(name, test_env), timeout: 120)

@@ -40,6 +40,7 @@ foreach name : ['access', 'calls', 'http', 'machine', 'quotas', 'requests', 'str
   test('server_api_' + name, executable('test_server_api_' + name, 'api/test_' + name + '.c', link_with: api_rig,
     dependencies: [dep_api, dep_certificates, dep_clock, dep_service_machine, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 endforeach
-test('server_api_json', executable('test_server_api_json', 'api/test_json.c', link_with: [api_rig, lib_transcode],
-    dependencies: [dep_api, dep_certificates, dep_clock, dep_protobuf, dep_service_machine, dep_statemachine, dep_unit],
-    link_args: '-Wl,--wrap=transcode_module_load'), suite: 'unit', env: test_env, timeout: 120)
+dep_json_rig = declare_dependency(link_with: [api_rig, lib_transcode],
+  dependencies: [dep_api, dep_certificates, dep_clock, dep_protobuf, dep_service_machine, dep_statemachine, dep_unit])
+test('server_api_json', executable('test_server_api_json', 'api/test_json.c', dependencies: dep_json_rig),
+  suite: 'unit', env: test_env, timeout: 120)

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "server/api/internal.h"
+#include "statemachine/step.h"
 #include "tests/unit/server/api/rig.h"
 
 #define POST(path, headers) "POST " path " HTTP/1.1\r\nHost: a\r\n" headers "Content-Length: 12\r\n\r\n{\"number\":7}"
@@ -30,8 +31,7 @@ static int held_to_protobuf(struct transcoder *transcoder, struct transcode_byte
     return transcode_module_1.to_protobuf(transcoder, type, json, ret, why);
 }
 
-const struct transcode_module *__wrap_transcode_module_load(char *why);
-const struct transcode_module *__wrap_transcode_module_load(char *why)
+const struct transcode_module *transcode_module_load(char why[TRANSCODE_WHY_BYTES])
 {
     static struct transcode_module module;
     (void)why;
@@ -39,8 +39,6 @@ const struct transcode_module *__wrap_transcode_module_load(char *why)
     module.to_protobuf = held_to_protobuf;
     return &module;
 }
-
-extern const struct lockstep_machine lockstep_machine;
 
 static void table_make(void)
 {
@@ -156,6 +154,64 @@ START_TEST(a_stream_counts_for_its_client_until_the_client_leaves)
 }
 END_TEST
 
+/* Answer the stream's step with these responses, and ask for another step. */
+static void step_answer(const void *responses, uint32_t n)
+{
+    static uint8_t body[LOCKSTEP_REPLY_BYTES_MAX];
+    const struct step_chunk chunk = {
+        .total_bytes = n, .responses = {responses, n}, .next = STEP_NEXT_AT_ONCE, .origin = 1};
+    rig.node.owner.queried(rig.node.owner.context, rig.node.asked[rig.node.answered_count++].tag,
+                           &(struct reply){.body = body, .body_bytes = step_chunk_write(&chunk, body)});
+    rig_settle(&rig);
+}
+
+START_TEST(each_response_is_a_chunk_and_a_corrupt_length_ends_the_stream)
+{
+    int fd = begin(FOLLOW);
+    await_asked(1);
+    step_answer("\0\0\0\0\0"
+                "\0\0\0\0\2\x10\x09"
+                "\0\0\0\0\1",
+                17);
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "}}\n\r\n0\r\n\r\n"));
+    ck_assert(has_come(fd, "\r\n\r\ne\r\n{\"result\":{}}\n\r\n1a\r\n{\"result\":{\"number\":\"9\"}}\n\r\n") &&
+              has_come(fd, "corrupt"));
+    close(fd);
+}
+END_TEST
+
+START_TEST(a_stream_that_is_not_read_gets_no_steps_and_is_closed)
+{
+    static uint8_t response[9 + (1 << 19)] = "\0\0\x08\0\4\x0a\x80\x80\x20";
+    memset(response + 9, 'a', 1 << 19);
+    rig.api->options.stall_ns_max = 1000 * (uint64_t)API_MS;
+    int fd = begin(FOLLOW);
+    await_asked(1);
+    const struct connection *connection = LIST_FIRST(&rig.api->connections);
+    while (rig.node.asked_count > rig.node.answered_count) {
+        step_answer(response, sizeof response);
+        ck_assert_uint_lt(connection->budget.bytes, 3 * sizeof response);
+        RIG_IDLE_UNTIL(&rig, rig.node.asked_count > rig.node.answered_count || connection->writing);
+    }
+    RIG_RUN_UNTIL(&rig, rig.api->counters.closed_deaf == 1);
+    close(fd);
+}
+END_TEST
+
+START_TEST(a_caller_may_be_idle_for_long_but_not_slow)
+{
+    int fd = begin(ADD);
+    answer_next();
+    RIG_IDLE_UNTIL(&rig, has_come(fd, "\"9\""));
+    rig_wait(&rig, 12000);
+    put(fd, "POST");
+    rig_wait(&rig, 5000);
+    ck_assert_uint_eq(rig.api->counters.closed_silent, 0);
+    RIG_RUN_UNTIL(&rig, rig.api->counters.closed_silent == 1);
+    close(fd);
+}
+END_TEST
+
 START_TEST(a_stream_whose_client_fills_the_input_is_closed)
 {
     static char flood[API_HTTP_IN_BYTES_MAX + 1];
@@ -259,6 +315,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, each_request_is_asked_for_its_body_once);
     tcase_add_test(tests, a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline);
     tcase_add_test(tests, a_stream_counts_for_its_client_until_the_client_leaves);
+    tcase_add_test(tests, each_response_is_a_chunk_and_a_corrupt_length_ends_the_stream);
+    tcase_add_test(tests, a_stream_that_is_not_read_gets_no_steps_and_is_closed);
+    tcase_add_test(tests, a_caller_may_be_idle_for_long_but_not_slow);
     tcase_add_test(tests, a_stream_whose_client_fills_the_input_is_closed);
     tcase_add_test(tests, jobs_outlive_their_table_and_their_connections);
     tcase_add_test(tests, large_responses_of_many_connections_all_arrive);

@@ -1,0 +1,88 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* fuzz_http_calls.c - sends the input to an API server with a service. The fake node answers with the input's end, so that
+ * the responses are hostile, too. Every call must end, and the server checks that a closed connection holds no memory. */
+#include <sched.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "server/api/internal.h"
+#include "statemachine/step.h"
+#include "tests/unit/server/api/rig.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
+void __wrap__mark_point(const char *file, int line);
+
+static struct rig rig;
+
+/* The rig's checks run outside of a test case here. */
+void __wrap__mark_point(const char *file, int line)
+{
+    (void)file, (void)line;
+}
+
+const struct transcode_module *transcode_module_load(char why[TRANSCODE_WHY_BYTES])
+{
+    (void)why;
+    return &transcode_module_1;
+}
+
+static void server_open(void)
+{
+    struct service_table *table;
+    char why[256];
+    rig_init(&rig);
+    lk_assert(service_table_make(lockstep_machine.service, &table, why, sizeof why) == 0);
+    rig.node.service = table;
+    rig.node.status.runner.started = true;
+    rig_open(&rig);
+}
+
+/* A step's responses are these bytes; as a single message if their count is even. */
+static void node_answer(const uint8_t *bytes, size_t count)
+{
+    const struct fake_asked *asked = &rig.node.asked[rig.node.answered_count];
+    uint8_t framed[GRPC_PREFIX_BYTES + 256] = {[4] = (uint8_t)count}, body[1024];
+    rig.node.reply = bytes;
+    rig.node.reply_bytes = (uint32_t)count;
+    if (!asked->is_query || asked->cancelled || asked->query.entity != ENTITY_CALL) {
+        fake_answer(&rig.node, 1, 0);
+        return;
+    }
+    memcpy(framed + GRPC_PREFIX_BYTES, bytes, count);
+    struct step_chunk chunk = {.responses = {bytes, count}, .origin = 1};
+    if (count % 2 == 0) chunk.responses = (struct lockstep_bytes){framed, GRPC_PREFIX_BYTES + count};
+    chunk.total_bytes = (uint32_t)chunk.responses.count;
+    rig.node.answered_count++;
+    rig.node.owner.queried(rig.node.owner.context, asked->tag,
+                           &(struct reply){.body = body, .body_bytes = step_chunk_write(&chunk, body)});
+}
+
+static bool server_is_busy(void)
+{
+    const struct connection *connection = LIST_FIRST(&rig.api->connections);
+    return connection != NULL && connection->exchange != NULL;
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
+{
+    static uint8_t answer[65536];
+    if (count == 0 || proto_sniff(bytes, count) != SNIFF_HTTP1) return 0;
+    if (rig.api == NULL) server_open();
+    /* The last byte says how many bytes before it are the machine's answer. */
+    size_t reply_bytes = MIN(bytes[count - 1], count - 1), request_bytes = count - 1 - reply_bytes;
+    int fd = rig_connect(&rig);
+    (void)send(fd, bytes, request_bytes, MSG_NOSIGNAL);
+    for (int quiet = 0; quiet < 4; quiet++) {
+        rig_step(&rig);
+        while (rig.node.answered_count < rig.node.asked_count) node_answer(bytes + request_bytes, reply_bytes);
+        if (recv(fd, answer, sizeof answer, 0) > 0 || (server_is_busy() && sched_yield() == 0)) quiet = 0;
+    }
+    /* A reset leaves no port in TIME_WAIT. */
+    setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){1, 0}, sizeof(struct linger));
+    close(fd);
+    while (!LIST_EMPTY(&rig.api->connections)) rig_step(&rig);
+    lk_assert(rig.api->call_count == 0);
+    return 0;
+}
