@@ -19,10 +19,10 @@ enum {
 
     /* Records that are stored in files and also sent to peers. */
     FORMAT(ENTRY, 1, 1),          /* proto/entry.h */
-    FORMAT(CONFIGURATION, 6, 6),  /* storage/configuration.c */
+    FORMAT(CONFIGURATION, 7, 7),  /* storage/configuration.c */
     FORMAT(BOOTSTRAP, 1, 1),      /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
-    FORMAT(SESSIONS, 2, 2),       /* statemachine/sessions.c */
+    FORMAT(SESSIONS, 3, 3),       /* statemachine/sessions.c, statemachine/keys.c */
     FORMAT(ENTITIES, 2, 2),       /* statemachine/entities/state.c */
     FORMAT(MANAGED, 1, 1),        /* statemachine/managed/snapshot.c */
 

@@ -128,6 +128,9 @@ static const struct setting settings[] = {
      "The maximum number of open client sessions. Fixed when the cluster is bootstrapped."},
     {"limits.session_expiry", KIND_DURATION, FIELD(node.sessions.expiry_ns), 100 * MS, 86400000 * MS, "60s",
      "A session expires after this long without use. Fixed when the cluster is bootstrapped."},
+    {"limits.keys", KIND_COUNT, FIELD(node.sessions.keys_max), 1, KEYS_MAX, "1048576",
+     "The maximum number of idempotency keys that are remembered. If more are used within an hour, the oldest are "
+     "forgotten early, but none within limits.session_expiry. Fixed when the cluster is bootstrapped."},
     {"limits.events", KIND_BYTES, FIELD(node.events_bytes), 64 * KIB, TIB, "64MiB",
      "Memory for the newest events and commands, which watchers read.", .is_power_of_two = true},
     {"storage.map", KIND_BYTES, FIELD(node.map_bytes), TIB / 64, 64 * TIB, "1TiB",

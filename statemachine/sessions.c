@@ -34,7 +34,7 @@
 #include "proto/entry.h"
 
 #define NONE UINT32_MAX
-#define FILL (UINT64_C(1) << 63) /* bit 63, which no session id has */
+#define FILL (UINT64_C(1) << 63) /* bit 63, which no offset has */
 
 enum {
     SEEN_WORDS = SESSIONS_WINDOW_MAX / 64,
@@ -72,11 +72,12 @@ struct session {
 
 /* The header of a reply. Its bytes follow, padded to a multiple of 8. */
 struct kept_reply {
-    uint64_t session; /* the session's id; or FILL | bytes, without the other members */
-    uint64_t seq;
+    /* In the ring: the offset of the next older reply in the bucket; or FILL | bytes, without the other members.
+     * In a snapshot: the offset of this reply. */
+    uint64_t older;
+    uint64_t session, seq; /* or a key's id */
     raft_index index;
     log_position position;
-    uint64_t older; /* in the ring: offset of the next older reply in the bucket. In a snapshot: offset of this reply */
     uint32_t bytes;
     int32_t code; /* or LOCKSTEP_ESKIPPED */
 };
@@ -97,6 +98,7 @@ struct frozen {
     uint32_t slot;      /* the next session to write; NONE = all are written */
     uint64_t next, end; /* offsets of the replies that are still to write */
     uint64_t reply_count;
+    log_position keys_from; /* the replies of keys before this position are needless */
     uint8_t *bytes, *session_to, *reply_to;
 };
 
@@ -122,6 +124,8 @@ struct sessions {
     struct tally *tallies; /* numbered from 1; tally 0 stays empty */
     uint32_t *tally_buckets;
     uint32_t tallies_used, tally_free;
+    struct keys *keys;
+    uint32_t request_hash; /* of the command that sessions_judge_key() saw last */
 };
 
 /* The last step of splitmix64. */
@@ -194,7 +198,7 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
 {
     if (limits->window == 0 || limits->window > SESSIONS_WINDOW_MAX || limits->sessions_max == 0 ||
         limits->sessions_max > SESSIONS_MAX || limits->expiry_ns == 0 || limits->expiry_ns > UINT64_MAX / 4 ||
-        limits->replies_bytes < SESSIONS_REPLIES_BYTES_MIN ||
+        limits->keys_max > KEYS_MAX || limits->replies_bytes < SESSIONS_REPLIES_BYTES_MIN ||
         (limits->replies_bytes & (limits->replies_bytes - 1)) != 0)
         return LOCKSTEP_EINVAL;
     struct sessions *s = calloc(1, sizeof *s);
@@ -213,8 +217,9 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
     s->reply_buckets = calloc(reply_buckets, sizeof *s->reply_buckets);
     s->tallies = calloc(limits->sessions_max + 1, sizeof *s->tallies);
     s->tally_buckets = calloc(buckets, sizeof *s->tally_buckets);
+    s->keys = keys_open(limits->keys_max, limits->expiry_ns, hash_key);
     if (s->slots == NULL || s->buckets == NULL || s->replies == NULL || s->reply_buckets == NULL ||
-        s->tallies == NULL || s->tally_buckets == NULL) {
+        s->tallies == NULL || s->tally_buckets == NULL || s->keys == NULL) {
         sessions_close(s);
         return LOCKSTEP_ENOMEM;
     }
@@ -232,6 +237,7 @@ void sessions_close(struct sessions *sessions)
     free(sessions->reply_buckets);
     free(sessions->tallies);
     free(sessions->tally_buckets);
+    keys_close(sessions->keys);
     free(sessions);
 }
 
@@ -431,6 +437,11 @@ uint32_t sessions_count(const struct sessions *sessions)
     return sessions->count;
 }
 
+uint32_t sessions_key_count(const struct sessions *sessions)
+{
+    return keys_count(sessions->keys);
+}
+
 uint64_t sessions_skipped_count(const struct sessions *sessions)
 {
     return sessions->skipped_count;
@@ -438,7 +449,8 @@ uint64_t sessions_skipped_count(const struct sessions *sessions)
 
 struct lockstep_hash sessions_hash(const struct sessions *sessions)
 {
-    return sessions->hash;
+    struct lockstep_hash keys = keys_hash(sessions->keys);
+    return (struct lockstep_hash){sessions->hash.low + keys.low, sessions->hash.high + keys.high};
 }
 
 uint64_t sessions_resumed_ns(const struct sessions *sessions)
@@ -460,6 +472,7 @@ static void sessions_rewind(struct sessions *s, uint64_t time_ns)
 
 void sessions_entry(struct sessions *sessions, bool touches_all, uint64_t time_ns)
 {
+    if (time_ns > sessions->now_ns && !touches_all) keys_pass_time(sessions->keys, time_ns - sessions->now_ns);
     if (time_ns < sessions->now_ns) sessions_rewind(sessions, time_ns);
     sessions->now_ns = time_ns;
     if (touches_all) sessions->floor_ns = time_ns;
@@ -468,7 +481,7 @@ void sessions_entry(struct sessions *sessions, bool touches_all, uint64_t time_n
 
 int sessions_begin(struct sessions *sessions, uint64_t id, const char *client, const char *address)
 {
-    if (id == 0 || (id & FILL) != 0 || session_slot_of(sessions, id) != NONE) return LOCKSTEP_EINVAL;
+    if (id == 0 || session_is_key(id) || session_slot_of(sessions, id) != NONE) return LOCKSTEP_EINVAL;
     const struct session_owner owner = session_owner_of(client, address);
     uint32_t slot = slot_take(sessions, id, &owner);
     if (slot == NONE) return LOCKSTEP_EFULL;
@@ -580,9 +593,9 @@ static void advance(struct sessions *s, uint64_t end)
     s->end = end;
     while (end - s->first > s->limits.replies_bytes) {
         struct kept_reply reply;
-        memcpy(&reply.session, at(s, s->first), sizeof reply.session);
-        if ((reply.session & FILL) != 0) {
-            s->first += reply.session & ~FILL;
+        memcpy(&reply.older, at(s, s->first), sizeof reply.older);
+        if ((reply.older & FILL) != 0) {
+            s->first += reply.older & ~FILL;
             continue;
         }
         memcpy(&reply, at(s, s->first), sizeof reply);
@@ -691,12 +704,31 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, const char *cli
     return is_new;
 }
 
+bool sessions_judge_key(struct sessions *sessions, struct key_id id, const void *request, size_t request_bytes,
+                        struct reply *ret)
+{
+    const struct key *key = keys_find(sessions->keys, id);
+    sessions->request_hash = (uint32_t)XXH3_64bits(request, request_bytes);
+    if (key == NULL && keys_make_space(sessions->keys)) return true;
+    if (key == NULL || key->request_hash != sessions->request_hash) {
+        *ret = (struct reply){.error = key == NULL ? LOCKSTEP_EFULL : LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY};
+    } else if (!reply_find(sessions, id.session, id.seq, ret) || ret->position != key->position) {
+        /* A reply with another position is from an earlier use of the key, which was forgotten. */
+        *ret = key->code < 0 ? (struct reply){.error = LOCKSTEP_ESKIPPED}
+                             : (struct reply){.error = LOCKSTEP_EREPLIED, .code = key->code, .position = key->position};
+    }
+    return false;
+}
+
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer)
 {
     lk_assert(answer->error == 0 || answer->error == LOCKSTEP_ESKIPPED);
     sessions->skipped_count += answer->error != 0;
     if (session == 0) return;
-    if (answer->error != 0) { /* sessions_judge() has called slot_changes() */
+    int32_t code = answer->error != 0 ? answer->error : answer->code;
+    if (session_is_key(session)) {
+        keys_add(sessions->keys, (struct key){.id = {session, seq}, .position = answer->position, .request_hash = sessions->request_hash, .code = code});
+    } else if (answer->error != 0) { /* sessions_judge() has called slot_changes() */
         struct session *known = &sessions->slots[session_slot_of(sessions, session)];
         known->skipped[seq % SESSIONS_WINDOW_MAX / 64] |= UINT64_C(1) << (seq % 64);
     }
@@ -706,12 +738,12 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
         .index = answer->index,
         .position = answer->position,
         .bytes = (uint32_t)answer->body_bytes,
-        .code = answer->error != 0 ? answer->error : answer->code,
+        .code = code,
     };
     if (is_kept(sessions, header.bytes)) reply_put(sessions, &header, answer->body);
 }
 
-/* --- the state as bytes: header, sessions from the oldest touch, replies from the oldest --- */
+/* --- the state as bytes: header, sessions from the oldest touch, keys, replies from the oldest --- */
 
 struct state_header {
     uint32_t magic, version;
@@ -721,7 +753,7 @@ struct state_header {
     uint64_t end; /* of the reply ring */
     uint64_t reply_count;
     uint32_t count; /* of the sessions */
-    uint32_t unused;
+    uint32_t keys_max;
     uint64_t skipped_count;
 };
 static_assert(sizeof(struct state_header) == 80, "no padding is written");
@@ -739,12 +771,12 @@ uint64_t sessions_freeze_bytes(const struct sessions *sessions)
     enum { SPARE_BYTES = 64 << 10 }; /* for the small allocations */
     return sessions->used * (sizeof(struct session) + sizeof(struct state_session)) +
            (sessions->bucket_mask + UINT64_C(1)) * sizeof *sessions->buckets + (sessions->end - sessions->first) +
-           SPARE_BYTES;
+           keys_state_bytes(keys_count(sessions->keys)) + SPARE_BYTES;
 }
 
 uint64_t sessions_state_bytes_max(const struct session_limits *limits)
 {
-    return sizeof(struct state_header) + limits->sessions_max * sizeof(struct state_session) + limits->replies_bytes;
+    return sizeof(struct state_header) + limits->sessions_max * sizeof(struct state_session) + keys_state_bytes(limits->keys_max) + limits->replies_bytes;
 }
 
 int sessions_freeze(struct sessions *sessions)
@@ -763,11 +795,13 @@ int sessions_freeze(struct sessions *sessions)
         .floor_ns = sessions->floor_ns,
         .end = sessions->end,
         .count = sessions->count,
+        .keys_max = sessions->limits.keys_max,
         .skipped_count = sessions->skipped_count,
     };
     uint64_t sessions_bytes = sizeof header + header.count * sizeof(struct state_session);
+    uint64_t keys_bytes = keys_state_bytes(keys_count(sessions->keys));
     /* an upper bound; the system provides each page on first use */
-    frozen->bytes = malloc(sessions_bytes + (sessions->end - sessions->first));
+    frozen->bytes = malloc(sessions_bytes + keys_bytes + (sessions->end - sessions->first));
     if (!before_open(&frozen->slots, sessions->slots, sizeof *sessions->slots, sessions->used) ||
         !before_open(&frozen->buckets, sessions->buckets, sizeof *sessions->buckets, sessions->bucket_mask + 1) ||
         frozen->bytes == NULL) {
@@ -776,7 +810,9 @@ int sessions_freeze(struct sessions *sessions)
     }
     memcpy(frozen->bytes, &header, sizeof header);
     frozen->session_to = frozen->bytes + sizeof header;
-    frozen->reply_to = frozen->bytes + sessions_bytes;
+    keys_freeze(sessions->keys, frozen->bytes + sessions_bytes);
+    frozen->keys_from = keys_first_position(sessions->keys);
+    frozen->reply_to = frozen->bytes + sessions_bytes + keys_bytes;
     frozen->slot = sessions->oldest;
     frozen->next = sessions->first;
     frozen->end = sessions->end;
@@ -798,22 +834,29 @@ static const struct session *frozen_find(const struct sessions *s, const struct 
     return slot != NONE ? frozen_session(frozen, slot) : NULL;
 }
 
-/* Write the frozen replies before offset `to`, except those that no client can still ask for. */
+/* Whether a client could ask for this reply in the frozen state. */
+static bool frozen_needs(const struct sessions *s, const struct frozen *frozen, const struct kept_reply *reply)
+{
+    if (session_is_key(reply->session)) return reply->position >= frozen->keys_from;
+    const struct session *session = frozen_find(s, frozen, reply->session);
+    return session != NULL && !is_below_window(s, session, reply->seq);
+}
+
+/* Write the needed frozen replies before offset `to`. */
 static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint64_t to)
 {
     while (frozen->next < to && frozen->next < frozen->end) {
         struct kept_reply reply;
         uint64_t offset = frozen->next;
-        memcpy(&reply.session, at(s, offset), sizeof reply.session);
-        if ((reply.session & FILL) != 0) {
-            frozen->next += reply.session & ~FILL;
+        memcpy(&reply.older, at(s, offset), sizeof reply.older);
+        if ((reply.older & FILL) != 0) {
+            frozen->next += reply.older & ~FILL;
             continue;
         }
         memcpy(&reply, at(s, offset), sizeof reply);
         uint64_t bytes = reply.bytes, capacity = reply_capacity(bytes);
         frozen->next += capacity;
-        const struct session *session = frozen_find(s, frozen, reply.session);
-        if (session == NULL || is_below_window(s, session, reply.seq)) continue;
+        if (!frozen_needs(s, frozen, &reply)) continue;
         reply.older = offset;
         memcpy(frozen->reply_to, &reply, sizeof reply);
         memset(frozen->reply_to + capacity - 8, 0, bytes > 0 ? 8 : 0); /* the padding after the reply must be zero */
@@ -837,6 +880,7 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
         frozen->session_to += sizeof state;
         frozen->slot = session->newer;
     }
+    if (!keys_freeze_step(sessions->keys, &bytes)) return false;
     frozen_replies(sessions, frozen, frozen->next + bytes);
     return frozen->next == frozen->end;
 }
@@ -859,7 +903,7 @@ static int session_read(struct sessions *s, const uint8_t *from)
     struct state_session state;
     memcpy(&state, from, sizeof state);
     uint64_t newest_ns = s->newest != NONE ? s->slots[s->newest].touched_ns : 0;
-    if (state.id == 0 || (state.id & FILL) != 0 || session_slot_of(s, state.id) != NONE) return LOCKSTEP_ECORRUPT;
+    if (state.id == 0 || session_is_key(state.id) || session_slot_of(s, state.id) != NONE) return LOCKSTEP_ECORRUPT;
     if (state.touched_ns < newest_ns || state.touched_ns > s->now_ns) return LOCKSTEP_ECORRUPT;
     for (unsigned i = 0; i < SEEN_WORDS; i++)
         if ((state.skipped[i] & ~state.seen[i]) != 0) return LOCKSTEP_ECORRUPT;
@@ -882,6 +926,20 @@ static int session_read(struct sessions *s, const uint8_t *from)
     return seen == found && (state.highest == 0 || is_seen(session, state.highest)) ? 0 : LOCKSTEP_ECORRUPT;
 }
 
+/* Whether a reply from a snapshot belongs to a command that its session or its key knows. */
+static bool reply_is_known(const struct sessions *s, const struct kept_reply *reply)
+{
+    if (session_is_key(reply->session)) {
+        const struct key *key = keys_find(s->keys, (struct key_id){reply->session, reply->seq});
+        return key != NULL && key->position == reply->position && key->code == reply->code;
+    }
+    uint32_t slot = session_slot_of(s, reply->session);
+    if (slot == NONE) return false;
+    const struct session *session = &s->slots[slot];
+    return reply->seq != 0 && reply->seq <= session->highest && !is_below_window(s, session, reply->seq) &&
+           is_seen(session, reply->seq);
+}
+
 /* Read a reply from a snapshot. ret  the number of bytes read; 0 = corrupt */
 static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t bytes, uint64_t end)
 {
@@ -889,12 +947,7 @@ static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t byt
     if (bytes < sizeof reply) return 0;
     memcpy(&reply, from, sizeof reply);
     uint64_t offset = reply.older, capacity = reply_capacity(reply.bytes);
-    uint32_t slot = session_slot_of(s, reply.session);
-    if (slot == NONE || capacity > bytes || !is_kept(s, reply.bytes)) return 0;
-    const struct session *session = &s->slots[slot];
-    if (reply.seq == 0 || reply.seq > session->highest || is_below_window(s, session, reply.seq) ||
-        !is_seen(session, reply.seq))
-        return 0;
+    if (!reply_is_known(s, &reply) || capacity > bytes || !is_kept(s, reply.bytes)) return 0;
     if (offset < s->end || offset % 8 != 0 || offset >= end || end - offset < capacity ||
         end - offset > s->limits.replies_bytes)
         return 0;
@@ -908,6 +961,7 @@ static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t byt
 static void empty(struct sessions *s)
 {
     sessions_end_all(s);
+    keys_clear(s->keys);
     memset(s->reply_buckets, 0, (s->reply_bucket_mask + 1) * sizeof *s->reply_buckets);
     s->first = s->end = FIRST_OFFSET;
     s->now_ns = s->floor_ns = s->skipped_count = 0;
@@ -923,10 +977,10 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
     if (header.magic != STATE_MAGIC) return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(SESSIONS, header.version)) return LOCKSTEP_EVERSION;
     if (header.window != limits->window || header.sessions_max != limits->sessions_max ||
-        header.replies_bytes != limits->replies_bytes || header.expiry_ns != limits->expiry_ns)
+        header.replies_bytes != limits->replies_bytes || header.expiry_ns != limits->expiry_ns || header.keys_max != limits->keys_max)
         return LOCKSTEP_EFOREIGN;
     if (header.count > limits->sessions_max || header.floor_ns > header.now_ns || header.now_ns > UINT64_MAX / 4 ||
-        header.end < FIRST_OFFSET || header.end % 8 != 0 || header.unused != 0)
+        header.end < FIRST_OFFSET || header.end > FILL / 2 || header.end % 8 != 0)
         return LOCKSTEP_ECORRUPT;
     from += sizeof header;
     bytes -= sizeof header;
@@ -939,6 +993,9 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
         from += sizeof(struct state_session);
         bytes -= sizeof(struct state_session);
     }
+    if (keys_read(sessions->keys, from, bytes) != 0) goto corrupt;
+    from += keys_state_bytes(keys_count(sessions->keys));
+    bytes -= keys_state_bytes(keys_count(sessions->keys));
     for (uint64_t i = 0; i < header.reply_count; i++) {
         uint64_t took = reply_read(sessions, from, bytes, header.end);
         if (took == 0) goto corrupt;

@@ -5,8 +5,8 @@
  *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u16   30 removed_count u16
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
  *               48 cluster_id u64   56 incarnation u32   60 format_level u32
- *               64 first_quota_bytes u64   72 secret[32]
- *              104 members, then removed names[64], then a struct machine_record (machine_change.h)
+ *               64 first_quota_bytes u64   72 secret[32]  104 keys_max u64
+ *              112 members, then removed names[64], then a struct machine_record (machine_change.h)
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -30,6 +30,7 @@ struct head_bytes {
     uint64_t cluster_id;
     uint32_t incarnation, format_level;
     struct machine_constants constants;
+    uint64_t keys_max;
 };
 
 struct member_bytes {
@@ -39,7 +40,7 @@ struct member_bytes {
     char client[CONFIGURATION_ADDRESS_BYTES_MAX];
     char peer[CONFIGURATION_ADDRESS_BYTES_MAX];
 };
-static_assert(sizeof(struct head_bytes) == 104, "as documented");
+static_assert(sizeof(struct head_bytes) == 112, "as documented");
 static_assert(sizeof(struct member_bytes) == 624, "as documented");
 static_assert(sizeof(struct head_bytes) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
                       sizeof((struct configuration *)0)->removed + sizeof(struct machine_record) ==
@@ -167,6 +168,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         .incarnation = c->incarnation,
         .format_level = c->format_level,
         .constants = c->constants,
+        .keys_max = c->keys_max,
     };
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
@@ -224,7 +226,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     if (head.magic != MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(CONFIGURATION, head.version)) return LOCKSTEP_EVERSION;
-    if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX)
+    if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX || head.keys_max > UINT32_MAX)
         return LOCKSTEP_ECORRUPT;
     const size_t removed_at = sizeof head + head.member_count * sizeof(struct member_bytes);
     const size_t members_end = removed_at + head.removed_count * sizeof ret->removed[0];
@@ -242,6 +244,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .removed_count = head.removed_count,
         .format_level = head.format_level,
         .constants = head.constants,
+        .keys_max = (uint32_t)head.keys_max,
     };
     memcpy(&c.machine, at + members_end, bytes - members_end);
     if (bytes - members_end != machine_record_bytes(&c.machine)) return LOCKSTEP_ECORRUPT;

@@ -57,8 +57,8 @@ struct configuration {
      * least four times as large. This limit never falls. */
     uint64_t uncommitted_bytes_max;
     uint32_t level; /* enum durability_level */
-    /* M1: limits of exactly-once sessions. They never change in a group, so all replicas decide alike. */
-    uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
+    /* M1: limits of sessions and idempotency keys. They never change in a group, so all replicas decide alike. */
+    uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms, keys_max;
     struct machine_constants constants;
     /* The cluster of these members. Each `recover` or `backup restore` begins a new incarnation of the cluster, with a
      * new cluster id and the next incarnation number. Incarnation 1 began at the cluster's bootstrap. */
@@ -101,9 +101,9 @@ bool configuration_has_removed(const struct configuration *configuration, const 
 void configuration_removed_update(struct configuration *next, const struct configuration *before);
 
 enum {
-    CONFIGURATION_BYTES_MIN = 104 + 16 + 64 + 272 + 272 + offsetof(struct machine_record, skipped),
+    CONFIGURATION_BYTES_MIN = 112 + 16 + 64 + 272 + 272 + offsetof(struct machine_record, skipped),
     CONFIGURATION_BYTES_MAX =
-        104 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + CONFIGURATION_REMOVED_MAX * 64 + sizeof(struct machine_record),
+        112 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + CONFIGURATION_REMOVED_MAX * 64 + sizeof(struct machine_record),
 };
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */

@@ -55,7 +55,7 @@ static int replay_plan_head(void *context, const struct backup_head *head)
         head->configuration.index != 0 ? &head->configuration.configuration.machine : &first->machine;
     r->setup =
         (struct runner_setup){.sessions = {first->session_window, first->sessions_max, first->session_replies_bytes,
-                                           LOCKSTEP_MILLISECONDS(first->session_expiry_ms)},
+                                           LOCKSTEP_MILLISECONDS(first->session_expiry_ms), first->keys_max},
                               .constants = first->constants,
                               .cluster_id = head->bootstrap.cluster_id,
                               .restores = head->snapshot.base.index != 0};

@@ -350,7 +350,7 @@ bool child_process_load(struct child_process *child, const struct machine_under_
 
 static struct runner_setup child_process_test_setup(void)
 {
-    return (struct runner_setup){.sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1},
+    return (struct runner_setup){.sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1, 0},
                                  .constants = {LOCKSTEP_QUOTA_BYTES_DEFAULT, "the same in every test"},
                                  .keeps_events = true};
 }

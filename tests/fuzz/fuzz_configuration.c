@@ -37,8 +37,9 @@ static void mend(uint8_t *at, size_t count, size_t members)
     little_put32(at + 28, (uint32_t)members);
     at[48] |= 1; /* the id and the incarnation must not be 0 */
     at[56] |= 1;
+    little_put32(at + 108, 0);
     for (size_t i = 0; i < members; i++) {
-        uint8_t *member = at + 104 + i * 624;
+        uint8_t *member = at + 112 + i * 624;
         member[0] = (uint8_t)(i + 1);
         member[8] %= 6;
         memset(member + 10, 0, 6);
@@ -70,7 +71,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     /* Few inputs are as long as a member record, so the input is repeated. */
     uint32_t skipped = bytes[2] % (SKIPPED_KEPT + 1);
     size_t record_bytes = offsetof(struct machine_record, skipped) + skipped * 48;
-    size_t members = 1 + bytes[0] % 3, whole = 160 + 104 + members * 624 + record_bytes;
+    size_t members = 1 + bytes[0] % 3, whole = 160 + 112 + members * 624 + record_bytes;
     uint8_t *made = malloc(whole);
     if (made == NULL) return 0;
     for (size_t i = 0; i < whole; i++) made[i] = bytes[i % count];

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_sessions.c - writes a session table and reads it back (sessions_read). The first half of the input drives the
+/* fuzz_sessions.c - writes a table of sessions and keys, and reads it back (sessions_read). The first half of the input drives the
  * table, which must survive the round trip unchanged. The second half corrupts the written bytes; reading them must
  * then fail or give a working table. */
 #include "statemachine/sessions.h"
@@ -11,7 +11,16 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-static const struct session_limits limits = {.window = 16, .sessions_max = 8, .replies_bytes = 4096, .expiry_ns = 50};
+static const struct session_limits limits = {.window = 16, .sessions_max = 8, .replies_bytes = 4096, .expiry_ns = 50, .keys_max = 8};
+
+/* Judge a command. An odd seq stands for a key. */
+static bool judge(struct sessions *sessions, uint64_t *session, uint64_t seq, struct reply *ret)
+{
+    if (seq % 2 == 0) return sessions_judge(sessions, *session, "ann", seq, ret);
+    uint8_t request = (uint8_t)(*session % 2);
+    *session = UINT64_C(1) << 63;
+    return sessions_judge_key(sessions, (struct key_id){*session, seq}, &request, 1, ret);
+}
 
 static void happen(struct sessions *sessions, const uint8_t *bytes, size_t count)
 {
@@ -30,7 +39,7 @@ static void happen(struct sessions *sessions, const uint8_t *bytes, size_t count
             break;
         case 3: sessions_entry(sessions, (seq & 1) != 0, now_ns += bytes[i + 1]); break;
         default:
-            if (!sessions_judge(sessions, session, "ann", seq, &answer)) break;
+            if (!judge(sessions, &session, seq, &answer)) break;
             answer = (struct reply){
                 .code = bytes[i], .position = position, .body = bytes, .body_bytes = (uint32_t)(seq < count ? seq : 0)};
             sessions_answered(sessions, session, seq, &answer);
@@ -71,12 +80,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (sessions_read(corrupt, state, state_bytes) == 0) {
         for (uint64_t seq = 1; seq < 40; seq++) {
             struct reply answer = {0};
-            if (sessions_judge(corrupt, seq % 9, "ann", seq, &answer))
-                sessions_answered(corrupt, seq % 9, seq, &(struct reply){.position = seq});
+            uint64_t session = seq % 9;
+            if (judge(corrupt, &session, seq, &answer))
+                sessions_answered(corrupt, session, seq, &(struct reply){.position = seq});
         }
         free(written(corrupt, &again_bytes));
     } else {
         lk_assert(sessions_count(corrupt) == 0);
+        lk_assert(sessions_key_count(corrupt) == 0);
     }
     free(state);
     sessions_close(one);

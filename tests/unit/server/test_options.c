@@ -71,6 +71,7 @@ START_TEST(defaults_are_as_documented)
     ck_assert_uint_eq(options.connections_max, 10000);
     ck_assert_uint_eq(options.client_quota_percent, 100);
     ck_assert_uint_eq(options.node.sessions.sessions_max, 65536);
+    ck_assert_uint_eq(options.node.sessions.keys_max, 1 << 20);
     ck_assert_uint_eq(options.node.sessions.expiry_ns, UINT64_C(60000000000));
     ck_assert_uint_eq(options.node.sessions.window, 1024);
     ck_assert_uint_eq(options.node.sessions.replies_bytes, 64 << 20);

@@ -13,6 +13,10 @@ test('statemachine_sessions', executable('test_statemachine_sessions', 'test_ses
     dependencies: [dep_statemachine, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 
+test('statemachine_keys', executable('test_statemachine_keys', 'test_keys.c',
+    dependencies: [dep_statemachine, dep_unit]),
+  suite: 'unit', env: test_env, timeout: 120)
+
 test('statemachine_session_buckets', executable('test_statemachine_session_buckets', 'test_session_buckets.c',
     dependencies: [dep_statemachine, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)

@@ -209,7 +209,7 @@ void rig_open(struct runner_rig *rig)
         .constants.first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT,
         .replies_bytes = RUNNER_REPLIES_BYTES_MIN,
         .queries_bytes = 4096,
-        .sessions = {.window = 8, .sessions_max = 16, .replies_bytes = 1 << 16, .expiry_ns = 100000},
+        .sessions = {.window = 8, .sessions_max = 16, .replies_bytes = 1 << 16, .expiry_ns = 100000, .keys_max = 16},
     };
 }
 

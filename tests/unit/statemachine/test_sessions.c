@@ -495,12 +495,13 @@ START_TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
     ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     uint64_t bytes;
     uint8_t *state = written(table, &bytes);
-    for (int i = 0; i < 4; i++) {
+    for (int i = 0; i < 5; i++) {
         struct session_limits limits = small;
         if (i == 0) limits.window = 7;
         if (i == 1) limits.sessions_max = 5;
         if (i == 2) limits.replies_bytes = 8192;
         if (i == 3) limits.expiry_ns++;
+        if (i == 4) limits.keys_max++;
         struct sessions *other;
         ck_assert_int_eq(sessions_open(&limits, 2, &other), 0);
         ck_assert_int_eq(sessions_read(other, state, bytes), LOCKSTEP_EFOREIGN);

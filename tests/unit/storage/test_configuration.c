@@ -63,6 +63,7 @@ START_TEST(configuration_comes_back_from_its_bytes)
     c.sessions_max = 65536;
     c.session_replies_bytes = 64 << 20;
     c.session_expiry_ms = 60000;
+    c.keys_max = 1000;
     c.constants = (struct machine_constants){5 << 20, {1, [CONFIGURATION_SECRET_BYTES - 1] = 2}};
     c.cluster_id = 0xfeed;
     c.incarnation = 3;
@@ -81,6 +82,7 @@ START_TEST(configuration_comes_back_from_its_bytes)
     ck_assert_uint_eq(back.sessions_max, 65536);
     ck_assert_uint_eq(back.session_replies_bytes, 64 << 20);
     ck_assert_uint_eq(back.session_expiry_ms, 60000);
+    ck_assert_uint_eq(back.keys_max, 1000);
     ck_assert_mem_eq(&back.constants, &c.constants, sizeof c.constants);
     ck_assert_uint_eq(back.cluster_id, 0xfeed);
     ck_assert_uint_eq(back.incarnation, 3);
@@ -113,7 +115,7 @@ START_TEST(configuration_stores_the_machines_record_without_its_unused_elements)
         struct configuration c = with_skipped(skipped), back;
         uint8_t bytes[CONFIGURATION_BYTES_MAX];
         uint32_t count = configuration_write(&c, bytes);
-        ck_assert_uint_eq(count, 104 + 3 * 624 + 256 + 56 * (skipped < 64 ? skipped : 64));
+        ck_assert_uint_eq(count, 112 + 3 * 624 + 256 + 56 * (skipped < 64 ? skipped : 64));
         ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
         ck_assert_mem_eq(&back.machine, &c.machine, sizeof c.machine);
     }
@@ -228,10 +230,11 @@ START_TEST(right_checksum_over_wrong_fields_is_refused)
         {28, 4, LOCKSTEP_ECORRUPT},
         {28, 255, LOCKSTEP_ECORRUPT},
         {56, 1, LOCKSTEP_ECORRUPT},
-        {104 + 10, 1, LOCKSTEP_ECORRUPT},
-        {104 + 8, 7, LOCKSTEP_ECORRUPT},
-        {104 + 79, 1, LOCKSTEP_ECORRUPT},
-        {104 + 351, 'x', LOCKSTEP_ECORRUPT},
+        {108, 1, LOCKSTEP_ECORRUPT},
+        {112 + 10, 1, LOCKSTEP_ECORRUPT},
+        {112 + 8, 7, LOCKSTEP_ECORRUPT},
+        {112 + 79, 1, LOCKSTEP_ECORRUPT},
+        {112 + 351, 'x', LOCKSTEP_ECORRUPT},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         uint8_t held = bytes[cases[i].at];
@@ -248,13 +251,13 @@ START_TEST(a_machines_record_of_the_wrong_length_or_content_is_refused)
     struct configuration c = with_skipped(2), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX] = {0};
     uint32_t right = configuration_write(&c, bytes);
-    for (uint32_t count = sizeof bytes; count >= 104; count -= 8) {
+    for (uint32_t count = sizeof bytes; count >= 112; count -= 8) {
         memcpy(bytes + 12, &count, sizeof count);
         reseal(bytes, count);
         ck_assert_int_eq(configuration_read(bytes, count, &back), count == right ? 0 : LOCKSTEP_ECORRUPT);
     }
     (void)configuration_write(&c, bytes);
-    bytes[104 + 3 * 624 + offsetof(struct machine_record, active.text)] = 2;
+    bytes[112 + 3 * 624 + offsetof(struct machine_record, active.text)] = 2;
     reseal(bytes, right);
     ck_assert_int_eq(configuration_read(bytes, right, &back), LOCKSTEP_ECORRUPT);
 }
