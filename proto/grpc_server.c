@@ -56,9 +56,9 @@ struct grpc_call {
     bool half_closed; /* the client sends no more messages */
     bool deferred;    /* nghttp2 waits for server_call_resume() */
     bool was_full;    /* the owner waits for call_writable */
-    bool is_post, is_grpc, timeout_bad, path_long;
+    bool is_post, is_grpc, timeout_bad, path_long, has_key;
     bool delivered; /* the owner has received a message */
-    uint8_t path_bytes, encoding_bytes;
+    uint8_t path_bytes, encoding_bytes, key_bytes;
     uint8_t seconds;     /* how long the present message has been incomplete */
     size_t window;       /* of the stream; widened for large messages */
     size_t header_bytes; /* as HTTP/2 counts them */
@@ -71,6 +71,7 @@ struct grpc_call {
     struct grpc_pairs *trailers;
     char path[PATH_BYTES_MAX];
     char encoding[ENCODING_BYTES_MAX];
+    char key[GRPC_KEY_BYTES_MAX];
 };
 
 /* The frame that is being received. The client's preface counts as the first payload. */
@@ -300,6 +301,12 @@ static int server_on_header(nghttp2_session *session, const nghttp2_frame *frame
         memcpy(call->encoding, value.at, value_count);
         call->encoding_bytes = (uint8_t)value_count;
         return 0;
+    case 15:
+        if (!grpc_text_equals(name, "idempotency-key")) break;
+        call->key_bytes = call->has_key || value_count > sizeof call->key ? 0 : (uint8_t)value_count;
+        call->has_key = true;
+        memcpy(call->key, value.at, call->key_bytes);
+        return 0;
     default: break;
     }
     return grpc_pairs_wanted(name) ? keep_metadata(call, name, value) : 0;
@@ -320,6 +327,7 @@ static void request_complete(struct grpc_call *call)
         end_by_codec(call, GRPC_INVALID_ARGUMENT, "grpc-timeout is not 1 to 8 digits and a unit");
     } else {
         struct grpc_request request = {.path = {call->path, call->path_bytes}, .timeout_ns = call->timeout_ns};
+        if (call->has_key) request.idempotency_key = (struct grpc_text){call->key, call->key_bytes};
         if (call->metadata != NULL) {
             request.pairs = call->metadata->pair;
             request.pair_count = call->metadata->count;

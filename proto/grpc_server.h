@@ -23,7 +23,7 @@
 struct grpc_conn;
 struct grpc_call;
 
-enum { GRPC_CONN_BYTES = 512 << 10, GRPC_CALL_BYTES = 4096, GRPC_MESSAGE_SECONDS_MAX = 60 };
+enum { GRPC_CONN_BYTES = 512 << 10, GRPC_CALL_BYTES = 4096, GRPC_MESSAGE_SECONDS_MAX = 60, GRPC_KEY_BYTES_MAX = 128 };
 
 struct grpc_conn_limits {
     uint32_t calls_max;       /* open calls at a time; further calls are refused with RST_STREAM(REFUSED_STREAM) */
@@ -43,6 +43,8 @@ struct grpc_request {
     uint64_t timeout_ns;           /* 0 = no timeout */
     const struct grpc_pair *pairs; /* metadata with the prefix "lockstep-" */
     size_t pair_count;
+    /* The metadata "idempotency-key". `at` is NULL if there is none. Empty if the key is too long or came twice. */
+    struct grpc_text idempotency_key;
 };
 
 struct grpc_conn_ops {

@@ -248,6 +248,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .repeated = board->repeated,
         .skipped = board->skipped,
         .sessions = (uint32_t)board->session_count,
+        .keys = (uint32_t)board->key_count,
         .session_due_ns = board->session_due_ns,
         .tick_due_ns = board->tick_due_ns,
         .snapshot_interval = board->snapshot_interval,

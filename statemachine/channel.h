@@ -134,7 +134,8 @@ struct channel_board {
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
-    _Atomic uint64_t queries_run, batches, session_count, session_due_ns, tick_due_ns, snapshot_interval, apply_ns;
+    _Atomic uint64_t queries_run, batches, session_count, key_count, session_due_ns, tick_due_ns;
+    _Atomic uint64_t snapshot_interval, apply_ns;
     struct hash_board hashes, checkpoint, replayed;
     _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
     _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
@@ -246,7 +247,8 @@ void channel_application_take(struct channel *channel, struct application *ret);
 struct runner_answer {
     log_position position; /* the position of this copy of the command; 0 = the answer is for a query */
     /* The errors:
-     * command  those of sessions_judge(); EFULL: too many sessions; ESKIPPED: the body is a struct machine_fault
+     * command  those of sessions_judge() and sessions_judge_key(); EFULL: too many sessions;
+     *          ESKIPPED: the body is a struct machine_fault
      * query    EINVAL: the machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index
      * outcome  those of a query and of a command. Without an error, position 0 = the command was not applied. */
     struct reply reply;
@@ -283,6 +285,7 @@ struct runner_status {
     uint64_t repeated; /* commands that were not applied again, because a copy had been applied before */
     uint64_t skipped;  /* commands that were skipped since the first entry of the log */
     uint32_t sessions; /* open sessions */
+    uint32_t keys;     /* remembered idempotency keys */
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
     uint64_t tick_due_ns;       /* M9: the result of the machine's due_ns(); UINT64_MAX = never */

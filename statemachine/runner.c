@@ -114,6 +114,7 @@ static void runner_publish_hashes(struct runner *runner)
 static void runner_publish_applied(struct runner *runner)
 {
     board_set(&runner->board->session_count, sessions_count(runner->sessions));
+    board_set(&runner->board->key_count, sessions_key_count(runner->sessions));
     board_set(&runner->board->skipped, sessions_skipped_count(runner->sessions));
     board_set(&runner->board->session_due_ns, sessions_due_ns(runner->sessions));
     board_set(&runner->board->applied_index, runner->base.index);
@@ -381,6 +382,16 @@ static void skip_command(struct runner *runner, struct reply *ret)
                           .body_bytes = sizeof(struct machine_fault)};
 }
 
+/* M1, SV11: whether to apply the command now. If not, *ret is its answer. */
+static bool command_is_new(struct runner *runner, const struct lockstep_command *command, struct reply *ret)
+{
+    if (command->session == 0) return true;
+    if (!session_is_key(command->session))
+        return sessions_judge(runner->sessions, command->session, command->client, command->seq, ret);
+    return sessions_judge_key(runner->sessions, (struct key_id){command->session, command->seq}, command->payload,
+                              command->payload_bytes, ret);
+}
+
 /* M1: handle a command that is not for the machine: a session command, a copy of an applied command, a skipped
  * command, or a call of an unknown method. false = the machine must apply it. */
 static bool apply_in_runner(struct runner *runner)
@@ -390,8 +401,7 @@ static bool apply_in_runner(struct runner *runner)
     switch (command->kind) {
     case COMMAND_MACHINE:
     case COMMAND_SKIPPED:
-        if (command->session == 0 ||
-            sessions_judge(runner->sessions, command->session, command->client, command->seq, &answer)) {
+        if (command_is_new(runner, command, &answer)) {
             if (command->kind == COMMAND_SKIPPED)
                 skip_command(runner, &answer);
             else if (command->entity != ENTITY_CALL || runner_call_stage(runner, &answer))

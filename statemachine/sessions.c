@@ -727,7 +727,10 @@ void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq
     if (session == 0) return;
     int32_t code = answer->error != 0 ? answer->error : answer->code;
     if (session_is_key(session)) {
-        keys_add(sessions->keys, (struct key){.id = {session, seq}, .position = answer->position, .request_hash = sessions->request_hash, .code = code});
+        keys_add(sessions->keys, (struct key){.id = {session, seq},
+                                              .position = answer->position,
+                                              .request_hash = sessions->request_hash,
+                                              .code = code});
     } else if (answer->error != 0) { /* sessions_judge() has called slot_changes() */
         struct session *known = &sessions->slots[session_slot_of(sessions, session)];
         known->skipped[seq % SESSIONS_WINDOW_MAX / 64] |= UINT64_C(1) << (seq % 64);
@@ -776,7 +779,8 @@ uint64_t sessions_freeze_bytes(const struct sessions *sessions)
 
 uint64_t sessions_state_bytes_max(const struct session_limits *limits)
 {
-    return sizeof(struct state_header) + limits->sessions_max * sizeof(struct state_session) + keys_state_bytes(limits->keys_max) + limits->replies_bytes;
+    return sizeof(struct state_header) + limits->sessions_max * sizeof(struct state_session) +
+           keys_state_bytes(limits->keys_max) + limits->replies_bytes;
 }
 
 int sessions_freeze(struct sessions *sessions)
@@ -977,7 +981,8 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
     if (header.magic != STATE_MAGIC) return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(SESSIONS, header.version)) return LOCKSTEP_EVERSION;
     if (header.window != limits->window || header.sessions_max != limits->sessions_max ||
-        header.replies_bytes != limits->replies_bytes || header.expiry_ns != limits->expiry_ns || header.keys_max != limits->keys_max)
+        header.replies_bytes != limits->replies_bytes || header.expiry_ns != limits->expiry_ns ||
+        header.keys_max != limits->keys_max)
         return LOCKSTEP_EFOREIGN;
     if (header.count > limits->sessions_max || header.floor_ns > header.now_ns || header.now_ns > UINT64_MAX / 4 ||
         header.end < FIRST_OFFSET || header.end > FILL / 2 || header.end % 8 != 0)

@@ -226,7 +226,8 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     if (head.magic != MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(CONFIGURATION, head.version)) return LOCKSTEP_EVERSION;
-    if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX || head.keys_max > UINT32_MAX)
+    if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX ||
+        head.keys_max > UINT32_MAX)
         return LOCKSTEP_ECORRUPT;
     const size_t removed_at = sizeof head + head.member_count * sizeof(struct member_bytes);
     const size_t members_end = removed_at + head.removed_count * sizeof ret->removed[0];

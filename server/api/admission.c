@@ -183,6 +183,12 @@ int admission_check_request(struct call *call, uint64_t entity, const uint8_t *t
                                                                 : entities_query_scope(text, bytes));
 }
 
+int admission_check_command(struct call *call, const struct propose_request *request)
+{
+    if (session_is_key(request->session)) return LOCKSTEP_EINVAL; /* or a client could get another client's reply */
+    return admission_check_request(call, request->entity, request->command, request->command_bytes);
+}
+
 int admission_check_method(struct call *call)
 {
     if ((call->unlimited_permissions & call->permission) != 0) return 0;

@@ -13,6 +13,7 @@ struct call;
 struct connection;
 struct api;
 struct history_cursor;
+struct propose_request;
 
 struct admission {
     uint32_t handshakes;     /* running */
@@ -54,6 +55,7 @@ unsigned admission_unlimited_permissions(const struct connection *connection);
 /* F3, F10: check a command or a query, depending on the call's RPC, or the request of a Watch. Returns 0; EDENIED, which
  * is recorded, and which call_fail() explains; or EUNAVAILABLE: the kind of the machine is not known yet. */
 int admission_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes);
+int admission_check_command(struct call *call, const struct propose_request *request);
 int admission_check_watch(struct call *call, const struct history_cursor *cursor);
 /* The same for a call of the machine's service. */
 int admission_check_method(struct call *call);

@@ -317,8 +317,7 @@ void exchange_close(struct connection *connection)
 static struct call *exchange_call_open(struct exchange *exchange, const struct http1_request *http, const char *path)
 {
     struct connection *connection = exchange->connection;
-    const struct grpc_pair key = {grpc_text("idempotency-key"), http->idempotency_key};
-    struct grpc_request request = {.path = grpc_text(path), .pairs = &key, .pair_count = key.value.at != NULL};
+    struct grpc_request request = {.path = grpc_text(path), .idempotency_key = http->idempotency_key};
     if (http->grpc_timeout.at != NULL && grpc_timeout_parse(http->grpc_timeout, &request.timeout_ns) != 0) {
         exchange_fail(exchange, GRPC_INVALID_ARGUMENT, "Grpc-Timeout is malformed; write it like 30S or 500m", true);
     } else if (connection->unidentified.is_listed && admission_permissions(connection) != 0 &&
@@ -338,11 +337,6 @@ static void exchange_begin_plain(struct exchange *exchange, const struct http1_r
     uint64_t entity = 0;
     if (!http1_query_number(request, "entity", &entity)) {
         exchange_fail(exchange, GRPC_INVALID_ARGUMENT, "entity must be a decimal number", true);
-        return;
-    }
-    if (rpc == RPC_PROPOSE && request->idempotency_key.at != NULL) {
-        exchange_fail(exchange, GRPC_INVALID_ARGUMENT,
-                      "only the methods of a service take an Idempotency-Key; use a session of the gRPC API", true);
         return;
     }
     struct call *call = exchange_call_open(exchange, request, rpc_path(rpc));

@@ -170,6 +170,7 @@ struct call {
     LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
     uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
     uint32_t work;              /* slot in api->works, of a unary call or an invocation */
+    struct key_id key;          /* SV11; zero: the call has no idempotency key */
     bool asked;                 /* the first message has come */
     bool unary;
     bool may_forward;
@@ -383,6 +384,8 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
 void call_fail_full(struct call *call, const char *message);
 /* End the call because its client has reached this limit. Nothing was appended. */
 void call_fail_quota(struct call *call, enum quota_kind kind);
+/* End the call because it cannot have this idempotency key. Nothing was appended. */
+void call_fail_key(struct call *call);
 /* End the call because no method has its path. */
 void call_fail_unknown(struct call *call);
 /* Send the responses, which leaves the outbox empty. */

@@ -85,6 +85,7 @@ static void node_metrics(struct api *api, struct buffer *to)
     counter(to, "commands_repeated_total", "Commands dropped because they had been applied before.",
             s->runner.repeated);
     gauge(to, "sessions", "Open sessions.", s->runner.sessions);
+    gauge(to, "idempotency_keys", "Remembered idempotency keys; at most limits.keys.", s->runner.keys);
     counter(to, "queries_total", "Queries that the machine answered.", s->runner.queries);
 }
 

@@ -298,7 +298,8 @@ static const char *error_text(struct api *api, int error, const char *what, char
         snprintf(scratch, API_ERROR_TEXT_BYTES_MAX, "%s was refused as malformed", what);
         return scratch;
     case LOCKSTEP_EUNKNOWN:
-        return "the command was appended and its outcome is unknown; retry only with the same session and seq";
+        return "the command was appended and its outcome is unknown; retry only with the same session and seq, or "
+               "the same idempotency-key";
     case LOCKSTEP_ENOTFOUND:
         return "this client has no such session, or it has ended; the outcome of its unanswered commands is not known";
     case LOCKSTEP_EWINDOW:
@@ -319,6 +320,16 @@ static const char *reply_error_text(struct api *api, const struct reply *reply, 
                                     char scratch[API_ERROR_TEXT_BYTES_MAX])
 {
     struct fault_text why;
+    if (reply->error == LOCKSTEP_EINVAL && reply->code == SESSIONS_CODE_KEY)
+        return "this idempotency-key was used for another request; repeat that request exactly, or take a new key";
+    if (reply->error == LOCKSTEP_EFULL && reply->code == SESSIONS_CODE_KEY)
+        return "the cluster remembers as many idempotency keys as limits.keys allows, and all are recent; try again "
+               "later";
+    if (reply->error == LOCKSTEP_EREPLIED && reply->code != 0) {
+        snprintf(scratch, API_ERROR_TEXT_BYTES_MAX,
+                 "the machine refused the command with code %" PRId32 "; its reply is no longer kept", reply->code);
+        return scratch;
+    }
     if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
         return error_text(api, reply->error, what, scratch);
     text_printable(why.text, sizeof why.text, reply->body, reply->body_bytes);
@@ -421,6 +432,13 @@ void call_fail_unknown(struct call *call)
     call_finish_with(call, GRPC_UNIMPLEMENTED, no_such_method, &call_not_appended, 1);
 }
 
+void call_fail_key(struct call *call)
+{
+    call_finish_with(call, GRPC_INVALID_ARGUMENT,
+                     "send one idempotency-key of 1 to 128 bytes, and none with a stream of commands or with a session",
+                     &call_not_appended, 1);
+}
+
 /* End a call whose deadline has passed. The node may still apply the command of a complete request: its outcome is
  * unknown. */
 static void call_deadline_passed(struct call *call)
@@ -496,6 +514,19 @@ static bool call_admit(struct call *call)
     return false;
 }
 
+/* SV11. false = the call has ended. */
+static bool call_take_key(struct call *call, struct grpc_text text)
+{
+    static_assert((int)GRPC_KEY_BYTES_MAX == KEY_TEXT_BYTES_MAX, "the codec passes every valid key on");
+    if (text.at == NULL) return true;
+    if (text.bytes == 0 || text.bytes > KEY_TEXT_BYTES_MAX || call->method == &method_propose_stream) {
+        call_fail_key(call);
+        return false;
+    }
+    call->key = key_id_of(quota_name(call->connection->quota), text.at, text.bytes);
+    return true;
+}
+
 /* End a call that has no struct call yet. */
 static void call_refuse(struct connection *connection, struct grpc_call *grpc, enum grpc_status status, const char *why)
 {
@@ -549,7 +580,8 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
         grpc_call_user_set(grpc, call);
     else
         connection->http_call = call;
-    if (call_admit(call) && !is_rpc) invocation_open(call, request->path, service_method);
+    if (call_admit(call) && call_take_key(call, request->idempotency_key) && !is_rpc)
+        invocation_open(call, request->path, service_method);
 }
 
 void call_take_request(struct call *call, const uint8_t *bytes, size_t n)

@@ -9,7 +9,7 @@
  *
  * The node's callbacks may not ask the node, so they only queue the call, and invocations_serve() goes on.
  * Rules, worded in README.md: SV3 any-node; SV4 wait-for-a-leader; SV5 statuses-for-strangers; SV7 events-wake;
- * SV10 streams-of-commands. */
+ * SV10 streams-of-commands; SV11 once-by-key. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <sys/param.h>
@@ -44,12 +44,14 @@ struct invocation {
     STAILQ_HEAD(, invocation_message) messages;
     size_t message_count;   /* of all that have come */
     bool has_asked_message; /* the command or step in the node has the first of `messages` */
+    bool may_be_applied;    /* SV11: the outcome of an earlier copy of the command is unknown */
+    uint64_t began_ns;      /* when the node got the first copy of the command, or the first step */
 
     /* A query. */
     struct grpc_outbox responses; /* the chunks of the present step so far */
     int chunk_error;              /* ENOMEM, EPROTO: the chunks are dropped */
     bool is_step_due;
-    uint64_t began_ns, origin;
+    uint64_t origin;
     raft_index index; /* of the previous step */
     uint8_t *cursor;
     size_t cursor_bytes;
@@ -100,7 +102,7 @@ static void invocation_fail(struct invocation *invocation, const struct reply *r
 {
     struct call *call = invocation->call;
     struct reply told = *reply;
-    if (told.error == LOCKSTEP_EUNKNOWN) {
+    if (told.error == LOCKSTEP_EUNKNOWN || (invocation->may_be_applied && error_is_not_appended(told.error))) {
         call_finish(call, GRPC_UNAVAILABLE,
                     "the leader was lost, and the call may have been applied; repeat it only if it has an "
                     "idempotency-key, or does no harm twice");
@@ -113,13 +115,24 @@ static void invocation_fail(struct invocation *invocation, const struct reply *r
     call_fail_reply(call, &told, "the request");
 }
 
-/* SV4: the node has done nothing. Try again later if that can help. */
+/* SV11: whether the cluster surely remembers the command's key, if an earlier copy was applied. */
+static bool invocation_may_repeat(const struct invocation *invocation)
+{
+    const struct api *api = invocation_api(invocation);
+    return invocation->call->key.seq != 0 && invocation->kind == LOCKSTEP_METHOD_COMMAND &&
+           api_now_ns(api) - invocation->began_ns < node_sessions(api->node)->expiry_ns / 2;
+}
+
+/* SV4: try again later if that can help, and can do no harm. */
 static void invocation_delay(struct invocation *invocation, const struct reply *reply)
 {
     struct api *api = invocation_api(invocation);
     uint64_t now_ns = api_now_ns(api);
-    bool may_pass =
-        reply->error == LOCKSTEP_ENOTLEADER || reply->error == LOCKSTEP_EUNAVAILABLE || reply->error == LOCKSTEP_EFULL;
+    invocation->may_be_applied |= reply->error == LOCKSTEP_EUNKNOWN;
+    /* A full table of keys is noticed only after the log, so further copies would add to the load. */
+    bool may_pass = reply->error == LOCKSTEP_ENOTLEADER || reply->error == LOCKSTEP_EUNAVAILABLE ||
+                    (reply->error == LOCKSTEP_EFULL && reply->code != SESSIONS_CODE_KEY) ||
+                    (reply->error == LOCKSTEP_EUNKNOWN && invocation_may_repeat(invocation));
     if (invocation->delayed_until_ns == 0)
         invocation->delayed_until_ns =
             now_ns + MIN((uint64_t)INVOCATION_WAIT_MS * API_MS, call_left_ns(invocation->call, 2 * API_TICK_MS));
@@ -134,7 +147,12 @@ static void invocation_delay(struct invocation *invocation, const struct reply *
 static int invocation_propose(struct invocation *invocation, const struct invocation_message *message)
 {
     struct call *call = invocation->call;
-    const struct node_command command = {.entity = ENTITY_CALL,
+    if (invocation->may_be_applied && !invocation_may_repeat(invocation)) return LOCKSTEP_EUNKNOWN;
+    if (!invocation->may_be_applied && call->key.seq != 0)
+        invocation->began_ns = api_now_ns(invocation_api(invocation));
+    const struct node_command command = {.session = call->key.session,
+                                         .seq = call->key.seq,
+                                         .entity = ENTITY_CALL,
                                          .client = quota_name(call->connection->quota),
                                          .payload = message->bytes,
                                          .payload_bytes =
@@ -218,6 +236,10 @@ static size_t invocation_advance(struct invocation *invocation)
     struct call *call = invocation->call;
     if (call->work != WORK_NONE || invocation->queue != NULL) return 0;
     if (invocation->kind == 0 && !invocation_resolve(invocation)) return 0;
+    if (call->key.seq != 0 && invocation->kind == LOCKSTEP_METHOD_COMMAND && invocation->streams_requests) {
+        call_fail_key(call);
+        return 0;
+    }
     const struct invocation_message *message = STAILQ_FIRST(&invocation->messages);
     if (!invocation->streams_requests &&
         (invocation->message_count > 1 || (invocation->message_count == 0 && call->half_closed))) {
@@ -292,7 +314,9 @@ void invocation_applied(struct call *call, const struct reply *outcome)
 {
     struct invocation *invocation = call->invocation;
     uint8_t *to;
-    if (outcome->error != 0) {
+    if (outcome->error == LOCKSTEP_EREPLIED && outcome->code != 0) {
+        invocation_refuse(call, outcome->code, lockstep_text("the first copy was refused; its text is no longer kept"));
+    } else if (outcome->error != 0) {
         invocation_delay(invocation, outcome);
     } else if (outcome->code != 0) {
         invocation_refuse(call, outcome->code, (struct lockstep_bytes){outcome->body, outcome->body_bytes});

@@ -14,15 +14,19 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    int rc = admission_check_request(call, request.entity, request.command, request.command_bytes);
+    if (call->key.seq != 0 && request.session != 0) {
+        call_fail_key(call);
+        return;
+    }
+    int rc = admission_check_command(call, &request);
     if (rc != 0) {
         call_fail(call, rc, "the command");
         return;
     }
     uint32_t work = work_admit(call, WORK_PROPOSE, request.command_bytes);
     if (work == WORK_NONE) return;
-    struct node_command command = {.session = request.session,
-                                   .seq = request.seq,
+    struct node_command command = {.session = call->key.seq != 0 ? call->key.session : request.session,
+                                   .seq = call->key.seq != 0 ? call->key.seq : request.seq,
                                    .entity = request.entity,
                                    .client = quota_name(call->connection->quota),
                                    .payload = request.command,

@@ -174,7 +174,7 @@ static bool has_its_window(const struct call *call)
 static int propose_one(struct batch *batch, const struct propose_request *request)
 {
     struct api *api = api_of(batch->call);
-    int rc = admission_check_request(batch->call, request->entity, request->command, request->command_bytes);
+    int rc = admission_check_command(batch->call, request);
     if (rc != 0) return rc;
     if (has_its_window(batch->call) || has_reached_limit(batch->call->connection)) return LOCKSTEP_EFULL;
     if (batch->work == WORK_NONE) {

@@ -11,7 +11,8 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-static const struct session_limits limits = {.window = 16, .sessions_max = 8, .replies_bytes = 4096, .expiry_ns = 50, .keys_max = 8};
+static const struct session_limits limits = {
+    .window = 16, .sessions_max = 8, .replies_bytes = 4096, .expiry_ns = 50, .keys_max = 8};
 
 /* Judge a command. An odd seq stands for a key. */
 static bool judge(struct sessions *sessions, uint64_t *session, uint64_t seq, struct reply *ret)

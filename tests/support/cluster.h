@@ -296,7 +296,8 @@ static inline struct session_limits cluster_session_limits(void)
     return (struct session_limits){.window = SESSIONS_WINDOW_MAX,
                                    .sessions_max = 65536,
                                    .replies_bytes = 64 << 20,
-                                   .expiry_ns = 60000 * CLUSTER_MS, .keys_max = 1024};
+                                   .expiry_ns = 60000 * CLUSTER_MS,
+                                   .keys_max = 1024};
 }
 
 #endif

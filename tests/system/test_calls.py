@@ -26,9 +26,9 @@ class Counter:
     def method(self, shape, name):
         return getattr(self.channel, shape)(f"/test.v1.Counter/{name}", Note.SerializeToString, Note.FromString)
 
-    def call(self, name, text="", number=0):
+    def call(self, name, text="", number=0, key=None):
         return self.method("unary_unary", name)(Note(text=text, number=number), timeout=6 * CALL_SECONDS,
-                                                wait_for_ready=True)
+                                                wait_for_ready=True, metadata=[("idempotency-key", key)] if key else [])
 
     def follow(self, number, text=""):
         return self.method("unary_stream", "Follow")(Note(text=text, number=number), timeout=12 * CALL_SECONDS)
@@ -38,8 +38,8 @@ class Counter:
 
 
 class Calls(Case):
-    def begin(self, nodes=3):
-        self.nodes = self.cluster(nodes=nodes, machine=str(SUPPORT / "service_machine_1.so")).start()
+    def begin(self, nodes=3, **options):
+        self.nodes = self.cluster(nodes=nodes, machine=str(SUPPORT / "service_machine_1.so"), **options).start()
         self.leader = self.nodes.settled()
         self.node = self.nodes.followers(self.leader)[0] if nodes > 1 else self.leader
         self.counter = Counter(self, self.node)
@@ -91,6 +91,27 @@ class Calls(Case):
         self.fails(Status.NOT_FOUND, "nö", next, refused)
         self.assertEqual(call("Get").number, 1)
         self.assertEqual(next(totals).number, 1)  # the crashes have only paused this stream
+
+    def test_a_key_counts_at_every_node_and_after_an_upgrade_and_a_restart(self):  # SV11
+        self.begin(sections={"limits": {"keys": 3, "session_expiry": "30m"}})
+        call = self.counter.call
+        self.assertEqual(Counter(self, self.leader).call("Add", "", 5, "a").number, 5)
+        self.fails(Status.NOT_FOUND, "nö", call, "Add", "refuse", 5, "b")
+        self.fails(Status.ABORTED, "was skipped", call, "Add", "crash", 1, "c")
+        code, _, errors = process.run([settings.PROGRAM, "machine", "upgrade", SUPPORT / "service_machine_2.so",
+                                       "--to", self.leader.client_endpoint], seconds=settings.timeout(60))
+        self.assertEqual(code, 0, errors)
+        self.leader.kill()
+        self.leader.start()
+        self.nodes.settled()
+        self.assertEqual(call("Add", number=1).number, 6)
+        self.assertEqual(call("Add", "", 5, "a").number, 5)
+        self.fails(Status.NOT_FOUND, "nö", call, "Add", "refuse", 5, "b")
+        self.assertEqual(self.fails(Status.ABORTED, "was skipped", call, "Add", "crash", 1, "c"), "skipped")
+        self.fails(Status.INVALID_ARGUMENT, "used for another request", call, "Add", "", 6, "a")
+        self.fails(Status.RESOURCE_EXHAUSTED, "limits.keys", call, "Add", "", 1, "d")
+        self.assertEqual(Counter(self, self.leader).call("Get").number, 6)
+        self.assertIn("lockstep_idempotency_keys 3\n", self.leader.get("/metrics")[-1])
 
     def test_an_upgrade_and_the_loss_of_the_quorum_end_streams(self):  # SV4, SV8
         self.begin()

@@ -303,7 +303,8 @@ void node_machine_start(struct apply *apply, raft_index commit)
     m->sessions = (struct session_limits){.window = first->session_window,
                                           .sessions_max = first->sessions_max,
                                           .replies_bytes = first->session_replies_bytes,
-                                          .expiry_ns = first->session_expiry_ms * NODE_MS, .keys_max = first->keys_max};
+                                          .expiry_ns = first->session_expiry_ms * NODE_MS,
+                                          .keys_max = first->keys_max};
     m->replay_index = commit;
     m->change_index = node_machine_change_index(apply);
     m->snapshot_owed = m->change_index > node_snapshot_index(apply);

@@ -258,7 +258,7 @@ static int record_make(struct membership *membership)
                           .sessions_max = o->sessions.sessions_max,
                           .session_replies_bytes = (uint32_t)o->sessions.replies_bytes,
                           .session_expiry_ms = (uint32_t)(o->sessions.expiry_ns / NODE_MS),
- .keys_max = o->sessions.keys_max,
+                          .keys_max = o->sessions.keys_max,
                           .incarnation = 1,
                           .format_level = o->format_level_max,
                           .machine.active_from = 1,

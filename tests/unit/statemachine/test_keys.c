@@ -11,7 +11,7 @@
 #include "lockstep/errors.h"
 
 #define SECOND UINT64_C(1000000000)
-#define HOUR (3600 * SECOND)
+#define HOUR   (3600 * SECOND)
 
 enum { APPLIED = 1 }; /* from propose(): the command was new */
 
@@ -213,7 +213,8 @@ static uint64_t happen(struct random *random, uint64_t count)
 {
     uint64_t digest = 0;
     for (; count > 0; count--) {
-        if (random_below(random, 8) == 0) pass(random_below(random, 300) == 0 ? HOUR : random_below(random, 9 * SECOND));
+        if (random_below(random, 8) == 0)
+            pass(random_below(random, 300) == 0 ? HOUR : random_below(random, 9 * SECOND));
         char key[] = {(char)random_between(random, 1, 255), 0};
         size_t bytes = random_below(random, 50) == 0 ? 3000 : random_below(random, 40);
         int rc = propose_with(key, random_below(random, 20) == 0 ? "other" : "request", reply_of(key[0] & 1, bytes));

@@ -62,6 +62,24 @@ static void expect_open(log_position position, uint64_t id)
     ck_assert_mem_eq(answer.reply.body, &id, sizeof id);
 }
 
+START_TEST(a_command_with_a_key_reaches_the_machine_once) /* SV11 */
+{
+    const struct key_id key = key_id_of("", "7f3a", 4);
+    start();
+    rig.channel.board->answer_from = 1;
+    put(0, key.session, key.seq, "eone");
+    put(0, key.session, key.seq, "eone");
+    put(0, key.session, key.seq, "etwo");
+    run();
+    expect(1, 0, 1, "one");
+    expect(2, 0, 1, "one");
+    expect(3, LOCKSTEP_EINVAL, 0, "");
+    ck_assert_uint_eq(rig_status(&rig).keys, 1);
+    ck_assert_uint_eq(rig_status(&rig).repeated, 1);
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /* T59 */
 {
     start();
@@ -462,6 +480,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
+    tcase_add_test(tests, a_command_with_a_key_reaches_the_machine_once);
     tcase_add_test(tests, a_repeated_command_reaches_the_machine_once_and_is_answered_alike);
     tcase_add_test(tests, a_machine_is_not_called_for_what_is_not_its);
     tcase_add_test(tests, refusals_of_sessions_are_told_and_are_no_ones_end);

@@ -124,6 +124,105 @@ START_TEST(command_with_an_unknown_outcome_is_not_sent_again) /* SV5 */
 }
 END_TEST
 
+/* Start a call with `count` copies of the metadata idempotency-key. */
+static struct client_call *start_with_key(unsigned index, const char *path, const char *key, size_t count,
+                                          const char *request)
+{
+    const struct grpc_pair pair = {grpc_text("idempotency-key"), grpc_text(key)}, pairs[] = {pair, pair};
+    struct client_call *call = &client->calls[index];
+    ck_assert_int_eq(grpc_client_start(client->grpc, path, 0, pairs, count, call, &call->call), 0);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)request, strlen(request)), 0);
+    grpc_client_half_close(call->call);
+    rig_settle(&rig);
+    return call;
+}
+
+static void expect_key(const char *key)
+{
+    const struct key_id id = key_id_of(NULL, key, strlen(key));
+    ck_assert(newest()->command.session == id.session && newest()->command.seq == id.seq);
+}
+
+START_TEST(command_with_a_key_is_sent_again_after_an_unknown_outcome) /* SV11 */
+{
+    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "x");
+    expect_key("7f3a");
+    fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
+    RIG_RUN_UNTIL(&rig, open_count() == 1);
+    expect_key("7f3a");
+    rig.node.refuse = LOCKSTEP_EUNAVAILABLE;
+    fake_answer(&rig.node, 1, _i == 0 ? 0 : LOCKSTEP_ENOTLEADER);
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
+    ck_assert_int_eq(call->status, _i == 0 ? GRPC_OK : GRPC_UNAVAILABLE);
+    ck_assert_str_eq(call->outcome, ""); /* never not-appended */
+}
+END_TEST
+
+START_TEST(command_is_not_sent_again_when_its_key_may_be_forgotten) /* SV11 */
+{
+    struct client_call *call = &client->calls[0];
+    const struct grpc_pair key = {grpc_text("idempotency-key"), grpc_text("7f3a")};
+    uint64_t expiry_ns = node_sessions(&rig.node)->expiry_ns;
+    ck_assert_int_eq(grpc_client_start(client->grpc, COUNTER "Add", 2 * expiry_ns, &key, 1, call, &call->call), 0);
+    ck_assert_int_eq(grpc_client_message(call->call, (const uint8_t *)"x", 1), 0);
+    rig_settle(&rig);
+    rig_wait(&rig, (unsigned)(expiry_ns / 2 / API_MS));
+    fake_answer(&rig.node, 1, LOCKSTEP_EUNKNOWN);
+    RIG_RUN_UNTIL(&rig, call->ends + open_count() > 0);
+    ck_assert(call->ends == 1 && call->status == GRPC_UNAVAILABLE);
+}
+END_TEST
+
+static const struct {
+    struct reply reply;
+    enum grpc_status status;
+    const char *words, *outcome;
+} key_answers[] = {
+    {{.error = LOCKSTEP_EINVAL, .code = SESSIONS_CODE_KEY}, GRPC_INVALID_ARGUMENT, "another request", "not-appended"},
+    {{.error = LOCKSTEP_EFULL, .code = SESSIONS_CODE_KEY}, GRPC_RESOURCE_EXHAUSTED, "limits.keys", "not-appended"},
+    {{.error = LOCKSTEP_EREPLIED}, GRPC_ALREADY_EXISTS, "was applied, once", ""},
+    {{.error = LOCKSTEP_EREPLIED, .code = GRPC_NOT_FOUND}, GRPC_NOT_FOUND, "no longer kept", "refused"},
+};
+
+START_TEST(answer_of_the_table_of_keys_says_what_became_of_the_command) /* SV11 */
+{
+    struct client_call *call = start_with_key(0, COUNTER "Add", "7f3a", 1, "x");
+    rig.node.answered_count++;
+    rig.node.owner.proposed(rig.node.owner.context, newest()->tag, &key_answers[_i].reply);
+    rig_settle(&rig);
+    ck_assert_uint_eq(call->ends, 1);
+    ck_assert_int_eq(call->status, key_answers[_i].status);
+    ck_assert_ptr_nonnull(strstr(call->message, key_answers[_i].words));
+    ck_assert_str_eq(call->outcome, key_answers[_i].outcome);
+}
+END_TEST
+
+START_TEST(key_that_cannot_count_is_refused) /* SV11 */
+{
+    static const char session_1[] = "\x11\1\1\1\1\1\1\1\1\x18\1", session_of_a_key[] = "\x11\1\1\1\1\1\1\1\x80\x18\1";
+    char key[KEY_TEXT_BYTES_MAX + 2] = "", batch[32];
+    memset(key, 'k', KEY_TEXT_BYTES_MAX + 1);
+    snprintf(batch, sizeof batch, "\n%c%s", (int)strlen(session_of_a_key), session_of_a_key);
+    start_with_key(0, COUNTER "Add", key, 1, "x");
+    start_with_key(1, COUNTER "Add", "", 1, "x");
+    start_with_key(2, COUNTER "Add", "twice", 2, "x");
+    start_with_key(3, COUNTER "AddEach", "stream", 1, "x");
+    start_with_key(4, rpc_path(RPC_PROPOSE_STREAM), "stream", 1, "");
+    start_with_key(5, rpc_path(RPC_PROPOSE), "session", 1, session_1);
+    start_with_key(6, rpc_path(RPC_PROPOSE), "", 0, session_of_a_key);
+    start_with_key(7, rpc_path(RPC_PROPOSE_STREAM), "", 0, batch);
+    for (unsigned i = 0; i <= 7; i++) ck_assert_int_eq(client->calls[i].status, GRPC_INVALID_ARGUMENT);
+    ck_assert_uint_eq(rig.node.asked_count, 0);
+    start_with_key(8, COUNTER "Add", key + 1, 1, "x");
+    expect_key(key + 1);
+    start_with_key(9, rpc_path(RPC_PROPOSE), "plain", 1, "");
+    expect_key("plain");
+    start_with_key(10, rpc_path(RPC_PROPOSE), "", 0, session_1);
+    ck_assert_uint_eq(rig.node.asked_count, 3);
+    fake_answer(&rig.node, 3, 0);
+}
+END_TEST
+
 START_TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4, SV5 */
 {
     rig.node.service = NULL;
@@ -260,6 +359,11 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, request_that_surely_did_nothing_waits_and_is_sent_again, 0, 3);
     tcase_add_test(tests, waiting_ends_with_a_status_that_clients_know);
     tcase_add_test(tests, command_with_an_unknown_outcome_is_not_sent_again);
+    tcase_add_loop_test(tests, command_with_a_key_is_sent_again_after_an_unknown_outcome, 0, 2);
+    tcase_add_test(tests, command_is_not_sent_again_when_its_key_may_be_forgotten);
+    tcase_add_loop_test(tests, answer_of_the_table_of_keys_says_what_became_of_the_command, 0,
+                        sizeof key_answers / sizeof *key_answers);
+    tcase_add_test(tests, key_that_cannot_count_is_refused);
     tcase_add_test(tests, path_is_unknown_only_when_the_machine_has_started);
     tcase_add_test(tests, client_cannot_write_a_call_itself);
     tcase_add_test(tests, stream_of_commands_has_one_command_in_the_node);
