@@ -16,6 +16,7 @@ from harness.waiting import until
 
 PROTOS = settings.SOURCE / "statemachine" / "machines" / "etcd_api"
 RELEASES = {"3.4": "bookworm", "3.5": "trixie"}
+_factory_lock = threading.Lock()
 
 
 def program(version=None):
@@ -59,8 +60,9 @@ def _factory():
 @functools.cache
 def types(method):
     """Return the classes of the request and the response of a method, such as "KV/Range"."""
-    found = _factory().pool.FindMethodByName("etcdserverpb." + method.replace("/", "."))
-    return _factory().GetPrototype(found.input_type), _factory().GetPrototype(found.output_type)
+    with _factory_lock:  # else threads would make classes of their own, whose messages are never equal
+        found = _factory().pool.FindMethodByName("etcdserverpb." + method.replace("/", "."))
+        return _factory().GetPrototype(found.input_type), _factory().GetPrototype(found.output_type)
 
 
 class Client:
