@@ -27,6 +27,7 @@ if grpc_python_plugin.found()
     'kill_3': ['test_kill.py', ['KillsOfThree'], 300],
     'entities_commands': ['test_entities.py', ['Commands'], 300],
     'entities_status': ['test_entities.py', ['Status'], 300],
+    'etcd_compare': ['test_etcd_compare.py', ['Short'], 300],
     'managed': ['test_managed.py', [], 300],
     'calls': ['test_calls.py', [], 300],
     'json': ['test_json.py', [], 300],
@@ -60,6 +61,7 @@ if grpc_python_plugin.found()
       'leases': ['test_leases.py', [], 300],
       'quotas': ['test_quotas.py', [], 300],
       'limits': ['test_limits.py', [], 200],
+      'etcd_faults': ['test_etcd_faults.py', ['Faults'], 400],
       'fault': ['test_fault.py', [], 300],
       'input': ['test_input.py', [], 300],
       'bootstrap': ['test_bootstrap.py', [], 300],
@@ -137,6 +139,7 @@ if grpc_python_plugin.found()
   # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
   smoke_tests = ['kill_3', 'restart', 'demo', 'entities_commands', 'grpc']
   system_depends = {'demo': [lockstep_demo, machine_kv], 'fault': [lockstep_faults], 'bench': [lockstep_faults],
+    'etcd_faults': [lockstep_faults],
     'calls': service_machines, 'json': [service_machines, machine_kv], 'kit_services': service_machines,
     'kit': [machine_kv], 'kit_mistakes': [machine_kv, threads_alone ? [] : lockstep_sim]}
   foreach name, test : system_tests
