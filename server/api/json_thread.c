@@ -18,7 +18,6 @@
 enum {
     JSON_BATCH_BYTES = 256 << 10, /* of the small jobs' input */
     JSON_JOB_BYTES_MIN = 1024,
-    JSON_BATCH_OUTPUT_BYTES = 4 << 20, /* the rest of a batch waits again */
 };
 
 TAILQ_HEAD(json_jobs, json_job);
@@ -102,8 +101,9 @@ static void *json_thread_run(void *context)
     for (; !atomic_load(&thread->is_ending); park_sleep(&thread->park, UINT64_MAX)) {
         /* acquire: pairs with the release in json_batch_start(). */
         if (!atomic_load_explicit(&thread->is_working, memory_order_acquire)) continue;
+        /* The output counts for no client yet. When it is as large as one response may be, the other jobs wait again. */
         struct json_job *job = TAILQ_FIRST(&thread->batch);
-        for (size_t bytes = 0; job != NULL && bytes < JSON_BATCH_OUTPUT_BYTES; job = TAILQ_NEXT(job, link)) {
+        for (size_t bytes = 0; job != NULL && bytes < job->json_bytes_max; job = TAILQ_NEXT(job, link)) {
             job->error = json_job_run(thread, job);
             bytes += buffer_count(&job->output);
         }

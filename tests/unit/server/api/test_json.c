@@ -31,12 +31,20 @@ static int held_to_protobuf(struct transcoder *transcoder, struct transcode_byte
     return transcode_module_1.to_protobuf(transcoder, type, json, ret, why);
 }
 
+static int held_to_json(struct transcoder *transcoder, struct transcode_bytes type, struct transcode_bytes message,
+                        size_t json_bytes_max, struct transcode_bytes *ret, char why[TRANSCODE_WHY_BYTES])
+{
+    while (is_held) usleep(100);
+    return transcode_module_1.to_json(transcoder, type, message, json_bytes_max, ret, why);
+}
+
 const struct transcode_module *transcode_module_load(char why[TRANSCODE_WHY_BYTES])
 {
     static struct transcode_module module;
     (void)why;
     module = transcode_module_1;
     module.to_protobuf = held_to_protobuf;
+    module.to_json = held_to_json;
     return &module;
 }
 
@@ -132,7 +140,7 @@ END_TEST
 
 START_TEST(a_waiting_call_is_neither_silent_nor_idle_and_ends_at_its_deadline)
 {
-    int fd = begin(POST("/add", "Grpc-Timeout: 15S\r\n"));
+    int fd = begin(POST("/add", "Grpc-Timeout: 15S\r\n") "GET");
     await_asked(1);
     rig_wait(&rig, 14000);
     ck_assert(!has_come(fd, "HTTP") && !is_closed && TAILQ_EMPTY(&rig.api->quotas.idle));
@@ -260,6 +268,7 @@ START_TEST(large_responses_of_many_connections_all_arrive)
     memset(reply + 4, 1, 60000);
     rig.node.reply = reply;
     rig.node.reply_bytes = 60004;
+    rig.api->options.http_body_bytes_max = 400000; /* so that the thread returns batches unfinished */
     for (int i = 0; i < 24; i++) fds[i] = begin(ADD);
     await_asked(24);
     fake_answer(&rig.node, 24, 0);
@@ -300,8 +309,13 @@ START_TEST(a_stop_waits_for_the_answer)
 {
     int fd = begin(ADD);
     await_asked(1);
+    is_held = true;
     api_stop(rig.api);
     fake_answer(&rig.node, 1, 0);
+    rig_settle(&rig);
+    bool is_drained_early = api_drained(rig.api);
+    is_held = false;
+    ck_assert(!is_drained_early);
     RIG_IDLE_UNTIL(&rig, api_drained(rig.api));
     ck_assert(has_come(fd, "Connection: close\r\n\r\n{\"number\":\"9\"}"));
     close(fd);
