@@ -44,16 +44,13 @@ static uint8_t *buffer_make_space(struct buffer *buffer, size_t count)
     /* Move the bytes to the front only if they fill at most half of the memory. Each byte is then moved at
      * most once on average. */
     while (capacity - held < count || (capacity == buffer->capacity_bytes && held > capacity / 2)) capacity *= 2;
-    if (capacity == buffer->capacity_bytes) {
-        memmove(buffer->memory, buffer->memory + buffer->first, held);
-    } else {
-        uint8_t *memory = malloc(capacity);
+    if (capacity != buffer->capacity_bytes) {
+        uint8_t *memory = realloc(buffer->memory, capacity); /* moves the pages of a large block without a copy */
         if (memory == NULL) return NULL;
-        if (held > 0) memcpy(memory, buffer->memory + buffer->first, held);
-        free(buffer->memory);
         buffer->memory = memory;
         buffer->capacity_bytes = capacity;
     }
+    if (buffer->first > 0) memmove(buffer->memory, buffer->memory + buffer->first, held);
     buffer->first = 0;
     buffer->end = held;
     return buffer->memory + held;
