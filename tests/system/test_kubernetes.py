@@ -231,6 +231,8 @@ class Pods(Case):
 
     def test_pods_bootstrap_a_cluster_and_get_new_addresses_and_a_new_volume(self):
         self.assertIn("docker.io/library/" + CONTAINER["image"], self.image.tags)
+        for file in ("etcd-api.so", "etcd.proto", "lockstep-transcode.so", "libprotobuf.so.*"):
+            self.assertTrue(any(self.image.root.glob(f"usr/**/{file}")), file)
         self.start(NAMES[0], "a")  # the other pods' names are not known yet
         self.wait(NAMES[0], "startup")
         self.assertFalse(self.probe(NAMES[0], "readiness"))

@@ -122,7 +122,8 @@ class Installed(Case):
         self.debian.install("/packages/older.deb")
         self.debian.boot()
         for step in (self.refuse_to_start, self.start, self.show_manuals, self.confine, self.back_up, self.survive_kills,
-                     self.upgrade, self.serve_libraries, self.reboot, self.recover_alone, self.found_own_cluster, self.purge):
+                     self.upgrade, self.serve_libraries, self.serve_etcd_api, self.reboot, self.recover_alone, self.found_own_cluster,
+                     self.purge):
             say(step.__name__.replace("_", " "))
             step()
 
@@ -204,7 +205,16 @@ class Installed(Case):
         self.assertEqual(self.sh("lockstep query get from"), "C")
         self.sh("cd /srv; cp -r /usr/share/doc/liblockstep-dev/examples/bank/* .; grep '^cc ' README.md | sh -e; "
                 "lockstep-sim --machine ./bank.so --seeds 2")
+        self.sh("echo '#include <lockstep/service.h>\n#include <lockstep/wire.h>' | cc -fsyntax-only -x c -")
         self.sh("""cd /srv/rust; test -f "$(grep '^lockstep-state' Cargo.toml | cut -d'"' -f2)/lib.rs" """)
+
+    def serve_etcd_api(self):
+        """By JSON, so that the installed transcoder is loaded, too."""
+        self.sh("test -s /usr/share/lockstep/etcd-api/etcd.proto -a -s /usr/share/lockstep/etcd-api/mvcc.proto")
+        self.assertIn('"revision":"2"', self.sh(
+            "cd /srv; lockstep local --machine etcd-api --port 8401 >local.log 2>&1 & trap 'kill $!; wait' EXIT; "
+            "curl --fail --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:8401/health; "
+            """curl --fail 127.0.0.1:8401/v3/kv/put -d '{"key":"aw=="}'"""))
 
     def reboot(self):
         self.debian.halt()
