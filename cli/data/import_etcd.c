@@ -500,7 +500,7 @@ const struct command command_import_etcd = {
     .details =
         "Stop etcd's clients first. The command copies all keys at one revision, with their revisions and versions, "
         "and all leases with their ids and remaining times. It copies neither the history nor users and roles, and "
-        "changes nothing in etcd. Afterwards the cluster's revision is a billion above etcd's, and all earlier "
+        "changes nothing in etcd. Afterwards the cluster's revision is far above etcd's, and all earlier "
         "revisions count as compacted, so clients list again and go on.\n"
         "The cluster must run the machine etcd-api, and must never have been written to. It refuses its clients "
         "until an import is complete; after a failure, run the command again. Needs the permissions \"write\" and "

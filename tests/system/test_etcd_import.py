@@ -48,7 +48,7 @@ class Base(Case):
         self.nodes = self.cluster(machine="etcd-api", **{"nodes": 1, **options}).start()
         flags = [*FAST, *flags, *(["--tls-max-version=TLS1.2"] if settings.FULL else [])]
         self.etcd = self.closing(etcd.Etcd(f"{self.directory}/etcd", "3.5" if settings.FULL else None, flags=flags))
-        self.nodes.settled()
+        until(lambda: all(node.readyz()[0] == 200 for node in self.nodes.nodes), settings.timeout(30), self.nodes.tails)
         self.source = self.closing(etcd.Client(self.etcd.endpoint))
         self.target = self.closing(etcd.Client(self.nodes.endpoints()[-1], self.nodes.identity))
 
@@ -98,8 +98,7 @@ class Import(Base):
         until(lambda: self.source.call("Lease/LeaseTimeToLive", ID=-7).TTL < 599, settings.timeout(10), "the lease is older")
 
         report = self.succeed(f"http://127.0.0.1:{free_port()},http://{self.etcd.endpoint}/")
-        self.assertEqual([report[name] for name in ("keys", "leases", "etcd_revision", "missed_revisions", "revision")],
-                         [1007, 2, revision, 0, revision + 10**9])
+        self.assertEqual([report[name] for name in ("keys", "leases", "etcd_revision", "missed_revisions")], [1007, 2, revision, 0])
         self.check_equal()
         lease = self.target.call("Lease/LeaseTimeToLive", ID=-7, keys=True)
         self.assertEqual((lease.grantedTTL, lease.keys), (600, [b"leased"]))

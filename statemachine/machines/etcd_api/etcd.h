@@ -286,8 +286,8 @@ bool etcd_free_oldest(struct etcd *etcd, int64_t revision);
 /* Run a method: read the head, call the function, and after a command write the head. Returns 0 or a status. */
 int etcd_run(struct lockstep_state *state, struct lockstep_bytes request,
              void (*function)(struct etcd *etcd, struct lockstep_bytes request));
-/* ET9, ET10: go on a billion after a revision of another store, unless this store is further. All before is compacted. */
-void etcd_revision_jump(struct etcd_head *head, int64_t revision);
+/* ET9, ET10: go on far after a revision of another store. All earlier revisions count as compacted. */
+void etcd_revision_jump(struct etcd *etcd, int64_t revision);
 /* ET6: the most that the history may use. Only in a command or a tick. */
 static inline uint64_t etcd_history_bytes_max(const struct etcd *etcd)
 {

@@ -21,9 +21,12 @@ static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
     return true;
 }
 
-void etcd_revision_jump(struct etcd_head *head, int64_t revision)
+void etcd_revision_jump(struct etcd *etcd, int64_t revision)
 {
-    head->revision = MAX(head->revision, revision + INCARNATION_OFFSET);
+    struct etcd_head *head = &etcd->head;
+    /* A query has no time, so only a command or a tick can pass every other store that has had the same origin. */
+    const int64_t time_us = (int64_t)(etcd->state->command->time_ns / 1000);
+    head->revision = MAX(head->revision, MAX(revision + INCARNATION_OFFSET, time_us));
     head->compacted = head->freeable = head->revision;
     head->freed = head->revision - 1;
 }
@@ -34,9 +37,7 @@ static void etcd_begin(struct etcd *etcd, struct lockstep_state *state)
     struct etcd_head *head = &etcd->head;
     *etcd = (struct etcd){.state = state};
     if (etcd_head_read(state, head) && head->cluster_id != command->cluster_id) {
-        /* ET9: a query has no time, so only the first command or tick can pass every lost incarnation. */
-        const int64_t time_us = (int64_t)(command->time_ns / 1000);
-        etcd_revision_jump(head, MAX(head->revision, time_us - INCARNATION_OFFSET));
+        etcd_revision_jump(etcd, head->revision); /* ET9 */
         etcd->is_new_incarnation = true;
         head->term = 0;
     }

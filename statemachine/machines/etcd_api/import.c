@@ -26,7 +26,7 @@ static bool etcd_import_begin(struct etcd *etcd, uint64_t run, struct lockstep_b
         return etcd_refuse(etcd, ETCD_NOT_EMPTY);
     head->import_run = run;
     head->import_phase = ETCD_IMPORT_CLEARING;
-    etcd_revision_jump(head, revision);
+    etcd_revision_jump(etcd, revision);
     return true;
 }
 

@@ -706,6 +706,104 @@ START_TEST(even_an_empty_store_notices_another_cluster_id)
 }
 END_TEST
 
+/* --- ET10 --- */
+
+#define BEGIN "2:{1:1234 3:50}"
+
+static const char *keys(void)
+{
+    struct lockstep_wire_field version;
+    CALL("Range", ALL_KEYS);
+    show_begin();
+    EACH(version, response(0), 2) show_version(version);
+    return shown;
+}
+
+START_TEST(every_step_of_an_import_may_come_twice_or_late)
+{
+    static const char *const steps[] = {BEGIN, "3:{1:'a' 2:7 3:9 4:2 6:5}", "4:{2:5 3:10 4:60}", "5:1"};
+    for (size_t last = 0; last < 4; last++)
+        for (size_t i = 0; i <= last + 1; i++) CALL("Step", "1:1 %s", steps[i <= last ? i : last]);
+    ck_assert_str_eq(keys(), "a@9");
+    CALL("DeleteRange", "1:'a'");
+    for (size_t i = 0; i < 4; i++) CALL("Step", "1:1 %s", steps[i]);
+    ck_assert_str_eq(keys(), "");
+}
+END_TEST
+
+START_TEST(a_new_import_clears_the_previous_one_in_steps_and_shuts_it_out)
+{
+    CALL("Step", "1:1 " BEGIN);
+    for (int i = 0; i < 5000; i++) {
+        WRITE("3:{1:'%d' 2:1 3:1 4:1 6:%d}", i, i + 1);
+        if (i % 1000 == 999) CALL("Step", "1:1");
+    }
+    CALL("Step", "1:2 " BEGIN);
+    ck_assert_int_eq(number_of(response(0), 1), true);
+    ck_assert_ptr_nonnull(strstr(TRY("Step", "1:1 5:1"), "replaced"));
+    CALL("Step", "1:2 " BEGIN);
+    ck_assert_int_eq(number_of(response(0), 1), false);
+    CALL("Step", "1:2 3:{1:'b' 2:1 3:1 4:1} 5:1");
+    ck_assert_str_eq(keys(), "b@1");
+    CALL("LeaseLeases", " ");
+    ck_assert_uint_eq(count_of(response(0), 2), 0);
+}
+END_TEST
+
+START_TEST(imported_leases_run_only_after_the_import)
+{
+    CALL("Step", "1:1 " BEGIN " 3:{1:'a' 2:1 3:1 4:1 6:5} 3:{1:'b' 2:2 3:2 4:1 6:6} 4:{2:5 3:2 4:60} 4:{2:6 3:-1}");
+    ck_assert_uint_eq(etcd_inside_wait(&etcd, 60000), 0);
+    ck_assert_ptr_nonnull(strstr(TRY("LeaseKeepAlive", "1:5"), "import is not complete"));
+    etcd.direct.term++;
+    CALL("Step", "1:1 5:1");
+    (void)etcd_inside_wait(&etcd, 2900);
+    ck_assert_str_eq(keys(), "a@1");
+    (void)etcd_inside_wait(&etcd, 200);
+    ck_assert_str_eq(keys(), "");
+}
+END_TEST
+
+START_TEST(two_imports_of_one_etcd_share_no_revision)
+{
+    CALL("Step", "1:1 " BEGIN " 5:1");
+    const int64_t first = revision();
+    tear_down();
+    set_up();
+    (void)etcd_inside_wait(&etcd, 1000);
+    CALL("Step", "1:1 " BEGIN " 5:1");
+    ck_assert_int_eq(revision(), first + 1000000);
+}
+END_TEST
+
+START_TEST(a_store_that_has_had_a_key_or_has_a_lease_takes_no_import)
+{
+    CALL("LeaseGrant", "1:60 2:5");
+    ck_assert_ptr_nonnull(strstr(TRY("Step", "1:1 " BEGIN), "not empty"));
+    CALL("Put", "1:'a' 3:5");
+    CALL("LeaseRevoke", "1:5");
+    ck_assert_ptr_nonnull(strstr(TRY("Step", "1:1 " BEGIN), "not empty"));
+}
+END_TEST
+
+START_TEST(an_import_refuses_what_no_etcd_has)
+{
+    static const char *const fields[] = {"3:{2:1 3:1 4:1}",
+                                         "3:{1:'a' 2:2 3:1 4:1}",
+                                         "3:{1:'a' 2:1 3:1}",
+                                         "3:{1:'a' 2:1 3:9000000000000000 4:1}",
+                                         "4:{3:1 4:1}",
+                                         "4:{2:5 4:9000000001}",
+                                         "3:{1:'a' 2:1 3:1 4:1 5:*1572864}"};
+    CALL("Step", "1:1 " BEGIN);
+    for (size_t i = 0; i < sizeof fields / sizeof *fields; i++) {
+        (void)TRY("Step", "1:1 %s", fields[i]);
+        ck_assert_msg(etcd.status == LOCKSTEP_GRPC_INVALID_ARGUMENT, "%s", fields[i]);
+    }
+    CALL("Step", "1:1 3:{1:'a' 2:1 3:1 4:1 5:*1572863}");
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
@@ -735,6 +833,12 @@ static void add(TCase *tests)
     tcase_add_test(tests, only_a_node_query_names_its_member);
     tcase_add_test(tests, another_cluster_id_moves_the_revision_and_compacts_the_past);
     tcase_add_test(tests, even_an_empty_store_notices_another_cluster_id);
+    tcase_add_test(tests, every_step_of_an_import_may_come_twice_or_late);
+    tcase_add_test(tests, a_new_import_clears_the_previous_one_in_steps_and_shuts_it_out);
+    tcase_add_test(tests, imported_leases_run_only_after_the_import);
+    tcase_add_test(tests, two_imports_of_one_etcd_share_no_revision);
+    tcase_add_test(tests, a_store_that_has_had_a_key_or_has_a_lease_takes_no_import);
+    tcase_add_test(tests, an_import_refuses_what_no_etcd_has);
 }
 
 int main(void)
