@@ -641,14 +641,11 @@ END_TEST
 
 START_TEST(only_a_node_query_names_its_member)
 {
-#define FIXED(tag, low)                tag low "\0\0\0\0\0\0\0"
-#define MEMBER(length, name, id, rest) "\xaa\x01" length "\x0a\x02" name FIXED("\x11", id) rest
-    /* Member n2 is a learner with TLS, n1 leads, and n3 is not admitted yet. */
-    static const char node[] =
-        FIXED("\x21", "\x02") "\x3a\x02n1\xb0\x02\x01" MEMBER("\x16", "n1", "\x01", "\x28\x01\x4a\x05voter")
-            MEMBER("\x1b", "n2", "\x02", "\x1a\x03h:1\x4a\x07learner") MEMBER("\x16", "n3", "\x03",
-                                                                              "\x4a\x07"
-                                                                              "dialled");
+    /* A StatusResponse: this node is member 2 and has TLS, n1 leads, n2 is a learner, and n3 is not admitted yet. */
+    static const char node[] = "\x21\2\0\0\0\0\0\0\0\x3a\2n1\xb0\2\1"
+                               "\xaa\1\x16\x0a\2n1\x11\1\0\0\0\0\0\0\0\x28\1\x4a\5voter"
+                               "\xaa\1\x1b\x0a\2n2\x11\2\0\0\0\0\0\0\0\x1a\3h:1\x4a\7learner"
+                               "\xaa\1\x16\x0a\2n3\x11\3\0\0\0\0\0\0\0\x4a\7dialled";
     etcd.step.node = (struct lockstep_bytes){node, sizeof node - 1};
     etcd.direct.term = 4;
     CALL("Put", "1:'a'");
