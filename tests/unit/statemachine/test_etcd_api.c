@@ -562,6 +562,19 @@ START_TEST(a_full_store_refuses_only_what_adds_live_data)
 }
 END_TEST
 
+/* A deletion adds more history than it removes live data, and lockstep refuses any growth above the quota. */
+START_TEST(above_the_quota_a_deletion_frees_as_much_history_as_it_needs)
+{
+    fill(20000, "");
+    etcd_inside_set_quota(&etcd, 1500000);
+    CALL("DeleteRange", "1:'k00000' 2:'k01900'");
+    ck_assert_uint_gt(pair_count(), 30000); /* the rest of the excess is left to later commands */
+    for (int i = 0; i < 30; i++) CALL("Txn", " ");
+    ck_assert_uint_eq(pair_count(), 1 + 18100);
+    CALL("DeleteRange", "1:'k01900' 2:'k02000'");
+}
+END_TEST
+
 START_TEST(a_deletion_that_exceeds_the_history_is_compacted_at_once)
 {
     etcd_inside_set_quota(&etcd, 800000);
@@ -823,6 +836,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, each_compaction_has_its_grace_and_then_is_freed_in_steps);
     tcase_add_test(tests, without_compaction_the_history_keeps_to_a_quarter_of_the_quota);
     tcase_add_loop_test(tests, a_full_store_refuses_only_what_adds_live_data, 0, 2);
+    tcase_add_test(tests, above_the_quota_a_deletion_frees_as_much_history_as_it_needs);
     tcase_add_test(tests, a_deletion_that_exceeds_the_history_is_compacted_at_once);
     tcase_add_test(tests, a_lease_ends_at_its_deadline_and_takes_its_keys_in_one_revision);
     tcase_add_test(tests, an_outage_ends_no_lease_and_an_election_renews_none);
