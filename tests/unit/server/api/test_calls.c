@@ -239,6 +239,19 @@ START_TEST(path_is_unknown_only_when_the_machine_has_started) /* SV4, SV5 */
 }
 END_TEST
 
+START_TEST(refusal_ends_a_call_with_the_status_and_text_of_the_machine) /* SV5, SV10 */
+{
+    struct client_call *call = start(0, _i == 0 ? COUNTER "AddEach" : COUNTER "Talk", true);
+    const struct reply refusal = {.code = GRPC_NOT_FOUND, .body = (const uint8_t *)"no", .body_bytes = 2};
+    if (_i == 0) rig.node.owner.proposed(rig.node.owner.context, rig.node.asked[rig.node.answered_count++].tag, &refusal);
+    if (_i == 1) give((struct step_chunk){.status = GRPC_NOT_FOUND, .is_refusal = true, .text = {"no", 2}});
+    rig_settle(&rig);
+    ck_assert(call->ends == 1 && call->status == GRPC_NOT_FOUND && call->messages == 0);
+    ck_assert_str_eq(call->message, "no");
+    ck_assert_str_eq(call->outcome, "refused");
+}
+END_TEST
+
 START_TEST(client_cannot_write_a_call_itself)
 {
     uint8_t bytes[64];
@@ -365,6 +378,7 @@ static void add(TCase *tests)
                         sizeof key_answers / sizeof *key_answers);
     tcase_add_test(tests, key_that_cannot_count_is_refused);
     tcase_add_test(tests, path_is_unknown_only_when_the_machine_has_started);
+    tcase_add_loop_test(tests, refusal_ends_a_call_with_the_status_and_text_of_the_machine, 0, 2);
     tcase_add_test(tests, client_cannot_write_a_call_itself);
     tcase_add_test(tests, stream_of_commands_has_one_command_in_the_node);
     tcase_add_test(tests, stream_gets_a_step_for_its_events_and_once_a_second);
