@@ -2,7 +2,7 @@
 /* clients.c - the clients' requests, the answers, and the checks of those answers.
  * An operation is a client's request; a call is one attempt at one node. A call that was surely not appended is retried
  * elsewhere. A call with an unknown outcome ends the operation as unknown, unless the client has a session. Such a
- * client repeats the same seq, at any node, until the outcome is known.
+ * client repeats the same seq, at any node, until the outcome is known. An idempotency key serves in the same way.
  * README.md words the rules that are checked here:
  *   L1  each call is answered once, unless the node dies
  *   L2  answers agree with the log
@@ -49,7 +49,8 @@ struct operation {
     uint16_t kind;        /* enum command_kind; not 0 = a session command */
     bool is_call;         /* of the method Apply; the payload begins with the path */
     unsigned incarnation; /* world.incarnations when the operation began */
-    uint64_t session, seq;
+    uint64_t session, seq;        /* or the id of a key */
+    bool is_repeated;             /* a command that is sent again if its outcome is unknown */
     unsigned session_incarnation; /* world.incarnations when the session was opened */
     uint64_t command_hash;        /* as checks.c sees the command */
     uint32_t calls;
@@ -156,6 +157,11 @@ static void back_off(struct world *world, struct client *client, bool elsewhere)
     if (elsewhere) client->node = (unsigned)random_below(&world->random, world->plan.nodes);
 }
 
+static bool operation_has_seq(const struct operation *operation)
+{
+    return operation->seq != 0 && !session_is_key(operation->session);
+}
+
 /* Make one attempt at the node that the client has chosen. */
 static void call(struct world *world, struct client *client)
 {
@@ -175,7 +181,7 @@ static void call(struct world *world, struct client *client)
         c->cluster_id = client->told_cluster_id;
         c->min_incarnation = client->told_incarnation;
     }
-    c->outcome = operation->seq != 0 && operation->calls++ > 0 && random_chance(&world->random, 1, 4);
+    c->outcome = operation_has_seq(operation) && operation->calls++ > 0 && random_chance(&world->random, 1, 4);
     if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* down or overloaded */
         c->state = CALL_ENDED;
         back_off(world, client, true);
@@ -191,7 +197,7 @@ static void call(struct world *world, struct client *client)
 }
 
 /* SV2: make the operation a call of the witness's service, if the command then still fits. */
-static void operation_make_call(const struct world *world, struct operation *operation)
+static void operation_make_call(struct world *world, struct operation *operation)
 {
     struct workload_operation *what = &operation->what;
     if (what->query || what->is_of_operator ||
@@ -203,6 +209,14 @@ static void operation_make_call(const struct world *world, struct operation *ope
     memcpy(what->payload, SIM_APPLY_PATH, sizeof SIM_APPLY_PATH);
     what->payload_bytes += sizeof SIM_APPLY_PATH;
     operation->is_call = true;
+    /* SV11: a key is surely kept only as long as the table has never been full. */
+    uint64_t *count = &world->counts[COUNT_KEYS];
+    if (random_chance(&world->random, 1, 4) || (!world->plan.evicts_keys && *count == world->plan.sessions.keys_max)) return;
+    const struct key_id id = key_id_of(NULL, count, sizeof *count);
+    ++*count;
+    operation->session = id.session;
+    operation->seq = id.seq;
+    operation->is_repeated = !world->plan.evicts_keys;
 }
 
 static void begin(struct world *world, struct client *client)
@@ -230,6 +244,7 @@ static void begin(struct world *world, struct client *client)
         if (!operation->is_call && client->has_sessions && !operation->what.query && !operation->what.is_of_operator) {
             operation->session = client->session;
             operation->seq = ++client->seq;
+            operation->is_repeated = true;
         }
     }
     operation->command_hash =
@@ -285,6 +300,7 @@ static void end(struct world *world, struct client *client, bool known, bool non
         if (c->incarnation == world->incarnations) told(world, c->index);
         world->applied_operations++;
         world->counts[COUNT_CALLS] += operation->is_call;
+        world->counts[COUNT_REPEATED_KEYS] += session_is_key(operation->session) && operation->possible > 1;
         /* A node may answer LOCAL and BOUNDED_STALE reads alone, so those reads show no progress. */
         if (operation->what.consistency == NODE_LINEARIZABLE || operation->what.consistency == NODE_FOLLOWER)
             world->newest_known_call_ns = operation->called_ns;
@@ -298,7 +314,7 @@ static void hear(struct world *world, struct client *client)
     const struct call *c = &world->calls[client->call];
     const struct operation *operation = &world->operations[c->operation];
     bool late = world->now_ns >= client->give_up_ns;
-    bool again = operation->what.query || operation->seq != 0;
+    bool again = operation->what.query || operation->is_repeated;
     /* A session that was refused for lack of space shows progress too, because the command was applied. */
     if (c->error == LOCKSTEP_EFULL && c->position != 0) world->newest_known_call_ns = operation->called_ns;
     if (c->error == 0) {
@@ -328,7 +344,7 @@ static void no_answer(struct world *world, struct client *client)
 {
     struct operation *operation = &world->operations[client->operation];
     client->node = (unsigned)random_below(&world->random, world->plan.nodes);
-    if (operation->seq != 0 && world->now_ns < client->give_up_ns)
+    if (operation->is_repeated && world->now_ns < client->give_up_ns)
         call(world, client);
     else
         end(world, client, false, operation->what.query);
@@ -404,7 +420,7 @@ static bool leaves(const struct member *m)
 /* L2: a session works only in the incarnation of the cluster in which it was opened. */
 static void check_session(struct world *world, const struct operation *operation, uint64_t call)
 {
-    if (operation->session != 0 && operation->session_incarnation != world->incarnations)
+    if (operation->session != 0 && !session_is_key(operation->session) && operation->session_incarnation != world->incarnations)
         world_violated(world,
                        "L2: call %llu is answered in session %016llx, which another incarnation of the cluster opened",
                        (unsigned long long)call, (unsigned long long)operation->session);
@@ -444,6 +460,9 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
     }
     struct operation *operation = &world->operations[world->calls[tag].operation];
     machine_changes_check_answer(world, operation->session, operation->seq, outcome);
+    if (outcome->error != 0 && outcome->code == SESSIONS_CODE_KEY && outcome->error != LOCKSTEP_EREPLIED &&
+        (outcome->error != LOCKSTEP_EFULL || !world->plan.evicts_keys))
+        world_violated(world, "L2: call %llu is refused for its key without a reason", (unsigned long long)tag);
     if (outcome->error == 0) {
         if (operation->kind == COMMAND_MACHINE)
             checks_told(world, outcome->position, outcome->index, operation->command_hash, outcome->code, outcome->body,
@@ -565,7 +584,7 @@ void clients_arrive(struct world *world, struct member *m)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ASK, c->client, number, what->query, operation->command_hash);
     bool forward = random_chance(&world->random, world->plan.forward_per_1000, 1000);
     const char *name = world->plan.clients % 2 == 0 ? "billing" : NULL; /* one name, so that any client may end a job */
-    if (operation->seq != 0 && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
+    if (operation_has_seq(operation) && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
     int rc;
     if (c->outcome) {
         struct node_query query = {.client = name, .session = operation->session, .seq = operation->seq};

@@ -290,6 +290,8 @@ static void summary(uint64_t real_us)
         [COUNT_LAGS] = "transfers past a slow replica",
         [COUNT_WATCHED] = "items watched",
         [COUNT_CALLS] = "calls",
+        [COUNT_KEYS] = "keys",
+        [COUNT_REPEATED_KEYS] = "answers after a repetition with a key",
         [COUNT_STEPS] = "steps of streams",
         [COUNT_REPEATED_STEPS] = "steps repeated after a chunk",
         [COUNT_PROMISES] = "tests of may_fail",

@@ -278,6 +278,8 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
         plan->clock_error_ns = (int64_t)(random_between(&r, 1, 48) * 3600 * SIM_S) * (random_chance(&r, 1, 3) ? -1 : 1);
     random_seed(&r, seed ^ UINT64_C(0x63616c6c));
     plan->has_service = random_chance(&r, 1, 3);
+    plan->evicts_keys = plan->has_service && random_chance(&r, 1, 4);
+    if (plan->has_service) plan->sessions.keys_max = plan->evicts_keys ? (uint32_t)spread(&r, 2, 64) : 2048;
 }
 
 void plan_print(const struct sim_plan *plan, FILE *to)
@@ -298,7 +300,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
         plan->think_ns_max / SIM_MS, plan->large_per_1000, plan->query_per_1000, plan->sessions_per_100,
         plan->sessions.expiry_ns / SIM_MS, plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S,
         plan->faults_from_bootstrap ? " from bootstrap" : "", plan->hears + 1, plan->keeps_flag ? " bootstrap" : "");
-    if (plan->has_service) fprintf(to, " service");
+    if (plan->has_service) fprintf(to, " service keys=%u", plan->sessions.keys_max);
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)
         fprintf(to, " call_timeout=%" PRIu64 "ms%s%s%s", plan->call_timeout_ns / SIM_MS,

@@ -91,6 +91,7 @@ struct sim_plan {
     uint32_t sessions_per_100; /* of the clients, those that have sessions */
     struct session_limits sessions;
     bool has_service; /* the witness has a service: half of the clients call it, and there are streams */
+    bool evicts_keys; /* sessions.keys_max is small, so clients do not rely on their idempotency keys */
     bool has_keeper;  /* a client that only keeps its session alive */
     uint64_t client_timeout_ns;
     /* Nodes of one host share memory. */
