@@ -46,9 +46,9 @@ struct call {
 
 struct operation {
     struct workload_operation what;
-    uint16_t kind;        /* enum command_kind; not 0 = a session command */
-    bool is_call;         /* of the method Apply; the payload begins with the path */
-    unsigned incarnation; /* world.incarnations when the operation began */
+    uint16_t kind;                /* enum command_kind; not 0 = a session command */
+    bool is_call;                 /* of the method Apply; the payload begins with the path */
+    unsigned incarnation;         /* world.incarnations when the operation began */
     uint64_t session, seq;        /* or the id of a key */
     bool is_repeated;             /* a command that is sent again if its outcome is unknown */
     unsigned session_incarnation; /* world.incarnations when the session was opened */
@@ -211,7 +211,8 @@ static void operation_make_call(struct world *world, struct operation *operation
     operation->is_call = true;
     /* SV11: a key is surely kept only as long as the table has never been full. */
     uint64_t *count = &world->counts[COUNT_KEYS];
-    if (random_chance(&world->random, 1, 4) || (!world->plan.evicts_keys && *count == world->plan.sessions.keys_max)) return;
+    if (random_chance(&world->random, 1, 4) || (!world->plan.evicts_keys && *count == world->plan.sessions.keys_max))
+        return;
     const struct key_id id = key_id_of(NULL, count, sizeof *count);
     ++*count;
     operation->session = id.session;
@@ -420,7 +421,8 @@ static bool leaves(const struct member *m)
 /* L2: a session works only in the incarnation of the cluster in which it was opened. */
 static void check_session(struct world *world, const struct operation *operation, uint64_t call)
 {
-    if (operation->session != 0 && !session_is_key(operation->session) && operation->session_incarnation != world->incarnations)
+    if (operation->session != 0 && !session_is_key(operation->session) &&
+        operation->session_incarnation != world->incarnations)
         world_violated(world,
                        "L2: call %llu is answered in session %016llx, which another incarnation of the cluster opened",
                        (unsigned long long)call, (unsigned long long)operation->session);

@@ -243,7 +243,8 @@ START_TEST(refusal_ends_a_call_with_the_status_and_text_of_the_machine) /* SV5, 
 {
     struct client_call *call = start(0, _i == 0 ? COUNTER "AddEach" : COUNTER "Talk", true);
     const struct reply refusal = {.code = GRPC_NOT_FOUND, .body = (const uint8_t *)"no", .body_bytes = 2};
-    if (_i == 0) rig.node.owner.proposed(rig.node.owner.context, rig.node.asked[rig.node.answered_count++].tag, &refusal);
+    if (_i == 0)
+        rig.node.owner.proposed(rig.node.owner.context, rig.node.asked[rig.node.answered_count++].tag, &refusal);
     if (_i == 1) give((struct step_chunk){.status = GRPC_NOT_FOUND, .is_refusal = true, .text = {"no", 2}});
     rig_settle(&rig);
     ck_assert(call->ends == 1 && call->status == GRPC_NOT_FOUND && call->messages == 0);
