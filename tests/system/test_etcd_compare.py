@@ -228,6 +228,8 @@ class Comparison(Case):
 
     def create_watch(self, request):
         start = request.get("start_revision", 0)
+        if start < 0 and self.requests.compacted <= 0:  # Differs: in etcd, such a watch can stay silent
+            start = request["start_revision"] = 1
         if self.old and start and start == self.requests.compacted:  # Differs: etcd 3.4 loses that revision's deletions
             start = request["start_revision"] = start + 1
         response = self.exchange({"create_request": request})
