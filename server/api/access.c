@@ -3,6 +3,7 @@
 #include "server/api/access.h"
 
 #include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -28,19 +29,33 @@ static unsigned access_permission_parse(const struct config_value *value)
     return 0;
 }
 
+/* Whether the text is the path of a machine's method, or such a path with a star in place of the method's name. */
+static bool access_path_is_valid(const char *text)
+{
+    static const char letters[] = ".0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz";
+    if (text[0] != '/' || strlen(text) > LOCKSTEP_METHOD_PATH_BYTES_MAX) return false;
+    const char *slash = text + 1 + strspn(text + 1, letters), *method = slash + 1;
+    if (slash == text + 1 || *slash != '/' || *method == 0) return false;
+    return strcmp(method, "*") == 0 || method[strspn(method, letters + 1)] == 0;
+}
+
 /* The calls that a limited permission such as "write:order" opens; 0 if the value is no such permission. */
 static unsigned access_limited_parse(const struct config_value *value)
 {
     static const struct {
         const char *prefix;
         unsigned permissions;
-    } kinds[] = {
-        {"read:", PERMISSION_READ}, {"write:", PERMISSION_WRITE}, {"work:", PERMISSION_READ | PERMISSION_WRITE}};
+        bool (*is_valid)(const char *text);
+    } kinds[] = {{"read:", PERMISSION_READ, name_is_valid},
+                 {"write:", PERMISSION_WRITE, name_is_valid},
+                 {"work:", PERMISSION_READ | PERMISSION_WRITE, name_is_valid},
+                 {"read:", PERMISSION_READ, access_path_is_valid},
+                 {"write:", PERMISSION_WRITE, access_path_is_valid}};
     static_assert(sizeof "write" + LOCKSTEP_WORD_BYTES <= ACCESS_LIMITED_BYTES, "the longest permission fits");
     for (size_t i = 0; value->type == CONFIG_STRING && i < sizeof kinds / sizeof *kinds; i++) {
         const char *text = value->as.string.text;
         size_t bytes = strlen(kinds[i].prefix);
-        if (strncmp(text, kinds[i].prefix, bytes) == 0 && name_is_valid(text + bytes)) return kinds[i].permissions;
+        if (strncmp(text, kinds[i].prefix, bytes) == 0 && kinds[i].is_valid(text + bytes)) return kinds[i].permissions;
     }
     return 0;
 }
@@ -86,7 +101,8 @@ static bool access_row_read(const struct config *config, const struct config_val
                 text_append(known, sizeof known, "%s\"%s\"", i == 0 ? "" : ", ", permission_names[i]);
             config_complain(
                 config, value->place, error,
-                "%s has an unknown permission; write one of %s, \"read:TYPE\", \"write:TYPE\", \"work:QUEUE\"",
+                "%s has an unknown permission; write one of %s, \"read:TYPE\", \"write:TYPE\", \"work:QUEUE\", "
+                "\"read:/SERVICE/METHOD\", \"write:/SERVICE/*\"",
                 list->key, known);
             return false;
         }
@@ -210,6 +226,14 @@ bool access_row_has(const struct access_row *row, const char *word, const char *
         if (strncmp(text, word, bytes) == 0 && strcmp(text + bytes + 1, name) == 0) return true;
     }
     return false;
+}
+
+bool access_row_has_method(const struct access_row *row, enum permission permission, const char *path)
+{
+    const char *word = access_permission_name(permission);
+    char service[ACCESS_LIMITED_BYTES];
+    snprintf(service, sizeof service, "%.*s/*", (int)(strrchr(path, '/') - path), path);
+    return access_row_has(row, word, path) || access_row_has(row, word, service);
 }
 
 unsigned access_permissions(const struct access *access, const struct holder *holder)

@@ -5,19 +5,20 @@
 #define LOCKSTEP_SERVER_API_ACCESS_H
 
 #include "base/config.h"
+#include "lockstep/service.h"
 #include "proto/certificate_map.h"
 #include "proto/rpc.h"
 
 enum {
     ACCESS_LIMITED_MAX = 64,
-    ACCESS_LIMITED_BYTES = 40,
+    ACCESS_LIMITED_BYTES = sizeof "write:" + LOCKSTEP_METHOD_PATH_BYTES_MAX,
 };
 
 struct access_row {
     char name[CERTIFICATE_NAME_BYTES_MAX];
     unsigned permissions; /* a set of enum permission */
-    /* F10: permissions such as "write:order", sorted and without repetitions, and the permissions whose calls they
-     * open. */
+    /* F10: permissions such as "write:order" or "write:/bank.v1.Bank/Deposit", sorted and without repetitions, and the
+     * permissions whose calls they open. */
     unsigned limited_permissions, limited_count;
     char limited[ACCESS_LIMITED_MAX][ACCESS_LIMITED_BYTES];
 };
@@ -40,6 +41,8 @@ void access_close(struct access *access);
 const struct access_row *access_row_of(const struct access *access, const struct holder *holder);
 /* Whether the row has a limited permission with this word and this name. */
 bool access_row_has(const struct access_row *row, const char *word, const char *name);
+/* Whether the row has this permission, limited to the method with this path or to the method's service. */
+bool access_row_has_method(const struct access_row *row, enum permission permission, const char *path);
 /* The holder's set of permissions, without the limited ones. Only clients have permissions. O(log count). */
 unsigned access_permissions(const struct access *access, const struct holder *holder);
 /* The word for one permission, as in the file. */
