@@ -63,9 +63,9 @@ enum { PERMISSIONS_ALL = 2 * PERMISSION_BACKUP - 1 };
     X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", PERMISSION_MONITOR, RPC_IDEMPOTENT)       \
     X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", PERMISSION_MONITOR, RPC_STREAMING)        \
     X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",                  \
-      PERMISSION_MONITOR, RPC_STREAMING)                                                                               \
+      PERMISSION_MONITOR | PERMISSION_READ | PERMISSION_WRITE, RPC_STREAMING)                                          \
     X(RPC_REFLECTION_ALPHA, method_reflection, "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",       \
-      PERMISSION_MONITOR, RPC_STREAMING)
+      PERMISSION_MONITOR | PERMISSION_READ | PERMISSION_WRITE, RPC_STREAMING)
 
 enum rpc {
 #define RPC_NAME(name, handler, path, permission, flags) name,

@@ -102,6 +102,20 @@ const struct service_method *service_table_find(const struct service_table *tabl
     return NULL;
 }
 
+struct lockstep_bytes service_name_of(const struct service_method *method)
+{
+    return (struct lockstep_bytes){method->path + 1, strcspn(method->path + 1, "/")};
+}
+
+const struct service_method *service_table_find_service(const struct service_table *table, struct lockstep_bytes name)
+{
+    for (size_t i = 0; table != NULL && i < table->method_count; i++) {
+        const struct lockstep_bytes found = service_name_of(&table->methods[i]);
+        if (found.count == name.count && memcmp(found.at, name.at, name.count) == 0) return &table->methods[i];
+    }
+    return NULL;
+}
+
 bool service_path_is_reserved(struct lockstep_bytes path)
 {
     static const char *const prefixes[] = {"/lockstep.v1.", "/grpc.health.", "/grpc.reflection."};

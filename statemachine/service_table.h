@@ -47,6 +47,10 @@ int service_table_make(const struct lockstep_service *service, struct service_ta
  * is_http  the path may also be one of a method's http_paths */
 const struct service_method *service_table_find(const struct service_table *table, struct lockstep_bytes path,
                                                 bool is_http);
+/* The full name of the method's service, such as "bank.v1.Bank"; within `method`. */
+struct lockstep_bytes service_name_of(const struct service_method *method);
+/* The first method of the service with this name; NULL = there is none, or `table` is NULL. O(methods). */
+const struct service_method *service_table_find_service(const struct service_table *table, struct lockstep_bytes name);
 /* Whether lockstep itself serves this path, or may do so later. */
 bool service_path_is_reserved(struct lockstep_bytes path);
 

@@ -192,7 +192,17 @@ int admission_check_command(struct call *call, const struct propose_request *req
 int admission_check_method(struct call *call)
 {
     if ((call->unlimited_permissions & call->permission) != 0) return 0;
-    return admission_deny_request(call, access_permission_name(call->permission), "");
+    if (call->permission == invocation_permission(NULL)) return 0; /* checked again when the method is known */
+    const struct connection *connection = call->connection;
+    const char *word = access_permission_name(call->permission);
+    if ((admission_unlimited_permissions(connection) & call->permission) != 0) return 0; /* granted meanwhile */
+    if ((admission_permissions(connection) & call->permission) == 0) return admission_deny_request(call, word, "");
+    if (access_row_has_method(access_row_of(connection->api->options.access, tls_other(connection->tls)),
+                              call->permission, call->path))
+        return 0;
+    char limited[ACCESS_LIMITED_BYTES];
+    snprintf(limited, sizeof limited, "%s:%s", word, call->path);
+    return admission_deny_request(call, limited, "");
 }
 
 int admission_check_watch(struct call *call, const struct history_cursor *cursor)

@@ -46,7 +46,7 @@ void admission_leave(struct connection *connection);
 
 /* --- permissions --- */
 
-/* The connection's present set of permissions, including those that are limited to types or queues. */
+/* The connection's present set of permissions, including those that are limited to types, queues or methods. */
 unsigned admission_permissions(const struct connection *connection);
 /* Record that the connection lacks the permission for this path, and return the answer for the client. */
 struct admission_denial admission_deny(struct connection *connection, const char *path, enum permission permission);

@@ -197,7 +197,8 @@ struct call {
     struct watcher *watcher;       /* Watch, or an invocation that waits for an event */
                                    /* Watch of grpc.health.v1 */
     LIST_ENTRY(call) watch_link;
-    int service;      /* enum health_service; -1: not chosen yet */
+    char *service; /* the name; NULL: not chosen yet */
+    size_t service_bytes;
     int watch_status; /* the last status sent; -1: none */
 };
 
@@ -269,8 +270,9 @@ struct api {
     struct invocations invocations;
     struct json_thread *json; /* NULL before the first call with JSON */
     struct call_list watches;
-    uint8_t health[3]; /* the last status sent to watchers, by service */
-    bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
+    uint8_t health[3];          /* the last status sent to watchers, by service */
+    uint64_t health_table_hash; /* of the machine's service at that time */
+    bool changed;               /* the node's status may have changed: tell the watchers at the next flush */
     uint64_t scanned_ns;
     size_t heap_peak_bytes;   /* see api_memory_return() */
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */

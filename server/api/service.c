@@ -572,7 +572,6 @@ void call_open(struct connection *connection, struct grpc_call *grpc, const stru
                           .deadline_ns = deadline_of(api, unary, request->timeout_ns),
                           .work = WORK_NONE,
                           .may_forward = unary ? !says_forward(request, "no") : says_forward(request, "yes"),
-                          .service = -1,
                           .watch_status = -1};
     if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(api, call->deadline_ns), call, tick_link);
     api->call_count++;

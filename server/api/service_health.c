@@ -2,21 +2,31 @@
 /* service_health.c - grpc.health.v1: Check and Watch. Thread: loop.
  *   ""                      this process serves
  *   "lockstep.v1.Lockstep"  this node can serve commands and queries: a leader is known, and the node has applied up
- *   to
- *                           a recent commit
+ *                           to a recent commit
+ *   "bank.v1.Bank"          the same, for each service of the machine's active version (SV12)
  *   "lockstep.leader"       this node leads: a load balancer that watches this service finds the leader
  *   HealthCheckRequest {string service = 1}, HealthCheckResponse {ServingStatus status = 1}. */
+
+#include <sys/param.h>
 
 #include "server/api/internal.h"
 
 enum health_service { HEALTH_PROCESS, HEALTH_LOCKSTEP, HEALTH_LEADER, HEALTH_UNKNOWN };
 enum serving { SERVING = 1, NOT_SERVING = 2, SERVICE_UNKNOWN = 3 };
 
-/* Read a request; on failure, end the call with an error. ret  false: the call has ended */
-static bool service_read(struct call *call, const uint8_t *bytes, size_t n, enum health_service *ret)
+static enum health_service health_service_of(const struct api *api, struct grpc_text name)
 {
     static const char *const names[] = {
         [HEALTH_PROCESS] = "", [HEALTH_LOCKSTEP] = "lockstep.v1.Lockstep", [HEALTH_LEADER] = "lockstep.leader"};
+    for (int i = 0; i < HEALTH_UNKNOWN; i++)
+        if (grpc_text_equals(name, names[i])) return (enum health_service)i;
+    const struct lockstep_bytes bytes = {name.at, name.bytes};
+    return service_table_find_service(node_service(api->node), bytes) != NULL ? HEALTH_LOCKSTEP : HEALTH_UNKNOWN;
+}
+
+/* Read a request; on failure, end the call with an error. ret  false: the call has ended */
+static bool service_read(struct call *call, const uint8_t *bytes, size_t n, struct grpc_text *ret)
+{
     struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct lockstep_wire_field field;
     struct grpc_text name = {"", 0};
@@ -24,9 +34,7 @@ static bool service_read(struct call *call, const uint8_t *bytes, size_t n, enum
     while ((rc = lockstep_wire_next(&wire, &field)) == 1)
         if (field.number == 1 && field.type == LOCKSTEP_WIRE_BYTES)
             name = (struct grpc_text){(const char *)field.bytes, field.count};
-    *ret = HEALTH_UNKNOWN;
-    for (int i = 0; i < HEALTH_UNKNOWN; i++)
-        if (grpc_text_equals(name, names[i])) *ret = (enum health_service)i;
+    *ret = (struct grpc_text){name.at, MIN(name.bytes, LOCKSTEP_METHOD_PATH_BYTES_MAX)}; /* longer than any service */
     if (rc != 0) call_fail(call, LOCKSTEP_EINVAL, "the request");
     return rc == 0;
 }
@@ -48,12 +56,15 @@ static size_t response_put(uint8_t to[2], enum serving status)
 
 static void health_check_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    enum health_service service;
+    struct api *api = call->connection->api;
+    struct grpc_text name;
     uint8_t response[2];
-    if (!service_read(call, bytes, n, &service)) return;
-    enum serving status = health_status_of(call->connection->api, service);
+    if (!service_read(call, bytes, n, &name)) return;
+    enum serving status = health_status_of(api, health_service_of(api, name));
     if (status == SERVICE_UNKNOWN)
-        call_finish(call, GRPC_NOT_FOUND, "no such service; known are \"\", lockstep.v1.Lockstep and lockstep.leader");
+        call_finish(call, GRPC_NOT_FOUND,
+                    "no such service; known are \"\", lockstep.v1.Lockstep, lockstep.leader, and the services of a "
+                    "running machine");
     else
         call_answer(call, response, response_put(response, status));
 }
@@ -62,8 +73,10 @@ static void health_check_message(struct call *call, const uint8_t *bytes, size_t
  * sent later. */
 static void health_watch_writable(struct call *call)
 {
+    struct api *api = call->connection->api;
     uint8_t response[2];
-    enum serving status = health_status_of(call->connection->api, (enum health_service)call->service);
+    enum serving status =
+        health_status_of(api, health_service_of(api, (struct grpc_text){call->service, call->service_bytes}));
     if ((int)status == call->watch_status) return;
     if (grpc_call_reply(call->grpc, response, response_put(response, status)) != 0) return;
     call->watch_status = (int)status;
@@ -73,25 +86,34 @@ static void health_watch_writable(struct call *call)
 static void health_watch_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct api *api = call->connection->api;
-    enum health_service service;
-    if (call->service >= 0) {
+    struct grpc_text name;
+    if (call->service != NULL) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
         return;
     }
-    if (!service_read(call, bytes, n, &service)) return;
-    call->service = (int)service;
+    if (!service_read(call, bytes, n, &name)) return;
+    call->service = pool_take(&call->connection->budget, name.bytes + 1);
+    if (call->service == NULL) {
+        call_fail_quota(call, QUOTA_MEMORY);
+        return;
+    }
+    memcpy(call->service, name.at, call->service_bytes = name.bytes);
     LIST_INSERT_HEAD(&api->watches, call, watch_link);
     health_watch_writable(call);
 }
 
 static void health_watch_end(struct call *call)
 {
-    if (call->service >= 0) LIST_REMOVE(call, watch_link);
+    if (call->service != NULL) LIST_REMOVE(call, watch_link);
+    pool_give(&call->connection->budget, call->service);
 }
 
 void health_tell(struct api *api)
 {
-    bool changed = false;
+    const struct service_table *table = node_service(api->node);
+    uint64_t table_hash = table != NULL ? table->hash : 0;
+    bool changed = table_hash != api->health_table_hash;
+    api->health_table_hash = table_hash;
     static_assert(sizeof api->health == HEALTH_UNKNOWN, "one each");
     for (unsigned i = 0; i < HEALTH_UNKNOWN; i++) {
         uint8_t status = (uint8_t)health_status_of(api, (enum health_service)i);

@@ -1,112 +1,71 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service_reflection.c - grpc.reflection v1 and v1alpha, which use the same messages: lists the services and their
- * descriptors. A stream in which every message gets an answer. Thread: loop. The descriptor set is made by protoc at
- * build time and linked into the program. So the set is trusted, and searched without decoding it first.
+/* service_reflection.c - grpc.reflection v1 and v1alpha, which use the same messages: lists the services of lockstep and of
+ * the machine, and gives their descriptors. A stream in which every message gets an answer. Thread: loop.
  *
- *   FileDescriptorSet {file = 1}
- *   FileDescriptorProto {name = 1, package = 2, message_type = 4, enum_type = 5, service = 6}
- *   DescriptorProto {name = 1, nested_type = 3, enum_type = 4}; the others {name = 1}, a service {method = 2}
  *   request  {host = 1, file_by_filename = 3, file_containing_symbol = 4, file_containing_extension = 5,
  *             all_extension_numbers_of_type = 6, list_services = 7}
  *   response {valid_host = 1, original_request = 2, file_descriptor_response = 4, all_extension_numbers_response = 5,
  *             list_services_response = 6, error_response = 7}
- * No file of this project imports another file, so the answer for a file is that file alone. There are no
- * extensions. */
+ * No file of lockstep imports another file. Extensions are not searched.
+ * Rule, worded in README.md: SV12 reflection. */
+#include <stdio.h>
 #include <string.h>
 
+#include "proto/descriptors.h"
 #include "server/api/internal.h"
 
 extern const uint8_t proto_descriptors[];
 extern const size_t proto_descriptors_bytes;
 
-enum { SET_FILE = 1, FILE_NAME = 1, FILE_PACKAGE = 2, FILE_MESSAGE = 4, FILE_ENUM = 5, FILE_SERVICE = 6 };
-enum { MESSAGE_NESTED = 3, MESSAGE_ENUM = 4, SERVICE_METHOD = 2 };
 enum { ASK_FILE = 3, ASK_SYMBOL = 4, ASK_EXTENSION = 5, ASK_EXTENSION_NUMBERS = 6, ASK_SERVICES = 7 };
 enum { TELL_HOST = 1, TELL_REQUEST = 2, TELL_FILE = 4, TELL_EXTENSION_NUMBERS = 5, TELL_SERVICES = 6, TELL_ERROR = 7 };
+/* An answer follows so many imports. A client asks for the remaining files by name. */
+enum { REFLECTION_IMPORTS_MAX = 512 };
 
-struct span {
-    const uint8_t *at;
-    size_t bytes;
+struct reflection {
+    struct span own, machine;          /* the sets of descriptors */
+    const struct service_table *table; /* NULL: the machine has no service */
+    struct span request, what;
+    uint32_t ask;
+    size_t file_count; /* of the answer */
+    struct span files[1 + REFLECTION_IMPORTS_MAX];
 };
 
-static struct span span_of(const struct lockstep_wire_field *field)
+/* --- searching --- */
+
+/* Clients keep files by name, so a file of the machine hides lockstep's file of that name. */
+static bool reflection_find_file(const struct reflection *r, struct span name, struct span *ret)
 {
-    return (struct span){field->bytes, field->count};
+    return descriptors_find_file(r->machine, name, ret) || descriptors_find_file(r->own, name, ret);
 }
 
-static bool same(struct span a, struct span b)
+static bool reflection_find_symbol(const struct reflection *r, struct span symbol, struct span *ret)
 {
-    return a.bytes == b.bytes && (a.bytes == 0 || memcmp(a.at, b.at, a.bytes) == 0);
+    struct descriptor found = descriptors_find_symbol(r->own, symbol);
+    if (found.kind == DESCRIBES_NOTHING ||
+        descriptors_find_file(r->machine, descriptor_field(found.file, DESCRIPTOR_NAME), ret))
+        found = descriptors_find_symbol(r->machine, symbol);
+    *ret = found.file;
+    return found.kind != DESCRIBES_NOTHING;
 }
 
-/* The next bytes field with this number. */
-static bool reflection_next_span(struct lockstep_wire *wire, uint32_t number, struct span *ret)
+/* Add the files that the answer's files import, each once. */
+static void reflection_add_imports(struct reflection *r)
 {
-    struct lockstep_wire_field field;
-    while (lockstep_wire_next(wire, &field) == 1) {
-        if (field.number != number || field.type != LOCKSTEP_WIRE_BYTES) continue;
-        *ret = span_of(&field);
-        return true;
+    size_t imports = 0;
+    for (size_t i = 0; i < r->file_count; i++) {
+        struct lockstep_wire wire = lockstep_wire_of(r->files[i].at, r->files[i].bytes);
+        for (struct span name;
+             imports < REFLECTION_IMPORTS_MAX && descriptor_next(&wire, DESCRIPTOR_FILE_IMPORT, &name); imports++) {
+            struct span *file = &r->files[r->file_count], *first = r->files;
+            if (!reflection_find_file(r, name, file)) continue;
+            while (first->at != file->at) first++;
+            r->file_count += first == file;
+        }
     }
-    return false;
 }
 
-static struct span first_span(struct span message, uint32_t number)
-{
-    struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
-    struct span found = {(const uint8_t *)"", 0};
-    reflection_next_span(&wire, number, &found);
-    return found;
-}
-
-static struct lockstep_wire all_files(void)
-{
-    return lockstep_wire_of(proto_descriptors, proto_descriptors_bytes);
-}
-
-/* If `symbol` begins with the whole word `name`, remove the word and the dot after it from `symbol`. ret  whether
- * the word was there */
-static bool reflection_take_name(struct span *symbol, struct span name)
-{
-    if (symbol->bytes < name.bytes || memcmp(symbol->at, name.at, name.bytes) != 0) return false;
-    if (symbol->bytes > name.bytes && symbol->at[name.bytes] != '.') return false;
-    size_t skip = symbol->bytes > name.bytes ? name.bytes + 1 : name.bytes;
-    symbol->at += skip;
-    symbol->bytes -= skip;
-    return true;
-}
-
-/* Find the element of `message` in its fields `number` whose name `symbol` begins with, and remove that name from
- * `symbol`.
- * ret  false: there is none */
-static bool descend(struct span message, uint32_t number, struct span *symbol, struct span *ret)
-{
-    struct lockstep_wire wire = lockstep_wire_of(message.at, message.bytes);
-    while (reflection_next_span(&wire, number, ret))
-        if (reflection_take_name(symbol, first_span(*ret, 1))) return true;
-    return false;
-}
-
-static bool file_has(struct span file, struct span symbol)
-{
-    struct span found;
-    if (!reflection_take_name(&symbol, first_span(file, FILE_PACKAGE))) return false;
-    if (descend(file, FILE_SERVICE, &symbol, &found))
-        return symbol.bytes == 0 || (descend(found, SERVICE_METHOD, &symbol, &found) && symbol.bytes == 0);
-    if (descend(file, FILE_ENUM, &symbol, &found)) return symbol.bytes == 0;
-    if (!descend(file, FILE_MESSAGE, &symbol, &found)) return false;
-    while (symbol.bytes > 0 && descend(found, MESSAGE_NESTED, &symbol, &found)) {
-    }
-    return symbol.bytes == 0 || (descend(found, MESSAGE_ENUM, &symbol, &found) && symbol.bytes == 0);
-}
-
-static bool find_file(uint32_t ask, struct span what, struct span *ret)
-{
-    struct lockstep_wire set = all_files();
-    while (reflection_next_span(&set, SET_FILE, ret))
-        if (ask == ASK_FILE ? same(first_span(*ret, FILE_NAME), what) : file_has(*ret, what)) return true;
-    return false;
-}
+/* --- writing --- */
 
 /* Each answer is made twice: first to measure its size, then to write it. */
 struct writer {
@@ -132,29 +91,34 @@ static void reflection_write_span(struct writer *w, uint32_t number, struct span
     reflection_write_bytes(w, span.at, span.bytes);
 }
 
-/* Write a nested message with a single field 1. */
-static void write_nested(struct writer *w, uint32_t number, struct span span)
+/* Write a nested message in which each span is a field 1. */
+static void write_nested(struct writer *w, uint32_t number, const struct span *spans, size_t count)
 {
-    reflection_write_head(w, number, lockstep_wire_head_bytes(span.bytes) + span.bytes);
-    reflection_write_span(w, 1, span);
+    size_t bytes = 0;
+    for (size_t i = 0; i < count; i++) bytes += lockstep_wire_head_bytes(spans[i].bytes) + spans[i].bytes;
+    reflection_write_head(w, number, bytes);
+    for (size_t i = 0; i < count; i++) reflection_write_span(w, 1, spans[i]);
 }
 
-static void write_services(struct writer *w)
+static void write_services(struct writer *w, const struct reflection *r)
 {
-    struct lockstep_wire set = all_files();
-    struct span file, service;
-    while (reflection_next_span(&set, SET_FILE, &file)) {
-        struct span package = first_span(file, FILE_PACKAGE);
+    struct lockstep_wire set = lockstep_wire_of(r->own.at, r->own.bytes);
+    for (struct span file, service, found; descriptor_next(&set, DESCRIPTOR_SET_FILE, &file);) {
         struct lockstep_wire wire = lockstep_wire_of(file.at, file.bytes);
-        while (reflection_next_span(&wire, FILE_SERVICE, &service)) {
-            struct span name = first_span(service, 1);
-            size_t full = package.bytes + 1 + name.bytes;
-            reflection_write_head(w, 1, lockstep_wire_head_bytes(full) + full);
-            reflection_write_head(w, 1, full);
-            reflection_write_bytes(w, package.at, package.bytes);
-            reflection_write_bytes(w, ".", 1);
-            reflection_write_bytes(w, name.at, name.bytes);
+        while (descriptor_next(&wire, DESCRIPTOR_FILE_SERVICE, &service)) {
+            char text[LOCKSTEP_METHOD_PATH_BYTES_MAX];
+            struct span package = descriptor_field(file, DESCRIPTOR_FILE_PACKAGE),
+                        name = descriptor_field(service, DESCRIPTOR_NAME);
+            snprintf(text, sizeof text, "%.*s.%.*s", (int)package.bytes, (const char *)package.at, (int)name.bytes,
+                     (const char *)name.at);
+            name = (struct span){(const uint8_t *)text, strlen(text)};
+            if (reflection_find_symbol(r, name, &found)) write_nested(w, 1, &name, 1);
         }
+    }
+    for (size_t i = 0; r->table != NULL && i < r->table->method_count; i++) {
+        const struct lockstep_bytes name = service_name_of(&r->table->methods[i]);
+        if (service_table_find_service(r->table, name) == &r->table->methods[i])
+            write_nested(w, 1, &(struct span){name.at, name.count}, 1);
     }
 }
 
@@ -168,65 +132,72 @@ static void write_error(struct writer *w, enum grpc_status status, const char *t
     reflection_write_span(w, 2, message);
 }
 
-static void write_answer(struct writer *w, uint32_t ask, struct span what)
+static void write_answer(struct writer *w, const struct reflection *r)
 {
-    struct span file;
     struct writer services = {0};
-    switch (ask) {
+    switch (r->ask) {
     case ASK_FILE:
     case ASK_SYMBOL:
-        if (find_file(ask, what, &file))
-            write_nested(w, TELL_FILE, file);
+        if (r->file_count > 0)
+            write_nested(w, TELL_FILE, r->files, r->file_count);
         else
             write_error(w, GRPC_NOT_FOUND, "no such file or symbol");
         return;
     case ASK_EXTENSION_NUMBERS:
-        if (find_file(ASK_SYMBOL, what, &file))
-            write_nested(w, TELL_EXTENSION_NUMBERS, what);
+        if (r->file_count > 0)
+            write_nested(w, TELL_EXTENSION_NUMBERS, &r->what, 1);
         else
             write_error(w, GRPC_NOT_FOUND, "no such type");
         return;
     case ASK_SERVICES:
-        write_services(&services);
+        write_services(&services, r);
         reflection_write_head(w, TELL_SERVICES, services.bytes);
-        write_services(w);
+        write_services(w, r);
         return;
-    case ASK_EXTENSION: write_error(w, GRPC_NOT_FOUND, "there are no extensions"); return;
+    case ASK_EXTENSION: write_error(w, GRPC_NOT_FOUND, "extensions are not served"); return;
     default: write_error(w, GRPC_INVALID_ARGUMENT, "the request asks for nothing that is known here"); return;
     }
 }
 
-static void write_response(struct writer *w, struct span request, uint32_t ask, struct span what)
+static void write_response(struct writer *w, const struct reflection *r)
 {
-    struct span host = first_span(request, 1);
+    struct span host = descriptor_field(r->request, 1);
     if (host.bytes > 0) reflection_write_span(w, TELL_HOST, host);
-    reflection_write_span(w, TELL_REQUEST, request);
-    write_answer(w, ask, what);
+    reflection_write_span(w, TELL_REQUEST, r->request);
+    write_answer(w, r);
 }
+
+/* --- the call --- */
 
 static void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct span request = {bytes, n}, what = {(const uint8_t *)"", 0};
+    struct reflection r = {.own = {proto_descriptors, proto_descriptors_bytes},
+                           .machine = {proto_descriptors, 0},
+                           .table = node_service(call->connection->api->node),
+                           .request = {bytes, n}};
+    if (r.table != NULL) r.machine = (struct span){r.table->descriptors.at, r.table->descriptors.count};
     struct lockstep_wire wire = lockstep_wire_of(bytes, n);
     struct lockstep_wire_field field;
     struct writer w = {0};
-    uint32_t ask = 0;
     int rc;
     while ((rc = lockstep_wire_next(&wire, &field)) == 1) {
         if (field.type != LOCKSTEP_WIRE_BYTES || field.number < ASK_FILE || field.number > ASK_SERVICES) continue;
-        ask = field.number;
-        what = span_of(&field);
+        r.ask = field.number;
+        r.what = (struct span){field.bytes, field.count};
     }
     if (rc != 0) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    if (ask == ASK_EXTENSION) what = first_span(what, 1);
-    write_response(&w, request, ask, what);
+    if (r.ask == ASK_FILE) r.file_count = reflection_find_file(&r, r.what, r.files);
+    if (r.ask == ASK_SYMBOL || r.ask == ASK_EXTENSION_NUMBERS)
+        r.file_count = reflection_find_symbol(&r, r.what, r.files);
+    reflection_add_imports(&r);
+    write_response(&w, &r);
     size_t size = w.bytes;
     w = (struct writer){.to = call_claim(call, size)};
     if (w.to == NULL) return;
-    write_response(&w, request, ask, what);
+    write_response(&w, &r);
     lk_assert(w.bytes == size);
     grpc_call_commit(call->grpc, size);
     grpc_call_consumed(call->grpc, n);

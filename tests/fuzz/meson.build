@@ -25,6 +25,7 @@ fuzz_targets = {
   'raft': [dep_raft],
   'channel': [dep_statemachine],
   'sessions': [dep_statemachine],
+  'service_table': [dep_statemachine, dep_service_machine],
   'snapshot_file': [dep_storage, dep_sim],
   'observer': [dep_cluster, dep_transport],
   'tail': [dep_client, dep_storage, dep_entries],

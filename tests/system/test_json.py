@@ -99,11 +99,15 @@ class Json(Case):
         self.assertEqual(self.call("/total"), (200, {}))
         self.nodes.stop()
 
-    def test_a_call_needs_its_permission_for_as_long_as_it_runs(self):  # F3, F5
+    def test_a_call_needs_its_permission_for_as_long_as_it_runs(self):  # F3, F5, F10
         nodes = self.cluster(nodes=1, tls=True, machine=str(SUPPORT / "service_machine_1.so"))
-        ann = nodes.grant("ann", ["read"])
+        ann, till = nodes.grant("ann", ["read"]), nodes.grant("till", [f"write:{COUNTER}Add"])
         self.node = nodes.start().settled()
         self.fails(401, 16, "requires TLS", "/total", connection=self.connect())
+        self.connection = self.connect(till)
+        self.assertEqual(self.ask("/v2/add").read().strip(), b"{}")
+        self.fails(403, 7, f'"write:{COUNTER}AddEach"', COUNTER + "AddEach")
+        self.fails(403, 7, 'permission "write"', "/v1/propose")
         self.connection = self.connect(ann)
         for path in "/add", "/v1/propose":
             self.fails(403, 7, 'client ann lacks the permission "write"', path)
@@ -116,6 +120,9 @@ class Json(Case):
         self.begin(machine="kv")
         self.assertEqual(self.ask("/v1/propose", "put greeting hello").read(), self.node.write(b"put greeting hello").reply)
         self.assertEqual(self.curl("/v1/query", "-d", "get greeting"), "hello")
+        for value in "once", "twice":
+            self.curl("/v1/propose", "-H", "Idempotency-Key: 7f3a", "-d", f"put key {value}")
+            self.assertEqual(self.curl("/v1/query", "-d", "get key"), "once")
         refused, expected = self.ask("/v1/propose", "nonsense"), self.node.write(b"nonsense")
         self.assertEqual((refused.status, int(refused.getheader("lockstep-code")), refused.read()),
                          (409, expected.code, expected.reply))

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -268,8 +269,8 @@ START_TEST(each_rpc_needs_exactly_its_permission_before_any_message) /* F3 */
                                         [RPC_OVERVIEW] = "monitor",
                                         [RPC_HEALTH_CHECK] = "monitor",
                                         [RPC_HEALTH_WATCH] = "monitor",
-                                        [RPC_REFLECTION] = "monitor",
-                                        [RPC_REFLECTION_ALPHA] = "monitor"};
+                                        [RPC_REFLECTION] = "monitor read write",
+                                        [RPC_REFLECTION_ALPHA] = "monitor read write"};
     const char *granted = access_permission_name(ann.permissions = 1u << _i);
     struct client *client = client_open(&rig, 0);
     for (enum rpc rpc = 0; rpc < sizeof needs / sizeof *needs; rpc++) {
@@ -421,7 +422,7 @@ static const struct limited_request {
 
 static void expect_lack(const struct client_call *call, const char *permission)
 {
-    char words[64];
+    char words[128];
     snprintf(words, sizeof words, "client ann lacks the permission \"%s\"", permission);
     ck_assert_msg(call->ends > 0 && call->status == GRPC_PERMISSION_DENIED, "no refusal: %s", words);
     ck_assert_msg(strstr(call->message, words) != NULL, "%s", call->message);
@@ -483,6 +484,90 @@ START_TEST(a_narrowed_permission_reaches_open_watches_and_streams) /* F5, F10 */
     ck_assert_int_eq(grpc_client_message(client->calls[3].call, command, sizeof command - 1), 0);
     RIG_RUN_UNTIL(&rig, client->calls[3].ends > 0 || rig.node.asked_count > 1);
     expect_lack(&client->calls[3], "write:user");
+}
+END_TEST
+
+#define COUNTER "/test.v1.Counter/"
+
+/* Give the node the test machine's service. The caller frees the table. */
+static struct service_table *serve_counter(void)
+{
+    struct service_table *service;
+    char why[256];
+    ck_assert_int_eq(service_table_make(lockstep_machine.service, &service, why, sizeof why), 0);
+    rig.node.service = service;
+    rig.node.status.runner.started = true;
+    return service;
+}
+
+static void limit_ann_to(const char *write, const char *read)
+{
+    ann = (struct access_row){
+        .name = "ann", .limited_permissions = PERMISSION_READ | PERMISSION_WRITE, .limited_count = 2};
+    snprintf(ann.limited[0], sizeof *ann.limited, "read:%s", read);
+    snprintf(ann.limited[1], sizeof *ann.limited, "write:%s", write);
+    table.generation++;
+}
+
+static const struct {
+    const char *write, *read, *path;
+    const char *lacks; /* NULL = allowed */
+} method_requests[] = {
+    {COUNTER "Add", COUNTER "Get", COUNTER "Add", NULL},
+    {COUNTER "Add", COUNTER "Get", COUNTER "Get", NULL},
+    {COUNTER "Add", COUNTER "Get", COUNTER "AddEach", "write:" COUNTER "AddEach"},
+    {COUNTER "Get", COUNTER "*", COUNTER "Add", "write:" COUNTER "Add"},
+    {COUNTER "Add", COUNTER "*", COUNTER "Follow", NULL},
+    {COUNTER "*", "/test.v1.Count/*", COUNTER "Node", "read:" COUNTER "Node"},
+    {"order", "order", COUNTER "Add", "write:" COUNTER "Add"},
+    {COUNTER "*", COUNTER "*", "/lockstep.v1.Lockstep/Propose", "write"},
+    {COUNTER "*", COUNTER "*", "/lockstep.v1.Lockstep/Watch", "read"},
+    {COUNTER "*", "/lockstep.v1.Lockstep/*", "/lockstep.v1.Lockstep/Query", "read"},
+};
+
+START_TEST(a_permission_for_methods_allows_only_those) /* F10 */
+{
+    limit_ann_to(method_requests[_i / 2].write, method_requests[_i / 2].read);
+    const char *path = method_requests[_i / 2].path, *lacks = method_requests[_i / 2].lacks;
+    struct client *client = client_open(&rig, 0);
+    const struct client_call *call = &client->calls[0];
+    struct service_table *service = serve_counter();
+    bool is_early = _i % 2 == 1 && strstr(path, COUNTER) != NULL; /* the call comes before the machine has started */
+    rig.node.service = is_early ? NULL : service;
+    rig.node.status.runner.started = !is_early;
+    client_call(client, 0, path, "", 0, false);
+    RIG_IDLE_UNTIL(&rig, call->ends + rig.api->call_count > 0);
+    rig.node.service = service;
+    rig.node.status.runner.started = true;
+    RIG_RUN_UNTIL(&rig, call->ends + rig.node.asked_count > 0);
+    ck_assert_uint_eq(rig.node.asked_count, lacks == NULL);
+    if (lacks != NULL) expect_lack(call, lacks);
+    ck_assert_uint_eq(lines_with("refusals.log", path), lacks != NULL);
+    fake_answer(&rig.node, rig.node.asked_count, LOCKSTEP_EMACHINE);
+    rig.node.service = NULL;
+    free(service);
+}
+END_TEST
+
+START_TEST(a_stream_ends_when_its_method_is_taken_away) /* F5, F10 */
+{
+    struct service_table *service = serve_counter();
+    struct client *client = client_open(&rig, 0);
+    client_call(client, 0, COUNTER "Follow", "", 0, false);
+    client_call(client, 1, COUNTER "Talk", "", 0, true);
+    client_call(client, 2, COUNTER "AddEach", "", 0, true);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 3);
+    limit_ann_to(COUNTER "Add", COUNTER "Follow");
+    RIG_RUN_UNTIL(&rig, client->calls[1].ends + client->calls[2].ends == 2);
+    expect_lack(&client->calls[1], "read:" COUNTER "Talk");
+    expect_lack(&client->calls[2], "write:" COUNTER "AddEach");
+    ck_assert_str_eq(client->calls[2].outcome, "");
+    ck_assert_uint_eq(client->calls[0].ends, 0);
+    limit_ann_to(COUNTER "Add", COUNTER "Get");
+    RIG_RUN_UNTIL(&rig, client->calls[0].ends == 1);
+    fake_answer(&rig.node, rig.node.asked_count - rig.node.answered_count, LOCKSTEP_EMACHINE);
+    rig.node.service = NULL;
+    free(service);
 }
 END_TEST
 
@@ -640,6 +725,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_limited_permission_needs_a_machine_of_entities);
     tcase_add_test(tests, watching_commands_and_watching_events_are_two_permissions);
     tcase_add_test(tests, a_narrowed_permission_reaches_open_watches_and_streams);
+    tcase_add_loop_test(tests, a_permission_for_methods_allows_only_those, 0,
+                        2 * sizeof method_requests / sizeof *method_requests);
+    tcase_add_test(tests, a_stream_ends_when_its_method_is_taken_away);
     tcase_add_test(tests, plain_text_has_permissions_only_while_it_is_accepted);
     tcase_add_test(tests, a_lost_permission_ends_only_the_open_calls_that_need_it);
     tcase_add_test(tests, a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed);

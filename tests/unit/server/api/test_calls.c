@@ -2,6 +2,8 @@
 /* test_calls.c - the life of a call of the machine's service, between a client and a fake node. */
 #include <stdlib.h>
 
+#include "base/text.h"
+#include "proto/descriptors.h"
 #include "server/api/internal.h"
 #include "statemachine/step.h"
 #include "tests/unit/server/api/rig.h"
@@ -367,6 +369,82 @@ START_TEST(stop_ends_streams_and_waiting_calls)
 }
 END_TEST
 
+/* --- reflection and health --- */
+
+/* Append a file to a set. start  the file's first fields; imports  names of a single letter */
+static uint8_t *file_put(uint8_t *to, struct span start, const char *name, const char *imports)
+{
+    uint8_t file[2048], *end = file + start.bytes;
+    if (start.bytes > 0) memcpy(file, start.at, start.bytes);
+    end = lockstep_wire_put_bytes(end, DESCRIPTOR_NAME, name, strlen(name));
+    for (; *imports != 0; imports++) end = lockstep_wire_put_bytes(end, DESCRIPTOR_FILE_IMPORT, imports, 1);
+    return lockstep_wire_put_bytes(to, DESCRIPTOR_SET_FILE, file, (size_t)(end - file));
+}
+
+/* Ask reflection. Returns the names of the answer's files or services, each followed by a space. */
+static const char *reflected(uint32_t ask, const char *what)
+{
+    static char names[512];
+    uint8_t request[128];
+    size_t count = (size_t)(lockstep_wire_put_head(request, ask, strlen(what)) - request);
+    memcpy(request + count, what, strlen(what));
+    client_call(client, 0, rpc_path(RPC_REFLECTION), request, count + strlen(what), false);
+    rig_settle(&rig);
+    const struct client_call *call = &client->calls[0];
+    struct span list = descriptor_field((struct span){call->last, call->last_bytes}, ask == 7 ? 6 : 4), item;
+    names[0] = 0;
+    for (struct lockstep_wire wire = lockstep_wire_of(list.at, list.bytes); descriptor_next(&wire, 1, &item);) {
+        item = descriptor_field(item, DESCRIPTOR_NAME);
+        text_append(names, sizeof names, "%.*s ", (int)item.bytes, (const char *)item.at);
+    }
+    return names;
+}
+
+START_TEST(reflection_gives_the_machines_files_with_their_imports) /* SV12 */
+{
+    enum { FILE_NAMED = 3, SYMBOL = 4, SERVICES = 7 };
+    static const uint8_t unserved[] = "\x32\x08\n\x06Unused";
+    const struct span none = {NULL, 0}, before = {service->descriptors.at, service->descriptors.count};
+    uint8_t set[4096], *end = file_put(set, descriptor_field(before, DESCRIPTOR_SET_FILE), "", "abz");
+    end = file_put(end, none, "a", "bc");
+    end = file_put(end, (struct span){unserved, sizeof unserved - 1}, "b", "");
+    end = file_put(end, none, "c", "a");
+    end = file_put(end, none, "d", "");
+    service->descriptors = (struct lockstep_bytes){set, (size_t)(end - set)};
+    ck_assert_str_eq(reflected(SERVICES, ""),
+                     "lockstep.v1.Lockstep lockstep.v1.Admin grpc.health.v1.Health grpc.reflection.v1.ServerReflection "
+                     "grpc.reflection.v1alpha.ServerReflection test.v1.Counter ");
+    ck_assert_str_eq(reflected(SYMBOL, "test.v1.Counter.Add"), "service_machine.proto a b c ");
+    ck_assert_str_eq(reflected(FILE_NAMED, "c"), "c a b ");
+    ck_assert_str_eq(reflected(SYMBOL, "Unused"), "b ");
+    ck_assert_str_eq(reflected(SYMBOL, "grpc.health.v1.Health"), "grpc/health/v1/health.proto ");
+
+    end = file_put(end, none, "grpc/health/v1/health.proto", "d");
+    service->descriptors.count = (size_t)(end - set);
+    ck_assert_str_eq(reflected(FILE_NAMED, "grpc/health/v1/health.proto"), "grpc/health/v1/health.proto d ");
+    ck_assert_str_eq(reflected(SYMBOL, "grpc.health.v1.Health"), "");
+    ck_assert_ptr_null(strstr(reflected(SERVICES, ""), "Health"));
+}
+END_TEST
+
+START_TEST(health_follows_the_services_of_the_active_version) /* SV12 */
+{
+    enum { SERVING = 1, NOT_SERVING = 2, SERVICE_UNKNOWN = 3 };
+    static const char counter[] = "\n\x0ftest.v1.Counter", other[] = "\n\x0etest.v1.Counte";
+    const struct client_call *watch = &client->calls[0];
+    client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), counter, strlen(counter), false);
+    client_call(client, 1, rpc_path(RPC_HEALTH_CHECK), counter, strlen(counter), false);
+    client_call(client, 2, rpc_path(RPC_HEALTH_CHECK), other, strlen(other), false);
+    rig_wait(&rig, 2 * API_TICK_MS);
+    ck_assert(watch->last[1] == SERVING && client->calls[1].last[1] == SERVING);
+    ck_assert_int_eq(client->calls[2].status, GRPC_NOT_FOUND);
+    rig.node.status.ready = false;
+    RIG_RUN_UNTIL(&rig, watch->last[1] == NOT_SERVING);
+    rig.node.service = NULL;
+    RIG_RUN_UNTIL(&rig, watch->last[1] == SERVICE_UNKNOWN);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, begin, finish);
@@ -387,6 +465,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, chunks_of_a_machine_that_starts_again_are_replaced);
     tcase_add_test(tests, response_beyond_the_memory_of_its_client_costs_one_error);
     tcase_add_test(tests, stop_ends_streams_and_waiting_calls);
+    tcase_add_test(tests, reflection_gives_the_machines_files_with_their_imports);
+    tcase_add_test(tests, health_follows_the_services_of_the_active_version);
 }
 
 int main(void)

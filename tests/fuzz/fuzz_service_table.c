@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* fuzz_service_table.c - reads the table of a service (service_table_read), and searches descriptors. The input is
+ * taken as a table and as a set of descriptors; then it corrupts the table of the test machine. A table that is accepted
+ * must keep the promises of service_table.h. */
+#include "statemachine/service_table.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "proto/descriptors.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
+
+static void method_check(const struct service_table *table, const struct service_method *method)
+{
+    const struct span set = {table->descriptors.at, table->descriptors.count};
+    const struct lockstep_bytes types[] = {method->request_type, method->response_type};
+    lk_assert(method->path[0] == '/');
+    lk_assert(!service_path_is_reserved(lockstep_text(method->path)));
+    lk_assert(service_table_find(table, lockstep_text(method->path), true) == method);
+    lk_assert(service_table_find_service(table, service_name_of(method)) != NULL);
+    for (size_t i = 0; i < 2; i++) {
+        struct descriptor found = descriptors_find_symbol(set, (struct span){types[i].at, types[i].count});
+        lk_assert(found.kind == DESCRIBES_MESSAGE);
+        lk_assert(descriptors_find_file(set, descriptor_field(found.file, DESCRIPTOR_NAME), &found.file));
+    }
+}
+
+static void table_check(const uint8_t *bytes, size_t count)
+{
+    struct service_table *table;
+    char text[256] = "";
+    if (service_table_read(bytes, count, &table, text, sizeof text) != 0) {
+        lk_assert(text[0] != 0);
+        return;
+    }
+    for (size_t i = 0; i < table->method_count; i++) method_check(table, &table->methods[i]);
+    service_table_example(table, text, sizeof text);
+    free(table);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
+{
+    static uint8_t right[SERVICE_TABLE_BYTES_MAX];
+    static size_t right_bytes;
+    char why[256];
+    if (right_bytes == 0) right_bytes = service_table_encode(lockstep_machine.service, right, why, sizeof why);
+    table_check(bytes, count);
+    const struct span set = {bytes, count}, end = {bytes + count - count % 8, count % 8};
+    (void)descriptors_find_symbol(set, end);
+    (void)descriptors_find_file(set, end, &(struct span){NULL, 0});
+
+    /* Most bytes of a table are padding, so every second change is made in the descriptors, which are at its end. */
+    uint8_t *table = malloc(right_bytes);
+    if (table == NULL) abort();
+    memcpy(table, right, right_bytes);
+    size_t changes = count > 0 ? 1 + bytes[0] % 8 : 0;
+    for (size_t i = 1; i + 2 < count && changes-- > 0; i += 3) {
+        size_t number = (size_t)bytes[i] << 8 | bytes[i + 1];
+        size_t range = number % 2 == 0 ? right_bytes : lockstep_machine.service->descriptors.count;
+        table[right_bytes - 1 - number / 2 % range] = bytes[i + 2];
+    }
+    table_check(table, right_bytes);
+    free(table);
+    return 0;
+}
