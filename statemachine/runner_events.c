@@ -74,7 +74,7 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
         .kind = (uint8_t)(is_marked ? COMMAND_MACHINE : command->kind),
         .client_bytes = (uint8_t)(command->client[0] != 0 ? strlen(command->client) : 0),
         .error = (int16_t)(is_repeated ? LOCKSTEP_EREPLIED : answer->error),
-        .code = is_repeated ? 0 : answer->code,
+        .code = is_repeated || answer->error != 0 ? 0 : answer->code,
     };
     /* In the entry, too, the name follows the payload. */
     events_put(runner, RECORD_COMMAND, &record, sizeof record,

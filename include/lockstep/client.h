@@ -499,7 +499,7 @@ enum lockstep_effect {
     LOCKSTEP_EFFECT_APPLIED = 1,
     LOCKSTEP_EFFECT_REPEATED = 2, /* not applied, because an earlier copy was */
     LOCKSTEP_EFFECT_SKIPPED = 3,  /* the command breaks the machine; the reply is the reason, kind and entity are 0 */
-    LOCKSTEP_EFFECT_DROPPED = 4,  /* not applied, because its session has refused the command */
+    LOCKSTEP_EFFECT_DROPPED = 4,  /* not applied, because its session or key has refused the command */
 };
 
 struct lockstep_watched_command {

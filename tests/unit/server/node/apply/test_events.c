@@ -49,6 +49,7 @@ static int recorded_error(unsigned i, log_position position)
     struct history_item item;
     ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &(int64_t){INT64_MAX}, &item), 1);
     ck_assert_uint_eq(item.record.head.position, position);
+    ck_assert(item.record.error == 0 || item.record.code == 0); /* only the machine's codes are shown */
     return item.record.error;
 }
 
@@ -60,6 +61,17 @@ START_TEST(repeated_command_has_no_events) /* W1 */
     expect_seen("1.1.");
     ck_assert_int_eq(recorded_error(follower, 3), 0);
     ck_assert_int_eq(recorded_error(follower, 4), LOCKSTEP_EREPLIED);
+}
+END_TEST
+
+START_TEST(refusal_by_a_key_is_not_shown_as_the_machines) /* SV11 */
+{
+    const struct key_id key = key_id_of("", "7f3a", 4);
+    begin_watching((struct cluster_options){.nodes = 3});
+    for (int i = 0; i < 2; i++) cluster_propose_to(cluster, leader, 0, key.session, key.seq); /* with different bytes */
+    watch_for(SECOND);
+    ck_assert_int_eq(recorded_error(follower, 2), 0);
+    ck_assert_int_eq(recorded_error(follower, 3), LOCKSTEP_EINVAL);
 }
 END_TEST
 
@@ -197,6 +209,7 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_test(tests, repeated_command_has_no_events);
+    tcase_add_test(tests, refusal_by_a_key_is_not_shown_as_the_machines);
     tcase_add_test(tests, event_of_a_command_that_hangs_is_not_seen);
     tcase_add_test(tests, skipped_command_has_no_events);
     tcase_add_loop_test(tests, member_that_missed_a_skip_shows_no_event_of_that_command, 0, 2);
