@@ -225,8 +225,8 @@ int service_table_read(const uint8_t *bytes, size_t count, struct service_table 
 {
     struct encoded_table head = {0, 0};
     if (count >= sizeof head) memcpy(&head, bytes, sizeof head);
-    if (head.method_count > LOCKSTEP_METHODS_MAX || head.descriptors_bytes > LOCKSTEP_DESCRIPTORS_BYTES_MAX ||
-        service_encoded_bytes(head) != count)
+    if (head.method_count == 0 || head.method_count > LOCKSTEP_METHODS_MAX ||
+        head.descriptors_bytes > LOCKSTEP_DESCRIPTORS_BYTES_MAX || service_encoded_bytes(head) != count)
         return SERVICE_FAIL("the table of its service is corrupt; look for wild writes with `lockstep machine test`");
     size_t table_bytes = sizeof(struct service_table) + head.method_count * sizeof(struct service_method);
     struct service_table *table = calloc(1, table_bytes + head.descriptors_bytes);

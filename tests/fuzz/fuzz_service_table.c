@@ -35,6 +35,7 @@ static void table_check(const uint8_t *bytes, size_t count)
         lk_assert(text[0] != 0);
         return;
     }
+    lk_assert(table->method_count > 0);
     for (size_t i = 0; i < table->method_count; i++) method_check(table, &table->methods[i]);
     service_table_example(table, text, sizeof text);
     free(table);
@@ -45,7 +46,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     static uint8_t right[SERVICE_TABLE_BYTES_MAX];
     static size_t right_bytes;
     char why[256];
-    if (right_bytes == 0) right_bytes = service_table_encode(lockstep_machine.service, right, why, sizeof why);
+    if (right_bytes == 0) {
+        table_check(right, 8); /* zeros: a table without methods */
+        right_bytes = service_table_encode(lockstep_machine.service, right, why, sizeof why);
+    }
     table_check(bytes, count);
     const struct span set = {bytes, count}, end = {bytes + count - count % 8, count % 8};
     (void)descriptors_find_symbol(set, end);

@@ -102,8 +102,8 @@ static inline void begin_with(struct cluster_options options)
     options.payload_bytes = 500;
     if (options.snapshot_after_bytes == 0) options.snapshot_after_bytes = 64 << 10;
     if (options.snapshot_after_bytes == KEEPS_LOG) options.snapshot_after_bytes = 0;
-    options.sessions =
-        (struct session_limits){.window = 64, .sessions_max = 16, .replies_bytes = 4 << 20, .expiry_ns = 10 * SECOND, .keys_max = 16};
+    options.sessions = (struct session_limits){
+        .window = 64, .sessions_max = 16, .replies_bytes = 4 << 20, .expiry_ns = 10 * SECOND, .keys_max = 16};
     cluster = nodes_start(&options);
     leader = leader_of(cluster);
     follower = (leader + 1) % node_count;
