@@ -241,7 +241,6 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
         endpoint_fail(endpoint, "connect", lockstep_error_text(rc), now_ns);
         return;
     }
-    if (endpoint->socket.tls != NULL) grpc_client_use_https(endpoint->codec);
     endpoint->state = ENDPOINT_GREETING;
     endpoint_watch(endpoint, EPOLL_CTL_MOD, false);
 }

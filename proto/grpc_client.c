@@ -54,7 +54,7 @@ struct grpc_client {
     uint32_t stream_count;           /* length of the list `calls` */
     struct grpc_rest rest;
     bool call_full;
-    bool greeted, draining, failed, is_https;
+    bool greeted, draining, failed;
     char authority[272];
 };
 
@@ -342,7 +342,7 @@ int grpc_client_start(struct grpc_client *client, const char *path, uint64_t tim
     size_t count = 0;
     char timeout[GRPC_TIMEOUT_TEXT_BYTES_MAX];
     nv[count++] = grpc_nv_static(":method", "POST");
-    nv[count++] = grpc_nv_static(":scheme", client->is_https ? "https" : "http");
+    nv[count++] = grpc_nv_static(":scheme", "http");
     nv[count++] = grpc_nv_static(":path", path);
     nv[count++] = grpc_nv_static(":authority", client->authority);
     nv[count++] = grpc_nv_static("te", "trailers");
@@ -478,11 +478,6 @@ int grpc_client_open(struct pool *pool, const struct grpc_client_limits *limits,
 fail:
     grpc_client_close(client); /* the only possible error is missing memory */
     return LOCKSTEP_ENOMEM;
-}
-
-void grpc_client_use_https(struct grpc_client *client)
-{
-    client->is_https = true;
 }
 
 void grpc_client_close(struct grpc_client *client)

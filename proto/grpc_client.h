@@ -57,9 +57,6 @@ struct grpc_client_ops {
 int grpc_client_open(struct pool *pool, const struct grpc_client_limits *limits, const struct grpc_client_ops *ops,
                      void *owner, const char *authority, struct grpc_client **ret);
 
-/* Say in each call that the connection has TLS. A server in Go ignores the client's certificate otherwise. */
-void grpc_client_use_https(struct grpc_client *client);
-
 /* End all calls with UNAVAILABLE (from_server is false) through call_end, and free all memory. Accepts NULL. */
 void grpc_client_close(struct grpc_client *client);
 
