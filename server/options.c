@@ -383,7 +383,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
 
 /* `did you mean "x"?`, or the list of valid words. */
 struct hint {
-    char text[720]; /* large enough for all settings, and small enough for an error's text */
+    char text[800]; /* large enough for all settings, and small enough for an error's text */
 };
 
 static const char hint_more[] = ", ...";
