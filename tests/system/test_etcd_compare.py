@@ -150,6 +150,7 @@ class Comparison(Case):
         self.counts = collections.Counter()
         self.watches = {}  # the start revision, by the id of each open watch
         self.json_watches = []
+        self.doubled = set()  # the revisions that change a key twice
 
     def close_etcd(self):
         if self.real.popens[0].poll() is not None:
@@ -197,6 +198,8 @@ class Comparison(Case):
     def compact(self):
         self.compare_events()  # Differs: etcd cancels a watch that lags behind a compaction
         request = self.requests.compact()
+        if request["revision"] in self.doubled:  # Differs: etcd 3.5 would lose a key, and crash when the key is read
+            return
         if "code" not in self.call("KV/Compact", request):
             self.requests.compacted = request["revision"]
 
@@ -284,6 +287,8 @@ class Comparison(Case):
                         found += items(json.loads(response.readline())["result"])
             self.same(body, *got)
         self.json_watches.clear()
+        changes = collections.Counter((event["kv"]["mod_revision"], event["kv"]["key"]) for event in self.theirs.received[0])
+        self.doubled |= {int(revision) for (revision, _), count in changes.items() if count > 1}
         for watch in {*self.theirs.received, *self.ours.received}:
             self.counts["events"] += len(self.theirs.received[watch])
             self.same(f"watch {watch}", *(server.received.pop(watch, []) for server in self.servers))
