@@ -86,6 +86,8 @@ static int test_open(struct machine_test *test, const struct cli *cli)
         rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX,
                           &test->machine.call_timeout_ns);
     if (rc == EXIT_OK && cli->values[FLAG_FROM] != NULL) rc = test_open_old(test, cli->values[FLAG_FROM]);
+    if (rc == EXIT_OK && test->simulations > 0 && test->machine.info.has_only_service)
+        rc = cli_fail(cli, EXIT_USAGE, "--simulate", "leave the flag out", "the simulator does not call a service");
     if (rc == EXIT_OK) rc = test_choose_probes(test);
     if (rc == EXIT_OK && cli->word_count > 1) rc = script_read(&test->patterns, cli, &test->machine, cli->words[1]);
     if (rc == EXIT_OK && cli->word_count == 1 && test->machine.info.type_count == 0)

@@ -362,6 +362,7 @@ class Services(KitCase):
         self.assertIn("also name my_shop.proto", self.machine("build my_shop.c", 2))
         self.assertNotIn("warning", self.build_changed() + self.machine("test my_shop.so my_shop.txt --rounds 2 --seed 1"))
         self.assertIn("warning: no call of Follow succeeded", self.machine("test my_shop.so - --rounds 1", 0, self.DEPOSIT))
+        self.assertIn("does not call a service", self.machine("test my_shop.so my_shop.txt --simulate 1", 2))
         lines = self.DEPOSIT + 'Deposit % 0a 05\n? MyShop/Balance{"name":"ann"}\n/my_shop.v1.MyShop/Follow {"name":"bob"}\n? .list\n'
         self.assertEqual(re.sub(r"(?m)^> .*\n", "", self.machine("run my_shop.so", 0, lines)),
                          '{"name":"ann","cents":"5"}\n  * account/ann\nrefused (INVALID_ARGUMENT): the request is malformed\n{"name":"ann","cents":"5"}\n'
