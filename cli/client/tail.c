@@ -11,6 +11,7 @@
 
 #include "cli/client/follow.h"
 #include "cli/common/output.h"
+#include "statemachine/keys.h"
 #include "transport/tcp.h"
 
 enum { RESULTS = FOLLOW_FLAGS };
@@ -74,8 +75,9 @@ static void tail_show_text(const struct lockstep_tail_record *record, const stru
     uint32_t bytes = record->payload_bytes;
     printf("%12" PRIu64 "  %s index=%" PRIu64, record->position, show_command_kind(record->kind), record->index);
     if (record->client[0] != 0) printf(" client=%s", record->client);
-    if (record->session != 0) printf(" session=%016" PRIx64, record->session);
-    if (record->seq != 0) printf(" seq=%" PRIu64, record->seq);
+    bool has_key = session_is_key(record->session);
+    if (record->session != 0) printf(" %s=%016" PRIx64, has_key ? "key" : "session", record->session);
+    if (record->seq != 0 && !has_key) printf(" seq=%" PRIu64, record->seq);
     show_command_target(NULL, record->entity, &payload, &bytes);
     printf(" bytes=%" PRIu32, bytes);
     if (bytes > 0) fputs("  ", stdout);

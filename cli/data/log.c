@@ -7,6 +7,7 @@
 #include "base/text.h"
 #include "cli/data/offline.h"
 #include "lockstep/errors.h"
+#include "statemachine/keys.h"
 
 enum { INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS, INSPECT_FRAMES, INSPECT_WIDE };
 
@@ -168,7 +169,10 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
         }
         printf("%16" PRIu64 "  %s", view.position, show_command_kind(c->kind));
         if (view.client[0] != 0) printf(" client=%s", view.client);
-        if (c->session != 0) printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
+        if (session_is_key(c->session))
+            printf(" key=%016" PRIx64, c->session);
+        else if (c->session != 0)
+            printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
         show_command_target(NULL, c->entity, &view.payload, &c->bytes);
         printf(" bytes=%" PRIu32 "%s", c->bytes, c->bytes > 0 ? "  " : "");
         enum { SHOWN_BYTES_MAX = 120 };

@@ -108,6 +108,13 @@ static int account_follow(struct lockstep_state *state, struct lockstep_bytes by
     return lockstep_wait(state, response, account_key(state, account.name));
 }
 
+/* Runs once if the map comes from another version. If version 2 stores other keys or values, rewrite them here. */
+static int accounts_convert(struct lockstep_state *state, const char *from_version)
+{
+    if (strcmp(from_version, "1") == 0) return 0;
+    return lockstep_reject(state, 1, "that version is unknown");
+}
+
 /* --- the tables --- */
 
 static const struct lockstep_method methods[] = {
@@ -125,4 +132,5 @@ static const struct lockstep_service service = LOCKSTEP_SERVICE(methods, descrip
 const struct lockstep_managed lockstep_managed = {
     LOCKSTEP_MANAGED("bank", "1"), /* the machine's name and its version */
     .service = &service,
+    .convert = accounts_convert,
 };

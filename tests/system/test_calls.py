@@ -145,7 +145,8 @@ class Calls(Case):
         self.begin(nodes=1)
         self.counter.call("Add", "abc")
         self.assertRaises(grpc.RpcError, list, self.counter.talk("AddEach", [Note(text="crash")]))
-        self.counter.call("Add")
+        self.counter.method("unary_unary", "Add")(Note(), metadata=[("idempotency-key", "a")], timeout=6 * CALL_SECONDS)
+        self.assertRegex(lockstep("tail", "--from", "1", "--count", "3", "--results"), r"index=\d+ key=\w{16} method=")
         self.assertIn("position 2, a call of /test.v1.Counter/AddEach: apply() ended", lockstep("machine", "skipped"))
         self.assertIn('"method": "/test.v1.Counter/AddEach"', lockstep("machine", "skipped", "-o", "json"))
         shown = " method=/test.v1.Counter/Add bytes=5  \\x0a\\x03abc"

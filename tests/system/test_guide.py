@@ -164,11 +164,11 @@ class Plain(GuideCase):
 
 
 class Service(GuideCase):
-    document, varying = "docs/service.md", re.compile(r"\([0-9a-f]{12}\)")
+    document, varying = "docs/service.md", re.compile(r"\([0-9a-f]{12}\)|index=\d+")
     left_out = ("grpcurl",)
 
     def exit_code(self, shown, out):
-        return 64 + 3 if "Code: InvalidArgument" in shown else 0  # of grpcurl
+        return 64 + 3 if "Code: InvalidArgument" in shown else super().exit_code(shown, out)  # grpcurl adds 64 to the status
 
     def test_the_guide_shows_what_a_service_does(self):
         guide = self.with_own_ports(step for step in steps(self.document) if not step[0].startswith(self.left_out))

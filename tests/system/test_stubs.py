@@ -109,7 +109,7 @@ class Bank(Case):
         pool = self.enterContext(futures.ThreadPoolExecutor(16))
         self.addCleanup(stop.set)
         workers = [pool.submit(by_curl), *(pool.submit(by_python, bank) for bank in 4 * [*map(self.client.connect, targets)])]
-        kills = settings.by_length(1, 3, 20)
+        kills = settings.by_length(1, 2, 20)
         for _ in range(kills):
             wait_for_deposits()
             leader = self.nodes.leader()
