@@ -6,7 +6,7 @@
 #define GRACE_NS           (10 * ETCD_SECOND_NS)
 #define TICK_NS            (ETCD_SECOND_NS / 2)
 #define CLOCK_STEP_NS_MAX  ETCD_SECOND_NS
-#define INCARNATION_OFFSET 1000000000 /* revisions */
+#define JUMP_REVISIONS_MIN 1000000 /* a second's worth: a larger jump would run ahead of the time */
 
 static const uint8_t head_table = ETCD_HEAD;
 static const struct lockstep_bytes head_key = {&head_table, 1};
@@ -24,9 +24,9 @@ static bool etcd_head_read(struct lockstep_state *state, struct etcd_head *ret)
 void etcd_revision_jump(struct etcd *etcd, int64_t revision)
 {
     struct etcd_head *head = &etcd->head;
-    /* A query has no time, so only a command or a tick can pass every other store that has had the same origin. */
-    const int64_t time_us = (int64_t)(etcd->state->command->time_ns / 1000);
-    head->revision = MAX(head->revision, MAX(revision + INCARNATION_OFFSET, time_us));
+    /* A query has only the head's time, so only a command or a tick passes every store that has had the same origin. */
+    const int64_t time_us = (int64_t)(MAX(etcd->state->command->time_ns, head->time_ns) / 1000);
+    head->revision = MAX(head->revision, MAX(revision + JUMP_REVISIONS_MIN, time_us));
     head->compacted = head->freeable = head->revision;
     head->freed = head->revision - 1;
 }
